@@ -76,7 +76,8 @@ pub(crate) fn member_names(
 
 /// Decides from the latest answers of the other members.
 pub(crate) fn decide(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> Decision {
-    if let Some(refused) = replies.values().find_map(|reply| refusal(own, reply)) {
+    let mut refusals = replies.values().filter_map(|reply| refusal(own, reply));
+    if let Some(refused) = refusals.find(|refused| !is_outdated(refused, replies)) {
         return refused;
     }
     if let Some(decision) = membership(own, replies) {
@@ -125,6 +126,15 @@ pub(crate) fn refusal(own: &OwnView, reply: &ProbeReply) -> Option<Decision> {
         }),
         (true, false) | (false, true) => None,
     }
+}
+
+/// A removal is for good: whoever knows that life as a living one has not heard of it yet.
+fn is_outdated(refused: &Decision, replies: &BTreeMap<Address, ProbeReply>) -> bool {
+    let Decision::NameTaken { known, .. } = refused else {
+        return false;
+    };
+    let mut others = replies.values().filter_map(|reply| reply.known_as);
+    others.any(|other| other.removed && other.incarnation == *known)
 }
 
 /// Where members of a cluster answer, a new one must not be formed: this node joins theirs.
@@ -248,6 +258,31 @@ mod tests {
         assert_eq!(decide(&own(1, &[2, 3]), &replies), expected);
         let replies = BTreeMap::from([blank(1, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
         assert!(matches!(decide(&own(2, &[1, 3]), &replies), Decision::Wait(r) if r.len() == 1));
+    }
+
+    /// A disk was replaced and its old life removed: a member that was away at the time still has it.
+    #[test]
+    fn who_has_not_heard_of_a_removal_keeps_no_new_life_out() {
+        let known = |n: u8, life: u8, removed| {
+            let (address, mut reply) = blank(n, &[1, 2, 3]);
+            reply.formation = Formation::Member(CLUSTER);
+            reply.known_as = Some(KnownAs {
+                incarnation: Incarnation::from_bytes([life; 16]),
+                removed,
+            });
+            (address, reply)
+        };
+        let behind = known(3, 7, false);
+        let alone = BTreeMap::from([behind.clone()]);
+        assert!(matches!(
+            decide(&own(1, &[2, 3]), &alone),
+            Decision::NameTaken { .. }
+        ));
+        let replies = BTreeMap::from([known(2, 7, true), behind]);
+        assert!(matches!(
+            decide(&own(1, &[2, 3]), &replies),
+            Decision::Join { .. }
+        ));
     }
 
     #[test]

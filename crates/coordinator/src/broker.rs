@@ -27,6 +27,8 @@ use crate::state::StateWatch;
 const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
 /// Most damaged logs at a time under which the disk still counts as healthy.
 const MAX_DAMAGED_LOGS: usize = 16;
+/// Most lossy logs that one registration names: a command holds no more than 4 MiB.
+const MAX_LOSSY: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -122,6 +124,23 @@ pub struct SessionStatus {
     pub fenced: bool,
     /// Whether the controller has let this broker go (it asked to stop).
     pub may_stop: bool,
+    /// Whether no controller has answered for a whole session: it may have fenced this broker, or removed it.
+    pub is_lost: bool,
+}
+
+impl SessionStatus {
+    /// Before the first registration.
+    pub(crate) const NONE: Self = Self {
+        local: None,
+        fenced: true,
+        may_stop: false,
+        is_lost: false,
+    };
+
+    /// Whether this broker may lead.
+    pub fn is_active(&self) -> bool {
+        self.local.is_some() && !self.fenced && !self.is_lost
+    }
 }
 
 /// The session of this broker.
@@ -151,6 +170,16 @@ enum Beat {
 impl BrokerSession {
     /// Registers, trying until it works, and publishes the registration.
     pub(crate) async fn register(&self, lossy: &[PartitionId]) -> LocalBroker {
+        let mut parts = lossy.chunks(MAX_LOSSY);
+        let mut local = self.announce(parts.next().unwrap_or_default()).await;
+        // Nobody elects this broker before its first heartbeat, so that it may say the rest after.
+        for more in parts {
+            local = self.announce(more).await;
+        }
+        local
+    }
+
+    async fn announce(&self, lossy: &[PartitionId]) -> LocalBroker {
         let registration = Registration {
             info: self.info.clone(),
             incarnation: self.incarnation,
@@ -173,11 +202,7 @@ impl BrokerSession {
                     };
                     tracing::info!(%broker, %node_epoch, lossy = lossy.len(), "registered");
                     self.local.send_replace(Some(local));
-                    self.status.send_if_modified(|s| {
-                        s.local = Some(local);
-                        s.fenced = true;
-                        true
-                    });
+                    self.update_status(|s| (s.local, s.fenced) = (Some(local), true));
                     return local;
                 }
                 Ok(other) => tracing::error!(?other, "unexpected answer to a registration"),
@@ -209,6 +234,7 @@ impl BrokerSession {
     ) {
         let mut told: BTreeSet<PartitionId> = lossy.iter().copied().collect();
         let mut sizes = Reporter::default();
+        let mut session_ends = self.clock.now() + self.config.timeout;
         loop {
             let failed = replication.failed_logs();
             let damaged: Vec<_> = failed.iter().filter(|(_, c)| *c).map(|(p, _)| *p).collect();
@@ -216,6 +242,7 @@ impl BrokerSession {
                 // Found only now. Nobody must count on these replicas any more, which is what a
                 // registration as lossy says; then they are made anew.
                 tracing::error!(logs = damaged.len(), "damaged logs: registering as lossy");
+                self.update_status(|status| status.fenced = true);
                 local = self.register(&damaged).await;
                 told = damaged.into_iter().collect();
             } else {
@@ -227,12 +254,11 @@ impl BrokerSession {
             let report = sizes.due(sent, is_disk_low, || replication.led_sizes());
             let pause = match self.beat(local, &replication, &report).await {
                 Beat::Alive { fenced, may_stop } => {
-                    replication.controller_contact(sent + self.config.timeout);
-                    self.status.send_if_modified(|status| {
-                        let before = *status;
-                        status.fenced = fenced;
-                        status.may_stop = may_stop;
-                        before != *status
+                    session_ends = sent + self.config.timeout;
+                    replication.controller_contact(session_ends);
+                    self.update_status(|status| {
+                        (status.fenced, status.may_stop) = (fenced, may_stop);
+                        status.is_lost = false;
                     });
                     // While it is fenced a broker serves nobody: it hurries.
                     if fenced {
@@ -243,15 +269,28 @@ impl BrokerSession {
                 }
                 Beat::StaleEpoch => {
                     tracing::warn!("the controller does not know this registration; again");
+                    self.update_status(|status| status.fenced = true);
                     // Same process, same logs: nothing was lost but what has been told.
                     let lossy: Vec<_> = told.iter().copied().collect();
                     local = self.register(&lossy).await;
                     RETRY_PAUSE
                 }
-                Beat::NoController => RETRY_PAUSE,
+                Beat::NoController => {
+                    let is_lost = self.clock.now() > session_ends;
+                    self.update_status(|status| status.is_lost = is_lost);
+                    RETRY_PAUSE
+                }
             };
             tokio::time::sleep(pause).await;
         }
+    }
+
+    fn update_status(&self, update: impl FnOnce(&mut SessionStatus)) {
+        self.status.send_if_modified(|status| {
+            let before = *status;
+            update(status);
+            before != *status
+        });
     }
 
     async fn beat(

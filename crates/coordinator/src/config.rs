@@ -63,7 +63,8 @@ impl Default for RaftTiming {
 /// Timing of the sessions between brokers and the controller (D12).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionConfig {
-    /// A broker that is silent for longer is fenced.
+    /// A broker that is silent for longer is fenced. At least twice the greatest election time-out, so that a
+    /// controller that is cut off notices before it holds the others for silent.
     pub timeout: Duration,
     /// Interval of a broker's heartbeats to the controller.
     pub heartbeat_interval: Duration,
@@ -118,6 +119,9 @@ pub struct CoordinatorConfig {
     pub replication: ReplicationConfig,
     /// Most files of partition logs that stay open; `None`: as many as the log store says.
     pub max_open_log_files: Option<usize>,
+    /// Length of the journal through which all partition logs are flushed, in bytes; `None`: as the log store
+    /// says.
+    pub log_journal_bytes: Option<usize>,
     /// Broker sessions.
     pub session: SessionConfig,
     /// Consumer groups.

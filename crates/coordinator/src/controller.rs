@@ -34,6 +34,8 @@ pub(crate) struct Controller {
     pub(crate) state: StateWatch,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: SessionConfig,
+    /// How old the last word of a quorum may be before this controller keeps no session alive any more.
+    pub(crate) quorum_patience: Duration,
     pub(crate) former: Arc<Former>,
     pub(crate) groups: GroupService,
     pub(crate) rpc: Arc<dyn PeerRpc>,
@@ -66,25 +68,43 @@ fn first_level_due(state: &ClusterState, own: LevelRange) -> Option<Command> {
     (nobody && from < to).then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
+/// Whether SWIM holds a majority of the voters for dead. Whoever leads has one with it: then the links are back,
+/// SWIM has not found out yet, and its word would fence the living.
+fn is_behind(voters: &[Member], is_dead: impl Fn(&NodeName) -> bool) -> bool {
+    let living = voters.iter().filter(|voter| !is_dead(&voter.name)).count();
+    living * 2 <= voters.len()
+}
+
 impl Controller {
     /// Runs for ever; the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
         let mut status = self.raft.watch_status();
+        let mut stood_still = false;
+        let mut doubts_swim_until = self.clock.now();
         loop {
-            self.follow_leadership();
-            self.act().await;
+            self.follow_leadership(stood_still);
+            // SWIM finds the lost ones again one by one, so its word counts only a whole session later. A
+            // follower watches too: it may be elected in between.
+            let now = self.clock.now();
+            if stood_still || is_behind(&self.raft.status().voters, |name| self.is_dead(name)) {
+                doubts_swim_until = now + self.config.timeout;
+            }
+            self.act(now >= doubts_swim_until).await;
             let metadata = self.raft.status();
             if metadata.state == RaftState::Leader {
                 self.groups.form(&metadata, &self.rpc).await;
             }
+            let slept = self.clock.now();
             // Both a tick and a change of leadership lead to another look.
             if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
                 return;
             }
+            stood_still = self.clock.now().since(slept) > self.quorum_patience;
         }
     }
 
-    fn follow_leadership(&self) {
+    /// `stood_still` says whether this process has not run for a while.
+    fn follow_leadership(&self, stood_still: bool) {
         let status = self.raft.status();
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let held = sessions.as_ref().map(|(term, _)| *term);
@@ -94,16 +114,23 @@ impl Controller {
             }
             *sessions = None;
             self.log_sizes.clear();
-        } else if held != Some(status.term) {
+            return;
+        }
+        let is_new = held != Some(status.term);
+        if is_new {
             tracing::info!(term = %status.term, "this node is the controller");
             metrics::counter!("rivven_controller_elections_total").increment(1);
+        }
+        // Whom it turned away while it was cut off, or did not hear, has been silent for no fault of its own.
+        if is_new || stood_still || !self.raft.is_followed(self.quorum_patience) {
             let table = Sessions::new(self.config.clone(), self.clock.now());
             *sessions = Some((status.term, table));
         }
     }
 
-    async fn act(&self) {
-        for command in self.due() {
+    /// `trusts_swim` says whether a broker that SWIM holds for dead is fenced at once.
+    async fn act(&self, trusts_swim: bool) {
+        for command in self.due(trusts_swim) {
             let bytes = match proposals::encode(&command, &self.state.current()) {
                 Ok(bytes) => bytes,
                 Err(error) => {
@@ -136,7 +163,7 @@ impl Controller {
         }
     }
 
-    fn due(&self) -> Vec<Command> {
+    fn due(&self, trusts_swim: bool) -> Vec<Command> {
         let state = self.state.current();
         let sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, sessions)) = sessions.as_ref() else {
@@ -148,9 +175,11 @@ impl Controller {
                 .collect(),
             (None, None) => Vec::new(),
             (Some(_), _) => {
-                let mut due = sessions.due(self.clock.now(), &state, &|name| self.is_dead(name));
+                let status = self.raft.status();
+                let dead = |name: &NodeName| trusts_swim && self.is_dead(name);
+                let mut due = sessions.due(self.clock.now(), &state, &dead);
                 due.extend(first_level_due(&state, LevelRange::SUPPORTED));
-                due.extend(level_due(&state, &self.raft.status()));
+                due.extend(level_due(&state, &status));
                 due
             }
         }
@@ -172,17 +201,16 @@ impl Controller {
         sizes: &SizeReport,
     ) -> HeartbeatReply {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((term, sessions)) = sessions.as_mut() else {
+        // A table of an earlier term must not keep a session alive, and neither must a controller that is cut
+        // off: openraft's leader does not step down, and this node's own broker would serve for ever what
+        // others lead by now. One that has applied nothing of its term may not know the registration yet.
+        let leads =
+            |term: &Term| self.raft.term() == *term && self.raft.is_followed(self.quorum_patience);
+        let Some((_, sessions)) = sessions.as_mut().filter(|(term, _)| leads(term)) else {
             return HeartbeatReply::NotController {
                 leader: self.raft.leader().map(|(l, _)| l),
             };
         };
-        // A table of an earlier term must not keep a session alive.
-        if self.raft.status().term != *term {
-            return HeartbeatReply::NotController {
-                leader: self.raft.leader().map(|(l, _)| l),
-            };
-        }
         let state = self.state.current();
         let reply = sessions.heartbeat(self.clock.now(), sender, request, &state);
         if matches!(reply, HeartbeatReply::Alive { .. }) {
@@ -228,6 +256,20 @@ mod tests {
             voters: members(voters),
             learners: members(learners),
             ..RaftStatus::default()
+        }
+    }
+
+    #[test]
+    fn swim_is_behind_while_it_holds_a_majority_of_the_voters_for_dead() {
+        for (voters, bearable) in [(1, 0), (3, 1), (5, 2)] {
+            let ids: Vec<u64> = (1..=voters).collect();
+            let voters = members(&ids);
+            let behind = |lost: usize| {
+                let lost = &voters[..lost];
+                is_behind(&voters, |name| lost.iter().any(|m| m.name == *name))
+            };
+            assert!(!behind(bearable));
+            assert!(behind(bearable + 1));
         }
     }
 

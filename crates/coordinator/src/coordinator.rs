@@ -206,11 +206,6 @@ impl ClusterCoordinator {
             clock: Arc::clone(&ports.clock),
             away_since: Mutex::default(),
         });
-        let session = SessionStatus {
-            local: None,
-            fenced: true,
-            may_stop: false,
-        };
         let inner = Inner {
             config,
             ports,
@@ -228,7 +223,7 @@ impl ClusterCoordinator {
             membership: Arc::default(),
             replication: Arc::default(),
             producer_ids: ProducerIds::default(),
-            session: watch::Sender::new(session),
+            session: watch::Sender::new(SessionStatus::NONE),
             failure: tokio::sync::watch::Sender::new(None),
             stopping: Arc::default(),
             swim_shutdown: tokio::sync::watch::Sender::new(false),
@@ -247,6 +242,7 @@ impl ClusterCoordinator {
             state: inner.state.clone(),
             clock: Arc::clone(&inner.ports.clock),
             config: inner.config.session.clone(),
+            quorum_patience: quorum_patience(&inner.config),
             former: Arc::clone(&inner.former),
             groups: inner.groups.clone(),
             rpc: rpc_of(&inner.network),
@@ -254,14 +250,7 @@ impl ClusterCoordinator {
             sessions: Mutex::default(),
             log_sizes: Arc::clone(&inner.log_sizes),
         });
-        let recovery = Arc::new(Recovery {
-            own_name: inner.config.node.name.clone(),
-            state: inner.state.clone(),
-            rpc: rpc_of(&inner.network),
-            proposer: inner.proposer.clone(),
-            replication: Arc::clone(&inner.replication),
-            session: inner.session.subscribe(),
-        });
+        let recovery = Arc::new(self.recovery());
         inner.network.rpc.serve(Arc::new(Router {
             raft: inner.raft.clone(),
             groups_raft: inner.groups_raft.clone(),
@@ -616,6 +605,18 @@ impl ClusterCoordinator {
         &self.inner.log_sizes
     }
 
+    pub(crate) fn recovery(&self) -> Recovery {
+        let inner = &self.inner;
+        Recovery {
+            own_name: inner.config.node.name.clone(),
+            state: inner.state.clone(),
+            rpc: rpc_of(&inner.network),
+            proposer: inner.proposer.clone(),
+            replication: Arc::clone(&inner.replication),
+            session: inner.session.subscribe(),
+        }
+    }
+
     pub(crate) fn proposer(&self) -> &MetadataProposer {
         &self.inner.proposer
     }
@@ -639,4 +640,11 @@ impl ClusterCoordinator {
     pub fn incarnation(&self) -> Incarnation {
         self.inner.former.own.incarnation
     }
+}
+
+/// Half of a session, so that a controller which is cut off keeps its own broker in session for half of one more;
+/// but quorums are heard of only with Raft's heartbeats.
+fn quorum_patience(config: &CoordinatorConfig) -> Duration {
+    let election = Duration::from_millis(config.raft.election_timeout_max_ms);
+    election.max(config.session.timeout / 2)
 }

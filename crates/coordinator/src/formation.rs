@@ -197,7 +197,9 @@ impl Former {
     /// Ends when the others say that this life is no member any more, or that another has its name.
     /// Asks only while this node is not in session: the group tells nobody that he was removed, and
     /// one who was away learns it in no other way. One that does not vote asks to be let in again: the leader that
-    /// did so may have fallen before the others heard of it, and then nobody knows this node.
+    /// did so may have fallen before the others heard of it, and then nobody knows this node. So does one whose
+    /// name another life has, by somebody who may only not have heard yet that this one took its place: the leader
+    /// knows.
     pub(crate) async fn watch_standing(
         &self,
         is_in_session: impl Fn() -> bool,
@@ -220,15 +222,18 @@ impl Former {
             addresses.dedup();
             let own = self.own_view();
             let replies = self.probe_all(addresses).await;
+            let mut is_taken = false;
             for reply in replies.values() {
                 match bootstrap::refusal(&own, reply) {
                     Some(Decision::Removed { by }) => return self.removed(by),
-                    Some(Decision::NameTaken { by, known }) => return self.name_taken(by, known),
-                    _ => {}
+                    Some(_) => is_taken = true,
+                    None => {}
                 }
             }
             let some: Vec<Address> = replies.into_keys().take(MAX_ASKED).collect();
-            if !votes && let Err(error) = self.ask_to_join(&some).await {
+            if (!votes || is_taken)
+                && let Err(error) = self.ask_to_join(&some).await
+            {
                 return error;
             }
         }

@@ -1,6 +1,7 @@
 //! Consumer groups on this node: Raft group 1 follows its leader, its leader coordinates the groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +9,13 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rivven_consumer_groups::{
-    ConsumerCoordinator, Group, GroupConfig, GroupError, GroupPhase, GroupPorts, GroupsState,
-    GroupsWatch, Request, Response, TopicCatalog, TopicShape,
+    Batch, ConsumerCoordinator, Group, GroupConfig, GroupError, GroupPhase, GroupPorts,
+    GroupsState, GroupsWatch, Request, Response, TopicCatalog, TopicShape,
 };
 use rivven_core_types::{
-    BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, RackId, RaftNodeId, Reply,
-    RpcKind, RpcRequest, RpcResponse, Term, TopicId, TopicName, planted, watch,
+    BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, Proposer as _, RackId,
+    RaftGroupId, RaftNodeId, Reply, RpcKind, RpcRequest, RpcResponse, Term, TopicId, TopicName,
+    UnixMillis, planted, watch,
 };
 use rivven_metadata::{BrokerRecord, TopicRecord};
 use rivven_raft_store::{RaftHandle, RaftState, RaftStatus, RaftStoreError};
@@ -26,6 +28,10 @@ use crate::voters::{self, FollowStep};
 
 /// How long a quorum may take to confirm what this node knows, per attempt.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
+/// How often the coordinator has a quorum confirm that nobody else was elected.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// How many attempts in a row fail before it takes itself for cut off: one may meet a slow disk.
+const FAILED_CONFIRMS: u32 = 2;
 /// Pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a request waits for a coordinator that is being elected or is loading: clients that are
@@ -216,7 +222,7 @@ impl GroupService {
         // A node that is no voter any more hears of no new leader, and remembers the last.
         if metadata.voters.iter().any(|v| v.name == self.own_name) {
             self.wait_until_ready().await;
-            if let Some(leader) = self.raft.status().leader {
+            if let Some(leader) = self.leader() {
                 return Some(leader);
             }
         }
@@ -237,6 +243,12 @@ impl GroupService {
         told.as_ref()?.leader.clone()
     }
 
+    /// Who coordinates, as far as this node knows. It still takes itself for the leader when it is cut off.
+    fn leader(&self) -> Option<NodeName> {
+        let leader = self.raft.status().leader;
+        leader.filter(|leader| *leader != self.own_name || self.is_coordinator())
+    }
+
     /// Not every node follows Raft group 1: the voters of the metadata group do.
     async fn ask_voters(&self, metadata: &RaftStatus, rpc: &Arc<dyn PeerRpc>) -> Option<NodeName> {
         let others = metadata.voters.iter().filter(|v| v.name != self.own_name);
@@ -251,7 +263,7 @@ impl GroupService {
 
     /// Answers `GROUP_LEADER`.
     pub(crate) fn answer_leader(&self) -> Reply {
-        let leader = self.raft.status().leader;
+        let leader = self.leader();
         let formed = self.raft.is_initialized();
         let reply = messages::encode(&GroupLeaderReply { leader, formed });
         Reply::Now(reply.map(|meta| RpcResponse {
@@ -262,17 +274,47 @@ impl GroupService {
 
     /// Runs the coordinator and follows the leadership; for ever, the caller aborts it.
     pub(crate) async fn run(self, metadata: RaftHandle) {
-        tokio::join!(self.coordinator.run(), self.follow_leadership(&metadata));
+        tokio::join!(
+            self.coordinator.run(),
+            self.follow_leadership(&metadata),
+            self.resign_when_cut_off()
+        );
+    }
+
+    /// openraft's leader does not step down when it hears of nobody any more. Its members would be told that all is
+    /// well, while the coordinator that was elected meanwhile takes them for dead and gives their partitions away.
+    async fn resign_when_cut_off(&self) {
+        let mut leading = self.leading.subscribe();
+        let mut failed = 0;
+        loop {
+            let leads = leading.borrow_and_update().is_some();
+            if !leads {
+                failed = 0;
+                if leading.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            tokio::time::sleep(CONFIRM_INTERVAL).await;
+            let confirmed = self.raft.read_barrier(CONFIRM_DEADLINE).await.is_ok();
+            failed = if confirmed { 0 } else { failed + 1 };
+            if failed >= FAILED_CONFIRMS && self.is_coordinator() {
+                tracing::warn!("no longer the group coordinator: no quorum confirms it");
+                self.resign();
+                failed = 0;
+            }
+        }
     }
 
     async fn follow_leadership(&self, metadata: &RaftHandle) {
         let mut status = self.raft.watch_status();
+        let mut leading = self.leading.subscribe();
         loop {
             let (state, term) = {
                 let seen = status.borrow_and_update();
                 (seen.state, seen.term)
             };
-            let held = *self.leading.borrow();
+            let held = *leading.borrow_and_update();
             if state != RaftState::Leader {
                 if held.is_some() {
                     tracing::info!(%term, "no longer the group coordinator");
@@ -290,7 +332,12 @@ impl GroupService {
                     continue;
                 }
             }
-            if status.changed().await.is_err() {
+            let changed = tokio::select! {
+                biased;
+                changed = status.changed() => changed.is_ok(),
+                changed = leading.changed() => changed.is_ok(),
+            };
+            if !changed {
                 return;
             }
         }
@@ -302,16 +349,29 @@ impl GroupService {
         self.leading.send_replace(None);
     }
 
-    /// Only a quorum knows that nobody else leads; then everything older is applied here. So it must be
-    /// of the topics too: to a node that has just started, those that it has not heard of yet look deleted,
-    /// and their partitions would be taken from the members.
+    /// Only a quorum knows that nobody else leads. Once an entry of its own is committed everything older is applied
+    /// here, also what this node proposed when it coordinated before in the same term. What is known of the topics must
+    /// be as new: to a node that has just started, those that it has not heard of yet look deleted, and their
+    /// partitions would be taken from the members.
     async fn is_up_to_date(&self, metadata: &RaftHandle) -> bool {
         let topics = async {
             planted("coordinator.lead-groups-with-old-topics")
                 || metadata.read_barrier(CONFIRM_DEADLINE).await.is_ok()
         };
-        let (groups, topics) = tokio::join!(self.raft.read_barrier(CONFIRM_DEADLINE), topics);
-        groups.is_ok() && topics
+        let groups = async {
+            let nothing = Batch {
+                at: UnixMillis(0),
+                ops: Vec::new(),
+            };
+            let Ok(nothing) = nothing.encode() else {
+                return false;
+            };
+            let group = RaftGroupId::GROUPS;
+            let proposed = self.raft.propose(group, nothing, CONFIRM_DEADLINE);
+            proposed.await.is_ok()
+        };
+        let (groups, topics) = tokio::join!(groups, topics);
+        groups && topics
     }
 
     /// Forms Raft group 1 on the voters of the metadata group, if no voter has it yet. Called by the
@@ -433,6 +493,18 @@ impl TopicCatalog for Catalog {
         self.0.current().topics().map(shape).collect()
     }
 
+    fn racks_version(&self) -> u64 {
+        let state = self.0.current();
+        let mut hash = DefaultHasher::new();
+        for broker in state.brokers() {
+            (broker.id, &broker.info.rack).hash(&mut hash);
+        }
+        for partition in state.partitions() {
+            (partition.id, &partition.replicas).hash(&mut hash);
+        }
+        hash.finish()
+    }
+
     fn racks(&self, id: TopicId) -> Vec<Vec<RackId>> {
         let state = self.0.current();
         let racks: BTreeMap<_, _> = state
@@ -440,10 +512,9 @@ impl TopicCatalog for Catalog {
             .filter_map(|b| Some((b.id, b.info.rack.clone()?)))
             .collect();
         let of = |p: &rivven_core_types::PartitionState| {
-            p.replicas
-                .iter()
-                .filter_map(|b| racks.get(b).cloned())
-                .collect()
+            let replicas = p.replicas.iter();
+            let found: BTreeSet<RackId> = replicas.filter_map(|b| racks.get(b).cloned()).collect();
+            found.into_iter().collect()
         };
         state.partitions_of_topic(id).map(of).collect()
     }

@@ -23,7 +23,7 @@ pub struct ClusterHealth {
     pub state: HealthState,
     /// Whether this node is the controller.
     pub is_leader: bool,
-    /// Whether a controller is known.
+    /// Whether a controller is known, and has answered within the session time-out.
     pub has_controller: bool,
     /// Whether this broker may lead.
     pub is_active: bool,
@@ -59,7 +59,7 @@ impl ClusterHealth {
         let under = |p: &&rivven_core_types::PartitionState| p.isr.len() < p.replicas.len();
         let under_replicated_partitions = state.partitions().filter(under).count();
         let under_min_isr_partitions = state.partitions().filter(|p| p.is_under_min_isr()).count();
-        let has_controller = raft.leader.is_some();
+        let has_controller = raft.leader.is_some() && !session.is_lost;
         let verdict = if !has_controller || offline_partitions > 0 {
             HealthState::Unhealthy
         } else if healthy_nodes < node_count || under_replicated_partitions > 0 {
@@ -71,7 +71,7 @@ impl ClusterHealth {
             state: verdict,
             is_leader: raft.state == RaftState::Leader,
             has_controller,
-            is_active: session.local.is_some() && !session.fenced,
+            is_active: session.is_active(),
             node_count,
             healthy_nodes,
             topic_count: state.topic_count(),

@@ -96,10 +96,10 @@ impl Members {
     }
 
     async fn act(&self) {
-        if self.due().is_none() || !self.is_current().await {
+        if self.due(None).is_none() || !self.is_current().await {
             return;
         }
-        let Some(step) = self.due() else { return };
+        let Some(step) = self.due(None) else { return };
         let outcome = match &step {
             Step::SetVoters(voters) => self.raft.set_voters(voters, CHANGE_DEADLINE).await,
             Step::Remove(id) => self.release(*id).await,
@@ -136,7 +136,8 @@ impl Members {
         self.raft.remove_member(id, CHANGE_DEADLINE).await
     }
 
-    fn due(&self) -> Option<Step> {
+    /// The next step, or the one that would be if `leaving` were removed.
+    fn due(&self, leaving: Option<RaftNodeId>) -> Option<Step> {
         let state = self.state.current();
         // Before the first command nobody is registered, and nothing is known of anybody.
         state.cluster_id()?;
@@ -149,6 +150,7 @@ impl Members {
             standings.insert(member.raft_id, standing(&state, member, now, &mut away));
         }
         drop(away);
+        standings.extend(leaving.map(|id| (id, Standing::Removed)));
         let view = View {
             own: self.own.raft_id,
             membership: &membership,
@@ -319,6 +321,11 @@ impl Members {
             return self.remove_unregistered(target, &members).await;
         };
         if record.state != FencedState::Removed {
+            let leads = record.raft_id == self.own.raft_id;
+            if leads && self.due(Some(record.raft_id)).is_none() {
+                let text = "it is the only one that holds the cluster's metadata; no other node has caught up yet";
+                return retry(text.to_owned());
+            }
             let command = Command::RemoveBroker {
                 broker: record.id,
                 node_epoch: record.node_epoch,

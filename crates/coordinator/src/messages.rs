@@ -232,18 +232,24 @@ pub(crate) struct ClaimsRequest {
     pub(crate) partitions: Vec<(PartitionId, PartitionEpoch)>,
 }
 
-/// How far a replica's log reaches, by (last epoch, end): the longer log has more of what was
-/// committed.
+/// What a replica says of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogClaim {
-    pub(crate) last_epoch: Option<LeaderEpoch>,
-    pub(crate) log_end: Offset,
+pub(crate) enum LogClaim {
+    /// It has not applied that partition epoch: its log may still change.
+    NotYet,
+    /// How far it reaches: the log with the greater (last epoch, end) has more of what was committed.
+    Reaches {
+        last_epoch: Option<LeaderEpoch>,
+        log_end: Offset,
+    },
+    /// It is damaged, or its disk has failed.
+    Offline,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClaimsReply {
     /// The life of the broker that answers.
     pub(crate) node_epoch: NodeEpoch,
-    /// In the order asked; `None` where it has not applied that partition epoch, or has no sound log.
-    pub(crate) claims: Vec<Option<LogClaim>>,
+    /// In the order asked.
+    pub(crate) claims: Vec<LogClaim>,
 }

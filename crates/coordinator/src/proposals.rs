@@ -278,7 +278,9 @@ fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Re
         | Command::DeleteTopic { .. }
         | Command::RemoveBroker { .. }
         | Command::AlterTopic { .. }
+        | Command::Topic { .. }
         | Command::ElectUnclean { .. }
+        | Command::ElectLongest { .. }
         | Command::Place(_) => Some(peer.name.clone()),
         _ => None,
     };
@@ -293,7 +295,7 @@ mod tests {
     use super::*;
     use crate::builds::{Builds, registration};
     use rivven_core_types::{BrokerId, ClusterId, Incarnation, NodeEpoch};
-    use rivven_metadata::{MetadataLevel, TOPIC_OF_LEVEL_2};
+    use rivven_metadata::{MetadataLevel, TopicAction};
 
     fn peer() -> PeerIdentity {
         PeerIdentity {
@@ -351,8 +353,10 @@ mod tests {
     }
 
     fn later_command() -> Command {
-        Command::DeleteTopic {
-            name: TOPIC_OF_LEVEL_2.parse().unwrap(),
+        Command::Topic {
+            name: "t".parse().unwrap(),
+            id: rivven_core_types::TopicId::from_bytes([1; 16]),
+            action: TopicAction::Delete,
         }
     }
 

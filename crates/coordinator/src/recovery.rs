@@ -3,7 +3,9 @@
 //!
 //! The controller waits until all members of the last known ISR are back, asks each how far its log
 //! reaches, and proposes the longest by (last epoch, end offset). With fewer members the partition
-//! stays offline: one of the missing may hold a record that nobody else has.
+//! stays offline: one of the missing may hold a record that nobody else has. So may one whose log is
+//! damaged, and that log is removed as soon as another replica leads. To go on without them is an operator's
+//! decision: an unclean election, for which every active replica is asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -18,7 +20,7 @@ use rivven_core_types::{
     RpcRequest, RpcResponse, limits, planted,
 };
 use rivven_isr::{ReplicaRole, ReplicationManager};
-use rivven_metadata::{ClusterState, Command, ReplicaClaim};
+use rivven_metadata::{ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim};
 
 use crate::broker::SessionStatus;
 use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
@@ -36,8 +38,8 @@ const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
 /// Most partitions that are proposed at once.
 const MAX_PROPOSALS: usize = 500;
 
-/// What brokers say of their logs.
-type Claims = BTreeMap<(PartitionId, BrokerId), ReplicaClaim>;
+/// What brokers say of their logs; `None` of one that is offline.
+type Claims = BTreeMap<(PartitionId, BrokerId), Option<ReplicaClaim>>;
 
 /// Both sides of recovery: the controller that asks, and the broker that answers.
 pub(crate) struct Recovery {
@@ -52,6 +54,7 @@ pub(crate) struct Recovery {
 impl Recovery {
     /// Looks for partitions to recover while this node is the controller. Runs until aborted.
     pub(crate) async fn run(&self, is_controller: impl Fn() -> bool) {
+        let mut stuck = BTreeSet::new();
         loop {
             if is_controller() {
                 let state = self.state.current();
@@ -61,9 +64,12 @@ impl Recovery {
                     .take(limits::MAX_PARTITIONS_PER_REQUEST)
                     .cloned()
                     .collect();
-                let asked = members(&ready).into_iter();
-                let asked = asked.map(|broker| self.claims_by(broker, &ready, &state));
+                let asked = members(&ready).into_iter().map(|broker| {
+                    let its = ready.iter().filter(|p| p.last_known_isr.contains(&broker));
+                    self.claims_by(broker, its.collect(), &state)
+                });
                 let claims: Claims = join_all(asked).await.into_iter().flatten().collect();
+                stuck = report_offline_logs(&claims, &stuck);
                 stream::iter(ready)
                     .take_while(|_| future::ready(is_controller()))
                     .for_each_concurrent(MAX_PROPOSALS, |p| self.recover(p, &claims))
@@ -95,18 +101,47 @@ impl Recovery {
         }
     }
 
-    /// What `broker` says of those of the partitions that it was in sync with last.
+    /// The command that elects the longest sound log of all active replicas. Asks until each has answered or is
+    /// fenced.
+    pub(crate) async fn unclean_election(
+        &self,
+        partition: PartitionId,
+    ) -> Result<Command, Rejection> {
+        loop {
+            let state = self.state.current();
+            if state.level() < MetadataLevel::SECOND {
+                return Ok(Command::ElectUnclean { partition });
+            }
+            let record = state.partition(&partition);
+            let record = record.ok_or(Rejection::UnknownPartition { partition })?;
+            if let Some(leader) = record.leader {
+                return Err(Rejection::ElectionNotNeeded { leader });
+            }
+            let active = record.replicas.iter().filter(|b| state.is_active(**b));
+            let asked = active.map(|broker| self.claims_by(*broker, vec![record], &state));
+            let answers = join_all(asked).await;
+            if answers.iter().all(|claims| !claims.is_empty()) {
+                let claims = answers.into_iter().flat_map(Claims::into_values);
+                return Ok(Command::ElectLongest {
+                    partition,
+                    partition_epoch: record.partition_epoch,
+                    claims: claims.flatten().collect(),
+                });
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// What `broker` says of its logs of these partitions.
     async fn claims_by(
         &self,
         broker: BrokerId,
-        partitions: &[PartitionState],
+        partitions: Vec<&PartitionState>,
         state: &ClusterState,
-    ) -> Vec<((PartitionId, BrokerId), ReplicaClaim)> {
-        let asked = partitions
-            .iter()
-            .filter(|p| p.last_known_isr.contains(&broker));
+    ) -> Claims {
+        let asked = partitions.into_iter();
         let asked: Vec<_> = asked.map(|p| (p.id, p.partition_epoch)).collect();
-        let mut claims = Vec::new();
+        let mut claims = Claims::new();
         for some in asked.chunks(MAX_PARTITIONS_PER_CALL) {
             let request = ClaimsRequest {
                 partitions: some.to_vec(),
@@ -119,13 +154,20 @@ impl Recovery {
                 }
             };
             for ((id, _), claim) in some.iter().zip(reply.claims) {
-                let claim = claim.map(|claim| ReplicaClaim {
-                    broker,
-                    node_epoch: reply.node_epoch,
-                    last_epoch: claim.last_epoch,
-                    log_end: claim.log_end,
-                });
-                claims.extend(claim.map(|claim| ((*id, broker), claim)));
+                let claim = match claim {
+                    LogClaim::NotYet => continue,
+                    LogClaim::Reaches {
+                        last_epoch,
+                        log_end,
+                    } => Some(ReplicaClaim {
+                        broker,
+                        node_epoch: reply.node_epoch,
+                        last_epoch,
+                        log_end,
+                    }),
+                    LogClaim::Offline => None,
+                };
+                claims.insert((*id, broker), claim);
             }
         }
         claims
@@ -160,14 +202,22 @@ impl Recovery {
         let not_ready = || RpcError::Refused("not registered yet".to_owned());
         let replication = self.replication.get().ok_or_else(not_ready)?;
         let local = self.session.borrow().local.ok_or_else(not_ready)?;
-        let claim = |(id, epoch): &(_, _)| {
+        // A build of the first level would not understand any claim of the answer.
+        let may_say_offline = self.state.current().level() >= MetadataLevel::SECOND;
+        let claim = |(id, epoch): &(_, _)| match replication.status(*id) {
+            Some(status) if status.role == ReplicaRole::Offline && may_say_offline => {
+                LogClaim::Offline
+            }
             // Only a replica that knows of the missing leader has stopped changing its log.
-            let status = replication.status(*id)?;
-            let settled = status.partition_epoch == *epoch && status.role == ReplicaRole::Idle;
-            settled.then_some(LogClaim {
-                last_epoch: status.last_epoch,
-                log_end: status.log_end,
-            })
+            Some(status)
+                if status.partition_epoch == *epoch && status.role == ReplicaRole::Idle =>
+            {
+                LogClaim::Reaches {
+                    last_epoch: status.last_epoch,
+                    log_end: status.log_end,
+                }
+            }
+            Some(_) | None => LogClaim::NotYet,
         };
         let claims = request.partitions.iter().map(claim).collect();
         Ok(ClaimsReply {
@@ -189,6 +239,23 @@ impl Recovery {
     }
 }
 
+/// Tells the operator of the offline logs that a recovery waits for, but for those `told` of; returns all.
+fn report_offline_logs(
+    claims: &Claims,
+    told: &BTreeSet<(PartitionId, BrokerId)>,
+) -> BTreeSet<(PartitionId, BrokerId)> {
+    let offline = claims.iter().filter(|(_, claim)| claim.is_none());
+    let offline: BTreeSet<_> = offline.map(|(replica, _)| *replica).collect();
+    for (partition, broker) in offline.difference(told) {
+        tracing::error!(
+            %partition, %broker,
+            "a partition cannot recover: a log of its last in-sync set is offline. Save that log, then ask for an \
+             unclean election"
+        );
+    }
+    offline
+}
+
 fn is_ready(partition: &PartitionState, state: &ClusterState) -> bool {
     let members = &partition.last_known_isr;
     let active = |broker: &BrokerId| {
@@ -206,7 +273,7 @@ fn members(partitions: &[PartitionState]) -> BTreeSet<BrokerId> {
 
 /// The claims of all members, or `None` while one of them is missing.
 fn claims_of(partition: &PartitionState, claims: &Claims) -> Option<Vec<ReplicaClaim>> {
-    let claim = |broker: &BrokerId| claims.get(&(partition.id, *broker)).copied();
+    let claim = |broker: &BrokerId| claims.get(&(partition.id, *broker)).copied()?;
     partition.last_known_isr.iter().map(claim).collect()
 }
 

@@ -44,6 +44,7 @@ pub(crate) async fn open_log_store(
     let default = SegmentLogConfig::default();
     let settings = SegmentLogConfig {
         max_open_files: config.max_open_log_files.unwrap_or(default.max_open_files),
+        journal_bytes: config.log_journal_bytes.unwrap_or(default.journal_bytes),
         ..default
     };
     let store = blocking::run(&ports.io, "rivven-recovery", move || {

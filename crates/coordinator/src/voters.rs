@@ -74,17 +74,22 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
         .voters
         .iter()
         .partition(|voter| standing(voter) == Standing::Removed);
-    if gone.iter().any(|voter| voter.raft_id == view.own) {
-        let heirs = stay.iter().filter(|v| standing(v) == Standing::Active);
-        let heir = heirs.max_by_key(|v| membership.matched.get(&v.raft_id))?;
-        return Some(Step::HandOver(heir.name.clone()));
-    }
     let mut candidates: Vec<&Member> = membership
         .learners
         .iter()
         .filter(|learner| standing(learner) == Standing::Active && is_current(view, learner))
         .collect();
     candidates.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    if gone.iter().any(|voter| voter.raft_id == view.own) {
+        let heirs = stay.iter().filter(|v| standing(v) == Standing::Active);
+        if let Some(heir) = heirs.max_by_key(|v| membership.matched.get(&v.raft_id)) {
+            return Some(Step::HandOver(heir.name.clone()));
+        }
+        // Nobody who votes is there: one who has it all is given a vote first.
+        let mut voters = membership.voter_ids();
+        voters.insert(candidates.first()?.raft_id);
+        return Some(Step::SetVoters(voters));
+    }
     let mut voters: BTreeSet<RaftNodeId> = stay.iter().map(|voter| voter.raft_id).collect();
     demote(view, &stay, &standing, &mut voters);
     let wanted = useful_size(voters.len(), candidates.len(), view.target);
@@ -270,6 +275,16 @@ mod tests {
             (3, Standing::Away),
         ];
         assert_eq!(step_of(&membership, 3, &alone), None);
+    }
+
+    /// As where one node has got a second, which does not vote: the metadata would have no voter left.
+    #[test]
+    fn a_removed_leader_that_alone_votes_gives_a_learner_a_vote_and_then_hands_over() {
+        let gone = [(1, Standing::Removed)];
+        let step = |v: &[u64], l: &[u64]| step_of(&membership(v, l), 3, &gone);
+        assert_eq!(step(&[1], &[2]), voters(&[1, 2]));
+        assert_eq!(step(&[1, 2], &[]), Some(Step::HandOver(member(2).name)));
+        assert_eq!(step(&[1], &[]), None);
     }
 
     #[test]

@@ -30,6 +30,7 @@ mod node;
 mod planted;
 mod replica_log;
 mod rpc;
+mod sector_journal;
 mod state_machine;
 #[cfg(feature = "test-util")]
 pub mod test_util;
@@ -55,15 +56,16 @@ pub use planted::{PLANTED_BUGS, PlantedBug, planted};
 #[cfg(feature = "planted")]
 pub use planted::{PlantError, PlantedBugGuard, plant};
 pub use replica_log::{
-    Appended, EpochEnd, FlushTicket, LogError, LogSlice, LogStore, OpenedLog, ReadAheadJob,
-    RemovalJob, ReplicaLog, ScrubOutcome, ScrubTicket, ScrubbedTo, SyncBy, TimestampedOffset,
+    Appended, EpochEnd, FlushJob, FlushTicket, JournalJob, LogError, LogSlice, LogStore, OpenedLog,
+    ReadAheadJob, RemovalJob, ReplicaLog, ScrubOutcome, ScrubTicket, ScrubbedTo, TimestampedOffset,
 };
 pub use rpc::{
     BoxFuture, Datagram, HandshakeRefusal, IoExecutor, Lane, PeerIdentity, PeerRpc, Reply,
     RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse, SharedIoExecutor,
 };
+pub use sector_journal::{JournalError, SectorJournal};
 pub use state_machine::{
     Admission, ApplyStop, CommittedEntry, FrozenState, ProposeError, Proposed, Proposer,
     RestoreError, StateMachine,
 };
-pub use vfs::{DiskRoom, OpenMode, OsVfs, Vfs, VfsDisk, VfsFile};
+pub use vfs::{DiskRoom, OpenMode, OsVfs, Vfs, VfsFile};

@@ -201,6 +201,14 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "a flush begun before a truncation makes what replaced the records durable",
     ),
     bug(
+        "segment-log.journal-does-not-sync",
+        "the group commit of many logs reports success without fsync",
+    ),
+    bug(
+        "segment-log.journal-outlives-a-cut",
+        "what a log had in the journal before a truncation is written into it again after a crash",
+    ),
+    bug(
         "segment-log.knows-replaced-records",
         "what an index tells of records that a truncation removed is taken for what replaced them",
     ),

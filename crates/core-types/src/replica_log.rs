@@ -122,25 +122,33 @@ pub struct TimestampedOffset {
     pub epoch: LeaderEpoch,
 }
 
-/// A flush that has begun: `job` makes everything below `end` durable and may run on any thread.
+/// A flush that has begun: `job` makes everything below `end` durable.
 pub struct FlushTicket {
     /// The log end when the flush began.
     pub end: Offset,
     /// Changes with every truncation, so that a flush of bytes that are gone is not counted.
     pub generation: u64,
     /// The blocking work.
-    pub job: Box<dyn FnOnce(SyncBy) -> io::Result<()> + Send>,
+    pub job: Box<dyn FlushJob>,
 }
 
-/// Who makes the bytes of a [`FlushTicket`] durable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SyncBy {
-    /// The job syncs the log's own files.
-    Job,
-    /// The caller has made the whole disk durable since the flush began ([`LogStore::sync_disk`]). The
-    /// job says whether the log has failed before, and syncs its own files all the same if an earlier
-    /// sync of the whole disk failed and the log has not found out since whether it was concerned.
-    WholeDisk,
+/// The blocking work of a flush; it may run on any thread.
+pub trait FlushJob: Send {
+    /// Leaves a copy of what is not durable yet to the journal that the store keeps for all logs: then it is
+    /// durable with the next [`LogStore::commit_journal`] that says so, and the job has nothing more to do.
+    /// `false` if the log has to be synced by itself.
+    fn join_journal(&mut self) -> bool {
+        false
+    }
+
+    /// Syncs the log's own files.
+    fn run(self: Box<Self>) -> io::Result<()>;
+}
+
+impl<F: FnOnce() -> io::Result<()> + Send> FlushJob for F {
+    fn run(self: Box<Self>) -> io::Result<()> {
+        self()
+    }
 }
 
 impl Debug for FlushTicket {
@@ -152,13 +160,15 @@ impl Debug for FlushTicket {
     }
 }
 
-/// Where a piece of verification ended: the segment's base offset and the position in its file.
+/// Where a piece of verification ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubbedTo {
     /// Base offset of the segment.
     pub segment: Offset,
     /// Bytes of it that are verified.
     pub position: u64,
+    /// The offset that follows them.
+    pub next: Offset,
 }
 
 /// What verifying a piece found.
@@ -352,6 +362,9 @@ pub struct OpenedLog {
 /// See [`LogStore::removal_job`].
 pub type RemovalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
 
+/// See [`LogStore::journal_job`].
+pub type JournalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
+
 /// Port: all partition logs of one node. Calls block.
 pub trait LogStore: Debug + Send + Sync + 'static {
     /// Opens a partition's log, an empty one if there is none. Nothing need be stored of an empty one
@@ -367,13 +380,21 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     /// Notes durably that every log was flushed and nothing writes any more (KIP-966's clean
     /// shutdown).
     fn mark_stopped(&self) -> Result<(), LogError>;
-    /// Makes durable what all logs of this store had written before the call, in one round: for the
-    /// group commit of many logs ([`SyncBy::WholeDisk`]). `false` if the disk has no such round; nothing
-    /// is done then. After an error nothing is known of any log, also of
-    /// those without a flush under way: the next flush of each syncs the log by itself.
-    fn sync_disk(&self) -> Result<bool, LogError> {
-        Ok(false)
+    /// Makes durable, in one round, what flushes have left to the journal since the last call: the group commit
+    /// of many logs. `false` if it cannot; each of these logs has to be synced by itself then.
+    fn commit_journal(&self) -> bool {
+        false
     }
+    /// Work for the journal, which may run on any thread: it makes the journal once a flush has asked for it, and
+    /// syncs the own files of logs that stand in it, so that it has room again. `None` if there is nothing to do
+    /// yet, or while another job is at it. With `early` it does not wait until the room is needed: logs that rest
+    /// hold no open files then. After an error a later job tries again.
+    fn journal_job(&self, _early: bool) -> Option<JournalJob> {
+        None
+    }
+    /// Has the disk write what is not on it yet, so that the syncs of many logs, one after the other, wait for
+    /// less. Nothing is certain afterwards that was not before.
+    fn write_back(&self) {}
     /// How much room there is for logs; `None` if it is not known.
     fn room(&self) -> Result<Option<DiskRoom>, LogError> {
         Ok(None)

@@ -45,11 +45,9 @@ pub trait Vfs: Debug + Send + Sync + 'static {
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// A handle of the whole disk that holds a path, which syncs all of it at once; `None` if this disk
-    /// has no such call, or one that hides lost writes.
-    fn disk(&self, _path: &Path) -> io::Result<Option<Arc<dyn VfsDisk>>> {
-        Ok(None)
-    }
+    /// Has the disk that holds `path` write what is not on it yet, so that later syncs wait for less. Nothing is
+    /// certain afterwards that was not before: each file still tells by its own sync what it has lost.
+    fn write_back(&self, _path: &Path) {}
 
     /// How much room the file system of `path` has; `None` if it is not known.
     fn room(&self, _path: &Path) -> io::Result<Option<DiskRoom>> {
@@ -104,13 +102,6 @@ pub struct DiskRoom {
     pub free: u64,
     /// Bytes in all.
     pub total: u64,
-}
-
-/// A whole disk.
-pub trait VfsDisk: Debug + Send + Sync + 'static {
-    /// Makes every completed write, name and length on the disk durable. It fails if any write has been
-    /// lost since the handle was opened or since the last call, whoever made it.
-    fn sync_all(&self) -> io::Result<()>;
 }
 
 /// An open file with positional reads and writes.
@@ -192,7 +183,11 @@ impl Vfs for OsVfs {
             OpenMode::Create => options.write(true).create(true).truncate(false),
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
-        Ok(Arc::new(OsFile(options.open(path)?)))
+        let file = options.open(path)?;
+        // Otherwise the first read after each write has its time to note. Only the owner may ask for it.
+        #[cfg(target_os = "linux")]
+        let _quiet = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
+        Ok(Arc::new(OsFile(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -228,16 +223,11 @@ impl Vfs for OsVfs {
     }
 
     #[cfg(target_os = "linux")]
-    fn disk(&self, path: &Path) -> io::Result<Option<Arc<dyn VfsDisk>>> {
-        let dir = fs::File::open(path)?;
-        let kind = rustix::fs::fstatfs(&dir)?.f_type;
-        let sound = SYNCFS_KINDS
-            .iter()
-            .any(|known| i128::from(*known) == i128::from(kind));
-        if !sound || !kernel_reports_lost_writes(rustix::system::uname().release().to_bytes()) {
-            return Ok(None);
+    fn write_back(&self, path: &Path) {
+        if let Ok(dir) = fs::File::open(path) {
+            // Where it fails, the syncs have more to do, and say what is wrong.
+            let _synced = rustix::fs::syncfs(&dir);
         }
-        Ok(Some(Arc::new(OsDisk(dir))))
     }
 
     #[cfg(target_os = "linux")]
@@ -252,39 +242,6 @@ impl Vfs for OsVfs {
     fn boot_id(&self) -> Option<[u8; 16]> {
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         crate::ids::parse_uuid(text.trim())
-    }
-}
-
-/// File systems whose `syncfs` waits for the data and reports what was lost: ext2 to ext4, XFS, Btrfs.
-/// Others (overlays, network file systems) are synced file by file.
-#[cfg(target_os = "linux")]
-const SYNCFS_KINDS: [u32; 3] = [0xEF53, 0x5846_5342, 0x9123_683E];
-
-/// Before Linux 5.8 `syncfs` succeeded even when data had been lost (commit 735e4ae5ba28); before 5.17
-/// also when the file system could not commit its journal, force its log or flush the disk's cache, since
-/// the result of `->sync_fs` was ignored (commits 5679897eb104 and, for XFS, 2d86293c7075).
-#[cfg(target_os = "linux")]
-fn kernel_reports_lost_writes(release: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(release);
-    let mut numbers = text
-        .split(|c: char| !c.is_ascii_digit())
-        .map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => (major, minor) >= (5, 17),
-        _ => false,
-    }
-}
-
-/// The directory through which a file system is synced. It stays open: the kernel reports to each open
-/// file what was lost since it was opened.
-#[cfg(target_os = "linux")]
-#[derive(Debug)]
-struct OsDisk(fs::File);
-
-#[cfg(target_os = "linux")]
-impl VfsDisk for OsDisk {
-    fn sync_all(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(&self.0)?)
     }
 }
 
@@ -327,6 +284,3 @@ impl VfsFile for OsFile {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

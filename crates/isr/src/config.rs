@@ -55,9 +55,6 @@ pub struct ReplicationConfig {
     pub retention_interval: Duration,
     /// How often what a topic with `durability=replicated` has written is flushed in the background.
     pub lazy_flush_interval: Duration,
-    /// From how many logs on, whose writers wait at the same time, the disk is synced as a whole instead
-    /// of log by log. It writes out whatever else the file system has not written yet.
-    pub group_sync_from: usize,
     /// How many bytes of closed segments are verified per second in the background.
     pub scrub_bytes_per_second: u64,
     /// Records are refused while less than this is free on the disk of the logs, and followers pause below
@@ -88,7 +85,7 @@ impl Default for ReplicationConfig {
             fetch_max_partitions: MAX_PARTITIONS_PER_REQUEST,
             follower_reads: true,
             shards: 2,
-            shard_queue: 4096,
+            shard_queue: 16_384,
             shard_queue_bytes: 64 * 1024 * 1024,
             max_pending_acks: 16_384,
             max_waiting_fetches: 1024,
@@ -97,7 +94,6 @@ impl Default for ReplicationConfig {
             checkpoint_interval: Duration::from_secs(5),
             retention_interval: Duration::from_secs(30),
             lazy_flush_interval: Duration::from_secs(1),
-            group_sync_from: 16,
             scrub_bytes_per_second: 8 * 1024 * 1024,
             disk_reserve_bytes: 4 * 1024 * 1024 * 1024,
             alter_retry: Duration::from_millis(100),
@@ -114,7 +110,7 @@ impl ReplicationConfig {
     /// [`ReplicationError::InvalidConfig`] names the first field that is out of range.
     pub fn validate(&self) -> Result<(), ReplicationError> {
         let rate_is_sound = |rate: Option<u64>| rate.is_none_or(|rate| rate >= 1024);
-        let checks: [(&'static str, bool, &'static str); 22] = [
+        let checks: [(&'static str, bool, &'static str); 21] = [
             ("min_isr", self.min_isr >= 1, "must be at least 1"),
             (
                 "replica_lag_max_time",
@@ -193,11 +189,6 @@ impl ReplicationConfig {
                 "lazy_flush_interval",
                 !self.lazy_flush_interval.is_zero(),
                 "must not be zero",
-            ),
-            (
-                "group_sync_from",
-                self.group_sync_from >= 2,
-                "must be at least 2",
             ),
             (
                 "scrub_bytes_per_second",

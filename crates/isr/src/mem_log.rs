@@ -479,7 +479,7 @@ impl ReplicaLog for MemLog {
         (data.durable < data.end).then(|| FlushTicket {
             end: data.end,
             generation: data.generation,
-            job: Box::new(|_by| Ok(())),
+            job: Box::new(|| Ok(())),
         })
     }
 

@@ -140,7 +140,7 @@ fn main() {
     );
 
     let started = Instant::now();
-    let frozen = run.machine.freeze();
+    let (frozen, hash) = (run.machine.freeze(), run.machine.hash());
     print("freeze", started.elapsed().as_secs_f64() * 1e3, "ms", 50.0);
     let builder = std::thread::spawn(move || {
         let started = Instant::now();
@@ -159,20 +159,25 @@ fn main() {
         "{} bytes; {applied} topics of 100 partitions were created meanwhile",
         image.len()
     );
-    print("snapshot build", took.as_secs_f64(), "s", 10.0);
+    print("image built in memory", took.as_secs_f64(), "s", 10.0);
     let longest = run.longest.as_secs_f64() * 1e3;
     print("longest apply during the build", longest, "ms", 50.0);
 
     let started = Instant::now();
     let restored = run.machine.restore(&mut image.as_slice()).unwrap();
-    print("restore", started.elapsed().as_secs_f64(), "s", 10.0);
+    print(
+        "image restored from memory",
+        started.elapsed().as_secs_f64(),
+        "s",
+        10.0,
+    );
     print(
         "peak memory with both states and the image",
         memory("VmHWM:") / 1e6,
         "MB",
         1_500.0,
     );
-    assert_ne!(restored.hash(), 0);
+    assert_eq!(restored.hash(), hash);
 
     run.longest = Duration::ZERO;
     let fenced = run

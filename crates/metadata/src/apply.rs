@@ -91,6 +91,11 @@ pub(crate) fn apply(
             claims,
         } => partitions::recover(state, index, partition, partition_epoch, &claims),
         Command::ElectUnclean { partition } => partitions::elect_unclean(state, index, partition),
+        Command::ElectLongest {
+            partition,
+            partition_epoch,
+            claims,
+        } => partitions::elect_longest(state, index, partition, partition_epoch, &claims),
         Command::RemoveBroker {
             broker,
             node_epoch,
@@ -99,6 +104,7 @@ pub(crate) fn apply(
         Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change),
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
+        Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),
     }
 }
 

@@ -60,6 +60,16 @@ impl TopicChange {
     }
 }
 
+/// What is to happen to one topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TopicAction {
+    /// It is deleted, with all its records.
+    Delete,
+    /// Its settings change.
+    Alter(TopicChange),
+}
+
 /// A change of the cluster metadata.
 ///
 /// A command carries the epochs on which it builds and is checked against them when it is applied;
@@ -130,7 +140,7 @@ pub enum Command {
         /// By what the replicas were chosen; `None` if the creator named them.
         placement: Option<TopicPlacement>,
     },
-    /// Deletes a topic.
+    /// Deletes whatever topic has the name: of the first level, where [`Command::Topic`] is not known yet.
     DeleteTopic {
         /// Its name.
         name: TopicName,
@@ -181,7 +191,7 @@ pub enum Command {
         /// The operator knows that records will be lost, or that they are lost already.
         accept_loss: bool,
     },
-    /// Changes settings of a topic.
+    /// Changes settings of whatever topic has the name: as [`Command::DeleteTopic`].
     AlterTopic {
         /// Its name.
         name: TopicName,
@@ -192,17 +202,47 @@ pub enum Command {
     Place(PlacementCommand),
     /// Which commands the cluster may use.
     Level(LevelCommand),
+    /// Does something to a topic, and nothing to another one that has got its name since: a command may be
+    /// proposed once more long after it was made.
+    Topic {
+        /// Its name.
+        name: TopicName,
+        /// Its id.
+        id: TopicId,
+        /// What is to happen.
+        action: TopicAction,
+    },
+    /// As [`Command::ElectUnclean`], but the longest log among the claims leads (KIP-966, unclean recovery):
+    /// never a damaged one, and as few records are lost as can be.
+    ElectLongest {
+        /// The partition.
+        partition: PartitionId,
+        /// The partition's record on which the claims build.
+        partition_epoch: PartitionEpoch,
+        /// One claim for each active replica whose log is sound.
+        claims: Vec<ReplicaClaim>,
+    },
 }
 
 impl Command {
+    /// What has `action` done to a topic at the active `level`.
+    pub fn for_topic(
+        level: MetadataLevel,
+        name: TopicName,
+        id: TopicId,
+        action: TopicAction,
+    ) -> Self {
+        match action {
+            _ if level >= MetadataLevel::SECOND => Self::Topic { name, id, action },
+            TopicAction::Delete => Self::DeleteTopic { name },
+            TopicAction::Alter(change) => Self::AlterTopic { name, change },
+        }
+    }
+
     /// The least active level at which the command may be proposed and is applied. Exhaustive on purpose,
     /// down to the enums within: a new command, or a new variant in one, is of a new level.
     pub fn level(&self) -> MetadataLevel {
         match self {
-            #[cfg(any(test, feature = "test-util"))]
-            Self::DeleteTopic { name } if name.as_str() == crate::levels::TOPIC_OF_LEVEL_2 => {
-                MetadataLevel::new(2)
-            }
             Self::FormCluster { .. }
             | Self::RegisterBroker { .. }
             | Self::UnfenceBroker { .. }
@@ -213,10 +253,13 @@ impl Command {
             | Self::RecoverPartition { .. }
             | Self::ElectUnclean { .. }
             | Self::RemoveBroker { .. } => MetadataLevel::FIRST,
+            Self::ElectLongest { .. } => MetadataLevel::SECOND,
             Self::CreateTopic { durability, .. } => level_of_durability(*durability),
-            Self::AlterTopic { change, .. } => change
-                .durability
-                .map_or(MetadataLevel::FIRST, level_of_durability),
+            Self::AlterTopic { change, .. } => level_of_change(change),
+            Self::Topic { action, .. } => MetadataLevel::SECOND.max(match action {
+                TopicAction::Delete => MetadataLevel::FIRST,
+                TopicAction::Alter(change) => level_of_change(change),
+            }),
             Self::AlterPartitions { proposals, .. } => proposals
                 .iter()
                 .map(|proposal| level_of_recovery(proposal.recovery))
@@ -235,6 +278,11 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         wire::decode(COMMAND_VERSION, bytes, limits::MAX_COMMAND_BYTES)
     }
+}
+
+fn level_of_change(change: &TopicChange) -> MetadataLevel {
+    let durability = change.durability;
+    durability.map_or(MetadataLevel::FIRST, level_of_durability)
 }
 
 const fn level_of_durability(durability: Durability) -> MetadataLevel {

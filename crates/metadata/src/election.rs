@@ -77,6 +77,15 @@ pub(crate) fn change_settings(
     new
 }
 
+/// Where records count from now on before they are on stable storage, the leader must not count what a follower
+/// has that does not know so: after a power loss that one would take its log for whole. So its fetches end with
+/// the leader epoch, and those of the next one tell that it has the new setting.
+pub(crate) fn begin_laxer(old: &PartitionState, new: &mut PartitionState) {
+    if (old.durability, new.durability) == (Durability::Fsync, Durability::Replicated) {
+        new.leader_epoch = old.leader_epoch.next().unwrap_or(old.leader_epoch);
+    }
+}
+
 /// The partition with other replicas and min ISR. Whoever is in sync and stays, stays in sync; a leader that
 /// goes is replaced by the first member of the ISR. The caller has made sure that enough members stay, and
 /// that the ISR is no more or less too small than it was, or all of the replicas.

@@ -21,6 +21,10 @@ pub struct MetadataLevel(u16);
 impl MetadataLevel {
     /// The level that every cluster begins with.
     pub const FIRST: Self = Self(1);
+    /// Topics are deleted and changed by their id ([`crate::Command::Topic`]), a topic that becomes
+    /// `durability=replicated` begins a new leader epoch, removed brokers do not count against the most
+    /// that there may be, and an unclean election looks at the logs ([`crate::Command::ElectLongest`]).
+    pub const SECOND: Self = Self(2);
 
     /// The level of this number.
     pub const fn new(level: u16) -> Self {
@@ -58,7 +62,7 @@ impl LevelRange {
     /// What this build understands.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::FIRST,
+        max: MetadataLevel::SECOND,
     };
 
     /// Whether the level is in the range.
@@ -156,11 +160,6 @@ impl LevelCommand {
         }
     }
 }
-
-/// A name of which the deletion of a topic counts as a command of the second level: there is none yet by
-/// which the gate could be tried.
-#[cfg(any(test, feature = "test-util"))]
-pub const TOPIC_OF_LEVEL_2: &str = "rivven.test.level-2";
 
 /// Refuses what needs a level that is not active yet.
 pub(crate) fn check(needed: MetadataLevel, active: MetadataLevel) -> Result<(), Rejection> {

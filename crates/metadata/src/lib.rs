@@ -52,9 +52,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Command, ReplicaClaim, TopicChange};
-#[cfg(any(test, feature = "test-util"))]
-pub use levels::TOPIC_OF_LEVEL_2;
+pub use command::{Command, ReplicaClaim, TopicAction, TopicChange};
 pub use levels::{LevelCommand, LevelRange, MetadataLevel, Registration};
 pub use machine::{MetadataStateMachine, Publisher};
 pub use placement::{

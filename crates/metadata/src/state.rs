@@ -205,7 +205,7 @@ impl ClusterState {
 
     /// The leaderless partitions for which nobody is left whose return would elect a leader: they
     /// need [`crate::Command::RecoverPartition`]. Without those of which a member of the last ISR came
-    /// back with another disk: no claims recover them, only [`crate::Command::ElectUnclean`].
+    /// back with another disk: no claims recover them, only an unclean election.
     pub fn needing_recovery(&self) -> impl Iterator<Item = &PartitionState> {
         self.leaderless()
             .filter(|partition| partition.elr.is_empty())

@@ -161,16 +161,22 @@ pub struct RaftLimits {
     pub snapshot_min_log_bytes: u64,
     /// Entries kept behind a snapshot for followers that lag.
     pub logs_kept_behind_snapshot: u64,
+    /// About how many bytes of them at most, in bytes: long entries are kept in smaller number.
+    pub log_bytes_kept_behind_snapshot: u64,
     /// Entries that are purged at once; fewer wait for the next snapshot.
     pub purge_batch_entries: u64,
-    /// Greatest snapshot that is accepted from a peer or written, in bytes.
+    /// Greatest snapshot that is accepted from a peer or written, in bytes. By default the disk is the only
+    /// limit: a state that has outgrown this one could never be rid of its log again.
     pub max_snapshot_bytes: u64,
     /// Bytes per chunk of a snapshot in transfer.
     pub snapshot_chunk_bytes: usize,
+    /// Most bytes per second with which a snapshot is sent to one peer: it shares the network and both disks with
+    /// the writes of the group. 0 is no limit.
+    pub snapshot_bytes_per_second: u64,
     /// Deadline of one snapshot transfer.
     pub install_snapshot_timeout: Duration,
-    /// Most bytes of writes that wait in the journal, up to 1 MiB, until they are moved into the database
-    /// together. More of them make the writes that have to wait for that wait longer; 0 moves each at once.
+    /// Most bytes of writes that each half of the journal takes, up to 512 KiB, before they are moved into the
+    /// database together, while the other half takes more; 0 moves each at once.
     pub journal_bytes: usize,
     /// Restarts of a failed Raft core within a minute before the node gives up.
     pub max_restarts_per_minute: u32,
@@ -185,11 +191,13 @@ impl Default for RaftLimits {
             max_append_bytes: 1024 * 1024,
             snapshot_min_log_bytes: 64 * 1024 * 1024,
             logs_kept_behind_snapshot: 100_000,
+            log_bytes_kept_behind_snapshot: 256 * 1024 * 1024,
             purge_batch_entries: 256,
-            max_snapshot_bytes: 8 * 1024 * 1024 * 1024,
-            snapshot_chunk_bytes: 1024 * 1024,
+            max_snapshot_bytes: u64::MAX,
+            snapshot_chunk_bytes: 256 * 1024,
+            snapshot_bytes_per_second: 32 * 1024 * 1024,
             install_snapshot_timeout: Duration::from_secs(60),
-            journal_bytes: 128 * 1024,
+            journal_bytes: 512 * 1024,
             max_restarts_per_minute: 3,
         }
     }

@@ -15,12 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::backend::VfsBackend;
 use crate::error::RaftStoreError;
+use crate::terms::TermEnds;
 use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, VoteRecord, entry_bytes};
 
 /// Version byte of every record.
 const RECORD_VERSION: u8 = 1;
-/// Format of the database as a whole. Since 2 the newest changes are in the journal beside it.
-const FORMAT: u32 = 2;
+/// Format of the database as a whole. Since 2 the newest changes are in the journal beside it, since 3 in either
+/// half of that.
+const FORMAT: u32 = 3;
+/// The oldest format that is understood, and raised when it is opened.
+const OLDEST_FORMAT: u32 = 2;
 /// Longest record: a command of the greatest length and its envelope.
 const MAX_RECORD_BYTES: usize = limits::MAX_COMMAND_BYTES + 64 * 1024;
 /// Memory that redb may use for pages; recent entries are served from the tail cache instead.
@@ -82,6 +86,7 @@ pub(crate) struct Stored {
     /// The newest entries, for the tail cache.
     pub(crate) tail: Vec<Entry>,
     pub(crate) last: Option<LogId>,
+    pub(crate) terms: TermEnds,
     /// The least index that the log holds.
     pub(crate) begin: u64,
     /// Bytes of the entries above the snapshot.
@@ -255,16 +260,27 @@ impl Db {
         &self.path
     }
 
-    /// Says that there is a journal from now on. A build that would overlook it cannot open the database any more.
-    pub(crate) fn begin_journal(&self, incarnation: Incarnation) -> Result<(), RaftStoreError> {
+    /// Says that there is a journal from now on.
+    pub(crate) fn begin_journal(&self) -> Result<(), RaftStoreError> {
+        self.transaction(|txn| {
+            let mut meta = txn.open_table(META).map_err(redb::Error::from)?;
+            self.put_meta(&mut meta, KEY_SETTLED, &0_u64)
+        })
+    }
+
+    /// Says that this build writes here from now on. One that would overlook a part of the journal cannot open
+    /// the database any more.
+    pub(crate) fn raise_format(&self, incarnation: Incarnation) -> Result<(), RaftStoreError> {
+        if self.store()?.is_some_and(|store| store.format == FORMAT) {
+            return Ok(());
+        }
         let store = StoreRecord {
             format: FORMAT,
             incarnation,
         };
         self.transaction(|txn| {
             let mut meta = txn.open_table(META).map_err(redb::Error::from)?;
-            self.put_meta(&mut meta, KEY_STORE, &store)?;
-            self.put_meta(&mut meta, KEY_SETTLED, &0_u64)
+            self.put_meta(&mut meta, KEY_STORE, &store)
         })
     }
 
@@ -278,8 +294,7 @@ impl Db {
         self.get_meta(&meta, KEY_SETTLED)
     }
 
-    /// The incarnation whose database this is; `None` if it holds nothing at all.
-    pub(crate) fn incarnation(&self) -> Result<Option<Incarnation>, RaftStoreError> {
+    fn store(&self) -> Result<Option<StoreRecord>, RaftStoreError> {
         let txn = self
             .database
             .begin_read()
@@ -289,7 +304,12 @@ impl Db {
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
             Err(error) => return Err(self.failed("read", error)),
         };
-        let Some(store) = self.get_meta::<StoreRecord>(&meta, KEY_STORE)? else {
+        self.get_meta(&meta, KEY_STORE)
+    }
+
+    /// The incarnation whose database this is; `None` if it holds nothing at all.
+    pub(crate) fn incarnation(&self) -> Result<Option<Incarnation>, RaftStoreError> {
+        let Some(store) = self.store()? else {
             return Ok(None);
         };
         if store.format > FORMAT {
@@ -299,11 +319,11 @@ impl Db {
                 supported: FORMAT,
             });
         }
-        if store.format < FORMAT {
+        if store.format < OLDEST_FORMAT {
             return Err(RaftStoreError::FormatTooOld {
                 path: self.path.clone(),
                 found: store.format,
-                oldest: FORMAT,
+                oldest: OLDEST_FORMAT,
             });
         }
         Ok(Some(store.incarnation))
@@ -339,6 +359,7 @@ impl Db {
             let entry = self.entry(key.value().1, value.value())?;
             self.check_order(last, entry.log_id)?;
             last = Some(entry.log_id);
+            stored.terms.append(entry.log_id);
             if !std::mem::replace(&mut seen, true) {
                 stored.begin = entry.log_id.index;
             }

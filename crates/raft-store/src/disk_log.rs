@@ -16,9 +16,9 @@ const FRAME_VERSION: u8 = 1;
 pub(crate) struct DiskLog {
     db: SharedDb,
     journal: Journal,
-    journal_bytes: usize,
-    /// What is in the journal and not in the database yet, in order.
-    unsettled: Vec<Change>,
+    half_bytes: usize,
+    /// What the half of the journal holds that is written, in order.
+    fresh: Vec<Change>,
 }
 
 /// Moves into the database what only its journal holds. The journal itself stays as it is.
@@ -45,56 +45,67 @@ pub(crate) fn replay(
 }
 
 impl DiskLog {
-    /// Opens the log of a database, which has everything when this returns. Of the journal, which is made if
-    /// there is none yet, at most `journal_bytes` are used.
+    /// Opens the log of a database, which has everything when this returns. Of each half of the journal, which
+    /// is made if there is none yet, at most `half_bytes` are used.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         db: Db,
         incarnation: Incarnation,
-        journal_bytes: usize,
+        half_bytes: usize,
     ) -> Result<Self, RaftStoreError> {
         if db.settled()?.is_none() {
             Journal::create(vfs, db.path())?;
-            db.begin_journal(incarnation)?;
+            db.begin_journal()?;
         }
         let journal = replay(vfs, &db, incarnation, OpenMode::ReadWrite)?;
+        db.raise_format(incarnation)?;
         Ok(Self {
             db: Arc::new(db),
             journal,
-            journal_bytes,
-            unsettled: Vec::new(),
+            half_bytes,
+            fresh: Vec::new(),
         })
     }
 
-    /// The database, for readers. It lacks what is not settled.
+    /// The database, for readers. It lacks what is in the journal alone.
     pub(crate) const fn db(&self) -> &SharedDb {
         &self.db
     }
 
-    /// Whether the database has everything.
-    pub(crate) const fn is_settled(&self) -> bool {
-        self.unsettled.is_empty()
+    /// Whether nothing was written since the last [`DiskLog::turn`].
+    pub(crate) const fn is_fresh(&self) -> bool {
+        self.fresh.is_empty()
     }
 
-    /// Makes changes durable, all or none of them. When the journal is full they go into the database, with
-    /// everything that waits there.
-    pub(crate) fn write(&mut self, changes: Vec<Change>) -> Result<(), RaftStoreError> {
+    /// Makes changes durable in the journal, all or none of them. Gives them back if this half has no room
+    /// for them.
+    pub(crate) fn write(
+        &mut self,
+        changes: Vec<Change>,
+    ) -> Result<Option<Vec<Change>>, RaftStoreError> {
         let frame = wire::encode(FRAME_VERSION, &changes, usize::MAX)
             .map_err(|e| RaftStoreError::corrupt(self.journal.path(), "change", e))?;
-        self.unsettled.extend(changes);
-        if self.journal.append(&frame, self.journal_bytes)? {
-            return Ok(());
+        if !self.journal.append(&frame, self.half_bytes)? {
+            return Ok(Some(changes));
         }
-        self.settle()
+        self.fresh.extend(changes);
+        Ok(None)
     }
 
-    /// Moves everything into the database, in one transaction, and begins the journal anew.
-    pub(crate) fn settle(&mut self) -> Result<(), RaftStoreError> {
-        if !self.unsettled.is_empty() {
-            self.db.commit(&self.unsettled, self.journal.last())?;
-            self.unsettled.clear();
-            self.journal.restart();
-        }
-        Ok(())
+    /// Goes on in the other half, which must have been moved into the database. What this one holds is to be
+    /// moved next.
+    pub(crate) fn turn(&mut self) -> Vec<Change> {
+        self.journal.turn();
+        std::mem::take(&mut self.fresh)
+    }
+
+    /// The number of the last frame.
+    pub(crate) const fn last_frame(&self) -> u64 {
+        self.journal.last()
+    }
+
+    /// Puts changes into the database, which must have everything before them.
+    pub(crate) fn commit(&self, changes: &[Change]) -> Result<(), RaftStoreError> {
+        self.db.commit(changes, self.journal.last())
     }
 }

@@ -1,4 +1,5 @@
-//! The decoders of what peers send, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
+//! The decoders of what peers send, for a fuzzer that feeds them anything, and a way to make a core panic.
+//! Only with feature `fuzzing`.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -7,6 +8,7 @@ use rivven_core_types::{Address, NodeName, wire};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::handle::RaftHandle;
 use crate::messages::{
     AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage,
     VERSION, VoteAnswer, VoteMessage, decode_entries, encode_entries,
@@ -15,6 +17,15 @@ use crate::types::{
     Command, Entry, LastMembership, LastMembershipRecord, LogId, LogIdRecord, Membership, PeerNode,
     VoteRecord,
 };
+
+/// Has the running core panic between its next commit and the apply, as in openraft's ticket 2116; `false` if
+/// none runs.
+pub fn panic_at_next_commit(raft: &RaftHandle) -> bool {
+    let running = raft.instance();
+    running
+        .map(|core| core.store.log.panic_at_next_commit())
+        .is_ok()
+}
 
 /// How many kinds of messages there are.
 pub const KINDS: u8 = 9;

@@ -79,6 +79,11 @@ impl RaftHandle {
         self.shared.members_and_leadership().1
     }
 
+    /// The current term.
+    pub fn term(&self) -> Term {
+        self.shared.term()
+    }
+
     /// The leader and its term, as far as this node knows.
     pub fn leader(&self) -> Option<(NodeName, Term)> {
         let status = self.status();
@@ -105,7 +110,7 @@ impl RaftHandle {
         self.shared.members_and_leadership().0
     }
 
-    fn instance(&self) -> Result<Arc<Instance>, String> {
+    pub(crate) fn instance(&self) -> Result<Arc<Instance>, String> {
         self.shared.instance.load_full().ok_or_else(|| {
             let status = self.shared.status.borrow();
             let failure = status.failure.clone();
@@ -207,6 +212,10 @@ impl RaftHandle {
         let id = voter
             .ok_or_else(|| RaftStoreError::UnknownMember(to.clone()))?
             .raft_id;
+        if id.get() == self.shared.context.raft_id() {
+            // openraft would take no more writes and wait for an election that nobody else can win.
+            return Ok(());
+        }
         let transfer = async { instance.raft.trigger().transfer_leader(id.get()).await };
         let transfer = async { timeout(LOCAL_DEADLINE, transfer).await };
         match self.enter(transfer).await {

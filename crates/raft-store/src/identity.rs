@@ -113,6 +113,19 @@ impl Identity {
         Self::load(vfs, &data_dir.join(FILE_NAME))
     }
 
+    /// The cluster that `data_dir` belongs to now, if it has an identity and has joined one.
+    pub(crate) fn cluster_of(
+        vfs: &Arc<dyn Vfs>,
+        data_dir: &Path,
+    ) -> Result<Option<ClusterId>, RaftStoreError> {
+        let path = data_dir.join(FILE_NAME);
+        let exists = vfs.exists(&path);
+        if !exists.map_err(RaftStoreError::io("look for", &path))? {
+            return Ok(None);
+        }
+        Ok(Self::load(vfs, &path)?.cluster_id)
+    }
+
     /// Sets the cluster, durably. Setting the same one again does nothing.
     ///
     /// # Errors

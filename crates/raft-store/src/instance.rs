@@ -150,7 +150,7 @@ impl Context {
             self.group(),
             limits.max_snapshot_bytes,
         )?;
-        let mut log = self.open_log()?;
+        let log = self.open_log()?;
         let mut stored = log.db().load(limits.tail_cache_bytes)?;
         let covered = stored.snapshot.map_or(0, |s| s.last.index + 1);
         if stored.purged.is_some_and(|purged| purged.index >= covered) {
@@ -171,11 +171,10 @@ impl Context {
                     );
                     observe::snapshot_fallback(self.group());
                     let core = self.restore(&dir, previous)?;
-                    log.write(vec![Change::Snapshot {
+                    log.commit(&[Change::Snapshot {
                         newest: previous,
                         previous: None,
                     }])?;
-                    log.settle()?;
                     stored = log.db().load(limits.tail_cache_bytes)?;
                     core
                 }
@@ -233,13 +232,13 @@ impl Context {
         let db = Arc::clone(disk.db());
         let memory = Arc::new(Mutex::new(Memory::new(stored, limits.tail_cache_bytes)));
         let (queue, receiver) = mpsc::channel(limits.max_queued_writes);
-        let writer = Writer::new(disk, Arc::clone(&memory), self.group());
+        let settler = Worker::spawn(io, "raft-settle", Arc::clone(&db));
+        let writer = Writer::new(disk, settler, Arc::clone(&memory), self.group());
         io.spawn("raft-log", Box::pin(carry(writer.run(receiver))));
         let reader = Worker::spawn(io, "raft-read", db);
         let log = LogStore::new(memory, queue, reader, limits.max_append_bytes);
-        let cluster = guard(&self.identity).cluster_id;
         let prototype = Arc::clone(&self.prototype);
-        let machine = Machine::new(core, prototype, dir, files.clone(), log.clone(), cluster);
+        let machine = Machine::new(core, prototype, dir, files.clone(), log.clone());
         Ok(Store {
             log,
             machine,
@@ -264,6 +263,7 @@ impl Context {
             dir: store.machine.dir().clone(),
             files: store.files.clone(),
             chunk_bytes: limits.snapshot_chunk_bytes,
+            bytes_per_second: limits.snapshot_bytes_per_second,
             append_deadline: promise,
             chunk_deadline: CHUNK_DEADLINE,
             install_deadline: limits.install_snapshot_timeout,

@@ -67,6 +67,7 @@ mod snapshot;
 mod status;
 mod supervisor;
 mod tail;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod types;

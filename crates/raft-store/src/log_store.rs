@@ -3,7 +3,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, Range, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::db::{Change, SharedDb, SnapshotRecord, Stored};
 use crate::error::RaftStoreError;
 use crate::runtime::RaftInstant;
 use crate::tail::Tail;
-use crate::types::{Entry, EntryRecord, LogId, TypeConfig, Vote};
+use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, TypeConfig, Vote};
 use crate::worker::Worker;
 use crate::writer::{Done, Op};
 
@@ -30,6 +30,8 @@ pub(crate) struct Memory {
     pub(crate) tail: Tail,
     vote: Option<Vote>,
     committed: Option<LogId>,
+    /// Whether the writer has not been told of that yet.
+    is_committed_news: bool,
     /// Bytes appended since the newest snapshot was frozen.
     log_bytes: u64,
     snapshot: Option<SnapshotRecord>,
@@ -38,6 +40,8 @@ pub(crate) struct Memory {
     waiting: Option<(u64, RaftInstant)>,
     /// Set once the writer has failed: the store is given up (fail-stop).
     pub(crate) failed: Option<String>,
+    #[cfg(any(test, feature = "fuzzing"))]
+    panics_at_commit: bool,
 }
 
 /// A shared handle to the log of one group. Clones are the same log.
@@ -71,20 +75,36 @@ impl Memory {
         };
         let purged = stored.purged.map(LogId::from);
         Self {
-            tail: Tail::new(stored.tail, stored.begin, last, purged, tail_bytes),
+            tail: Tail::new(
+                stored.tail,
+                stored.terms,
+                stored.begin,
+                last,
+                purged,
+                tail_bytes,
+            ),
             vote: stored.vote.map(Into::into),
             committed,
+            is_committed_news: false,
             log_bytes: stored.bytes_since_snapshot,
             snapshot: stored.snapshot,
             previous: stored.previous,
             waiting: None,
             failed: None,
+            #[cfg(any(test, feature = "fuzzing"))]
+            panics_at_commit: false,
         }
     }
 
     fn asked(&mut self) {
         let (count, since) = self.waiting.unwrap_or_else(|| (0, RaftInstant::now()));
         self.waiting = Some((count + 1, since));
+    }
+
+    /// How much is committed, for the writer, if that is news.
+    fn committed_news(&mut self) -> Option<LogIdRecord> {
+        let is_news = std::mem::take(&mut self.is_committed_news);
+        self.committed.filter(|_| is_news).map(Into::into)
     }
 
     /// The writer is through with `count` operations that it took at `taken`; whatever else waits came
@@ -120,6 +140,12 @@ impl LogStore {
         self.memory().failed.clone()
     }
 
+    /// Has the core panic in its next `SaveCommittedAndApply`, one line before that of openraft's ticket 2116.
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn panic_at_next_commit(&self) {
+        self.memory().panics_at_commit = true;
+    }
+
     /// Whether there is, or ever was, an entry.
     pub(crate) fn is_blank(&self) -> bool {
         self.memory().tail.last().is_none()
@@ -142,9 +168,12 @@ impl LogStore {
         // Whoever gives up here has not asked yet: what was counted and never sent would look like a
         // disk that stands still for ever.
         let permit = self.queue.reserve().await.map_err(|_| gone())?;
-        self.memory().asked();
+        // Sent under the lock: what is committed must not overtake a truncation that was queued before it.
+        let mut memory = self.memory();
+        memory.asked();
         permit.send(Op::Write {
             change,
+            committed: memory.committed_news(),
             done,
             generation,
         });
@@ -164,13 +193,14 @@ impl LogStore {
 
     /// Records a snapshot whose file is durable. `log_bytes` is what
     /// [`LogStore::bytes_since_snapshot`] said when its state was frozen. `keeps_log` says that the log
-    /// goes on behind it, so that the snapshot before it stays of use. Returns those that are of no use any
-    /// more: this one itself, when a later one has come in meanwhile.
+    /// goes on behind it, so that the snapshot before it stays of use, if it `is_sound`. Returns those that are
+    /// of no use any more: this one itself, when a later one has come in meanwhile.
     pub(crate) async fn record_snapshot(
         &self,
         newest: SnapshotRecord,
         log_bytes: u64,
         keeps_log: bool,
+        is_sound: impl Fn(&SnapshotRecord) -> bool,
     ) -> io::Result<Vec<SnapshotRecord>> {
         let _turn = self.recording.lock().await;
         let older = {
@@ -186,7 +216,8 @@ impl LogStore {
         }
         let mut stale: Vec<_> = older.into_iter().flatten().collect();
         stale.retain(|old| old.last != newest.last);
-        let previous = (keeps_log && !stale.is_empty()).then(|| stale.remove(0));
+        let sound = stale.iter().position(is_sound).filter(|_| keeps_log);
+        let previous = sound.map(|at| stale.remove(at));
         let change = Change::Snapshot { newest, previous };
         self.write_durably(Some(change)).await?;
         let mut memory = self.memory();
@@ -199,8 +230,10 @@ impl LogStore {
     /// Writes what is queued, ends both loops and closes the database.
     pub(crate) async fn close(&self) {
         self.reader.close().await;
-        let (tx, rx) = oneshot::channel();
-        if self.queue.send(Op::Close(tx)).await.is_ok() {
+        let (done, rx) = oneshot::channel();
+        let committed = self.memory().committed_news();
+        let close = Op::Close { committed, done };
+        if self.queue.send(close).await.is_ok() {
             rx.await.unwrap_or_default();
         }
     }
@@ -280,6 +313,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start..end, self.max_append_bytes).await
     }
 
+    async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
+        Ok(self.memory().tail.terms().within(&range))
+    }
+
     /// In chunks, so that catching up never holds the whole log in memory.
     async fn entries_stream<RB>(
         &mut self,
@@ -335,15 +372,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Only queued: the writer saves it with the next batch, never by an fsync of its own. In the
-    /// queue it stands behind the entries it speaks of, so it is never ahead of the durable log.
+    /// Goes to the writer with the next operation, behind the entries it speaks of: it wakes nobody, and costs
+    /// no fsync of its own.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.memory().committed = committed;
-        let Some(committed) = committed else {
-            return Ok(());
-        };
-        self.queue(Some(Change::Committed(committed.into())), Done::Nothing)
-            .await
+        let mut memory = self.memory();
+        memory.committed = committed;
+        memory.is_committed_news = true;
+        #[cfg(any(test, feature = "fuzzing"))]
+        assert!(!memory.panics_at_commit, "injected");
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {

@@ -1,23 +1,27 @@
 //! openraft's state machine over the [`StateMachine`] port.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
-use rivven_core_types::{ClusterId, CommittedEntry, FrozenState, LogIndex, StateMachine, Term};
+use rivven_core_types::{CommittedEntry, FrozenState, LogIndex, StateMachine, Term};
 
 use crate::db::SnapshotRecord;
 use crate::error::RaftStoreError;
 use crate::log_store::LogStore;
+use crate::observe;
 use crate::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
-use crate::types::{Applied, LastMembership, LogId, SnapshotMeta, TypeConfig};
+use crate::types::{Applied, LastMembership, LogId, SnapshotMeta, TypeConfig, entry_bytes};
 use crate::worker::Worker;
 
 /// Most entries that are applied under one lock.
 const APPLY_CHUNK_ENTRIES: usize = 256;
+/// About how many bytes of them are applied without a pause.
+const APPLY_BYTES: usize = 128 * 1024;
 
 pub(crate) type MachineSnapshot = Snapshot<
     openraft::vote::leader_id_std::CommittedLeaderId<u64>,
@@ -50,7 +54,6 @@ pub(crate) struct Machine {
     dir: SnapshotDir,
     files: Worker<()>,
     log: LogStore,
-    cluster: Option<ClusterId>,
 }
 
 pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -75,6 +78,19 @@ impl Core {
             closed: false,
             stopped: None,
         }
+    }
+
+    /// The newest snapshot, or one of nothing.
+    fn held_snapshot(&self) -> MachineSnapshot {
+        let held = self.snapshot.clone();
+        let (meta, snapshot) = held.unwrap_or_else(|| {
+            let nothing = SnapshotFile {
+                path: PathBuf::new(),
+                bytes: 0,
+            };
+            (SnapshotMeta::default(), nothing)
+        });
+        Snapshot { meta, snapshot }
     }
 
     /// Gives this state up for a reason that a new core over the same log would meet again.
@@ -138,7 +154,6 @@ impl Machine {
         dir: SnapshotDir,
         files: Worker<()>,
         log: LogStore,
-        cluster: Option<ClusterId>,
     ) -> Self {
         Self {
             core: Arc::new(Mutex::new(core)),
@@ -146,7 +161,6 @@ impl Machine {
             dir,
             files,
             log,
-            cluster,
         }
     }
 
@@ -171,6 +185,14 @@ impl Machine {
         )
     }
 
+    /// Whether this is the newest snapshot.
+    pub(crate) fn holds(&self, path: &Path) -> bool {
+        let core = guard(&self.core);
+        core.snapshot
+            .as_ref()
+            .is_some_and(|(_, file)| file.path == path)
+    }
+
     pub(crate) const fn dir(&self) -> &SnapshotDir {
         &self.dir
     }
@@ -179,28 +201,24 @@ impl Machine {
         &self.files
     }
 
-    /// Publishes a durable temporary file and records it. Returns it with the older ones that are of
-    /// no use any more.
-    async fn adopt(
+    /// Records a published file. Returns the older ones that are of no use any more.
+    async fn record(
         &self,
         meta: &SnapshotMeta,
-        file: SnapshotFile,
+        file: &SnapshotFile,
         log_bytes: u64,
         keeps_log: bool,
-    ) -> io::Result<(SnapshotFile, Vec<SnapshotRecord>)> {
-        let last = meta.last_log_id.map(Into::into);
-        let dir = self.dir.clone();
-        let file = self.files.run(move |()| dir.publish(&file, last)).await?;
-        let file = file.map_err(RaftStoreError::into_io)?;
-        if let Some(last) = last {
+    ) -> io::Result<Vec<SnapshotRecord>> {
+        if let Some(last) = meta.last_log_id.map(Into::into) {
             let record = SnapshotRecord {
                 last,
                 bytes: file.bytes,
             };
-            let stale = self.log.record_snapshot(record, log_bytes, keeps_log);
-            return Ok((file, stale.await?));
+            let is_sound = |older: &SnapshotRecord| !self.dir.is_damaged(older.last);
+            let stale = (self.log).record_snapshot(record, log_bytes, keeps_log, is_sound);
+            return stale.await;
         }
-        Ok((file, Vec::new()))
+        Ok(Vec::new())
     }
 
     /// Removes older files. Only space is at stake, so a failure is logged; the next start removes
@@ -244,20 +262,31 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<MachineSnapshot> {
         let machine = &self.machine;
-        let header = SnapshotHeader {
-            group: machine.dir.group().get(),
-            cluster: machine.cluster.map(|id| *id.as_bytes()),
-            last: self.meta.last_log_id.map(Into::into),
-            membership: (&self.meta.last_membership).into(),
-        };
         let (dir, state) = (machine.dir.clone(), Arc::clone(&self.state));
-        let written = machine
-            .files
-            .run(move |()| dir.write(&header, &*state))
-            .await?;
-        let file = written.map_err(RaftStoreError::into_io)?;
-        let adopted = machine.adopt(&self.meta, file, self.log_bytes, true);
-        let (file, stale) = adopted.await?;
+        let meta = self.meta.clone();
+        let written = machine.files.run(move |()| {
+            let header = SnapshotHeader {
+                group: dir.group().get(),
+                cluster: dir.cluster()?.map(|id| *id.as_bytes()),
+                last: meta.last_log_id.map(Into::into),
+                membership: (&meta.last_membership).into(),
+            };
+            let file = dir.write(&header, &*state)?;
+            dir.publish(&file, header.last)
+        });
+        let written = written.await?;
+        let file = match written {
+            Ok(file) => file,
+            Err(error) => {
+                // An error here would end the core, and the next one would meet it again. Without a newer snapshot the
+                // log only stays longer; openraft takes no note of one that it has.
+                tracing::error!(group = machine.dir.group().get(), %error, "no snapshot can be written");
+                observe::snapshot_failure(machine.dir.group());
+                return Ok(guard(&machine.core).held_snapshot());
+            }
+        };
+        let recorded = machine.record(&self.meta, &file, self.log_bytes, true);
+        let stale = recorded.await?;
         {
             let mut core = guard(&machine.core);
             let held = core.snapshot.as_ref().map(|(held, _)| held.last_log_id);
@@ -288,9 +317,24 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
         let mut chunks = entries.ready_chunks(APPLY_CHUNK_ENTRIES);
+        let mut bytes = 0;
         while let Some(chunk) = chunks.next().await {
-            let mut chunk = chunk.into_iter().collect::<io::Result<Vec<_>>>()?;
-            guard(&self.core).apply(&mut chunk)?;
+            let mut part = Vec::new();
+            for entry in chunk {
+                let entry = entry?;
+                bytes += entry_bytes(&entry.0);
+                part.push(entry);
+                if bytes >= APPLY_BYTES {
+                    guard(&self.core).apply(&mut part)?;
+                    bytes = 0;
+                    // After a restart there may be a long log, all of it in memory: without a pause nothing else on
+                    // this thread would have its turn, the heartbeats of the other group among it.
+                    tokio::task::yield_now().await;
+                }
+            }
+            if !part.is_empty() {
+                guard(&self.core).apply(&mut part)?;
+            }
         }
         Ok(())
     }
@@ -333,7 +377,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
         let log_bytes = self.log.bytes_since_snapshot().0;
         // What of the log lies behind it need not be what led to it, and goes.
-        let (file, stale) = self.adopt(meta, snapshot, log_bytes, false).await?;
+        let (dir, last) = (self.dir.clone(), meta.last_log_id.map(Into::into));
+        let published = self.files.run(move |()| dir.publish(&snapshot, last));
+        let file = published.await?.map_err(RaftStoreError::into_io)?;
+        let stale = self.record(meta, &file, log_bytes, false).await?;
         {
             let mut core = guard(&self.core);
             if core.closed {

@@ -50,6 +50,8 @@ pub(crate) struct Network {
     pub(crate) dir: SnapshotDir,
     pub(crate) files: Worker<()>,
     pub(crate) chunk_bytes: usize,
+    /// Of a snapshot; 0 is no limit.
+    pub(crate) bytes_per_second: u64,
     /// How long a request that carries entries may take: the peer answers after its fsync, which may
     /// well exceed the heartbeat interval that openraft offers.
     pub(crate) append_deadline: Duration,
@@ -239,10 +241,18 @@ impl Peer {
         };
         let mut failures = 0;
         loop {
-            let bytes = self
-                .read_chunk(snapshot.snapshot.clone(), message.offset)
-                .await?;
-            match self.send_chunk(&message, bytes).await {
+            let bytes = match self.read_chunk(&snapshot.snapshot, message.offset).await {
+                Ok(bytes) => bytes,
+                Err(error) => {
+                    self.look_for_damage(&snapshot.snapshot).await;
+                    return Err(error);
+                }
+            };
+            let is_last = message.offset + bytes.len() as u64 >= message.total;
+            let micros =
+                (bytes.len() as u64 * 1_000_000).checked_div(self.network.bytes_per_second);
+            let next_turn = RaftInstant::after(Duration::from_micros(micros.unwrap_or(0)));
+            match self.send_chunk(&message, bytes, is_last).await {
                 Ok(SnapshotAnswer::Installed(vote)) => {
                     return Ok(SnapshotResponse::new(vote.into()));
                 }
@@ -251,6 +261,9 @@ impl Peer {
                         failures = 0;
                     }
                     message.offset = next;
+                    if !next_turn.left().is_zero() {
+                        sleep(next_turn.left()).await;
+                    }
                 }
                 Ok(SnapshotAnswer::Continue { next }) => {
                     let text = format!("the peer wants byte {next} of {}", message.total);
@@ -261,7 +274,13 @@ impl Peer {
                     tracing::debug!(peer = %self.name, %error, failures, "a snapshot chunk is sent again");
                     sleep(BACKOFF.0 * failures).await;
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    // With the last one the peer has judged the whole.
+                    if is_last && !is_passing(&error) {
+                        self.look_for_damage(&snapshot.snapshot).await;
+                    }
+                    return Err(error);
+                }
             }
         }
     }
@@ -270,9 +289,9 @@ impl Peer {
         &self,
         message: &SnapshotMessage,
         bytes: Bytes,
+        is_last: bool,
     ) -> Result<SnapshotAnswer, RpcError> {
         // The answer to the last one comes when the snapshot is checked and installed.
-        let is_last = message.offset + bytes.len() as u64 >= message.total;
         let call = Call {
             kind: RpcKind::RAFT_SNAPSHOT,
             lane: Lane::Bulk,
@@ -301,8 +320,14 @@ impl Peer {
         high << 32 | low
     }
 
-    async fn read_chunk(&self, file: SnapshotFile, offset: u64) -> Result<Bytes, RpcError> {
-        let dir = self.network.dir.clone();
+    async fn look_for_damage(&self, file: &SnapshotFile) {
+        let (dir, path) = (self.network.dir.clone(), file.path.clone());
+        let looked = self.network.files.run(move |()| dir.look_for_damage(&path));
+        looked.await.unwrap_or_default();
+    }
+
+    async fn read_chunk(&self, file: &SnapshotFile, offset: u64) -> Result<Bytes, RpcError> {
+        let (dir, file) = (self.network.dir.clone(), file.clone());
         let most = u64::try_from(self.network.chunk_bytes).unwrap_or(u64::MAX);
         let read = self.network.files.run(move |()| {
             let length = file.bytes.saturating_sub(offset).min(most);

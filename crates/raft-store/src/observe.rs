@@ -36,6 +36,10 @@ pub(crate) fn snapshot_fallback(group: RaftGroupId) {
     metrics::counter!("rivven_raft_snapshot_fallbacks_total", "group" => label(group)).increment(1);
 }
 
+pub(crate) fn snapshot_failure(group: RaftGroupId) {
+    metrics::counter!("rivven_raft_snapshot_failures_total", "group" => label(group)).increment(1);
+}
+
 pub(crate) fn restart(group: RaftGroupId) {
     metrics::counter!("rivven_raft_restarts_total", "group" => label(group)).increment(1);
 }

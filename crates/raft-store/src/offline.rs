@@ -12,7 +12,7 @@ use rivven_core_types::{
     Incarnation, LogIndex, NodeName, OpenMode, RaftGroupId, RaftNodeId, Term, Vfs,
 };
 
-use crate::db::{Change, Db, database_path};
+use crate::db::{Change, Db, SnapshotRecord, database_path};
 use crate::disk_log::{DiskLog, replay};
 use crate::error::RaftStoreError;
 use crate::identity::Identity;
@@ -23,8 +23,6 @@ use crate::types::{Entry, LastMembership, LogId, LogIdRecord, Membership, PeerNo
 
 /// Greatest database that is looked at, in bytes: it is held in memory.
 const MAX_DATABASE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
-/// Greatest snapshot that is looked at, in bytes.
-const MAX_SNAPSHOT_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 /// Entries that are read at once.
 const READ_ENTRIES: u64 = 1_024;
 
@@ -110,10 +108,6 @@ pub struct EntryReport {
     pub bytes: usize,
 }
 
-fn identity_of(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<Identity, RaftStoreError> {
-    Identity::read(vfs, data_dir)
-}
-
 fn open_copy(
     vfs: &dyn Vfs,
     data_dir: &Path,
@@ -148,7 +142,41 @@ pub fn inspect(
     data_dir: &Path,
     group: RaftGroupId,
 ) -> Result<StoreReport, RaftStoreError> {
-    let identity = identity_of(vfs, data_dir)?;
+    let (mut report, previous) = inspect_what_a_start_needs(vfs, data_dir, group)?;
+    if let Some(Err(problem)) = previous.map(|previous| previous.check(&report.snapshots)) {
+        report.problems.push(format!(
+            "{problem}; the node starts without it, but has nothing to fall back on until its next snapshot"
+        ));
+    }
+    Ok(report)
+}
+
+/// A snapshot that the database names.
+struct Named {
+    path: PathBuf,
+    last: LogPosition,
+}
+
+impl Named {
+    /// What is wrong with its file.
+    fn check(&self, files: &[SnapshotReport]) -> Result<(), String> {
+        let path = self.path.display();
+        let file = files.iter().find(|file| file.path == self.path);
+        let file = file.ok_or_else(|| format!("the snapshot {path} is missing"))?;
+        if file.last.clone()? != Some(self.last) {
+            return Err(format!("{path} is another snapshot than the one recorded"));
+        }
+        Ok(())
+    }
+}
+
+/// As [`inspect`], without the problems of the snapshot before the newest, which it returns.
+fn inspect_what_a_start_needs(
+    vfs: &Arc<dyn Vfs>,
+    data_dir: &Path,
+    group: RaftGroupId,
+) -> Result<(StoreReport, Option<Named>), RaftStoreError> {
+    let identity = Identity::read(vfs, data_dir)?;
     let (db, database_bytes) = open_copy(&**vfs, data_dir, group)?;
     let owner = db.incarnation()?;
     let stored = db.load(0)?;
@@ -156,12 +184,15 @@ pub fn inspect(
     let mut membership = LastMembership::default();
     let mut covered = None;
     let mut snapshots = Vec::new();
-    let dir = SnapshotDir::existing(Arc::clone(vfs), data_dir, group, MAX_SNAPSHOT_BYTES);
-    let recorded = stored.snapshot.map(|s| dir.path(Some(s.last)));
-    let previous = stored.previous.map(|s| dir.path(Some(s.last)));
+    let dir = SnapshotDir::existing(Arc::clone(vfs), data_dir, group, u64::MAX);
+    let named = |record: SnapshotRecord| Named {
+        path: dir.path(Some(record.last)),
+        last: LogId::from(record.last).into(),
+    };
+    let (recorded, previous) = (stored.snapshot.map(named), stored.previous.map(named));
     for path in dir.files()? {
-        let is_recorded = recorded.as_ref() == Some(&path);
-        let is_previous = previous.as_ref() == Some(&path);
+        let is_recorded = recorded.as_ref().is_some_and(|named| named.path == path);
+        let is_previous = previous.as_ref().is_some_and(|named| named.path == path);
         let checked = dir.verify(&path);
         let last = match &checked {
             Ok((header, _)) => Ok(header.last.map(|id| LogId::from(id).into())),
@@ -183,12 +214,18 @@ pub fn inspect(
         });
     }
     let end = stored.last.map_or(0, |id| id.index + 1);
-    let mut entries = 0;
+    let (mut entries, mut problems) = (0, Vec::new());
     each_entry(&db, stored.begin..end, |entry| {
         entries += 1;
         // After a crash the log may still hold what the snapshot has replaced.
         let is_newer = covered.is_none_or(|covered| entry.log_id.index > covered);
         if let (EntryPayload::Membership(found), true) = (&entry.payload, is_newer) {
+            if !may_follow(membership.membership(), found) {
+                let index = entry.log_id.index;
+                problems.push(format!(
+                    "entry {index} changes the voters without a joint consensus"
+                ));
+            }
             membership = LastMembership::new(Some(entry.log_id), found.clone());
         }
     })?;
@@ -210,14 +247,24 @@ pub fn inspect(
         voters: members(membership.membership(), true),
         learners: members(membership.membership(), false),
         snapshots,
-        problems: Vec::new(),
+        problems,
     };
     if owner != Some(identity.incarnation) {
         let text = format!("the database belongs to incarnation {owner:?}, not to the identity's");
         report.problems.push(text);
     }
-    find_problems(&mut report, recorded.as_deref());
-    Ok(report)
+    find_problems(&mut report, recorded.as_ref());
+    Ok((report, previous))
+}
+
+/// Whether the majorities of two memberships overlap for certain, since both have one set of voters in common
+/// (the Raft paper, section 6), or the second is the first of a group or the work of [`force_single`].
+fn may_follow(before: &Membership, after: &Membership) -> bool {
+    let (old, new) = (before.get_joint_config(), after.get_joint_config());
+    let is_first = before.voter_ids().next().is_none();
+    let is_forced =
+        after.nodes().count() == 1 && after.voter_ids().all(|id| before.get_node(&id).is_some());
+    is_first || is_forced || old.iter().any(|voters| new.contains(voters))
 }
 
 fn members(membership: &Membership, voters: bool) -> Vec<Member> {
@@ -231,7 +278,7 @@ fn members(membership: &Membership, voters: bool) -> Vec<Member> {
 }
 
 /// What each record says may be sound, and still contradict another.
-fn find_problems(report: &mut StoreReport, recorded: Option<&Path>) {
+fn find_problems(report: &mut StoreReport, recorded: Option<&Named>) {
     let mut problems = Vec::new();
     let last_term = report.last.map_or(Term::new(0), |last| last.term);
     let voted = report.vote.map_or(Term::new(0), |(term, ..)| term);
@@ -245,16 +292,9 @@ fn find_problems(report: &mut StoreReport, recorded: Option<&Path>) {
         problems.push("the committed index lies beyond the log".to_owned());
     }
     if let Some(recorded) = recorded {
-        let found = report.snapshots.iter().find(|s| s.is_recorded);
-        match found.map(|s| &s.last) {
-            None => problems.push(format!("the snapshot {} is missing", recorded.display())),
-            Some(Err(reason)) => problems.push(reason.clone()),
-            Some(Ok(last)) => {
-                let covered = index(*last);
-                if index(report.purged) > covered {
-                    problems.push("the log is purged beyond what the snapshot covers".to_owned());
-                }
-            }
+        problems.extend(recorded.check(&report.snapshots).err());
+        if index(report.purged) > Some(recorded.last.index) {
+            problems.push("the log is purged beyond what the snapshot covers".to_owned());
         }
     } else if report.purged.is_some() {
         problems.push("the log is purged, and no snapshot is recorded".to_owned());
@@ -325,10 +365,13 @@ pub fn force_single(
     data_dir: &Path,
     group: RaftGroupId,
 ) -> Result<LogPosition, RaftStoreError> {
-    let report = inspect(vfs, data_dir, group)?;
+    let (report, _previous) = inspect_what_a_start_needs(vfs, data_dir, group)?;
     let refused = |reason: String| Err(RaftStoreError::MembershipRefused(reason));
     if let Some(problem) = report.problems.first() {
-        return refused(format!("the store is not sound: {problem}"));
+        return refused(format!(
+            "the store is not sound: {problem}; if that is its newest snapshot, a start of the node may \
+             fall back on the one before"
+        ));
     }
     let own = report
         .voters
@@ -360,7 +403,7 @@ pub fn force_single(
         payload: EntryPayload::Membership(membership),
     };
     let db = Db::open(&**vfs, &database_path(data_dir, group), group)?;
-    let mut log = DiskLog::open(&**vfs, db, report.incarnation, 0)?;
+    let log = DiskLog::open(&**vfs, db, report.incarnation, 0)?;
     let purge = ahead.map(|at| {
         Change::Purge(LogIdRecord {
             term: at.term.get(),
@@ -371,6 +414,6 @@ pub fn force_single(
         .into_iter()
         .chain([Change::Append(vec![(&entry).into()])])
         .collect();
-    log.write(changes)?;
+    log.commit(&changes)?;
     Ok(entry.log_id.into())
 }

@@ -13,7 +13,6 @@ use openraft::storage::Snapshot;
 use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile, planted};
 use tokio::sync::Mutex;
 
-use crate::error::RaftStoreError;
 use crate::instance::RaftCore;
 use crate::log_store::LogStore;
 use crate::machine::Machine;
@@ -193,12 +192,18 @@ impl Receiver {
             return Err(refused(text));
         }
         let (file, offset) = (Arc::clone(&state.file), state.offset);
-        let written = self
-            .machine
-            .files()
-            .run(move |()| file.write_all_at(&body, offset))
-            .await;
-        written.and_then(|done| done).map_err(refused)?;
+        // Each chunk by itself: one sync of the whole would hold up every log on this disk.
+        let write = move |(): &()| {
+            file.write_all_at(&body, offset)
+                .and_then(|()| file.sync_data())
+        };
+        if let Err(error) = self.machine.files().run(write).await.and_then(|done| done) {
+            // After a failed sync nothing is known of the file.
+            if let Some(failed) = transfers.incoming.take() {
+                self.discard(failed.at).await;
+            }
+            return Err(refused(error));
+        }
         state.offset += length;
         if state.offset < what.total {
             let next = state.offset;
@@ -256,14 +261,10 @@ impl Receiver {
         };
         // Whatever is wrong with the file must be found here: an error inside openraft's
         // installation is fatal to the core.
-        let (dir, file, path) = (self.machine.dir().clone(), done.file, done.at.path.clone());
-        let checked = self.machine.files().run(move |()| {
-            file.sync_data()
-                .map_err(RaftStoreError::io("sync", &path))?;
-            Ok::<_, RaftStoreError>(dir.verify(&path)?.0)
-        });
+        let (dir, path) = (self.machine.dir().clone(), done.at.path.clone());
+        let checked = self.machine.files().run(move |()| dir.verify(&path));
         let header = match checked.await.map_err(refused)? {
-            Ok(header) if header.meta().as_ref() == Ok(&meta) => header,
+            Ok((header, _)) if header.meta().as_ref() == Ok(&meta) => header,
             Ok(_) => {
                 self.discard(done.at).await;
                 return Err(refused("the snapshot's header is not what was announced"));

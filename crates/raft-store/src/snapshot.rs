@@ -12,16 +12,17 @@ pub(crate) mod tests;
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::wire;
 use rivven_core_types::{
-    FrozenState, OpenMode, RaftGroupId, RestoreError, StateMachine, Vfs, VfsFile,
+    ClusterId, FrozenState, OpenMode, RaftGroupId, RestoreError, StateMachine, Vfs, VfsFile,
 };
 use serde::{Deserialize, Serialize};
 
 use self::frames::{ImageReader, ImageWriter, Input, Output};
 use crate::error::RaftStoreError;
+use crate::identity::Identity;
 use crate::types::{LastMembershipRecord, LogId, LogIdRecord, SnapshotMeta};
 
 const MAGIC: [u8; 4] = *b"RVSN";
@@ -56,6 +57,13 @@ pub(crate) struct SnapshotFile {
     pub(crate) bytes: u64,
 }
 
+/// What was found out about a snapshot after it was sent.
+#[derive(Debug, Default)]
+struct Damage {
+    path: Option<PathBuf>,
+    is_news: bool,
+}
+
 /// Writes what stands in front of the image.
 fn begin(output: &mut Output, header: &SnapshotHeader) -> io::Result<()> {
     let header =
@@ -69,9 +77,11 @@ fn begin(output: &mut Output, header: &SnapshotHeader) -> io::Result<()> {
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotDir {
     vfs: Arc<dyn Vfs>,
+    data_dir: PathBuf,
     dir: PathBuf,
     group: RaftGroupId,
     max_bytes: u64,
+    damage: Arc<Mutex<Damage>>,
 }
 
 impl SnapshotDir {
@@ -81,19 +91,15 @@ impl SnapshotDir {
         group: RaftGroupId,
         max_bytes: u64,
     ) -> Result<Self, RaftStoreError> {
-        let dir = data_dir.join("raft").join("snapshots");
-        vfs.create_dir_all(&dir)
-            .map_err(RaftStoreError::io("create the directory", &dir))?;
+        let this = Self::existing(vfs, data_dir, group, max_bytes);
+        let Self { vfs, dir, .. } = &this;
+        vfs.create_dir_all(dir)
+            .map_err(RaftStoreError::io("create the directory", dir))?;
         for path in [data_dir.join("raft"), data_dir.to_owned()] {
             vfs.sync_dir(&path)
                 .map_err(RaftStoreError::io("sync the directory", &path))?;
         }
-        Ok(Self {
-            vfs,
-            dir,
-            group,
-            max_bytes,
-        })
+        Ok(this)
     }
 
     /// The directory as it is, for one who only reads.
@@ -105,9 +111,11 @@ impl SnapshotDir {
     ) -> Self {
         Self {
             vfs,
+            data_dir: data_dir.to_owned(),
             dir: data_dir.join("raft").join("snapshots"),
             group,
             max_bytes,
+            damage: Arc::default(),
         }
     }
 
@@ -142,6 +150,12 @@ impl SnapshotDir {
 
     pub(crate) const fn group(&self) -> RaftGroupId {
         self.group
+    }
+
+    /// The cluster whose snapshots belong here. It is read each time, since a node joins one while its store is
+    /// open. Blocks.
+    pub(crate) fn cluster(&self) -> Result<Option<ClusterId>, RaftStoreError> {
+        Identity::cluster_of(&self.vfs, &self.data_dir)
     }
 
     pub(crate) const fn max_bytes(&self) -> u64 {
@@ -204,7 +218,12 @@ impl SnapshotDir {
             image.finish()?;
             output.file.sync_data()
         };
-        run(&mut output).map_err(RaftStoreError::io("write", &path))?;
+        if let Err(error) = run(&mut output) {
+            drop(output);
+            // The disk may be full. The next start removes what stays.
+            self.remove(&path).unwrap_or_default();
+            return Err(RaftStoreError::io("write", &path)(error));
+        }
         Ok(SnapshotFile {
             path,
             bytes: output.offset,
@@ -218,6 +237,7 @@ impl SnapshotDir {
         last: Option<LogIdRecord>,
     ) -> Result<SnapshotFile, RaftStoreError> {
         let path = self.path(last);
+        self.damage().path.take_if(|damaged| *damaged == path);
         if file.path != path {
             self.vfs
                 .rename(&file.path, &path)
@@ -240,6 +260,34 @@ impl SnapshotDir {
         let mut opened = self.open_snapshot(path)?;
         while opened.image.advance()? {}
         Ok((opened.header, opened.file))
+    }
+
+    /// Reads the snapshot that peers were sent and could not use. If it is not sound, [`SnapshotDir::take_damage`]
+    /// says so.
+    pub(crate) fn look_for_damage(&self, path: &Path) {
+        if let Err(error) = self.verify(path) {
+            // It may have been replaced while it was sent.
+            tracing::debug!(%error, "a snapshot that was sent cannot be read");
+            let mut damage = self.damage();
+            damage.path = Some(path.to_owned());
+            damage.is_news = true;
+        }
+    }
+
+    fn damage(&self) -> MutexGuard<'_, Damage> {
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The snapshot that was found damaged since this was asked last.
+    pub(crate) fn take_damage(&self) -> Option<PathBuf> {
+        let mut damage = self.damage();
+        let is_news = std::mem::take(&mut damage.is_news);
+        damage.path.clone().filter(|_| is_news)
+    }
+
+    /// Whether the snapshot up to `last` was found damaged.
+    pub(crate) fn is_damaged(&self, last: LogIdRecord) -> bool {
+        self.damage().path == Some(self.path(Some(last)))
     }
 
     /// Reads and checks the header of a file. The image is checked as it is read.
@@ -279,6 +327,11 @@ impl SnapshotDir {
             .map_err(|e| input.corrupt(e))?;
         if header.group != self.group.get() {
             return Err(input.corrupt(format!("belongs to Raft group {}", header.group)));
+        }
+        if let Some(theirs) = header.cluster.map(ClusterId::from_bytes)
+            && let Some(ours) = self.cluster()?.filter(|ours| *ours != theirs)
+        {
+            return Err(input.corrupt(format!("belongs to cluster {theirs}, not to {ours}")));
         }
         Ok(OpenSnapshot {
             header,

@@ -148,6 +148,23 @@ async fn something_to_tell(
     }
 }
 
+/// So many times the bytes that a snapshot is due after make it due whatever the number of entries.
+const MANY_BYTES: u64 = 4;
+
+/// When the last snapshot was asked for, and what has come before it.
+#[derive(Debug, Default)]
+struct SnapshotPace {
+    /// The index behind the last one that was applied then.
+    triggered: u64,
+    /// The index behind the newest snapshot.
+    covered: u64,
+    /// Bytes of the log behind the newest snapshot when another one was asked for; 0 if none was.
+    asked_at: u64,
+    /// What the log had grown by since the snapshot before.
+    entries: u64,
+    bytes: u64,
+}
+
 /// Why following a core has ended.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
@@ -186,6 +203,17 @@ impl Shared {
             }
             None => published,
         }
+    }
+
+    /// The current term, without copying the membership.
+    pub(crate) fn term(&self) -> Term {
+        let instance = self.instance.load();
+        let Some(instance) = instance.as_ref() else {
+            return self.status.borrow().term;
+        };
+        let metrics = instance.raft.metrics();
+        let term = metrics.borrow_watched().current_term;
+        Term::new(term)
     }
 
     /// Whether the group has members, and whether this node leads it: the part of the status that
@@ -298,12 +326,12 @@ impl Shared {
     /// not tell of a panic.
     async fn follow(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
         let mut metrics = instance.raft.metrics();
-        let mut triggered = 0;
+        let mut pace = SnapshotPace::default();
         let mut look_at_disk = RaftInstant::after(DISK_CHECK);
         loop {
             let told = News::of(&metrics.borrow_watched());
             self.publish();
-            self.snapshot_if_due(instance, &mut triggered).await;
+            self.snapshot_if_due(instance, &mut pace).await;
             let quiet = RaftInstant::after(PROGRESS_INTERVAL);
             tokio::select! {
                 biased;
@@ -359,25 +387,65 @@ impl Shared {
     }
 
     /// A snapshot is due when both enough entries and enough bytes have come since the last: by
-    /// entries alone, small commands at a high rate would cause one all the time.
-    async fn snapshot_if_due(&self, instance: &Instance, triggered: &mut u64) {
+    /// entries alone, small commands at a high rate would cause one all the time. Bytes alone count when they are
+    /// many, and so does damage to the last one.
+    async fn snapshot_if_due(&self, instance: &Instance, pace: &mut SnapshotPace) {
         let (applied, covered) = {
             let status = self.status.borrow();
             let next = |index: Option<LogIndex>| index.map_or(0, |i| i.get() + 1);
             (next(status.applied), next(status.snapshot))
         };
-        let since = applied.saturating_sub(covered.max(*triggered));
-        if since < self.context.config.snapshot_threshold {
+        if covered > pace.covered {
+            pace.covered = covered;
+            pace.asked_at = 0;
+            self.purge_long_entries(instance, pace).await;
+        }
+        let machine = &instance.store.machine;
+        let damaged = machine.dir().take_damage();
+        let damaged = damaged.filter(|path| machine.holds(path));
+        if let Some(path) = &damaged {
+            tracing::error!(path = %path.display(), "the newest snapshot is damaged; another one is written");
+        }
+        let is_damaged = damaged.is_some();
+        let since = applied.saturating_sub(covered.max(pace.triggered));
+        if since == 0 && !is_damaged {
             return;
         }
         let (log_bytes, snapshot_bytes) = instance.store.log.bytes_since_snapshot();
-        let least = self.context.options.limits.snapshot_min_log_bytes;
-        if log_bytes < least.max(snapshot_bytes) && least > 0 {
+        let enough = self.context.options.limits.snapshot_min_log_bytes;
+        let enough = enough.max(if enough > 0 { snapshot_bytes } else { 0 });
+        let many = enough.saturating_mul(MANY_BYTES);
+        let is_long = enough > 0 && log_bytes.saturating_sub(pace.asked_at) >= many;
+        let is_due = since >= self.context.config.snapshot_threshold && log_bytes >= enough;
+        if !(is_due || is_long || is_damaged) {
             return;
         }
-        *triggered = applied;
+        *pace = SnapshotPace {
+            triggered: applied,
+            covered: pace.covered,
+            asked_at: log_bytes,
+            entries: applied.saturating_sub(covered),
+            bytes: log_bytes,
+        };
         if let Err(error) = instance.raft.trigger().snapshot().await {
             tracing::warn!(%error, "cannot trigger a snapshot");
+        }
+    }
+
+    /// openraft keeps a number of entries behind a snapshot, whatever their length.
+    async fn purge_long_entries(&self, instance: &Instance, pace: &SnapshotPace) {
+        let limits = &self.context.options.limits;
+        let average = pace.bytes.checked_div(pace.entries).unwrap_or(0).max(1);
+        let kept = limits.log_bytes_kept_behind_snapshot / average;
+        if kept >= limits.logs_kept_behind_snapshot {
+            return;
+        }
+        // `covered` is the index behind the last one.
+        let Some(upto) = pace.covered.checked_sub(kept.saturating_add(1)) else {
+            return;
+        };
+        if let Err(error) = instance.raft.trigger().purge_log(upto).await {
+            tracing::warn!(%error, "cannot purge the log");
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
+use crate::terms::TermEnds;
 use crate::types::{Entry, LogId, entry_bytes};
 
 /// Invariant: `entries` covers `first..=last` without a gap, and everything below `first` (and above
@@ -16,6 +17,8 @@ pub(crate) struct Tail {
     max_bytes: usize,
     last: Option<LogId>,
     purged: Option<LogId>,
+    /// Of the whole log.
+    terms: TermEnds,
     /// The least index that the store holds at all.
     begin: u64,
     /// Entries below this index are in the database.
@@ -32,6 +35,7 @@ fn next_index(id: Option<LogId>) -> u64 {
 impl Tail {
     pub(crate) fn new(
         entries: Vec<Entry>,
+        terms: TermEnds,
         begin: u64,
         last: Option<LogId>,
         purged: Option<LogId>,
@@ -51,6 +55,7 @@ impl Tail {
             max_bytes,
             last,
             purged,
+            terms,
             settled_end,
             generation: 0,
         }
@@ -66,6 +71,10 @@ impl Tail {
 
     pub(crate) const fn purged(&self) -> Option<LogId> {
         self.purged
+    }
+
+    pub(crate) const fn terms(&self) -> &TermEnds {
+        &self.terms
     }
 
     pub(crate) const fn generation(&self) -> u64 {
@@ -94,6 +103,7 @@ impl Tail {
         let added: usize = entries.iter().map(entry_bytes).sum();
         self.bytes += added;
         self.last = entries.last().map(|e| e.log_id).or(self.last);
+        entries.iter().for_each(|e| self.terms.append(e.log_id));
         self.entries.extend(entries);
         self.evict();
         Ok(added as u64)
@@ -128,6 +138,7 @@ impl Tail {
         self.first = self.first.min(end);
         self.settled_end = self.settled_end.min(end);
         self.last = last.max(self.purged);
+        self.terms.truncate_after(last);
         self.generation += 1;
     }
 
@@ -137,6 +148,7 @@ impl Tail {
             self.bytes -= self.entries.pop_front().as_ref().map_or(0, entry_bytes);
         }
         self.first = self.first.max(end);
+        self.terms.purge(upto);
         self.begin = self.begin.max(end);
         self.settled_end = self.settled_end.max(end);
         self.purged = self.purged.max(Some(upto));
@@ -185,7 +197,7 @@ mod tests {
 
     #[test]
     fn entries_replaced_after_a_truncation_stay_until_they_are_settled_themselves() {
-        let mut tail = Tail::new(Vec::new(), 0, None, None, 0);
+        let mut tail = Tail::new(Vec::new(), TermEnds::default(), 0, None, None, 0);
         tail.append(entries(0..10, 1)).unwrap();
         let queued = tail.generation();
         tail.truncate_after(Some(LogId::new_term_index(1, 4)));
@@ -202,7 +214,7 @@ mod tests {
     /// The lock is held meanwhile, and every write needs it.
     #[test]
     fn a_follower_that_lacks_much_has_no_more_copied_than_it_is_sent() {
-        let mut tail = Tail::new(Vec::new(), 0, None, None, 1 << 20);
+        let mut tail = Tail::new(Vec::new(), TermEnds::default(), 0, None, None, 1 << 20);
         tail.append(entries(0..1000, 1)).unwrap();
         let each = entry_bytes(&entries(0..1, 1)[0]);
         let (_, cached) = tail.read(500..1000, 3 * each);
@@ -213,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_gap_is_refused() {
-        let mut tail = Tail::new(Vec::new(), 0, None, None, 1 << 20);
+        let mut tail = Tail::new(Vec::new(), TermEnds::default(), 0, None, None, 1 << 20);
         tail.append(entries(0..3, 1)).unwrap();
         assert!(tail.append(entries(4..5, 1)).is_err());
         assert!(tail.append(entries(2..3, 1)).is_err());

@@ -58,15 +58,23 @@ impl<S: Send + Sync + 'static> Worker<S> {
         Self(tx)
     }
 
+    /// Has `job` run on the loop. The answer is an error if it panics.
+    pub(crate) async fn start<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> io::Result<oneshot::Receiver<T>> {
+        let (tx, rx) = oneshot::channel();
+        let run: Run<S> = Box::new(move |state| drop(tx.send(job(state))));
+        self.0.send(Job::Run(run)).await.map_err(|_| closed())?;
+        Ok(rx)
+    }
+
     /// Runs `job` on the loop and waits for its answer.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&S) -> T + Send + 'static,
     ) -> io::Result<T> {
-        let (tx, rx) = oneshot::channel();
-        let run: Run<S> = Box::new(move |state| drop(tx.send(job(state))));
-        self.0.send(Job::Run(run)).await.map_err(|_| closed())?;
-        rx.await.map_err(|_| closed())
+        self.start(job).await?.await.map_err(|_| closed())
     }
 
     /// Runs what is queued, ends the loop and drops its state.

@@ -2,7 +2,6 @@
 //! One queue for votes and entries keeps their order, which Raft's safety needs.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -11,13 +10,14 @@ use openraft::storage::IOFlushed;
 use rivven_core_types::{RaftGroupId, planted};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::db::Change;
+use crate::db::{Change, SharedDb};
 use crate::disk_log::DiskLog;
 use crate::error::RaftStoreError;
 use crate::log_store::{Memory, lock};
 use crate::observe;
 use crate::runtime::{RaftInstant, sync_delay, timeout};
 use crate::types::{LogIdRecord, TypeConfig};
+use crate::worker::Worker;
 
 /// Most operations that are made durable at once.
 const MAX_BATCH_OPS: usize = 4096;
@@ -41,20 +41,38 @@ pub(crate) enum Op {
     /// `None` is a barrier.
     Write {
         change: Option<Change>,
+        /// How much was committed when this was queued, if that is news: entries that were queued before.
+        committed: Option<LogIdRecord>,
         done: Done,
         generation: u64,
     },
-    Close(oneshot::Sender<()>),
+    Close {
+        committed: Option<LogIdRecord>,
+        done: oneshot::Sender<()>,
+    },
+}
+
+/// End and generation of entries.
+type Appended = Option<(u64, u64)>;
+
+/// A half of the journal on its way into the database.
+struct Settling {
+    outcome: oneshot::Receiver<Result<(), RaftStoreError>>,
+    /// The newest entries in it.
+    appended: Appended,
 }
 
 pub(crate) struct Writer {
     disk: DiskLog,
+    /// Writes to the database, on a thread of its own.
+    settler: Worker<SharedDb>,
+    settling: Option<Settling>,
     memory: Arc<Mutex<Memory>>,
     group: RaftGroupId,
     /// End of the log as of the operations seen so far.
     log_end: u64,
-    /// End and generation of the newest entries that the database may not have yet.
-    appended: Option<(u64, u64)>,
+    /// The newest entries that are in the journal alone.
+    appended: Appended,
     /// A committed index that waits for a batch to ride on.
     committed: Option<LogIdRecord>,
     /// The committed index that is saved.
@@ -75,10 +93,17 @@ impl Done {
 }
 
 impl Writer {
-    pub(crate) fn new(disk: DiskLog, memory: Arc<Mutex<Memory>>, group: RaftGroupId) -> Self {
+    pub(crate) fn new(
+        disk: DiskLog,
+        settler: Worker<SharedDb>,
+        memory: Arc<Mutex<Memory>>,
+        group: RaftGroupId,
+    ) -> Self {
         let log_end = lock(&memory).tail.last().map_or(0, |id| id.index + 1);
         Self {
             disk,
+            settler,
+            settling: None,
             memory,
             group,
             log_end,
@@ -95,9 +120,10 @@ impl Writer {
         while self.receive(&mut queue, &mut batch).await > 0 {
             let (taken, count) = (RaftInstant::now(), batch.len() as u64);
             sync_delay().await;
-            let closed = self.step(std::mem::take(&mut batch));
+            let closed = self.step(std::mem::take(&mut batch)).await;
             lock(&self.memory).answered(count, taken);
             if let Some(closed) = closed {
+                self.settler.close().await;
                 drop(self);
                 drop(queue);
                 closed.send(()).unwrap_or_default();
@@ -108,59 +134,66 @@ impl Writer {
 
     /// Waits for operations; 0 when nobody can send any more.
     async fn receive(&mut self, queue: &mut mpsc::Receiver<Op>, batch: &mut Vec<Op>) -> usize {
-        if !self.disk.is_settled() && self.failed.is_none() {
+        while self.failed.is_none() && !(self.disk.is_fresh() && self.settling.is_none()) {
             let more = timeout(IDLE, queue.recv_many(batch, MAX_BATCH_OPS));
             if let Ok(count) = more.await {
                 return count;
             }
-            self.work(DiskLog::settle);
+            let turned = self.turn().await;
+            self.note(turned);
         }
         queue.recv_many(batch, MAX_BATCH_OPS).await
     }
 
     /// Makes a batch durable and then fires its callbacks. Blocks on the disk. Returns whom to tell
     /// when the store has been closed, if the batch asked for that.
-    pub(crate) fn step(&mut self, batch: Vec<Op>) -> Option<oneshot::Sender<()>> {
+    async fn step(&mut self, batch: Vec<Op>) -> Option<oneshot::Sender<()>> {
         let mut changes = Vec::new();
+        let mut appended = None;
         let mut waiting = Vec::new();
         let mut closing = None;
         for op in batch {
             match op {
-                Op::Close(tx) => closing = Some(tx),
+                Op::Close { committed, done } => {
+                    self.learn(committed);
+                    closing = Some(done);
+                }
                 Op::Write {
                     change,
+                    committed,
                     done,
                     generation,
                 } => {
+                    self.learn(committed);
                     waiting.push(done);
                     if let Some(end) = self.sort_in(change, &mut changes) {
-                        self.appended = Some((end, generation));
+                        appended = Some((end, generation));
                     }
                 }
             }
         }
-        if planted("raft-store.committed-beyond-the-log") && self.failed.is_none() {
-            let early: Vec<Change> = self
-                .committed
-                .take()
-                .map(Change::Committed)
-                .into_iter()
-                .collect();
-            self.work(|disk| disk.write(early));
+        if planted("raft-store.committed-beyond-the-log") {
+            let early = self.committed.take().map(Change::Committed);
+            self.write(early.into_iter().collect(), None).await;
         }
         changes.extend(self.committed_to_save(closing.is_some(), !changes.is_empty()));
-        if !changes.is_empty() && self.failed.is_none() {
-            self.work(|disk| disk.write(changes));
-        }
+        self.write(changes, appended).await;
         // The newest first: openraft keeps the greatest flushed position alone, and each one before it
         // would wake it once more. Two wake-ups within a microsecond cost it a timer of a millisecond.
         for done in waiting.into_iter().rev() {
             done.tell(self.failed.as_deref().map_or(Ok(()), Err));
         }
         if closing.is_some() && self.failed.is_none() {
-            self.work(DiskLog::settle);
+            let settled = self.settle().await;
+            self.note(settled);
         }
         closing
+    }
+
+    /// A committed index beyond the durable log would keep the node from starting.
+    fn learn(&mut self, committed: Option<LogIdRecord>) {
+        let is_here = |id: &LogIdRecord| id.index < self.log_end;
+        self.committed = committed.filter(is_here).or(self.committed);
     }
 
     /// The committed index, when it is time to save it.
@@ -188,39 +221,98 @@ impl Writer {
                 self.log_end = self.log_end.min(last.map_or(0, |index| index + 1));
             }
             Some(Change::Purge(upto)) => self.log_end = self.log_end.max(upto.index + 1),
-            Some(Change::Committed(id)) => {
-                // A committed index beyond the durable log would keep the node from starting.
-                if id.index < self.log_end || planted("raft-store.committed-beyond-the-log") {
-                    self.committed = Some(*id);
-                }
-                return None;
-            }
-            Some(Change::Vote(_) | Change::Snapshot { .. }) | None => {}
+            Some(Change::Vote(_) | Change::Snapshot { .. } | Change::Committed(_)) | None => {}
         }
         changes.extend(change);
         appended
     }
 
-    /// Lets the disk do something. If it fails the store is given up.
-    fn work(&mut self, job: impl FnOnce(&mut DiskLog) -> Result<(), RaftStoreError>) {
+    /// Makes changes durable, unless the store has failed. `appended` are the newest entries among them.
+    async fn write(&mut self, changes: Vec<Change>, appended: Appended) {
+        if changes.is_empty() || self.failed.is_some() {
+            return;
+        }
         let started = Instant::now();
-        let outcome = catch_unwind(AssertUnwindSafe(|| job(&mut self.disk)));
-        let failure = match outcome {
-            Ok(Ok(())) => {
-                observe::fsync(self.group, started.elapsed());
-                if self.disk.is_settled()
-                    && let Some((end, generation)) = self.appended.take()
-                {
-                    lock(&self.memory).tail.settled(end, generation);
-                }
-                return;
-            }
-            Ok(Err(error)) => error.to_string(),
-            // redb panics on some kinds of corruption.
-            Err(_) => "the database panicked while writing".to_owned(),
+        let written = self.try_write(changes, appended).await;
+        observe::fsync(self.group, started.elapsed());
+        self.note(written);
+    }
+
+    async fn try_write(
+        &mut self,
+        changes: Vec<Change>,
+        appended: Appended,
+    ) -> Result<(), RaftStoreError> {
+        let mut left = self.disk.write(changes)?;
+        if let Some(changes) = left.take() {
+            self.turn().await?;
+            left = self.disk.write(changes)?;
+        }
+        self.appended = appended.or(self.appended);
+        let Some(changes) = left else {
+            return Ok(());
         };
-        tracing::error!(group = self.group.get(), %failure, "the Raft log cannot be written");
-        lock(&self.memory).failed = Some(failure.clone());
-        self.failed = Some(failure);
+        // Longer than half a journal.
+        self.turn().await?;
+        self.begin_to_settle(changes).await?;
+        self.settled().await
+    }
+
+    /// Goes on in the other half of the journal, and has what this one holds moved into the database
+    /// meanwhile. Waits until the other one is free.
+    async fn turn(&mut self) -> Result<(), RaftStoreError> {
+        self.settled().await?;
+        if self.disk.is_fresh() {
+            return Ok(());
+        }
+        let changes = self.disk.turn();
+        self.begin_to_settle(changes).await
+    }
+
+    /// Has changes put into the database, which gets or has everything before them.
+    async fn begin_to_settle(&mut self, changes: Vec<Change>) -> Result<(), RaftStoreError> {
+        let upto = self.disk.last_frame();
+        let commit = move |db: &SharedDb| db.commit(&changes, upto);
+        let outcome = self.settler.start(commit).await;
+        self.settling = Some(Settling {
+            outcome: outcome.map_err(|_| self.panicked())?,
+            appended: self.appended.take(),
+        });
+        Ok(())
+    }
+
+    /// redb panics on some kinds of corruption.
+    fn panicked(&self) -> RaftStoreError {
+        let reason = "it panicked while it was written";
+        RaftStoreError::corrupt(self.disk.db().path(), "database", reason)
+    }
+
+    /// Waits until nothing is on its way into the database.
+    async fn settled(&mut self) -> Result<(), RaftStoreError> {
+        let Some(settling) = self.settling.take() else {
+            return Ok(());
+        };
+        let outcome = settling.outcome.await;
+        outcome.map_err(|_| self.panicked())??;
+        if let Some((end, generation)) = settling.appended {
+            lock(&self.memory).tail.settled(end, generation);
+        }
+        Ok(())
+    }
+
+    /// Moves everything into the database.
+    async fn settle(&mut self) -> Result<(), RaftStoreError> {
+        self.turn().await?;
+        self.settled().await
+    }
+
+    /// Gives the store up if its disk has failed.
+    fn note(&mut self, outcome: Result<(), RaftStoreError>) {
+        if let Err(error) = outcome {
+            let failure = error.to_string();
+            tracing::error!(group = self.group.get(), %failure, "the Raft log cannot be written");
+            lock(&self.memory).failed = Some(failure.clone());
+            self.failed = Some(failure);
+        }
     }
 }

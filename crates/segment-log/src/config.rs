@@ -9,6 +9,9 @@ const MAX_INDEX_INTERVAL_BYTES: u64 = 64 << 20;
 /// Least and greatest allowed number of open files.
 const MIN_OPEN_FILES: u64 = 2;
 const MAX_OPEN_FILES: u64 = 1 << 20;
+/// Least and greatest allowed length of the journal, in bytes.
+const MIN_JOURNAL_BYTES: u64 = 16 << 10;
+const MAX_JOURNAL_BYTES: u64 = 1 << 30;
 
 /// Settings of a [`crate::SegmentLogStore`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +25,9 @@ pub struct SegmentLogConfig {
     /// Most files that stay open, of all logs together; the one not used for longest is closed. A file
     /// with writes that are not synced stays open above it. Default 512.
     pub max_open_files: usize,
+    /// Length of the journal that all logs are flushed through, in bytes; its two halves are rounded to whole
+    /// sectors. It takes this room from the first flush on. Default 32 MiB.
+    pub journal_bytes: usize,
 }
 
 impl Default for SegmentLogConfig {
@@ -30,6 +36,7 @@ impl Default for SegmentLogConfig {
             segment_bytes: 256 << 20,
             index_interval_bytes: 64 << 10,
             max_open_files: 512,
+            journal_bytes: 32 << 20,
         }
     }
 }
@@ -65,6 +72,12 @@ impl SegmentLogConfig {
             self.max_open_files as u64,
             MIN_OPEN_FILES,
             MAX_OPEN_FILES,
+        )?;
+        check(
+            "journal_bytes",
+            self.journal_bytes as u64,
+            MIN_JOURNAL_BYTES,
+            MAX_JOURNAL_BYTES,
         )
     }
 }

@@ -32,6 +32,7 @@ pub(crate) enum FileKind {
     StoredLogs = 7,
     SegmentIndex = 8,
     Producers = 9,
+    JournalSettled = 10,
 }
 
 /// Reads a file that [`write_hint`] wrote; `None` if there is none or it is damaged.

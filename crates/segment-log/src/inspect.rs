@@ -1,5 +1,6 @@
 //! Looking at the logs of a stopped node without changing anything.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs};
@@ -8,6 +9,7 @@ use crate::batch_reader::{BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
 use crate::cut_record;
 use crate::durable_mark::DurableMark;
 use crate::epoch_table::EpochTable;
+use crate::journal;
 use crate::meta::{Meta, Pending};
 use crate::segment::Segment;
 use crate::store::{parse_dir, partition_dir};
@@ -64,10 +66,21 @@ pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionR
         .filter_map(|path| parse_dir(path))
         .collect();
     partitions.sort_unstable();
-    partitions
-        .into_iter()
-        .map(|partition| inspect_partition(vfs, dir, partition, verify))
-        .collect()
+    let incomplete = match journal::incomplete(vfs, dir) {
+        // The next start treats every log as one that may have lost records.
+        Err(LogError::Corrupt { .. }) => BTreeSet::new(),
+        found => found?,
+    };
+    let reports = partitions.into_iter().map(|partition| {
+        let mut report = inspect_partition(vfs, dir, partition, verify)?;
+        if incomplete.contains(&partition) {
+            let problem = report.problem.take().map_or_else(String::new, |p| format!(" ({p})"));
+            let what = "the newest records are in the journal too, from which the next start completes the log";
+            report.remark = Some(what.to_owned() + &problem);
+        }
+        Ok(report)
+    });
+    reports.collect()
 }
 
 fn inspect_partition(

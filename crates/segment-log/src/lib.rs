@@ -8,6 +8,7 @@
 //! ```text
 //! <dir>/../STORED-LOGS                        which logs have been stored
 //! <dir>/high-watermarks                       checkpoint: a hint
+//! <dir>/journal, <dir>/journal-settled        what is durable before the logs' own files are
 //! <dir>/shutdown                              whether the last user stopped in order
 //! <dir>/<topic uuid>-<index>/meta             whose directory this is, log start, pending reset
 //! <dir>/<topic uuid>-<index>/epochs           leader epoch table
@@ -32,7 +33,7 @@
 //! ```
 //! use std::sync::Arc;
 //! use rivven_core_types::{
-//!     BatchBuilder, LeaderEpoch, Offset, OsVfs, PartitionId, ReplicaLog, SyncBy, TopicId,
+//!     BatchBuilder, LeaderEpoch, Offset, OsVfs, PartitionId, ReplicaLog, TopicId,
 //! };
 //! use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 //!
@@ -47,7 +48,7 @@
 //! let batch = BatchBuilder::new(0).record(0, None, Some(b"hello")).build()?;
 //! let appended = log.append_as_leader(epoch, &batch)?;
 //! if let Some(ticket) = log.begin_flush() {
-//!     log.finish_flush(ticket.end, ticket.generation, (ticket.job)(SyncBy::Job))?;
+//!     log.finish_flush(ticket.end, ticket.generation, ticket.job.run())?;
 //! }
 //! assert_eq!(log.durable_end(), appended.end);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -64,7 +65,9 @@ mod dump;
 mod durable_mark;
 mod epoch_table;
 mod files;
+mod flush;
 mod inspect;
+mod journal;
 mod log;
 mod meta;
 mod open_files;

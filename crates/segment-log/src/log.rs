@@ -12,12 +12,13 @@ use rivven_core_types::{
 use crate::config::SegmentLogConfig;
 use crate::durable_mark::DurableMark;
 use crate::epoch_table::EpochTable;
+use crate::journal::Journal;
 use crate::meta::{Meta, Pending};
-use crate::open_files::{OpenFiles, Unsynced};
+use crate::open_files::OpenFiles;
 use crate::recovery::{self, Recovered};
 use crate::segment::{Boundary, Segment};
 use crate::segment_index;
-use crate::sync_gate::{DiskFailures, SyncGate};
+use crate::sync_gate::SyncGate;
 
 /// How many ends of earlier reads are remembered: a few followers and consumers at different places.
 const READ_HINTS: usize = 4;
@@ -39,8 +40,12 @@ pub struct SegmentLog {
     pub(crate) durable_end: Offset,
     pub(crate) generation: u64,
     pub(crate) gate: SyncGate,
-    /// Of the disk that holds the log.
-    pub(crate) disk_failures: DiskFailures,
+    /// Of all logs of the store.
+    pub(crate) journal: Journal,
+    /// All is durable below here, in bytes as [`Segment::before`] counts them: at most where `durable_end` is.
+    pub(crate) flushed: u64,
+    /// Where the log ended when the last flush began, in both measures.
+    pub(crate) flushing: (Offset, u64),
     mark: DurableMark,
     poison: Option<Poison>,
     /// How long records are kept.
@@ -88,7 +93,7 @@ impl SegmentLog {
         dir: PathBuf,
         partition: PartitionId,
         config: SegmentLogConfig,
-        disk_failures: DiskFailures,
+        journal: Journal,
         beginning: &Beginning,
     ) -> Result<(Self, u64), LogError> {
         let meta = match Meta::load(vfs.as_ref(), &dir, partition)? {
@@ -119,7 +124,9 @@ impl SegmentLog {
             durable_end: meta.log_start,
             generation: 0,
             gate: SyncGate::default(),
-            disk_failures,
+            journal,
+            flushed: 0,
+            flushing: (Offset::ZERO, 0),
             mark,
             poison: None,
             keeping: LogConfig::default(),
@@ -135,6 +142,11 @@ impl SegmentLog {
         for segment in &mut log.segments {
             segment.before = before;
             before += segment.length;
+        }
+        log.flushed = log.written();
+        if log.segments.last().is_some_and(|active| active.length == 0) {
+            // It may have been made just now.
+            log.gate.add_name();
         }
         log.resume_checkpoint();
         Ok((log, cut_bytes))
@@ -162,6 +174,7 @@ impl SegmentLog {
     /// Takes on the segment that is appended to from now on.
     pub(crate) fn begin_segment(&mut self, mut segment: Segment) {
         segment.before = self.written();
+        self.gate.add_name();
         self.let_rest(self.segments.len());
         self.segments.push(segment);
     }
@@ -180,9 +193,14 @@ impl SegmentLog {
         Some(LogError::Io(io::Error::other(text)))
     }
 
-    /// Fails if the log is poisoned.
+    /// Fails if the log is poisoned, or its files have lost a write behind its back.
     pub(crate) fn alive(&self) -> Result<(), LogError> {
-        self.poisoned().map_or(Ok(()), Err)
+        self.poisoned().map_or(Ok(()), Err)?;
+        if self.gate.has_failed() {
+            let text = "what the log has written cannot be synced";
+            return Err(LogError::Io(io::Error::other(text)));
+        }
+        Ok(())
     }
 
     /// Passes a result on and poisons the log if it is a failure; below `readable_end` the stored
@@ -226,16 +244,12 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// The files that hold what is not durable yet, and whether a name among them may not be.
-    pub(crate) fn unsynced(&self) -> (io::Result<Vec<Unsynced>>, bool) {
-        let dirty = self.segments.iter().filter(|s| s.end > self.durable_end);
-        let names = self.segments.iter().any(|s| s.base >= self.durable_end);
-        (dirty.map(|s| s.file.unsynced()).collect(), names)
-    }
-
     /// Notes that everything below `end` is durable.
     pub(crate) fn note_durable(&mut self, end: Offset) -> Result<(), LogError> {
         self.durable_end = self.durable_end.max(end.min(self.end()));
+        if self.flushing.0 == end {
+            self.flushed = self.flushed.max(self.flushing.1);
+        }
         let noted = self.mark.note(self.durable_end);
         let readable = self.durable_end;
         self.guard(noted, readable)
@@ -261,11 +275,13 @@ impl SegmentLog {
             segment.cut(boundary.position, end, boundary.max_before);
         }
         self.checkpoint = self.checkpoint.min(self.written());
+        self.flushed = self.flushed.min(self.written());
         Ok(())
     }
 
     fn cut_files(&mut self, i: usize, boundary: Boundary) -> io::Result<()> {
-        self.mark.lower(boundary.offset)?;
+        self.journal.leave(self.meta.partition, false)?;
+        self.mark.begin_cut(boundary.offset)?;
         let later = self.segments.get(i + 1..).unwrap_or_default();
         for segment in later.iter().rev() {
             segment_index::remove_segment(self.vfs.as_ref(), segment.file.path())?;
@@ -278,7 +294,9 @@ impl SegmentLog {
         };
         segment_index::remove(self.vfs.as_ref(), segment.file.path())?;
         segment.file.set_len(boundary.position)?;
-        self.gate.run(|| segment.file.sync_data())
+        self.gate.run(|| segment.file.sync_data())?;
+        // Without a sync of its own: at worst the next start finishes the cut once more.
+        self.mark.note(self.durable_end)
     }
 
     /// Empties the log, durably, and starts it again at `start`.
@@ -292,12 +310,14 @@ impl SegmentLog {
         let segment = self.guard(done, before)?;
         self.segments = vec![segment];
         self.checkpoint = 0;
+        self.flushed = 0;
         self.epochs = EpochTable::default();
         self.durable_end = start;
         Ok(())
     }
 
     fn start_files_afresh(&mut self, start: Offset) -> io::Result<Segment> {
+        self.journal.leave(self.meta.partition, false)?;
         let mut meta = Meta {
             log_start: start,
             pending: Pending::Reset,

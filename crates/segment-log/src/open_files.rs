@@ -65,7 +65,7 @@ pub(crate) struct PooledFile {
 }
 
 /// An open file and the writes that a sync which begins now confirms.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Unsynced {
     pooled: Arc<PooledFile>,
     file: Arc<dyn VfsFile>,
@@ -78,7 +78,20 @@ impl Unsynced {
         self.file.sync_data()
     }
 
-    /// Notes that a sync has confirmed the writes, of the file or of the whole disk.
+    pub(crate) fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, position)
+    }
+
+    /// Whether another sync has confirmed the writes already.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.pooled.synced.load(Ordering::SeqCst) >= self.written
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.pooled, &other.pooled)
+    }
+
+    /// Notes that a sync has confirmed the writes.
     pub(crate) fn confirm(&self) {
         let pooled = &self.pooled;
         let _before = pooled.synced.fetch_max(self.written, Ordering::SeqCst);
@@ -118,6 +131,10 @@ impl OpenFiles {
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>> {
         self.with_descriptors(|vfs| vfs.open(path, mode))
+    }
+
+    pub(crate) fn vfs(&self) -> &dyn Vfs {
+        self.0.vfs.as_ref()
     }
 
     /// Does what needs descriptors and may be done twice. Without one left it closes what it may, and

@@ -119,6 +119,13 @@ impl SegmentLog {
         Err(missing())
     }
 
+    /// Where the batch begins that contains `offset`, which is in the segment; `None` if nobody can tell.
+    pub(crate) fn position_of(&self, segment: &Segment, offset: Offset) -> Option<u64> {
+        let from = segment.before_offset(&self.open_files, offset);
+        let (boundary, _) = self.locate(segment, from, offset).ok()?;
+        Some(boundary.position)
+    }
+
     /// Where to cut so that nothing reaches to or beyond `end`, which lies below the log end: the
     /// segment's number and the boundary.
     pub(crate) fn cut_point(&self, end: Offset) -> Result<(usize, Boundary), LogError> {
@@ -161,17 +168,29 @@ impl SegmentLog {
             return Ok(nothing);
         };
         let walk = self.start_of_walk(segment, from);
-        let (start, first) = self.locate(segment, walk, from)?;
-        if first.end_offset().is_none_or(|end| end > limit) {
-            return Ok(nothing);
-        }
-        let rest = segment.length - start.position;
-        let rest = usize::try_from(rest).unwrap_or(usize::MAX);
-        let want = max_bytes.min(MAX_READ_BYTES).max(first.total_bytes);
-        let mut bytes = vec![0; want.min(rest)];
+        let max_bytes = max_bytes.min(MAX_READ_BYTES);
+        let rest = |start: &Boundary| {
+            usize::try_from(segment.length - start.position).unwrap_or(usize::MAX)
+        };
+        let (start, want) = match walk {
+            // A reader at the end of the log takes all that there is: no look at the first header is needed.
+            Some(start) if start.offset == from && rest(&start) <= max_bytes => (start, max_bytes),
+            _ => {
+                let (start, first) = self.locate(segment, walk, from)?;
+                if first.end_offset().is_none_or(|end| end > limit) {
+                    return Ok(nothing);
+                }
+                (start, max_bytes.max(first.total_bytes))
+            }
+        };
+        let mut bytes = vec![0; want.min(rest(&start))];
         segment.file.read_exact_at(&mut bytes, start.position)?;
-        let (length, next) = self.whole_batches(segment, &bytes, start.offset, limit)?;
+        let (length, next) = self.whole_batches(&bytes, start.offset, limit)?;
         bytes.truncate(length);
+        if length < bytes.capacity() / 2 {
+            // Whoever bounds what waits for slow clients counts the length.
+            bytes.shrink_to_fit();
+        }
         self.remember(segment, next, start.position + length as u64);
         Ok(LogSlice {
             bytes: Bytes::from(bytes),
@@ -179,20 +198,21 @@ impl SegmentLog {
         })
     }
 
-    /// How many of `bytes` are whole, sound batches below `limit`, and the offset after them.
+    /// How many of `bytes` are whole, sound batches below `limit`, and the offset after them. They are long
+    /// enough for the first one.
     fn whole_batches(
         &self,
-        segment: &Segment,
         bytes: &[u8],
         mut next: Offset,
         limit: Offset,
     ) -> Result<(usize, Offset), LogError> {
         let mut length = 0;
         while let Some(rest) = bytes.get(length..).filter(|rest| !rest.is_empty()) {
-            let sound = self.sound_batch(segment, rest, next);
+            let sound = self.sound_batch(rest, next);
             let (total, end) = match sound {
                 Ok(Some(found)) => found,
-                Ok(None) => break,
+                Ok(None) if length > 0 => break,
+                Ok(None) => return Err(corrupt(next, "the batch is longer than its file")),
                 // What lies before the damage is good; the next read meets it.
                 Err(_) if length > 0 => break,
                 Err(error) => return Err(error),
@@ -209,7 +229,6 @@ impl SegmentLog {
     /// Checks the batch at the start of `bytes`; `None` if it is cut short there.
     fn sound_batch(
         &self,
-        segment: &Segment,
         bytes: &[u8],
         expected: Offset,
     ) -> Result<Option<(usize, Offset)>, LogError> {
@@ -221,7 +240,9 @@ impl SegmentLog {
             return Ok(None);
         }
         let end = check(self, &header, expected)?;
-        if expected < segment.crc_known_from && !batch_reader::crc_matches(bytes, &header) {
+        // Checked with each read, whoever wrote it: the disk may have changed it since, and checking costs a
+        // small part of what sending does.
+        if !batch_reader::crc_matches(bytes, &header) {
             return Err(corrupt(expected, "CRC-32C mismatch"));
         }
         Ok(Some((header.total_bytes, end)))
@@ -242,8 +263,7 @@ impl SegmentLog {
             let Some(start) = self.start_of_walk(segment, from.max(segment.base)) else {
                 continue;
             };
-            let crc = start.offset < segment.crc_known_from;
-            let mut batches = Batches::new(self, segment, start, crc);
+            let mut batches = Batches::new(self, segment, start, true);
             while let Some((_, header)) = batches.next()? {
                 if batches.expected > end {
                     return Ok(());

@@ -106,6 +106,7 @@ pub(crate) fn recover(
         tracing::warn!(dir = %dir.display(), end = end.get(), bytes, "the log lost its tail");
     }
     if let Some(cut) = cut {
+        mark.begin_cut(end)?;
         apply_cut(vfs, dir, &walk, &cut)?;
     }
     let epochs = settle_epochs(vfs, dir, walk.epochs, walk.rebuilt, log_start, end)?;
@@ -249,9 +250,6 @@ impl Walk<'_> {
                 Err(what) => break Some((segment.length, what)),
             }
         };
-        if !crc {
-            segment.crc_known_from = segment.end;
-        }
         if is_closed && known_length == Some(segment.length) {
             segment.rest();
         }
@@ -383,11 +381,12 @@ fn make_durable(
 ) -> io::Result<()> {
     let known = mark.value();
     let is_blank = known.is_none() && segments.iter().all(|segment| segment.length == 0);
-    if known == Some(end) || is_blank {
+    if (known == Some(end) || is_blank) && !mark.is_cut() {
         return Ok(());
     }
-    for segment in segments {
-        if known.is_none_or(|known| segment.end > known) {
+    for (i, segment) in segments.iter().enumerate() {
+        let is_cut = mark.is_cut() && i + 1 == segments.len();
+        if is_cut || known.is_none_or(|known| segment.end > known) {
             segment.file.sync_data()?;
         }
     }

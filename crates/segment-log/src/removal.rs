@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use rivven_core_types::{LogError, Offset, PartitionId, RemovalJob};
+use rivven_core_types::{LogError, Offset, PartitionId, RemovalJob, Vfs};
 
 use crate::meta::{Meta, Pending};
 use crate::store::{SegmentLogStore, partition_dir};
@@ -82,6 +82,7 @@ impl SegmentLogStore {
         };
         self.open_files
             .with_descriptors(|vfs| meta.save(vfs, &dir))?;
+        self.journal.leave(partition, true)?;
         let _new = self.removals.logs().insert(partition, false);
         self.note_stored(Entry::Removed, partition)
     }
@@ -114,34 +115,40 @@ impl SegmentLogStore {
         if !self.removals.begin(partition) {
             return Ok(());
         }
-        let finished = self.delete_if_removed(partition);
+        let finished = delete_if_removed(self.vfs.as_ref(), &self.dir, partition);
         self.removals.end(partition, finished.is_ok());
         finished
     }
+}
 
-    /// Deletes the files of a log whose `meta` says that it is gone.
-    pub(crate) fn delete_if_removed(&self, partition: PartitionId) -> Result<(), LogError> {
-        let dir = partition_dir(&self.dir, partition);
-        if !self.vfs.exists(&dir)? {
-            return Ok(());
+/// Deletes the files of a log whose `meta` says that it is gone.
+pub(crate) fn delete_if_removed(
+    vfs: &dyn Vfs,
+    store: &Path,
+    partition: PartitionId,
+) -> Result<(), LogError> {
+    let dir = partition_dir(store, partition);
+    if !vfs.exists(&dir)? {
+        return Ok(());
+    }
+    // A damaged `meta` is reported when the log itself is opened.
+    match Meta::load(vfs, &dir, partition) {
+        Ok(Some(meta)) if meta.pending == Pending::Remove => {
+            remove_directory(vfs, &dir)?;
+            Ok(vfs.sync_dir(store)?)
         }
-        // A damaged `meta` is reported when the log itself is opened.
-        match Meta::load(self.vfs.as_ref(), &dir, partition) {
-            Ok(Some(meta)) if meta.pending == Pending::Remove => Ok(self.remove_directory(&dir)?),
-            Ok(_) | Err(LogError::Corrupt { .. }) => Ok(()),
-            Err(error) => Err(error),
+        Ok(_) | Err(LogError::Corrupt { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Removes a directory whose `meta` says so; `meta` goes last.
+fn remove_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    for path in vfs.read_dir(dir)? {
+        if !Meta::is_meta_file(&path) {
+            vfs.remove_file(&path)?;
         }
     }
-
-    /// Removes a directory whose `meta` says so; `meta` goes last.
-    fn remove_directory(&self, dir: &Path) -> io::Result<()> {
-        for path in self.vfs.read_dir(dir)? {
-            if !Meta::is_meta_file(&path) {
-                self.vfs.remove_file(&path)?;
-            }
-        }
-        self.vfs.sync_dir(dir)?;
-        self.vfs.remove_dir_all(dir)?;
-        self.vfs.sync_dir(&self.dir)
-    }
+    vfs.sync_dir(dir)?;
+    vfs.remove_dir_all(dir)
 }

@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 
 use rivven_core_types::{
     Appended, BatchHeader, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
-    LogSlice, Offset, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket, SyncBy,
-    TimestampedOffset, UnixMillis, planted,
+    LogSlice, Offset, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket,
+    TimestampedOffset, UnixMillis,
 };
 
 use crate::cut_record;
 use crate::log::SegmentLog;
-use crate::open_files::{Unsynced, nothing_changed};
+use crate::open_files::nothing_changed;
 
 impl ReplicaLog for SegmentLog {
     fn log_start(&self) -> Offset {
@@ -205,7 +205,7 @@ impl ReplicaLog for SegmentLog {
         }
         if start > self.durable_end {
             let end = self.end();
-            let synced = self.flush_job()(SyncBy::Job);
+            let synced = self.flush_job().run();
             let readable = self.durable_end;
             self.guard(synced, readable)?;
             self.note_durable(end)?;
@@ -280,7 +280,7 @@ impl ReplicaLog for SegmentLog {
         generation: u64,
         result: io::Result<()>,
     ) -> Result<(), LogError> {
-        self.alive()?;
+        self.poisoned().map_or(Ok(()), Err)?;
         let readable = self.durable_end;
         if result.is_err() && self.meta.lazy {
             // What counted already may be gone from the disk, and the next process would find it in
@@ -293,39 +293,5 @@ impl ReplicaLog for SegmentLog {
             return Ok(());
         }
         self.note_durable(end)
-    }
-}
-
-impl SegmentLog {
-    /// The blocking work that makes everything stored so far durable.
-    fn flush_job(&self) -> Box<dyn FnOnce(SyncBy) -> io::Result<()> + Send> {
-        let failures = self.disk_failures.clone();
-        // Before the files are listed: what a failure up to here has lost was written before it, and
-        // so is in one of them. One after here may concern a file that is not.
-        let at_begin = failures.count();
-        let (files, names) = self.unsynced();
-        let gate = self.gate.clone();
-        let open_files = self.open_files.clone();
-        let dir = self.dir.clone();
-        Box::new(move |by| {
-            gate.run_known(|cleared| {
-                let files = files?;
-                if by == SyncBy::WholeDisk && cleared == failures.count() {
-                    files.iter().for_each(Unsynced::confirm);
-                    return Ok(None);
-                }
-                for file in &files {
-                    if planted("segment-log.flush-does-not-sync") {
-                        continue;
-                    }
-                    file.sync()?;
-                    file.confirm();
-                }
-                if names {
-                    open_files.with_descriptors(|vfs| vfs.sync_dir(&dir))?;
-                }
-                Ok(Some(at_begin))
-            })
-        })
     }
 }

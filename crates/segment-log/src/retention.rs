@@ -50,10 +50,12 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Whether the active segment should be closed: its first record is old, or all of it may go.
+    /// Whether the active segment should be closed: its records span a long time, or all of it may go. Their age
+    /// alone says nothing: a topic may be filled with old ones.
     fn is_due(&self, active: &Segment, now: UnixMillis, limit: Offset) -> bool {
+        let newest = UnixMillis(active.max_timestamp);
         active.length > 0
-            && (is_older(active.first_timestamp, self.keeping.segment_ms, now)
+            && (is_older(active.first_timestamp, self.keeping.segment_ms, newest)
                 || active.end <= limit && self.has_expired(active, now))
     }
 

@@ -15,6 +15,8 @@ struct Piece {
     /// Bytes of the segment.
     length: u64,
     position: u64,
+    /// What begins there, or the log start if that lies within the first batch.
+    first: Offset,
     max_bytes: u64,
 }
 
@@ -24,7 +26,7 @@ impl Piece {
         let mut position = self.position;
         let mut expected: Option<Offset> = None;
         while position < self.length && position - self.position < self.max_bytes {
-            let at = expected.unwrap_or(self.segment);
+            let at = expected.unwrap_or(self.first);
             let found = reader.batch(position, true)?;
             let Some(header) = found.map_err(|what| corrupt(at, &what))? else {
                 break;
@@ -38,6 +40,7 @@ impl Piece {
         Ok(ScrubbedTo {
             segment: self.segment,
             position,
+            next: expected.unwrap_or(self.first),
         })
     }
 }
@@ -61,10 +64,18 @@ impl SegmentLog {
             .clone()
             .find(unfinished)
             .or_else(|| scrubbable.next())?;
-        let position = match from {
-            Some(to) if to.segment == next.base && to.position < next.length => to.position,
-            _ => 0,
+        let (mut position, mut first) = match from {
+            Some(to) if to.segment == next.base && to.position < next.length => {
+                (to.position, to.next)
+            }
+            _ => (0, next.base),
         };
+        let log_start = self.meta.log_start;
+        if first < log_start {
+            // What is deleted need not be sound.
+            position = self.position_of(next, log_start).unwrap_or(position);
+            first = log_start;
+        }
         let file = match next.file.opened() {
             Ok(file) => file,
             Err(error) => {
@@ -79,6 +90,7 @@ impl SegmentLog {
             file,
             length: next.length,
             position,
+            first,
             max_bytes: max_bytes as u64,
         };
         Some(ScrubTicket {

@@ -40,8 +40,6 @@ pub(crate) struct Segment {
     pub(crate) max_timestamp: i64,
     /// The greatest timestamp of its first batch; `i64::MIN` while it is empty.
     pub(crate) first_timestamp: i64,
-    /// From here on every CRC has been checked since the log was opened, so that reads need not.
-    pub(crate) crc_known_from: Offset,
     /// Of a segment that rests only the first entry.
     index: Vec<IndexEntry>,
     /// Whether its index is complete in its file.
@@ -58,7 +56,6 @@ impl Segment {
             end: base,
             max_timestamp: i64::MIN,
             first_timestamp: i64::MIN,
-            crc_known_from: base,
             index: Vec::new(),
             rests: false,
         }
@@ -70,7 +67,6 @@ impl Segment {
         self.end = known.end;
         self.first_timestamp = known.first_timestamp;
         self.max_timestamp = known.max_timestamp;
-        self.crc_known_from = known.end;
         self.index = known.entries;
     }
 
@@ -127,10 +123,14 @@ impl Segment {
         }
     }
 
+    /// The file of the segment that starts at `base`.
+    pub(crate) fn path(dir: &Path, base: Offset) -> PathBuf {
+        dir.join(format!("{:0NAME_DIGITS$}.{SUFFIX}", base.get()))
+    }
+
     /// Creates the file of a new segment. Its name is durable once the directory is synced.
     pub(crate) fn create(files: &OpenFiles, dir: &Path, base: Offset) -> io::Result<Self> {
-        let path = dir.join(format!("{:0NAME_DIGITS$}.{SUFFIX}", base.get()));
-        let file = files.open(&path, OpenMode::CreateNew)?;
+        let file = files.open(&Self::path(dir, base), OpenMode::CreateNew)?;
         Ok(Self::new(base, file))
     }
 

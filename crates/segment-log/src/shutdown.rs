@@ -15,6 +15,8 @@ use crate::files::{self, Fields, FileKind};
 const SHUTDOWN: &str = "shutdown";
 const STOPPED: u8 = 0;
 const RUNNING: u8 = 1;
+/// Earlier builds end before this byte.
+const KNOWS_JOURNAL: u8 = 1;
 /// Stands for an operating system that does not tell its runs apart.
 const UNKNOWN_BOOT: [u8; 16] = [0; 16];
 
@@ -36,6 +38,16 @@ pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool
     Ok(state != STOPPED && !same_boot)
 }
 
+/// Whether a build that knows no journal has used the store last.
+pub(crate) fn is_of_earlier_build(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    let bytes = match vfs.read_file(&dir.join(SHUTDOWN), files::MAX_SMALL_FILE_BYTES) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
+        bytes => bytes?,
+    };
+    let body = files::unseal(FileKind::Shutdown, &bytes).unwrap_or_default();
+    Ok(body.len() == 1 + UNKNOWN_BOOT.len())
+}
+
 /// Notes durably that logs are being written.
 pub(crate) fn mark_running(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     save(vfs, dir, RUNNING)
@@ -49,5 +61,6 @@ pub(crate) fn mark_stopped(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
 fn save(vfs: &dyn Vfs, dir: &Path, state: u8) -> io::Result<()> {
     let mut body = vec![state];
     body.extend_from_slice(&vfs.boot_id().unwrap_or(UNKNOWN_BOOT));
+    body.push(KNOWS_JOURNAL);
     vfs.write_file_atomically(&dir.join(SHUTDOWN), &files::seal(FileKind::Shutdown, &body))
 }

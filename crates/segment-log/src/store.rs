@@ -7,19 +7,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::{
-    DiskRoom, LogError, LogStore, Offset, OpenedLog, PartitionId, RemovalJob, Vfs, VfsDisk,
+    DiskRoom, JournalJob, LogError, LogStore, Offset, OpenedLog, PartitionId, RemovalJob, Vfs,
 };
 
 use crate::blank::LogOnDemand;
 use crate::config::{SegmentLogConfig, SegmentLogError};
 use crate::cut_record;
 use crate::files::{self, Fields, FileKind};
+use crate::journal::Journal;
 use crate::log::{Beginning, SegmentLog};
 use crate::open_files::OpenFiles;
-use crate::removal::Removals;
+use crate::removal::{self, Removals};
 use crate::shutdown;
 use crate::stored_logs::{Entry, STORED_LOGS, StoredLogs};
-use crate::sync_gate::DiskFailures;
 
 const CHECKPOINT: &str = "high-watermarks";
 
@@ -34,9 +34,7 @@ pub struct SegmentLogStore {
     /// every log has been opened since: what was only in the page cache is gone. Until
     /// [`LogStore::mark_running`].
     after_unclean_stop: Arc<AtomicBool>,
-    /// The whole disk, if it can be synced at once.
-    disk: Option<Arc<dyn VfsDisk>>,
-    disk_failures: DiskFailures,
+    pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
     pub(crate) removals: Removals,
     /// From [`LogStore::remember_stored`] on.
@@ -51,34 +49,25 @@ impl SegmentLogStore {
         config: SegmentLogConfig,
     ) -> Result<Self, SegmentLogError> {
         config.validate()?;
-        let mut store = Self {
-            dir: dir.into().into(),
-            open_files: OpenFiles::new(Arc::clone(&vfs), config.max_open_files),
+        let dir: Arc<Path> = dir.into().into();
+        make_directory(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        let unclean = shutdown::may_have_lost_writes(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        for partition in partitions(vfs.as_ref(), &dir).map_err(LogError::from)? {
+            removal::delete_if_removed(vfs.as_ref(), &dir, partition)?;
+        }
+        let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files);
+        // After the removals: what is gone does not come back.
+        let journal = Journal::open(vfs.as_ref(), open_files.clone(), Arc::clone(&dir), &config)?;
+        Ok(Self {
+            dir,
             vfs,
             config,
-            after_unclean_stop: Arc::default(),
-            disk: None,
-            disk_failures: DiskFailures::default(),
+            after_unclean_stop: Arc::new(AtomicBool::new(unclean)),
+            journal,
+            open_files,
             removals: Removals::default(),
             stored_logs: Arc::default(),
-        };
-        store.prepare()?;
-        // Before anything is written, so that a lost write is reported to this handle.
-        store.disk = store.vfs.disk(&store.dir).map_err(LogError::from)?;
-        Ok(store)
-    }
-
-    fn prepare(&self) -> Result<(), LogError> {
-        self.vfs.create_dir_all(&self.dir)?;
-        if let Some(parent) = self.dir.parent().filter(|p| !p.as_os_str().is_empty()) {
-            self.vfs.sync_dir(parent)?;
-        }
-        let unclean = shutdown::may_have_lost_writes(self.vfs.as_ref(), &self.dir)?;
-        self.after_unclean_stop.store(unclean, Ordering::Release);
-        for partition in self.directories()? {
-            self.delete_if_removed(partition)?;
-        }
-        Ok(())
+        })
     }
 
     /// Opens a partition's log as its own type, creating it if it does not exist; also returns how
@@ -94,16 +83,17 @@ impl SegmentLogStore {
     ) -> Result<(SegmentLog, u64), LogError> {
         self.finish_removal(partition)?;
         // One whose removal failed half way, before it was known.
-        self.delete_if_removed(partition)?;
+        removal::delete_if_removed(self.vfs.as_ref(), &self.dir, partition)?;
+        // One that this process has had open before.
+        self.journal.leave(partition, false)?;
         let dir = partition_dir(&self.dir, partition);
         let vfs = Arc::clone(&self.vfs);
-        let failures = self.disk_failures.clone();
         let (log, mut cut_bytes) = SegmentLog::open(
             (vfs, self.open_files.clone()),
             dir.clone(),
             partition,
             self.config.clone(),
-            failures,
+            self.journal.clone(),
             beginning,
         )?;
         // One that begins now has nothing to lose.
@@ -137,10 +127,8 @@ impl SegmentLogStore {
 
     /// The partition directories, also those whose removal an earlier process has not finished.
     fn directories(&self) -> io::Result<Vec<PartitionId>> {
-        let paths = self.vfs.read_dir(&self.dir)?;
-        let found = paths.iter().filter_map(|p| parse_dir(p));
-        let mut found: Vec<_> = found.filter(|p| !self.removals.contains(*p)).collect();
-        found.sort_unstable();
+        let mut found = partitions(self.vfs.as_ref(), &self.dir)?;
+        found.retain(|partition| !self.removals.contains(*partition));
         Ok(found)
     }
 }
@@ -173,21 +161,20 @@ impl LogStore for SegmentLogStore {
     }
 
     fn mark_stopped(&self) -> Result<(), LogError> {
+        self.journal.settle()?;
         Ok(shutdown::mark_stopped(self.vfs.as_ref(), &self.dir)?)
     }
 
-    fn sync_disk(&self) -> Result<bool, LogError> {
-        match &self.disk {
-            Some(disk) => {
-                let synced = disk.sync_all();
-                if synced.is_err() {
-                    // Before anyone hears of it: no flush counts a later sync without its own.
-                    self.disk_failures.add();
-                }
-                Ok(synced.map(|()| true)?)
-            }
-            None => Ok(false),
-        }
+    fn commit_journal(&self) -> bool {
+        self.journal.commit()
+    }
+
+    fn journal_job(&self, early: bool) -> Option<JournalJob> {
+        self.journal.job(early)
+    }
+
+    fn write_back(&self) {
+        self.journal.write_back();
     }
 
     fn room(&self) -> Result<Option<DiskRoom>, LogError> {
@@ -265,6 +252,21 @@ fn decode_checkpoint(bytes: &[u8]) -> Result<Vec<(PartitionId, Offset)>, String>
         entries.push((partition, offset));
     }
     Ok(entries)
+}
+
+/// Makes the directory of a store, durably.
+fn make_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    vfs.create_dir_all(dir)?;
+    let parent = dir.parent().filter(|p| !p.as_os_str().is_empty());
+    parent.map_or(Ok(()), |parent| vfs.sync_dir(parent))
+}
+
+/// The partitions that have a directory.
+fn partitions(vfs: &dyn Vfs, dir: &Path) -> io::Result<Vec<PartitionId>> {
+    let paths = vfs.read_dir(dir)?;
+    let mut found: Vec<_> = paths.iter().filter_map(|path| parse_dir(path)).collect();
+    found.sort_unstable();
+    Ok(found)
 }
 
 /// Where a partition's log lies.

@@ -1,64 +1,65 @@
-//! What one log's syncs, and those of the whole disk, have said about lost writes.
+//! What a log's syncs have said about lost writes.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// How often a sync of the whole disk has failed. Clones share it: one per store.
-///
-/// Linux reports a lost write once to each open file, and `syncfs` reports through the file that it is
-/// called on (commit 735e4ae5ba28): after a failed one the next succeeds, though the bytes are gone.
-/// Only the lost write's own file still tells.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DiskFailures(Arc<AtomicU64>);
-
-impl DiskFailures {
-    pub(crate) fn add(&self) {
-        let _before = self.0.fetch_add(1, Ordering::AcqRel);
-    }
-
-    pub(crate) fn count(&self) -> u64 {
-        self.0.load(Ordering::Acquire)
-    }
-}
-
-#[derive(Debug, Default)]
-struct Known {
-    failed: bool,
-    /// So many failures of the whole disk are known not to concern the log.
-    cleared: u64,
-}
+use crate::open_files::lacks_descriptor;
 
 /// Serialises the syncs of one log and remembers a failed one: the operating system reports a lost
 /// write to one sync only, so that a later one must not count as a success.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SyncGate(Arc<Mutex<Known>>);
+pub(crate) struct SyncGate(Arc<Gate>);
+
+#[derive(Debug, Default)]
+struct Gate {
+    turn: Mutex<()>,
+    has_failed: AtomicBool,
+    /// Names that the log has given to new files, and how many of them are durable.
+    names: AtomicU64,
+    durable_names: AtomicU64,
+}
 
 impl SyncGate {
-    /// Runs a sync of the log's own files.
+    /// Runs a sync of the log's files.
     pub(crate) fn run(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.run_known(|_| sync().map(|()| None))
-    }
-
-    /// Runs a flush. `sync` is told how many failures of the whole disk do not concern the log, and
-    /// returns how many now do not, if it has found out.
-    pub(crate) fn run_known(
-        &self,
-        sync: impl FnOnce(u64) -> io::Result<Option<u64>>,
-    ) -> io::Result<()> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.failed {
+        let _turn = self.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.has_failed() {
             return Err(io::Error::other("an earlier sync of this log failed"));
         }
-        match sync(known.cleared) {
-            Ok(cleared) => {
-                known.cleared = cleared.map_or(known.cleared, |c| c.max(known.cleared));
-                Ok(())
-            }
-            Err(error) => {
-                known.failed = true;
-                Err(error)
-            }
+        let synced = sync();
+        // Without a descriptor nothing was synced, and nothing lost.
+        if synced.as_ref().is_err_and(|error| !lacks_descriptor(error)) {
+            self.0.has_failed.store(true, Ordering::Release);
         }
+        synced
+    }
+
+    /// A file was made, whose name is not durable.
+    pub(crate) fn add_name(&self) {
+        let _before = self.0.names.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// How many names the log has given.
+    pub(crate) fn names(&self) -> u64 {
+        self.0.names.load(Ordering::Acquire)
+    }
+
+    /// Makes so many names durable, if they are not.
+    pub(crate) fn sync_names(
+        &self,
+        names: u64,
+        sync: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        if self.0.durable_names.load(Ordering::Acquire) < names {
+            sync()?;
+            let _before = self.0.durable_names.fetch_max(names, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+
+    /// Whether the log has lost a write.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.has_failed.load(Ordering::Acquire)
     }
 }

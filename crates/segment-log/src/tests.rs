@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{
-    BatchBuilder, LeaderEpoch, LogError, Offset, PartitionId, RecordBatch, ReplicaLog, SyncBy,
-    TopicId, Vfs,
+    BatchBuilder, LeaderEpoch, LogError, Offset, PartitionId, RecordBatch, ReplicaLog, TopicId, Vfs,
 };
 
 use crate::{SegmentLog, SegmentLogConfig, SegmentLogStore};
@@ -17,6 +16,8 @@ mod damage;
 mod epochs;
 mod everyday;
 mod faults;
+mod journal;
+mod journal_faults;
 mod keeping;
 mod model;
 mod open_files;
@@ -48,6 +49,7 @@ fn config() -> SegmentLogConfig {
         index_interval_bytes: 150,
         // Fewer than one log has, so that files are closed all the time.
         max_open_files: 2,
+        journal_bytes: 16 << 10,
     }
 }
 
@@ -87,7 +89,7 @@ fn fill(log: &mut SegmentLog, epoch: i32, count: usize) {
 
 fn flush(log: &mut SegmentLog) {
     if let Some(ticket) = log.begin_flush() {
-        let result = (ticket.job)(SyncBy::Job);
+        let result = ticket.job.run();
         log.finish_flush(ticket.end, ticket.generation, result)
             .unwrap();
     }

@@ -11,7 +11,7 @@ use rivven_swim::MAX_SEEDS;
 use super::Inner;
 use crate::error::CoordinatorError;
 
-/// How long a removed node waits until it votes no more.
+/// How long a removed node waits until it votes no more, once it does not lead.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Tells the network where the peers are: from the membership of the metadata group, and from the
@@ -68,10 +68,7 @@ pub(super) async fn watch_standing(inner: Arc<Inner>) {
             }
         }
     };
-    let is_in_session = || {
-        let session = *inner.session.borrow();
-        session.local.is_some() && !session.fenced
-    };
+    let is_in_session = || inner.session.borrow().is_active();
     let error = tokio::select! {
         biased;
         gone = removed => {
@@ -82,7 +79,9 @@ pub(super) async fn watch_standing(inner: Arc<Inner>) {
             // Its vote may be the one that lets it go.
             let is_free = |status: &RaftStatus| status.voters.iter().all(|v| v.raft_id != own.raft_id);
             for raft in [&inner.raft, &inner.groups_raft] {
-                drop(raft.wait_status(RELEASE_DEADLINE, "the release of its vote", is_free).await);
+                // The others may learn of it without this node; but while it leads they need it.
+                let release = || raft.wait_status(RELEASE_DEADLINE, "the release of its vote", is_free);
+                while release().await.is_err() && raft.status().state == RaftState::Leader {}
             }
             CoordinatorError::Removed { name, by }
         }

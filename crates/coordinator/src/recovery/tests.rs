@@ -68,13 +68,13 @@ async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline
             .map(|b| (b.id, b.node_epoch));
         let (id, node_epoch) = broker.unwrap();
         let asked: ClaimsRequest = messages::decode(&request.meta).unwrap();
-        let claim = LogClaim {
+        let claim = LogClaim::Reaches {
             last_epoch: Some(LeaderEpoch::new(0)),
             log_end: Offset::new(7).unwrap(),
         };
         let reply = ClaimsReply {
             node_epoch,
-            claims: vec![Some(claim); asked.partitions.len()],
+            claims: vec![claim; asked.partitions.len()],
         };
         Box::pin(async move {
             if id < b(4) {
@@ -88,11 +88,6 @@ async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline
         })
     });
     let own_name = NodeName::new("node-1").unwrap();
-    let status = SessionStatus {
-        local: None,
-        fenced: true,
-        may_stop: false,
-    };
     let recovery = Recovery {
         proposer: MetadataProposer::new(
             own_name.clone(),
@@ -105,7 +100,7 @@ async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline
         state: node.state.clone(),
         rpc,
         replication: Arc::default(),
-        session: watch::Sender::new(status).subscribe(),
+        session: watch::Sender::new(SessionStatus::NONE).subscribe(),
     };
     node.scope.set_sync_delay(Duration::from_millis(5));
     let (started, mut states) = (Instant::now(), node.state.subscribe());

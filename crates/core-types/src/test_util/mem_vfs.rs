@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::entropy::Rng;
-use crate::vfs::{OpenMode, Vfs, VfsDisk, VfsFile};
+use crate::vfs::{OpenMode, Vfs, VfsFile};
 
 /// Bytes that a disk writes as one unit; writes are torn at multiples of it.
 const SECTOR_BYTES: usize = 512;
@@ -16,8 +16,8 @@ const SECTOR_BYTES: usize = 512;
 /// A fault to inject into operations on matching files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Every sync fails with `EIO`. What a sync of the whole disk meets is lost, as it is on Linux: the
-    /// pages count as clean, and each open file and handle of the disk hears of it once.
+    /// Every sync fails with `EIO`. What [`Vfs::write_back`] meets is lost, as it is on Linux: the pages count
+    /// as clean, and each open file hears of it once.
     FailSync,
     /// Every write fails with `EIO`.
     FailWrite,
@@ -35,8 +35,9 @@ enum Change {
 
 #[derive(Debug, Clone, Default)]
 struct Inode {
-    cache: Vec<u8>,
-    synced: Vec<u8>,
+    /// Both are shared with copies of the disk until they change.
+    cache: Arc<Vec<u8>>,
+    synced: Arc<Vec<u8>>,
     since_sync: Vec<Change>,
     /// How often unsynced writes have been lost.
     losses: u64,
@@ -46,7 +47,7 @@ struct Inode {
     cold: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Disk {
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
@@ -54,13 +55,7 @@ struct Disk {
     durable_names: BTreeMap<PathBuf, u64>,
     directories: BTreeSet<PathBuf>,
     durable_directories: BTreeSet<PathBuf>,
-    /// Whether all names are durable as they are.
-    names_synced: bool,
-    /// Files with unsynced writes, and perhaps some without.
-    dirty: BTreeSet<u64>,
     faults: Vec<(String, DiskFault)>,
-    /// How often a file has lost unsynced writes.
-    losses: u64,
     life: u64,
     /// Runs of the operating system: power losses.
     boots: u64,
@@ -90,14 +85,6 @@ struct MemFile {
     path: PathBuf,
     writable: bool,
     /// The file's losses that this handle has heard of.
-    heard: AtomicU64,
-}
-
-/// A handle of the whole disk.
-#[derive(Debug)]
-struct MemDisk {
-    vfs: MemVfs,
-    /// The disk's losses that this handle has heard of.
     heard: AtomicU64,
 }
 
@@ -148,15 +135,12 @@ impl MemVfs {
         disk.sync_fuse = None;
         disk.boots += 1;
         disk.lose_directories();
-        disk.names_synced = false;
-        disk.dirty.clear();
         disk.names = disk.durable_names.clone();
         let live: BTreeSet<u64> = disk.names.values().copied().collect();
         disk.inodes.retain(|inode, _| live.contains(inode));
         for inode in disk.inodes.values_mut() {
             let changes = std::mem::take(&mut inode.since_sync);
             let fate = rng.below(3);
-            let mut content = std::mem::take(&mut inode.synced);
             for change in &changes {
                 let keep = match fate {
                     0 => false,
@@ -165,16 +149,26 @@ impl MemVfs {
                 };
                 if keep {
                     let torn = fate == 2 && rng.below(4) == 0;
-                    apply(&mut content, change, torn.then_some(&mut *rng));
+                    apply(&mut inode.synced, change, torn.then_some(&mut *rng));
                 }
             }
-            inode.cache.clone_from(&content);
-            inode.synced = content;
+            if !changes.is_empty() || inode.losses > 0 {
+                inode.cache = Arc::clone(&inode.synced);
+            }
             inode.cold = true;
         }
         Self {
             disk: Arc::clone(&self.disk),
             life: disk.life,
+        }
+    }
+
+    /// Another disk with the same content, to try on it what must not change this one.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self {
+            disk: Arc::new(Mutex::new(lock(&self.disk).clone())),
+            life: self.life,
         }
     }
 
@@ -225,7 +219,7 @@ impl MemVfs {
         let inode = *disk.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         let inode = disk.inodes.get_mut(&inode).ok_or(io::ErrorKind::NotFound)?;
         for content in [&mut inode.cache, &mut inode.synced] {
-            if let Some(byte) = content.get_mut(byte) {
+            if let Some(byte) = Arc::make_mut(content).get_mut(byte) {
                 *byte ^= 1 << (bit & 7);
             }
         }
@@ -278,7 +272,8 @@ impl MemVfs {
 }
 
 /// Makes a change; of a torn write each sector of the file is there or not, in any order.
-fn apply(content: &mut Vec<u8>, change: &Change, torn: Option<&mut Rng>) {
+fn apply(content: &mut Arc<Vec<u8>>, change: &Change, torn: Option<&mut Rng>) {
+    let content = Arc::make_mut(content);
     match (change, torn) {
         (Change::SetLen(length), _) => content.resize(*length, 0),
         (Change::Write { offset, bytes }, None) => write_into(content, *offset, bytes),
@@ -324,22 +319,6 @@ impl Disk {
             .retain(|name, _| name.parent().is_some_and(stays));
     }
 
-    /// A sync of the whole disk that meets no fault.
-    fn sync_everything(&mut self) {
-        for inode in std::mem::take(&mut self.dirty) {
-            if let Some(inode) = self.inodes.get_mut(&inode) {
-                inode.sync();
-            }
-        }
-        if !self.names_synced {
-            self.durable_names.clone_from(&self.names);
-            self.durable_directories.clone_from(&self.directories);
-            self.names_synced = true;
-        }
-        self.digest(b'a', Path::new(""), [0; 2]);
-        self.syncs += 1;
-    }
-
     fn digest(&mut self, operation: u8, path: &Path, detail: [u64; 2]) {
         let mut crc = crc32c::crc32c(&[operation]);
         crc = crc32c::crc32c_append(crc, path.as_os_str().as_encoded_bytes());
@@ -365,19 +344,22 @@ impl Disk {
             let changes = [DiskFault::FailWrite, DiskFault::FailSync];
             *left -= u64::from(changes.iter().any(|fault| faults.contains(fault)));
         }
-        if self.faults.is_empty() {
-            return Ok(());
-        }
-        let path = path.to_string_lossy();
-        let hit = self
-            .faults
-            .iter()
-            .find(|(p, f)| faults.contains(f) && path.contains(p.as_str()));
-        match hit {
-            Some((_, DiskFault::Full)) => Err(io::ErrorKind::StorageFull.into()),
+        match self.fault_of(path, faults) {
+            Some(DiskFault::Full) => Err(io::ErrorKind::StorageFull.into()),
             Some(_) => Err(io::Error::other("injected I/O error")),
             None => Ok(()),
         }
+    }
+
+    /// The fault that is injected into a file.
+    fn fault_of(&self, path: &Path, faults: &[DiskFault]) -> Option<DiskFault> {
+        if self.faults.is_empty() {
+            return None;
+        }
+        let path = path.to_string_lossy();
+        let mut injected = self.faults.iter();
+        let hit = injected.find(|(p, f)| faults.contains(f) && path.contains(p.as_str()));
+        hit.map(|(_, fault)| *fault)
     }
 }
 
@@ -404,7 +386,6 @@ impl Vfs for MemVfs {
                 disk.next_inode += 1;
                 disk.inodes.insert(inode, Inode::default());
                 disk.names.insert(path.to_owned(), inode);
-                disk.names_synced = false;
                 inode
             }
         };
@@ -423,7 +404,6 @@ impl Vfs for MemVfs {
         let mut disk = self.alive()?;
         disk.fault(to, &[DiskFault::FailWrite])?;
         disk.digest(b'n', to, [0; 2]);
-        disk.names_synced = false;
         let inode = disk.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         disk.names.insert(to.to_owned(), inode);
         Ok(())
@@ -432,7 +412,6 @@ impl Vfs for MemVfs {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.alive()?;
         disk.digest(b'u', path, [0; 2]);
-        disk.names_synced = false;
         disk.names
             .remove(path)
             .map(|_| ())
@@ -441,7 +420,6 @@ impl Vfs for MemVfs {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.alive()?;
-        disk.names_synced = false;
         disk.directories
             .extend(path.ancestors().map(Path::to_owned));
         Ok(())
@@ -476,10 +454,19 @@ impl Vfs for MemVfs {
         Ok(disk.names.contains_key(path) || disk.directories.contains(path))
     }
 
-    fn disk(&self, _path: &Path) -> io::Result<Option<Arc<dyn VfsDisk>>> {
-        let heard = AtomicU64::new(self.alive()?.losses);
-        let vfs = self.clone();
-        Ok(Some(Arc::new(MemDisk { vfs, heard })))
+    /// Whether something of it survives a power loss is open all the same; a fault loses it for certain.
+    fn write_back(&self, _path: &Path) {
+        let Ok(mut disk) = self.alive() else {
+            return;
+        };
+        let names: Vec<_> = disk.names.clone().into_iter().collect();
+        for (path, inode) in names {
+            if disk.fault_of(&path, &[DiskFault::FailSync]).is_some()
+                && let Some(inode) = disk.inodes.get_mut(&inode)
+            {
+                inode.lose();
+            }
+        }
     }
 
     fn boot_id(&self) -> Option<[u8; 16]> {
@@ -514,52 +501,6 @@ fn lost() -> io::Error {
     io::Error::other("unsynced writes were lost")
 }
 
-impl VfsDisk for MemDisk {
-    fn sync_all(&self) -> io::Result<()> {
-        let mut disk = self.vfs.alive()?;
-        if disk.faults.is_empty() && disk.fuse.is_none() && disk.sync_fuse.is_none() {
-            disk.sync_everything();
-            return self.tell_of_losses(&disk);
-        }
-        let mut failed = None;
-        let names: Vec<_> = disk.names.clone().into_iter().collect();
-        for (path, inode) in names {
-            if let Err(error) = disk.fault(&path, &[DiskFault::FailSync]) {
-                if disk.fuse == Some(0) {
-                    // Without power nothing is lost that may not be there after all.
-                    failed = Some(error);
-                } else if let Some(inode) = disk.inodes.get_mut(&inode)
-                    && inode.lose()
-                {
-                    disk.losses += 1;
-                }
-                continue;
-            }
-            if let Some(inode) = disk.inodes.get_mut(&inode) {
-                inode.sync();
-            }
-            disk.digest(b'a', &path, [0; 2]);
-            let _before = disk.durable_names.insert(path, inode);
-        }
-        let names = disk.names.clone();
-        disk.durable_names
-            .retain(|path, _| names.contains_key(path));
-        disk.durable_directories = disk.directories.clone();
-        disk.syncs += 1;
-        self.tell_of_losses(&disk)?;
-        failed.map_or(Ok(()), Err)
-    }
-}
-
-impl MemDisk {
-    fn tell_of_losses(&self, disk: &Disk) -> io::Result<()> {
-        if self.heard.swap(disk.losses, Ordering::Relaxed) < disk.losses {
-            return Err(lost());
-        }
-        Ok(())
-    }
-}
-
 impl Inode {
     fn sync(&mut self) {
         for change in std::mem::take(&mut self.since_sync) {
@@ -578,12 +519,10 @@ impl Inode {
         }
     }
 
-    /// Writing back what is not synced fails: whether there was any.
-    fn lose(&mut self) -> bool {
-        let any = !self.since_sync.is_empty();
+    /// Writing back what is not synced fails.
+    fn lose(&mut self) {
+        self.losses += u64::from(!self.since_sync.is_empty());
         self.since_sync.clear();
-        self.losses += u64::from(any);
-        any
     }
 }
 
@@ -618,11 +557,7 @@ impl MemFile {
             Change::Write { offset, bytes } => [*offset as u64, u64::from(crc32c::crc32c(bytes))],
             Change::SetLen(length) => [*length as u64, u64::MAX],
         };
-        {
-            let mut disk = lock(&self.disk);
-            disk.digest(b'w', &self.path, detail);
-            disk.dirty.insert(self.inode);
-        }
+        lock(&self.disk).digest(b'w', &self.path, detail);
         self.with(&[DiskFault::FailWrite, DiskFault::Full], |inode| {
             inode.mend(&change);
             apply(&mut inode.cache, &change, None);

@@ -58,6 +58,11 @@ impl PartitionReplica {
             read.offset <= limit
         } else {
             let leader = self.check_leader(read.epoch)?;
+            if read.offset > log.log_end() && !read.contact {
+                // There may be a newer leader, from which the consumer has read further. Told that the offset is out
+                // of range it would reset its position.
+                return Err(ReplicationError::ControllerContactLost);
+            }
             if read.offset < log.log_start() || read.offset > log.log_end() {
                 return Err(ReplicationError::OffsetOutOfRange {
                     requested: read.offset,

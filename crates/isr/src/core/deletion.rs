@@ -98,18 +98,23 @@ impl PartitionReplica {
         }
     }
 
-    /// Lets the log drop what its settings do not keep. Only a leader does: its followers follow.
+    /// Lets the log drop what its settings do not keep, and the table of producers who wrote none of the rest.
+    /// A follower drops what its leader has dropped, and closes its segments as the leader does, so that it can.
     pub fn apply_retention(
         &mut self,
-        now: UnixMillis,
+        now: MonoTime,
+        wall: UnixMillis,
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> bool {
-        if !matches!(self.role, Role::Leader(_)) {
-            return false;
-        }
+        let limit = match self.role {
+            Role::Leader(_) => self.high_watermark,
+            Role::Follower(_) => log.log_start(),
+            Role::Idle | Role::Offline(_) => return false,
+        };
+        self.producers.forget_silent(now, log.log_end());
         let before = log.log_start();
-        match log.apply_retention(now, self.high_watermark) {
+        match log.apply_retention(wall, limit) {
             Ok(start) if start > before => {
                 out.push(Output::Appended);
                 true

@@ -3,16 +3,31 @@
 //! The table is a function of the log, and followers keep it as leaders do, so that deduplication survives
 //! a failover. When the log is opened, and after every truncation, it is built again: from the table that
 //! the log kept at its last checkpoint ([`ReplicaLog::checkpoint`]) and the batches since.
+//!
+//! Who has not written for a day is forgotten: each start of a client takes a new producer id.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use rivven_core_types::{BatchHeader, LogError, Offset, ProducerEpoch, ProducerId, ReplicaLog};
+use rivven_core_types::{
+    BatchHeader, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, ReplicaLog,
+};
 
 use crate::error::ReplicationError;
 
 /// Batches remembered per producer: as many as a client may have in flight (KIP-98).
 const BATCHES_PER_PRODUCER: usize = 5;
+
+/// A producer that has been silent for so long is forgotten within as much again: Kafka's
+/// `producer.id.expiration.ms`.
+const SILENCE: Duration = Duration::from_secs(24 * 3_600);
+
+/// What an encoded table begins with: whether producers were forgotten. Builds that did not note the greatest id wrote
+/// the second.
+const FORGOT_NOBODY: u8 = 0;
+const FORGOT_SOMEBODY: u8 = 1;
+const FORGOT_UP_TO: u8 = 2;
 
 /// How a batch relates to what its producer wrote before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,8 +71,10 @@ pub(crate) struct ProducerTable {
     producers: BTreeMap<ProducerId, Producer>,
     /// End of each producer's newest batch, to find the one that has been silent longest.
     by_age: BTreeMap<Offset, ProducerId>,
-    /// Whether a producer was forgotten because of the bound.
-    forgot: bool,
+    /// The greatest id that was forgotten. Ids are given out in ascending blocks: a greater one was not.
+    forgot: Option<ProducerId>,
+    /// When the silent were looked for last, and where the log ended then.
+    looked: Option<(MonoTime, Offset)>,
 }
 
 /// The sequence number `records` after `first`; numbers wrap from `i32::MAX` to 0.
@@ -72,7 +89,8 @@ impl ProducerTable {
             max,
             producers: BTreeMap::new(),
             by_age: BTreeMap::new(),
-            forgot: false,
+            forgot: None,
+            looked: None,
         }
     }
 
@@ -93,7 +111,14 @@ impl ProducerTable {
 
     /// The table for [`ReplicaLog::checkpoint`]: docs/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![u8::from(self.forgot)];
+        let mut out = Vec::new();
+        match self.forgot {
+            None => out.push(FORGOT_NOBODY),
+            Some(forgot) => {
+                out.push(FORGOT_UP_TO);
+                out.extend_from_slice(&forgot.get().to_be_bytes());
+            }
+        }
         for (id, producer) in &self.producers {
             out.extend_from_slice(&id.get().to_be_bytes());
             out.extend_from_slice(&producer.epoch.get().to_be_bytes());
@@ -112,7 +137,12 @@ impl ProducerTable {
     fn decode(max: usize, mut bytes: &[u8]) -> Option<Self> {
         let mut table = Self::new(max);
         let [forgot] = take(&mut bytes)?;
-        table.forgot = forgot != 0;
+        table.forgot = match forgot {
+            FORGOT_NOBODY => None,
+            FORGOT_SOMEBODY => Some(ProducerId::new(i64::MAX)),
+            FORGOT_UP_TO => Some(ProducerId::new(i64::from_be_bytes(take(&mut bytes)?))),
+            _ => return None,
+        };
         while !bytes.is_empty() {
             let id = ProducerId::new(i64::from_be_bytes(take(&mut bytes)?));
             let epoch = ProducerEpoch::new(i16::from_be_bytes(take(&mut bytes)?));
@@ -169,7 +199,7 @@ impl ProducerTable {
             }
         };
         let Some(producer) = self.producers.get(&id) else {
-            if log_complete && !self.forgot {
+            if log_complete && self.forgot.is_none_or(|forgot| id > forgot) {
                 return fresh_if(0);
             }
             return Ok(SequenceCheck::Fresh);
@@ -233,11 +263,30 @@ impl ProducerTable {
     /// Forgets those that have been silent longest, if there are too many.
     fn keep_within_bound(&mut self) {
         while self.producers.len() > self.max {
-            let Some((_, silent)) = self.by_age.pop_first() else {
-                break;
-            };
+            self.forget_oldest();
+        }
+    }
+
+    /// Forgets those that have been silent for too long. Called from time to time.
+    pub(crate) fn forget_silent(&mut self, now: MonoTime, log_end: Offset) {
+        let (since, end) = *self.looked.get_or_insert((now, log_end));
+        if now.since(since) < SILENCE {
+            return;
+        }
+        while self
+            .by_age
+            .first_key_value()
+            .is_some_and(|(at, _)| *at <= end)
+        {
+            self.forget_oldest();
+        }
+        self.looked = Some((now, log_end));
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((_, silent)) = self.by_age.pop_first() {
             let _gone = self.producers.remove(&silent);
-            self.forgot = true;
+            self.forgot = self.forgot.max(Some(silent));
         }
     }
 }
@@ -349,6 +398,37 @@ mod tests {
         // With a smaller bound the one that was silent for longest is forgotten.
         assert_eq!(ProducerTable::decode(1, &bytes).unwrap().len(), 1);
         assert!(ProducerTable::decode(2, &bytes[..bytes.len() - 1]).is_none());
+    }
+
+    #[test]
+    fn who_has_been_silent_for_a_day_is_forgotten_and_nobody_else() {
+        const HOUR: Duration = Duration::from_secs(3_600);
+        let mut table = ProducerTable::new(10);
+        let look = |table: &mut ProducerTable, hour: u32, end| {
+            table.forget_silent(MonoTime::from_origin(HOUR * hour), at(end));
+        };
+        write(&mut table, &batch(1, 0, 0, 1), 0);
+        write(&mut table, &batch(2, 0, 0, 1), 1);
+        look(&mut table, 1_000, 2);
+        write(&mut table, &batch(2, 0, 1, 1), 2);
+        write(&mut table, &batch(3, 0, 0, 1), 3);
+        look(&mut table, 1_023, 4);
+        assert_eq!(table.len(), 3);
+        look(&mut table, 1_024, 4);
+        assert_eq!(table.len(), 2);
+        // It may go on; whoever has an id that was never forgotten begins with 0.
+        assert!(table.check(batch(1, 0, 1, 1).header(), true).is_ok());
+        assert!(table.check(batch(4, 0, 1, 1).header(), true).is_err());
+        let kept = ProducerTable::decode(10, &table.encode()).unwrap();
+        assert_eq!(kept.forgot, Some(ProducerId::new(1)));
+        assert_eq!(kept.len(), 2);
+        // As it was written before.
+        let mut old = table.encode();
+        old.splice(..9, [FORGOT_SOMEBODY]);
+        let old = ProducerTable::decode(10, &old).unwrap();
+        assert!(old.len() == 2 && old.check(batch(4, 0, 1, 1).header(), true).is_ok());
+        look(&mut table, 1_048, 4);
+        assert_eq!(table.len(), 0);
     }
 
     #[test]

@@ -193,7 +193,7 @@ pub(super) enum Command {
         reply: oneshot::Sender<()>,
     },
     AlterAnswered(Vec<(AlterPartitionProposal, Option<AlterResult>)>),
-    Flushed(FlushDone),
+    Flushed(Vec<FlushDone>),
     Tick,
     Shutdown {
         reply: oneshot::Sender<()>,

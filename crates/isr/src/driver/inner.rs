@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, Offset, PartitionId};
-use tokio::sync::mpsc;
+use rivven_core_types::BrokerId;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::api::ReplicationPorts;
@@ -43,6 +43,8 @@ pub(super) struct Inner {
     pub(super) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
     /// One metadata change at a time.
     pub(super) applying: tokio::sync::Mutex<()>,
+    /// The logs are open: before, what is known of high watermarks is less than the checkpoint says.
+    pub(super) applied: AtomicBool,
     pub(super) closed: AtomicBool,
 }
 
@@ -62,12 +64,17 @@ impl Drop for Inner {
 }
 
 impl Inner {
-    pub(super) fn high_watermarks(&self) -> Vec<(PartitionId, Offset)> {
+    /// The checkpoint that is to be saved; `None` while it would replace a better one.
+    pub(super) fn checkpoint(&self, done: Option<oneshot::Sender<()>>) -> Option<FlushWork> {
+        if !self.applied.load(Ordering::Acquire) {
+            return None;
+        }
         let table = self.statuses.read().unwrap_or_else(PoisonError::into_inner);
-        table
-            .values()
-            .map(|s| (s.partition, s.high_watermark))
-            .collect()
+        let known = table.values().map(|s| (s.partition, s.high_watermark));
+        Some(FlushWork::Checkpoint {
+            high_watermarks: known.collect(),
+            done,
+        })
     }
 
     /// Stops the fetchers of all leaders but `keep`.
@@ -162,11 +169,9 @@ pub(super) async fn tick(manager: std::sync::Weak<Inner>) {
         let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
         if now >= due {
             next_checkpoint = Some(now + inner.config.checkpoint_interval);
-            let work = FlushWork::Checkpoint {
-                high_watermarks: inner.high_watermarks(),
-                done: None,
-            };
-            let _full = inner.flusher.try_send(work);
+            if let Some(work) = inner.checkpoint(None) {
+                let _full = inner.flusher.try_send(work);
+            }
         }
     }
 }

@@ -16,7 +16,7 @@ use super::api::{
 };
 use super::command::{Command, ShardUpdate};
 use super::fetcher::{BrokerTable, SignalTable};
-use super::flusher::FlushWork;
+use super::flusher::{FlushWork, Flusher};
 use super::inner::{Inner, tick};
 use super::room::Room;
 use super::seed::{NoController, NoPeers, PartitionReplication, TokioExecutor};
@@ -156,8 +156,13 @@ impl ReplicationManager {
         }
         // Weak, so that the loops end when the manager is dropped.
         let weak = || shards.iter().map(mpsc::Sender::downgrade).collect();
-        let group_from = config.group_sync_from;
-        let flushes = flusher::run(flush_rx, Arc::clone(&ports.logs), weak(), group_from);
+        let flusher = Flusher {
+            logs: Arc::clone(&ports.logs),
+            disk: Arc::clone(&ports.disk),
+            shards: weak(),
+            has_help: Arc::default(),
+        };
+        let flushes = flusher::run(flush_rx, flusher);
         ports.disk.spawn("isr-flusher", Box::pin(flushes));
         let room = Arc::new(Room::new(config.disk_reserve_bytes));
         let runtime = tokio::runtime::Handle::current();
@@ -180,6 +185,7 @@ impl ReplicationManager {
             runtime,
             fetchers: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
+            applied: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         });
         drop(inner.runtime.spawn(tick(Arc::downgrade(&inner))));
@@ -329,6 +335,7 @@ impl ReplicationManager {
         for leader in touched {
             signal(&inner.signals, leader, |s| s.changed.notify_one());
         }
+        inner.applied.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -549,11 +556,9 @@ impl ReplicationManager {
             }
         }
         let (done, saved) = oneshot::channel();
-        let work = FlushWork::Checkpoint {
-            high_watermarks: inner.high_watermarks(),
-            done: Some(done),
-        };
-        if inner.flusher.send(work).await.is_ok() {
+        if let Some(work) = inner.checkpoint(Some(done))
+            && inner.flusher.send(work).await.is_ok()
+        {
             let _ended = saved.await;
         }
         if !self.failed_logs().is_empty() {

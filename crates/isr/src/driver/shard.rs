@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, Clock, LogStore, MonoTime, NodeEpoch, Offset, PartitionId,
-    ReplicaLog, SharedIoExecutor, SyncBy,
+    ReplicaLog, SharedIoExecutor,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -273,7 +273,7 @@ impl Shard {
                     });
                 }
             }
-            Command::Flushed(done) => self.flushed(done),
+            Command::Flushed(all) => all.into_iter().for_each(|done| self.flushed(done)),
             Command::Tick => self.tick(),
             // Handled by the loop, which ends with it.
             Command::Shutdown { .. } => {}
@@ -530,7 +530,7 @@ impl Shard {
                 core.fail_waiting(&ReplicationError::Shutdown, out);
                 if let Some(ticket) = log.begin_flush() {
                     // The loop may block here: it is the last thing that it does.
-                    let result = (ticket.job)(SyncBy::Job);
+                    let result = ticket.job.run();
                     let flushed = Flushed {
                         end: ticket.end,
                         generation: ticket.generation,

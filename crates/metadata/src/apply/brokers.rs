@@ -9,7 +9,7 @@ use rivven_core_types::{
 use super::placement::complete;
 use super::{clamp, current_life};
 use crate::election::{IsrChange, change_isr};
-use crate::levels::Registration;
+use crate::levels::{MetadataLevel, Registration};
 use crate::records::BrokerRecord;
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
@@ -45,6 +45,10 @@ pub(super) fn register(
         return Err(Rejection::BrokerRemoved { broker: removed.id });
     }
     let id = match earlier {
+        Some(earlier) if is_removed(earlier) && state.level() >= MetadataLevel::SECOND => {
+            check_room(state)?;
+            earlier.id
+        }
         Some(earlier) => earlier.id,
         None => next_broker_id(state)?,
     };
@@ -74,16 +78,29 @@ pub(super) fn register(
     })
 }
 
+/// The first level counts the brokers that were removed too.
+fn check_room(state: &ClusterState) -> Result<(), Rejection> {
+    let removed = if state.level() >= MetadataLevel::SECOND {
+        state.brokers().filter(|record| is_removed(record)).count()
+    } else {
+        0
+    };
+    if state.broker_count() - removed < limits::MAX_BROKERS {
+        return Ok(());
+    }
+    Err(Rejection::TooManyBrokers {
+        max: clamp(limits::MAX_BROKERS),
+    })
+}
+
 /// Numbers go up from 1, and no broker is ever forgotten.
 fn next_broker_id(state: &ClusterState) -> Result<BrokerId, Rejection> {
-    let full = Rejection::TooManyBrokers {
-        max: clamp(limits::MAX_BROKERS),
-    };
-    if state.broker_count() >= limits::MAX_BROKERS {
-        return Err(full);
-    }
+    check_room(state)?;
     let last = state.last_broker_id().map_or(0, BrokerId::get);
-    last.checked_add(1).map(BrokerId::new).ok_or(full)
+    let next = last.checked_add(1).map(BrokerId::new);
+    next.ok_or_else(|| Rejection::TooManyBrokers {
+        max: clamp(limits::MAX_BROKERS),
+    })
 }
 
 pub(super) fn unfence(

@@ -131,21 +131,45 @@ pub(super) fn recover(
     partition_epoch: PartitionEpoch,
     claims: &[ReplicaClaim],
 ) -> Result<CommandResult, Rejection> {
-    let old = leaderless(state, id)?;
-    if old.partition_epoch != partition_epoch {
-        return Err(Rejection::StalePartitionEpoch {
-            found: partition_epoch,
-            current: old.partition_epoch,
-        });
-    }
+    let old = leaderless_at(state, id, partition_epoch)?;
     if let Some(broker) = old.elr.first().copied() {
         return Err(Rejection::AwaitingEligibleReplica { broker });
     }
-    let winner = longest_log(state, old, claims)?;
+    let winner = longest_log(state, old, claims, &old.last_known_isr)?;
     let new = install_leader(old, winner, RecoveryState::Recovered);
     state.put_partition(new.clone(), index);
     let partition = complete(state, index, &id).unwrap_or(new);
     Ok(CommandResult::PartitionElected { partition })
+}
+
+pub(super) fn elect_longest(
+    state: &mut ClusterState,
+    index: LogIndex,
+    id: PartitionId,
+    partition_epoch: PartitionEpoch,
+    claims: &[ReplicaClaim],
+) -> Result<CommandResult, Rejection> {
+    let old = leaderless_at(state, id, partition_epoch)?;
+    let winner = longest_log(state, old, claims, &[])?;
+    let new = install_leader(old, winner, RecoveryState::Recovering);
+    state.put_partition(new.clone(), index);
+    Ok(CommandResult::PartitionElected { partition: new })
+}
+
+/// The partition, if it is still without a leader as it was when its replicas made their claims.
+fn leaderless_at(
+    state: &ClusterState,
+    id: PartitionId,
+    partition_epoch: PartitionEpoch,
+) -> Result<&PartitionState, Rejection> {
+    let partition = leaderless(state, id)?;
+    if partition.partition_epoch != partition_epoch {
+        return Err(Rejection::StalePartitionEpoch {
+            found: partition_epoch,
+            current: partition.partition_epoch,
+        });
+    }
+    Ok(partition)
 }
 
 /// The replica with the greatest (last epoch, end offset), as in Raft's vote; among equals the first
@@ -155,6 +179,7 @@ fn longest_log(
     state: &ClusterState,
     partition: &PartitionState,
     claims: &[ReplicaClaim],
+    must_report: &[BrokerId],
 ) -> Result<BrokerId, Rejection> {
     if claims.len() > limits::MAX_REPLICATION_FACTOR {
         return Err(Rejection::TooManyItems {
@@ -174,7 +199,6 @@ fn longest_log(
         }
     }
     let claim_of = |broker: &BrokerId| claims.iter().find(|claim| claim.broker == *broker);
-    let must_report = &partition.last_known_isr;
     // One whose disk was exchanged has a log, but not the one that is asked for.
     let lost = state.lost_members(&partition.id);
     let silent = must_report

@@ -7,8 +7,9 @@ use rivven_core_types::{
 
 use super::clamp;
 use super::placement::min_isr_during;
-use crate::command::TopicChange;
-use crate::election::change_settings;
+use crate::command::{TopicAction, TopicChange};
+use crate::election::{begin_laxer, change_settings};
+use crate::levels::MetadataLevel;
 use crate::placement::{MAX_STRATEGY_BYTES, TopicPlacement};
 use crate::records::TopicRecord;
 use crate::rejection::Rejection;
@@ -110,6 +111,23 @@ fn validate_settings(topic: &TopicRecord) -> Result<(), Rejection> {
     }
 }
 
+/// Does something to the topic with this name and id.
+pub(super) fn act(
+    state: &mut ClusterState,
+    index: LogIndex,
+    name: &TopicName,
+    id: TopicId,
+    action: &TopicAction,
+) -> Result<CommandResult, Rejection> {
+    if state.topic(name).is_none_or(|topic| topic.id != id) {
+        return Err(Rejection::UnknownTopic { name: name.clone() });
+    }
+    match action {
+        TopicAction::Delete => delete(state, name),
+        TopicAction::Alter(change) => alter(state, index, name, change),
+    }
+}
+
 /// Changes settings of the topic, and with it every partition.
 pub(super) fn alter(
     state: &mut ClusterState,
@@ -140,7 +158,10 @@ pub(super) fn alter(
                 continue;
             };
             let min_isr = min_isr_during(new.min_isr, state.reassignment(&partition));
-            let after = change_settings(before, min_isr, new.durability);
+            let mut after = change_settings(before, min_isr, new.durability);
+            if state.level() >= MetadataLevel::SECOND {
+                begin_laxer(before, &mut after);
+            }
             state.put_partition(after, index);
         }
         state.replace_topic(&old, new);

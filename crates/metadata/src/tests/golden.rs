@@ -8,10 +8,10 @@ use rivven_core_types::StateMachine;
 use rivven_core_types::test_util::golden::{self, hex, unhex};
 
 use super::levels::{blank, later_command, raise, upgrade};
-use super::support::{Cluster, b, ids, registration, topic_name};
+use super::support::{Cluster, b, ids, registration, topic_id, topic_name};
 use crate::placement::{PlacementCommand, ReplicaTarget};
-use crate::{Command, CommandResult, LevelCommand, ReplicaClaim, TopicChange};
-use rivven_core_types::{ClusterId, LeaderEpoch, Offset};
+use crate::{Command, CommandResult, LevelCommand, ReplicaClaim, TopicAction, TopicChange};
+use rivven_core_types::{ClusterId, Durability, LeaderEpoch, Offset};
 
 const GOLDEN: &str = include_str!("golden.txt");
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/golden.txt");
@@ -30,6 +30,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::AllocateProducerIds { .. } => "AllocateProducerIds",
         Command::RecoverPartition { .. } => "RecoverPartition",
         Command::ElectUnclean { .. } => "ElectUnclean",
+        Command::ElectLongest { .. } => "ElectLongest",
         Command::RemoveBroker { .. } => "RemoveBroker",
         Command::AlterTopic { .. } => "AlterTopic",
         Command::Place(PlacementCommand::Reassign { .. }) => "Place.Reassign",
@@ -39,10 +40,18 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::Place(PlacementCommand::AddPartitions { .. }) => "Place.AddPartitions",
         Command::Level(LevelCommand::Register(_)) => "Level.Register",
         Command::Level(LevelCommand::Raise { .. }) => "Level.Raise",
+        Command::Topic {
+            action: TopicAction::Delete,
+            ..
+        } => "Topic.Delete",
+        Command::Topic {
+            action: TopicAction::Alter(_),
+            ..
+        } => "Topic.Alter",
     }
 }
 
-pub(super) const COMMANDS: usize = 20;
+pub(super) const COMMANDS: usize = 23;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
@@ -140,6 +149,38 @@ fn raised(c: &mut Cluster) {
     c.run(&upgrade(6, 1, 3, 4));
 }
 
+/// Topics by their ids, and what else the second level does.
+fn second(c: &mut Cluster) {
+    let topic = |n: u8, action| Command::Topic {
+        name: topic_name(&format!("topic-{n}")),
+        id: topic_id(n),
+        action,
+    };
+    c.ok(&topic(
+        1,
+        TopicAction::Alter(TopicChange {
+            durability: Some(Durability::Replicated),
+            ..TopicChange::default()
+        }),
+    ));
+    c.ok(&topic(2, TopicAction::Delete));
+}
+
+/// An unclean election by claims.
+fn longest(c: &mut Cluster) {
+    let record = c.state().partitions().next().unwrap().clone();
+    c.run(&Command::ElectLongest {
+        partition: record.id,
+        partition_epoch: record.partition_epoch,
+        claims: vec![ReplicaClaim {
+            broker: b(2),
+            node_epoch: c.state().broker(b(2)).unwrap().node_epoch,
+            last_epoch: Some(record.leader_epoch),
+            log_end: Offset::new(78).unwrap(),
+        }],
+    });
+}
+
 fn image(c: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     c.machine.freeze().write_to(&mut bytes).unwrap();
@@ -151,7 +192,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 3] = [|_| (), later, raised];
+    let more: [fn(&mut Cluster); 5] = [|_| (), later, raised, second, longest];
     for more in more {
         more(&mut c);
         for (entry, result) in c.history.iter().zip(&c.results).skip(told) {

@@ -1,11 +1,11 @@
 //! Nodes of several builds in one cluster: which level is active, and who may be in it.
 
-use rivven_core_types::{ApplyStop, RestoreError, StateMachine};
+use rivven_core_types::{ApplyStop, Durability, RestoreError, StateMachine};
 
-use super::support::{Cluster, b, entry, machine, registration, topic_name};
+use super::support::{Cluster, b, entry, machine, registration, topic_id, topic_name};
 use crate::{
     Command, CommandResult, LevelCommand, LevelRange, MetadataLevel, Registration, Rejection,
-    TOPIC_OF_LEVEL_2,
+    TopicAction, TopicChange,
 };
 
 fn range(min: u16, max: u16) -> LevelRange {
@@ -51,8 +51,10 @@ pub(super) fn blank(min: u16, max: u16) -> Cluster {
 
 /// A command of the second level.
 pub(super) fn later_command() -> Command {
-    Command::DeleteTopic {
-        name: topic_name(TOPIC_OF_LEVEL_2),
+    Command::Topic {
+        name: topic_name("unknown"),
+        id: topic_id(99),
+        action: TopicAction::Delete,
     }
 }
 
@@ -172,7 +174,7 @@ fn commands_of_a_later_level_are_refused_until_it_is_active() {
     assert_eq!(early, Rejection::LevelTooLow { needed, active });
     assert!(early.is_retriable(), "once the nodes are upgraded");
     c.ok(&raise(1, 2));
-    let name = topic_name(TOPIC_OF_LEVEL_2);
+    let name = topic_name("unknown");
     let unknown = Rejection::UnknownTopic { name };
     assert_eq!(c.refused(&later_command()), unknown, "it is executed");
 }
@@ -211,7 +213,7 @@ fn image(c: &Cluster) -> Vec<u8> {
 fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
     let mut c = cluster(1, 2);
     c.ok(&upgrade(1, 1, 1, 2));
-    let mut older = machine().0;
+    let mut older = machine().0.supporting(LevelRange::UNSAID);
     let before: Vec<_> = c.history.clone();
     older.apply(&before).unwrap();
     assert_eq!(older.hash(), c.machine.hash());
@@ -221,7 +223,8 @@ fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
     assert!(stop.reason.contains("level 2 is active"), "{stop}");
 
     let image = image(&c);
-    let refused = machine().0.restore(&mut image.as_slice()).err().unwrap();
+    let older = machine().0.supporting(LevelRange::UNSAID);
+    let refused = older.restore(&mut image.as_slice()).err().unwrap();
     assert!(
         matches!(&refused, RestoreError::Unsupported(reason) if reason.contains("level 2 is active")),
         "{refused}"
@@ -244,7 +247,8 @@ fn an_image_of_a_later_level_is_told_from_a_damaged_one_before_its_other_records
     };
     let after_level = record(record(0));
     image[after_level + 4..].fill(0xff);
-    let older = machine().0.restore(&mut image.as_slice()).err().unwrap();
+    let older = machine().0.supporting(LevelRange::UNSAID);
+    let older = older.restore(&mut image.as_slice()).err().unwrap();
     assert!(matches!(older, RestoreError::Unsupported(_)), "{older}");
     // To a build of the level it is damaged.
     image[after_level + 4] = 3;
@@ -270,4 +274,97 @@ fn a_build_beyond_the_first_level_reads_the_log_and_the_images_of_before() {
     let mut restored = later.restore(&mut early.as_slice()).unwrap();
     restored.apply(&c.history[c.history.len() - 1..]).unwrap();
     assert_eq!(restored.hash(), c.machine.hash());
+}
+
+/// A cluster of brokers 1 to `n` whose build understands the second level, raised or not.
+fn brokers(n: i32, level: u16) -> Cluster {
+    let mut c = cluster(1, 2);
+    for broker in 1..=n {
+        c.ok(&upgrade(broker, 1, 1, 2));
+        c.unfence(broker);
+    }
+    if level > 1 {
+        c.ok(&raise(1, level));
+    }
+    c
+}
+
+/// A deletion whose answer was lost is proposed once more: it took the records of whoever had made the topic anew.
+#[test]
+fn what_was_meant_for_a_topic_does_nothing_to_another_that_has_its_name_since() {
+    let mut c = brokers(1, 2);
+    let first = c.topic(1, &[1], 1);
+    let name = c.state().topic_by_id(&first.topic).unwrap().name.clone();
+    let of = |id, action| Command::Topic {
+        name: name.clone(),
+        id,
+        action,
+    };
+    c.ok(&of(first.topic, TopicAction::Delete));
+    let mut again = super::topics::create(name.as_str(), 2, &[&[1]], 1);
+    if let Command::CreateTopic { id, .. } = &mut again {
+        *id = topic_id(2);
+    }
+    c.ok(&again);
+    let hash = c.state().hash();
+    let change = TopicChange {
+        retention_ms: Some(Some(1)),
+        ..TopicChange::default()
+    };
+    for late in [TopicAction::Delete, TopicAction::Alter(change)] {
+        let refused = c.refused(&of(first.topic, late));
+        assert_eq!(refused, Rejection::UnknownTopic { name: name.clone() });
+    }
+    assert_eq!(c.state().hash(), hash);
+    c.ok(&of(topic_id(2), TopicAction::Alter(change)));
+    c.ok(&of(topic_id(2), TopicAction::Delete));
+}
+
+/// The leader counted what a follower had in its page cache, while that one, which had not heard of the new setting,
+/// took its log for whole after a power loss.
+#[test]
+fn a_topic_that_becomes_replicated_begins_a_new_leader_epoch_from_the_second_level_on() {
+    for level in [1, 2] {
+        let mut c = brokers(2, level);
+        let p = c.topic(1, &[1, 2], 1);
+        let mut set = |durability| {
+            let before = c.partition(p);
+            let change = TopicChange {
+                durability: Some(durability),
+                ..TopicChange::default()
+            };
+            let name = c.state().topic_by_id(&p.topic).unwrap().name.clone();
+            c.ok(&Command::AlterTopic { name, change });
+            let after = c.partition(p);
+            assert_eq!(after.leader, before.leader);
+            after.leader_epoch.get() - before.leader_epoch.get()
+        };
+        set(Durability::Fsync);
+        assert_eq!(set(Durability::Replicated), i32::from(level > 1));
+        assert_eq!(set(Durability::Replicated), 0);
+        assert_eq!(set(Durability::Fsync), 0);
+    }
+}
+
+/// Where nodes come and go under new names, after a thousand of them none could register any more.
+#[test]
+fn removed_brokers_do_not_count_against_the_most_from_the_second_level_on() {
+    let most = i32::try_from(rivven_core_types::limits::MAX_BROKERS).unwrap();
+    for level in [1, 2] {
+        let mut c = brokers(most, level);
+        let full = c.refused(&upgrade(most + 1, 1, 1, 2));
+        assert!(matches!(full, Rejection::TooManyBrokers { .. }), "{full}");
+        c.fence(7);
+        let node_epoch = c.epoch(7);
+        c.ok(&Command::RemoveBroker {
+            broker: b(7),
+            node_epoch,
+            accept_loss: false,
+        });
+        let accepted = c.run(&upgrade(most + 1, 1, 1, 2)).into_result().is_ok();
+        assert_eq!(accepted, level > 1);
+        // Nor does one more come in by taking the place of the one that was removed.
+        let returns = c.run(&upgrade(7, 2, 1, 2)).into_result().is_ok();
+        assert_eq!(returns, level == 1);
+    }
 }

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use rivven_core_types::{
-    BrokerId, Durability, LogConfig, NodeEpoch, Offset, PartitionId, Rng, StateMachine, TopicName,
+    BrokerId, Durability, LogConfig, NodeEpoch, Offset, PartitionId, Rng, StateMachine, TopicId,
+    TopicName,
 };
 
 use super::golden::{COMMANDS, name};
 use super::levels::{raise, upgrade};
 use super::support::{Cluster, b, registration, topic_id, topic_name};
 use crate::placement::{PlacementCommand, ReplicaTarget};
-use crate::{Command, CommandResult, ReplicaClaim, TopicChange};
+use crate::{Command, CommandResult, ReplicaClaim, TopicAction, TopicChange};
 
 const BROKERS: u64 = 5;
 const TOPICS: u64 = 4;
@@ -112,6 +113,14 @@ impl Draw<'_> {
                 log: LogConfig::default(),
                 placement: None,
             },
+            4 if self.chance(50) => {
+                let id = self.id_of(&name);
+                Command::Topic {
+                    name,
+                    id,
+                    action: TopicAction::Delete,
+                }
+            }
             4 => Command::DeleteTopic { name },
             5 => Command::FormCluster {
                 cluster_id: rivven_core_types::ClusterId::from_bytes([1 + self.small(2); 16]),
@@ -121,9 +130,28 @@ impl Draw<'_> {
                     min_isr: Some(min_isr),
                     ..TopicChange::default()
                 };
-                Command::AlterTopic { name, change }
+                let durability = [Durability::Fsync, Durability::Replicated];
+                let durability = durability.get(usize::from(self.small(3))).copied();
+                let change = TopicChange {
+                    durability,
+                    ..change
+                };
+                if self.chance(50) {
+                    return Command::AlterTopic { name, change };
+                }
+                let id = self.id_of(&name);
+                let action = TopicAction::Alter(change);
+                Command::Topic { name, id, action }
             }
         }
+    }
+
+    /// The id of the topic, or one that it had before.
+    fn id_of(&mut self, name: &TopicName) -> TopicId {
+        let known = self.cluster.state().topic(name).map(|topic| topic.id);
+        known
+            .filter(|_| self.chance(80))
+            .unwrap_or_else(|| topic_id(self.small(200)))
     }
 
     fn of_a_partition(&mut self) -> Command {
@@ -131,7 +159,7 @@ impl Draw<'_> {
         let Some(record) = self.cluster.state().partition(&partition).cloned() else {
             return Command::ElectUnclean { partition };
         };
-        match (record.leader, self.rng.below(3)) {
+        match (record.leader, self.rng.below(4)) {
             (Some(leader), _) => {
                 let isr = self.brokers().into_iter().filter(|n| record.is_replica(*n));
                 let known = |n: &BrokerId| self.cluster.state().broker(*n).is_some();
@@ -143,18 +171,32 @@ impl Draw<'_> {
                 }
             }
             (None, 0) => Command::ElectUnclean { partition },
-            (None, _) => {
-                let members = record.last_known_isr.iter();
+            (None, kind) => {
+                let is_unclean = kind == 1;
+                let mut members = record.last_known_isr.clone();
+                if is_unclean {
+                    members.clone_from(&record.replicas);
+                    members.retain(|broker| self.cluster.state().is_active(*broker));
+                }
+                let members = members.iter();
                 let claims = members.map(|broker| ReplicaClaim {
                     broker: *broker,
                     node_epoch: self.life_of(*broker),
                     last_epoch: Some(record.leader_epoch),
                     log_end: Offset::new(7).unwrap(),
                 });
+                let (claims, partition_epoch) = (claims.collect(), record.partition_epoch);
+                if is_unclean {
+                    return Command::ElectLongest {
+                        partition,
+                        partition_epoch,
+                        claims,
+                    };
+                }
                 Command::RecoverPartition {
                     partition,
-                    partition_epoch: record.partition_epoch,
-                    claims: claims.collect(),
+                    partition_epoch,
+                    claims,
                 }
             }
         }

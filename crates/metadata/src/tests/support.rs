@@ -9,7 +9,7 @@ use rivven_core_types::{
     PartitionId, PartitionState, RaftNodeId, StateMachine, Term, TopicId, TopicName,
 };
 
-use crate::{ClusterState, Command, CommandResult, MetadataStateMachine, Rejection};
+use crate::{ClusterState, Command, CommandResult, MetadataLevel, MetadataStateMachine, Rejection};
 
 pub(super) type Published = Arc<Mutex<Vec<Arc<ClusterState>>>>;
 
@@ -280,7 +280,11 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState) {
             "{old:?} -> {p:?}"
         );
         let has_gone = |replica: &BrokerId| !p.replicas.contains(replica);
-        let is_new_reign = p.leader != old.leader || old.replicas.iter().any(has_gone);
+        let is_laxer =
+            (old.durability, p.durability) == (Durability::Fsync, Durability::Replicated);
+        let is_new_reign = p.leader != old.leader
+            || old.replicas.iter().any(has_gone)
+            || is_laxer && before.level() >= MetadataLevel::SECOND;
         // One command may exchange a member and end the reassignment with it.
         let raised = p.leader_epoch.get() - old.leader_epoch.get();
         assert!(

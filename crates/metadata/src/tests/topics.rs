@@ -7,7 +7,7 @@ use rivven_core_types::{Durability, LogConfig, PartitionId, StateMachine};
 use super::support::{Cluster, b, entry, ids, topic_id, topic_name};
 use crate::{Command, CommandResult, MAX_STRATEGY_BYTES, Rejection, TopicChange, TopicPlacement};
 
-fn create(name: &str, id: u8, replicas: &[&[i32]], min_isr: u32) -> Command {
+pub(super) fn create(name: &str, id: u8, replicas: &[&[i32]], min_isr: u32) -> Command {
     Command::CreateTopic {
         name: topic_name(name),
         id: topic_id(id),

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::{ChangeMembers, ServerState};
 use rivven_core_types::{LogIndex, RaftNodeId};
 
 use super::RaftHandle;
@@ -95,6 +95,29 @@ impl RaftHandle {
                 .collect(),
             committed: metrics.membership_config.log_id() == committed,
         })
+    }
+
+    /// Whether this node leads, has applied something of its own term and with it all that was committed
+    /// before, and has been answered by a quorum within the last `within`. An answer as of now, without asking
+    /// anybody: [`RaftHandle::read_barrier`] is sure.
+    pub fn is_followed(&self, within: Duration) -> bool {
+        let Some(instance) = self.shared.instance.load_full() else {
+            return false;
+        };
+        let metrics = instance.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let applied = metrics.last_applied.map(|at| at.leader_id.term);
+        if metrics.state != ServerState::Leader || applied != Some(metrics.current_term) {
+            return false;
+        }
+        let voters = metrics.membership_config.membership().get_joint_config();
+        let is_alone = voters
+            .iter()
+            .all(|set| set.iter().all(|id| *id == metrics.id));
+        // The node's own clock: it may be simulated.
+        let now = self.in_scope(RaftInstant::now);
+        let acked = metrics.last_quorum_acked.map(|at| now - *at);
+        is_alone || acked.is_some_and(|age| age <= within)
     }
 
     /// Adds a learner: it is sent the log from now on, and does not vote. Returns once that is

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, ReadPolicy};
 use rivven_core_types::{
     Lane, LogIndex, NodeName, ProposeError, RpcError, RpcKind, RpcRequest, planted,
 };
@@ -138,7 +138,10 @@ impl RaftHandle {
         deadline: Duration,
     ) -> Result<Source, ProposeError> {
         let late = || unavailable(format!("no quorum confirmed the read within {deadline:?}"));
-        let ask = instance.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        // `ReadPolicy::ReadIndex` would wait for as long as a leader's lease, however long the caller would: less than
+        // a slow disk of the others takes.
+        let confirmed = LinearizerOption::new(Some(Duration::ZERO), true);
+        let ask = (instance.raft).get_read_linearizer(confirmed.with_wait_timeout(until.left()));
         match timeout_at(until, ask).await.map_err(|_| late())? {
             Ok(linearizer) => {
                 let index = linearizer.read_log_id().index();

@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{
     ApplyStop, CommittedEntry, FrozenState, LogIndex, NodeName, ProposeError, Proposer,
-    RaftGroupId, RestoreError, Rng, StateMachine, plant,
+    RaftGroupId, RestoreError, Rng, StateMachine, Vfs, plant,
 };
 
 use super::world::{DEADLINE, Net, TestNode};
@@ -305,6 +305,8 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
         config.snapshot_threshold = 20;
         options.limits.logs_kept_behind_snapshot = 5;
         options.limits.snapshot_chunk_bytes = 100;
+        // A chunk in 20 ms.
+        options.limits.snapshot_bytes_per_second = 5_000;
         options.limits.purge_batch_entries = 10;
     })
     .await;
@@ -333,6 +335,9 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
         .unwrap();
     let old_leader = cluster.power_loss(&leader, 5).await;
     cluster.restart(&away, vfs).await;
+    let leads = handle.wait_status(DEADLINE, "it leads", |s| s.state == RaftState::Leader);
+    leads.await.unwrap();
+    let (began, before) = (tokio::time::Instant::now(), cluster.net.chunks());
     assert_eq!(
         cluster.leader(None).await,
         other,
@@ -340,6 +345,13 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
     );
     cluster.write(&other, 5).await;
     assert!(cluster.net.installed() > 0, "it was not sent a snapshot");
+    // Each is counted with its answer.
+    let chunks = u128::from(cluster.net.chunks() - before) / 2;
+    let took = began.elapsed();
+    assert!(
+        chunks > 5 && took.as_millis() >= 20 * (chunks - 2),
+        "{chunks} in {took:?}"
+    );
     cluster.restart(&leader, old_leader).await;
     cluster.check().await;
     // What it got is durable.
@@ -364,6 +376,10 @@ async fn leadership_is_handed_over_on_request() {
         handle.transfer_leadership(&leader).await.is_err(),
         "a follower cannot"
     );
+    // To itself: openraft would take no more writes until somebody else had been elected.
+    let own = cluster.nodes[&leader].handle();
+    own.transfer_leadership(&leader).await.unwrap();
+    cluster.write(&leader, 5).await;
     cluster.nodes[&leader]
         .handle()
         .transfer_leadership(&to)
@@ -376,7 +392,7 @@ async fn leadership_is_handed_over_on_request() {
         .unwrap();
     assert_eq!(cluster.leader(None).await, to);
     cluster.write(&to, 5).await;
-    assert_eq!(cluster.acked.len(), 10);
+    assert_eq!(cluster.acked.len(), 15);
     cluster.check().await;
 }
 
@@ -450,6 +466,48 @@ async fn the_log_is_purged_while_a_follower_is_away_and_a_lossy_transfer_brings_
     );
 }
 
+/// The damage was found by whoever it was sent to, and it was sent again for ever: nobody that needed a snapshot
+/// could catch up.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_snapshot_is_damaged_writes_another_one() {
+    let mut cluster = Cluster::form(|config, options| {
+        config.snapshot_threshold = 20;
+        options.limits.logs_kept_behind_snapshot = 5;
+        options.limits.purge_batch_entries = 10;
+    })
+    .await;
+    let leader = cluster.leader(None).await;
+    let names: Vec<_> = cluster.nodes.keys().cloned().collect();
+    let away = names.iter().find(|n| **n != leader).unwrap();
+    let others: Vec<_> = names.iter().filter(|n| *n != away).cloned().collect();
+    cluster.net.isolate(away, &others);
+    for _ in 0..6 {
+        cluster.write(&leader, 100).await;
+        cluster.purged_up_to_the_last(&leader, 150).await;
+    }
+    let vfs = &cluster.nodes[&leader].vfs;
+    for path in vfs.read_dir("/data/raft/snapshots".as_ref()).unwrap() {
+        vfs.flip_bit(&path, 2_000, 1).unwrap();
+    }
+    cluster.net.heal();
+    cluster.check().await;
+    assert!(cluster.net.installed() > 0, "it was not sent a snapshot");
+}
+
+/// A hundred thousand of them may be gigabytes.
+#[tokio::test(start_paused = true)]
+async fn of_long_entries_fewer_are_kept_behind_a_snapshot() {
+    let mut cluster = Cluster::form(|config, options| {
+        config.snapshot_threshold = 20;
+        options.limits.log_bytes_kept_behind_snapshot = 2_000;
+    })
+    .await;
+    let leader = cluster.leader(None).await;
+    cluster.write(&leader, 600).await;
+    cluster.purged_up_to_the_last(&leader, 150).await;
+    cluster.check().await;
+}
+
 /// A leader whose disk hangs goes on sending heartbeats, so that nobody would replace it.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_stalls_hands_over_within_two_seconds_and_loses_nothing() {
@@ -478,8 +536,7 @@ async fn a_leader_whose_disk_stalls_hands_over_within_two_seconds_and_loses_noth
 #[test]
 fn a_planted_ack_of_a_core_that_has_panicked_loses_a_write() {
     let _planted = plant("raft-store.dead-core-acknowledges").unwrap();
-    let lost =
-        ticket_2116_twenty_panics_of_leaders_under_load_cost_less_than_a_second_each_and_no_write;
+    let lost = panics_of_leaders_before_they_have_replicated_cost_no_acknowledged_write;
     std::panic::catch_unwind(lost).unwrap_err();
 }
 
@@ -488,6 +545,16 @@ fn a_planted_ack_of_a_core_that_has_panicked_loses_a_write() {
 #[tokio::test(start_paused = true)]
 async fn ticket_2116_twenty_panics_of_leaders_under_load_cost_less_than_a_second_each_and_no_write()
 {
+    twenty_panics(async |core| core.store.log.panic_at_next_commit()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn panics_of_leaders_before_they_have_replicated_cost_no_acknowledged_write() {
+    twenty_panics(async |core| drop(core.raft.external_request(|_| panic!("injected")).await))
+        .await;
+}
+
+async fn twenty_panics(inject: impl AsyncFn(&crate::instance::Instance)) {
     const ROUNDS: u32 = 20;
     let mut cluster = Cluster::form(|config, options| {
         config.snapshot_threshold = 20;
@@ -508,10 +575,10 @@ async fn ticket_2116_twenty_panics_of_leaders_under_load_cost_less_than_a_second
             let command = KvCommand::put(key, n.to_le_bytes().to_vec());
             handle.propose(RaftGroupId::METADATA, command.encode().unwrap(), DEADLINE)
         });
-        let panic = instance.raft.external_request(|_| panic!("injected"));
-        let (outcomes, _) = tokio::join!(futures_util::future::join_all(load), panic);
-        drop(instance);
         let started = tokio::time::Instant::now();
+        let panic = inject(&instance);
+        let (outcomes, ()) = tokio::join!(futures_util::future::join_all(load), panic);
+        drop(instance);
         for (n, outcome) in (0..50u32).zip(outcomes) {
             if outcome.is_ok() {
                 cluster.acked.insert(1_000_000 + round * 50 + n, n);

@@ -127,12 +127,13 @@ async fn snapshot(store: &Store, upto: u64) -> std::io::Result<()> {
     let entries = store.log.clone().try_get_log_entries(from..=upto).await?;
     let entries = stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
     machine.apply(entries).await?;
-    machine
-        .get_snapshot_builder()
-        .await
-        .build_snapshot()
-        .await
-        .map(drop)
+    let mut builder = machine.get_snapshot_builder().await;
+    let covered = builder.build_snapshot().await?.meta.last_log_id;
+    // Where no new one can be written openraft is given the last.
+    let is_new = covered.is_some_and(|id| id.index == upto);
+    is_new
+        .then_some(())
+        .ok_or_else(|| std::io::ErrorKind::Other.into())
 }
 
 /// As a receiver does it: the file is whole and durable under a temporary name.
@@ -171,7 +172,10 @@ async fn take(store: &Store, step: Step) -> std::io::Result<()> {
             let entries = (from..to).map(|index| entry(term, index));
             // A quorum of others may have committed what is still on its way to this disk.
             let mut commits = store.log.clone();
-            let committed = commits.save_committed(Some(id(term, from)));
+            let committed = async {
+                commits.save_committed(Some(id(term, from))).await?;
+                commits.barrier().await
+            };
             let (appended, saved) = futures_util::join!(log.blocking_append(entries), committed);
             appended?;
             saved

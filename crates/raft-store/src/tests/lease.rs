@@ -254,6 +254,8 @@ async fn a_leader_without_its_majority_refuses_proposals_after_300_ms_and_goes_o
  {
     let scene = Scene::form(Net::default()).await;
     let term = scene.leader.handle().status().term;
+    let is_followed = |node: &TestNode| node.handle().is_followed(MILLI * 300);
+    assert!(is_followed(&scene.leader) && !is_followed(&scene.others[0]));
     scene.net.isolate(&scene.leader.name, &scene.names());
     // sleep-ok: on a paused clock, the lease of the default settings and one heartbeat less than an election
     sleep(MILLI * 350).await;
@@ -261,9 +263,11 @@ async fn a_leader_without_its_majority_refuses_proposals_after_300_ms_and_goes_o
     let refused = put(&scene.leader, "key", 2).await;
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: None }));
     assert!(asked.elapsed() < MILLI, "{:?}", asked.elapsed());
+    assert!(!is_followed(&scene.leader));
     scene.net.heal();
     // sleep-ok: on a paused clock, the next heartbeat and its answer
     sleep(MILLI * 80).await;
     put(&scene.leader, "key", 3).await.unwrap();
+    assert!(is_followed(&scene.leader));
     assert_eq!(scene.leader.handle().status().term, term);
 }

@@ -291,6 +291,48 @@ async fn a_store_that_cannot_write_is_not_opened_again() {
     );
 }
 
+/// It ended the core, and the next one met the same full disk, until the node gave up.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_cannot_be_written_costs_nothing_but_the_snapshot() {
+    use rivven_core_types::test_util::DiskFault;
+    // The second gives the finished file no name.
+    for (path, fault) in [
+        ("raft/snapshots", DiskFault::Full),
+        (".snap", DiskFault::FailWrite),
+    ] {
+        lacks_a_snapshot(path, fault).await;
+    }
+}
+
+async fn lacks_a_snapshot(path: &str, fault: rivven_core_types::test_util::DiskFault) {
+    let vfs = MemVfs::new();
+    let config = RaftNodeConfig {
+        standalone: true,
+        snapshot_threshold: 20,
+        ..world::config("node-1")
+    };
+    let mut node = RaftNode::with_options(config, world::options(&vfs, 1))
+        .await
+        .unwrap();
+    node.start().await.unwrap();
+    vfs.inject(path, fault);
+    for _ in 0..100 {
+        node.propose(put("k", "v")).await.unwrap();
+    }
+    let status = node.handle().status();
+    assert_eq!((status.state, status.restarts), (RaftState::Leader, 0));
+    assert_eq!(status.snapshot, None);
+    vfs.heal();
+    for _ in 0..40 {
+        node.propose(put("k", "v")).await.unwrap();
+    }
+    let snapshot = |s: &crate::RaftStatus| s.snapshot.is_some();
+    node.handle()
+        .wait_status(DEADLINE, "a snapshot", snapshot)
+        .await
+        .unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn proposals_are_bounded_in_length_number_and_time() {
     let vfs = MemVfs::new();

@@ -6,19 +6,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{Proposer, RaftGroupId, Rng, Vfs};
+use rivven_core_types::{ClusterId, Proposer, RaftGroupId, Rng, Term, Vfs};
 
 use super::world::{DEADLINE, Net, TestNode, config};
 use crate::db::{Change, Db, database_path};
 use crate::disk_log::DiskLog;
 use crate::offline::{LogPosition, dump, force_single, inspect};
 use crate::types::{Entry, LogIdRecord, Membership, PeerNode, Vote};
-use crate::{KvCommand, RaftState, RaftStoreError};
+use crate::{Identity, KvCommand, RaftState, RaftStoreError};
 
 const GROUP: RaftGroupId = RaftGroupId::METADATA;
 
 /// Three disks of a group that has written and purged, taken by a power loss.
 async fn disks() -> Vec<MemVfs> {
+    disks_of(ClusterId::from_bytes([1; 16])).await
+}
+
+/// As [`disks`], of nodes that join `cluster` while their stores are open.
+async fn disks_of(cluster: ClusterId) -> Vec<MemVfs> {
     let net = Net::default();
     let mut nodes = Vec::new();
     for name in ["n1", "n2", "n3"] {
@@ -27,7 +32,10 @@ async fn disks() -> Vec<MemVfs> {
             options.limits.logs_kept_behind_snapshot = 10;
             options.limits.snapshot_min_log_bytes = 0;
         });
-        nodes.push(node.await.unwrap());
+        let node = node.await.unwrap();
+        let mut identity = Identity::read(&vfs_of(&node.vfs), &dir(name)).unwrap();
+        identity.set_cluster_id(cluster).unwrap();
+        nodes.push(node);
     }
     let voters = nodes.iter().map(|n| n.voter.clone()).collect();
     nodes[0].handle().initialize(voters).await.unwrap();
@@ -137,30 +145,7 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
     let end = covered.index.get() - 5;
     assert!(before.first.get() < end);
     // A membership that the snapshot's has replaced.
-    let other = PeerNode {
-        name: super::world::name("n1"),
-        address: "n1:1".parse().unwrap(),
-    };
-    let voters = std::collections::BTreeSet::from([77]);
-    let nodes = std::collections::BTreeMap::from([(77, other)]);
-    let membership = Membership::new(vec![voters], nodes).unwrap();
-    let last = LogIdRecord {
-        term: covered.term.get(),
-        index: end,
-    };
-    let entry = Entry {
-        log_id: last.into(),
-        payload: openraft::EntryPayload::Membership(membership),
-    };
-    let db = Db::open(&*vfs, &database_path(&dir("n2"), GROUP), GROUP).unwrap();
-    let mut log = DiskLog::open(&*vfs, db, before.incarnation, 1 << 20).unwrap();
-    let changes = [
-        Change::TruncateAfter(Some(end - 1)),
-        Change::Append(vec![(&entry).into()]),
-        Change::Committed(last),
-    ];
-    log.write(changes.into()).unwrap();
-    drop(log);
+    end_with_a_strangers_membership(&vfs, covered.term, end);
     let report = inspect(&vfs, &dir("n2"), GROUP).unwrap();
     assert_eq!(report.problems, Vec::<String>::new());
     assert_eq!(report.last.unwrap().index.get(), end);
@@ -173,6 +158,46 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
     assert_eq!(after.voters.len(), 1);
     let node = leads_alone(disk, at).await;
     assert_eq!(node.handle().status().voters.len(), 1);
+}
+
+/// Has the log of node 2 end at `end` with a group of one that nobody has heard of.
+fn end_with_a_strangers_membership(vfs: &Arc<dyn Vfs>, term: Term, end: u64) {
+    let owner = Identity::read(vfs, &dir("n2")).unwrap().incarnation;
+    let other = PeerNode {
+        name: super::world::name("n1"),
+        address: "n1:1".parse().unwrap(),
+    };
+    let voters = std::collections::BTreeSet::from([77]);
+    let nodes = std::collections::BTreeMap::from([(77, other)]);
+    let membership = Membership::new(vec![voters], nodes).unwrap();
+    let last = LogIdRecord {
+        term: term.get(),
+        index: end,
+    };
+    let entry = Entry {
+        log_id: last.into(),
+        payload: openraft::EntryPayload::Membership(membership),
+    };
+    let db = Db::open(&**vfs, &database_path(&dir("n2"), GROUP), GROUP).unwrap();
+    let mut log = DiskLog::open(&**vfs, db, owner, 1 << 20).unwrap();
+    let changes = [
+        Change::TruncateAfter(Some(end - 1)),
+        Change::Append(vec![(&entry).into()]),
+        Change::Committed(last),
+    ];
+    assert!(log.write(changes.into()).unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn voters_that_change_in_one_step_break_the_chain_of_memberships() {
+    let vfs = vfs_of(&disks().await.remove(1));
+    let last = inspect(&vfs, &dir("n2"), GROUP).unwrap().last.unwrap();
+    end_with_a_strangers_membership(&vfs, last.term, last.index.get() + 1);
+    let problems = inspect(&vfs, &dir("n2"), GROUP).unwrap().problems;
+    assert!(
+        problems[0].contains("without a joint consensus"),
+        "{problems:?}"
+    );
 }
 
 /// Starts node 2, which leads, since it is the only voter, and applies the log up to `at`.
@@ -206,4 +231,49 @@ async fn one_of_three_becomes_a_group_of_its_own_with_everything_it_held() {
     }
     let refused = inspect(&vfs_of(&node.vfs), Path::new("/nowhere"), GROUP);
     assert!(refused.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_to_the_snapshot_before_the_newest_is_named_and_does_not_bar_the_way_back() {
+    let disk = disks().await.remove(1);
+    let vfs = vfs_of(&disk);
+    let problems = || inspect(&vfs, &dir("n2"), GROUP).unwrap().problems.concat();
+    let files = inspect(&vfs, &dir("n2"), GROUP).unwrap().snapshots;
+    let newest = &files.iter().find(|s| s.is_recorded).unwrap().path;
+    let previous = &files.iter().find(|s| s.is_previous).unwrap().path;
+
+    disk.flip_bit(previous, 40, 3).unwrap();
+    assert!(
+        problems().contains("nothing to fall back on"),
+        "{}",
+        problems()
+    );
+    let sound = vfs.read_file(newest, 1 << 20).unwrap();
+    vfs.write_file_atomically(previous, &sound).unwrap();
+    assert!(problems().contains("another snapshot"), "{}", problems());
+    vfs.remove_file(previous).unwrap();
+    assert!(problems().contains("is missing"), "{}", problems());
+
+    let at = force_single(&vfs, &dir("n2"), GROUP).unwrap();
+    assert_eq!(leads_alone(disk, at).await.kv.len(), 400);
+}
+
+/// Names of snapshots are term and index, which two clusters may well have in common.
+#[tokio::test(start_paused = true)]
+async fn snapshots_from_the_backup_of_another_cluster_are_refused() {
+    let theirs = ClusterId::from_bytes([2; 16]);
+    let backup = vfs_of(&disks_of(theirs).await.remove(0));
+    let files = inspect(&backup, &dir("n1"), GROUP).unwrap().snapshots;
+    let foreign = backup.read_file(&files[0].path, 1 << 20).unwrap();
+    let disk = disks().await.remove(0);
+    let vfs = vfs_of(&disk);
+    for file in inspect(&vfs, &dir("n1"), GROUP).unwrap().snapshots {
+        vfs.write_file_atomically(&file.path, &foreign).unwrap();
+    }
+    let said = format!("belongs to cluster {theirs}");
+    let problems = inspect(&vfs, &dir("n1"), GROUP).unwrap().problems;
+    assert!(problems[0].contains(&said), "{problems:?}");
+    let started = TestNode::start(&Net::default(), "n1", disk, |_, _| {}).await;
+    let error = started.err().unwrap().to_string();
+    assert!(error.contains(&said), "{error}");
 }

@@ -226,30 +226,36 @@ async fn a_journal_that_has_gone_or_is_another_ones_is_reported_and_never_replac
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 7)));
 }
 
-/// It had no journal, and snapshots of another layout.
-#[tokio::test]
-async fn a_database_of_format_1_is_refused_and_left_alone() {
-    let vfs = MemVfs::new();
-    open(&vfs).await.unwrap().close().await;
+/// Has the database say that it is of another format; returns of which it was.
+fn set_format(vfs: &MemVfs, format: u8) -> u8 {
     let file = vfs.open(Path::new(DATABASE), OpenMode::ReadWrite).unwrap();
     let db = redb::Database::builder()
         .create_with_backend(VfsBackend(file))
         .unwrap();
     let txn = db.begin_write().unwrap();
-    {
+    let before = {
         let meta = TableDefinition::<(u32, &str), &[u8]>::new("meta");
         let mut meta = txn.open_table(meta).unwrap();
         let store = meta.get((0, "store")).unwrap().unwrap().value().to_vec();
         // Behind the checksum and the version of the record.
         let mut body = store[4..].to_vec();
-        assert_eq!(std::mem::replace(&mut body[1], 1), 2);
+        let before = std::mem::replace(&mut body[1], format);
         let context = crc32c::crc32c(b"\0\0\0\0store");
         let sum = crc32c::crc32c_append(context, &body).to_le_bytes();
-        let old = [&sum[..], &body].concat();
-        meta.insert((0, "store"), old.as_slice()).unwrap();
-    }
+        let changed = [&sum[..], &body].concat();
+        meta.insert((0, "store"), changed.as_slice()).unwrap();
+        before
+    };
     txn.commit().unwrap();
-    drop(db);
+    before
+}
+
+/// It had no journal, and snapshots of another layout.
+#[tokio::test]
+async fn a_database_of_format_1_is_refused_and_left_alone() {
+    let vfs = MemVfs::new();
+    open(&vfs).await.unwrap().close().await;
+    set_format(&vfs, 1);
     let before = vfs.read_file(Path::new(DATABASE), 1 << 24).unwrap();
     let error = open(&vfs).await.err().unwrap();
     assert!(
@@ -259,6 +265,25 @@ async fn a_database_of_format_1_is_refused_and_left_alone() {
     assert_eq!(
         vfs.read_file(Path::new(DATABASE), 1 << 24).unwrap().len(),
         before.len()
+    );
+}
+
+/// A build that knows format 2 would overlook one half of the journal.
+#[tokio::test]
+async fn a_database_of_format_2_is_opened_and_says_3_from_then_on() {
+    let vfs = killed_after_a_vote(&MemVfs::new(), Vote::new(3, 7)).await;
+    set_format(&vfs, 2);
+    let store = open(&vfs).await.unwrap();
+    assert_eq!(
+        store.log.clone().read_vote().await.unwrap(),
+        Some(Vote::new(3, 7))
+    );
+    store.close().await;
+    assert_eq!(set_format(&vfs, 4), 3);
+    let error = open(&vfs).await.err().unwrap();
+    assert!(
+        matches!(error, RaftStoreError::FormatTooNew { found: 4, .. }),
+        "{error}"
     );
 }
 

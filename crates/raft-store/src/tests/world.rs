@@ -162,9 +162,9 @@ impl Net {
         let (from, to) = way;
         let snapshot = u64::from(RpcKind::RAFT_SNAPSHOT.0);
         let lose = self.lose_chunks.load(Ordering::Relaxed);
-        if lose > 0 && (kind == snapshot || kind == !snapshot) {
+        if kind == snapshot || kind == !snapshot {
             let number = self.chunks.fetch_add(1, Ordering::Relaxed);
-            if number % lose == lose - 1 {
+            if lose > 0 && number % lose == lose - 1 {
                 return None;
             }
         }

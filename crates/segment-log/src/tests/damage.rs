@@ -88,14 +88,17 @@ fn a_flipped_bit_in_a_sealed_segment_is_never_served() {
     fill(&mut log, 0, 20);
     flush(&mut log);
     let sealed = &segment_files(&vfs)[1];
-    let vfs = vfs.restart_process();
     vfs.flip_bit(sealed, 75, 1).unwrap();
-    // A walk over the headers does not see it.
-    let (log, _) = open(&vfs);
-    assert!(matches!(log.verify(), Err(LogError::Corrupt { .. })));
-    let first = log.read(o(0), o(40), 1 << 20).unwrap();
-    let error = log.read(first.next, o(40), 1 << 20).unwrap_err();
-    assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
+    let check = |log: &SegmentLog| {
+        assert!(matches!(log.verify(), Err(LogError::Corrupt { .. })));
+        let first = log.read(o(0), o(40), 1 << 20).unwrap();
+        let error = log.read(first.next, o(40), 1 << 20).unwrap_err();
+        assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
+    };
+    // The process that wrote it knows no better than the next, whose walk over the headers does not see it.
+    check(&log);
+    drop(log);
+    check(&open(&vfs.restart_process()).0);
 }
 
 #[test]

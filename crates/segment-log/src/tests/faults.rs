@@ -1,7 +1,7 @@
 use std::ops::ControlFlow;
 
 use rivven_core_types::test_util::DiskFault;
-use rivven_core_types::{LogStore, OpenMode, Rng, SyncBy};
+use rivven_core_types::{LogStore, OpenMode, Rng};
 
 use super::*;
 
@@ -14,11 +14,11 @@ fn a_flush_covers_what_was_appended_before_it_began_and_a_roll_in_between() {
     fill(&mut log, 0, 10);
     let second = log.begin_flush().unwrap();
     assert_eq!((first.end, second.end), (o(4), o(24)));
-    let result = (first.job)(SyncBy::Job);
+    let result = first.job.run();
     log.finish_flush(first.end, first.generation, result)
         .unwrap();
     assert_eq!(log.durable_end(), o(4), "no further than the ticket");
-    let result = (second.job)(SyncBy::Job);
+    let result = second.job.run();
     log.finish_flush(second.end, second.generation, result)
         .unwrap();
     assert_eq!(log.durable_end(), o(24));
@@ -37,7 +37,7 @@ fn a_flush_of_bytes_that_were_cut_does_not_count() {
     fill(&mut log, 0, 10);
     let stale = log.begin_flush().unwrap();
     log.truncate_to(o(4)).unwrap();
-    let result = (stale.job)(SyncBy::Job);
+    let result = stale.job.run();
     fill(&mut log, 1, 5);
     log.finish_flush(stale.end, stale.generation, result)
         .unwrap();
@@ -99,10 +99,10 @@ fn a_failed_sync_poisons_the_log_and_is_never_tried_again() {
     let first = log.begin_flush().unwrap();
     let second = log.begin_flush().unwrap();
     vfs.inject(".log", DiskFault::FailSync);
-    let failed = (first.job)(SyncBy::Job);
+    let failed = first.job.run();
     vfs.heal();
     // The system reports a lost write once: a later sync that succeeds proves nothing.
-    let after = (second.job)(SyncBy::Job);
+    let after = second.job.run();
     assert!(after.is_err());
     assert!(
         log.finish_flush(first.end, first.generation, failed)
@@ -207,135 +207,6 @@ fn a_failed_read_is_an_error_and_no_data() {
     vfs.heal();
     assert!(vfs.open(&segment_files(&vfs)[0], OpenMode::Read).is_ok());
     log.verify().unwrap();
-}
-
-#[test]
-fn a_sync_of_the_whole_disk_makes_every_log_durable_at_once() {
-    let other = |index| PartitionId::new(TopicId::from_bytes([8; 16]), index);
-    for seed in 0..20 {
-        let vfs = MemVfs::new();
-        let logs = store(&vfs);
-        let mut all: Vec<SegmentLog> = (0..5)
-            .map(|index| logs.open_log(other(index)).unwrap().0)
-            .collect();
-        let mut tickets = Vec::new();
-        for log in &mut all {
-            fill(log, 0, 3);
-            tickets.push(log.begin_flush().unwrap());
-        }
-        assert!(logs.sync_disk().unwrap());
-        for (log, ticket) in all.iter_mut().zip(tickets) {
-            let result = (ticket.job)(SyncBy::WholeDisk);
-            log.finish_flush(ticket.end, ticket.generation, result)
-                .unwrap();
-            assert_eq!(log.durable_end(), o(6));
-        }
-        let vfs = vfs.lose_power(&mut Rng::new(seed));
-        for index in 0..5 {
-            let (log, cut) = store(&vfs).open_log(other(index)).unwrap();
-            assert_eq!((log.log_end(), cut), (o(6), 0));
-        }
-    }
-}
-
-#[test]
-fn a_log_that_failed_before_does_not_count_a_sync_of_the_whole_disk() {
-    let vfs = MemVfs::new();
-    let logs = store(&vfs);
-    let mut log = logs.open_log(partition()).unwrap().0;
-    fill(&mut log, 0, 1);
-    let first = log.begin_flush().unwrap();
-    let second = log.begin_flush().unwrap();
-    vfs.inject(".log", DiskFault::FailSync);
-    assert!(logs.sync_disk().is_err());
-    assert!((first.job)(SyncBy::Job).is_err());
-    vfs.heal();
-    assert!(logs.sync_disk().unwrap());
-    let result = (second.job)(SyncBy::WholeDisk);
-    assert!(result.is_err(), "the kernel reports a lost write once");
-}
-
-#[test]
-fn a_write_that_a_sync_of_the_whole_disk_lost_for_a_log_without_a_flush_is_never_durable() {
-    let other = PartitionId::new(TopicId::from_bytes([8; 16]), 0);
-    let vfs = MemVfs::new();
-    let logs = store(&vfs);
-    let mut log = logs.open_log(partition()).unwrap().0;
-    let mut stranger = logs.open_log(other).unwrap().0;
-    fill(&mut log, 0, 1);
-    flush(&mut log);
-    fill(&mut log, 0, 1);
-    fill(&mut stranger, 0, 1);
-    let ticket = stranger.begin_flush().unwrap();
-    let lost_in = format!("{}/", partition());
-    vfs.inject(&lost_in, DiskFault::FailSync);
-    assert!(logs.sync_disk().is_err());
-    vfs.heal();
-    let result = (ticket.job)(SyncBy::Job);
-    stranger
-        .finish_flush(ticket.end, ticket.generation, result)
-        .unwrap();
-    assert_eq!(stranger.durable_end(), o(2), "it lost nothing");
-    // The next group: the disk has told of the loss already.
-    let ticket = log.begin_flush().unwrap();
-    assert!(logs.sync_disk().unwrap());
-    let result = (ticket.job)(SyncBy::WholeDisk);
-    assert!(
-        log.finish_flush(ticket.end, ticket.generation, result)
-            .is_err()
-    );
-    assert_eq!(log.durable_end(), o(2));
-}
-
-#[test]
-fn a_write_that_was_lost_while_a_flush_of_an_earlier_file_was_under_way_is_never_durable() {
-    let vfs = MemVfs::new();
-    let logs = store(&vfs);
-    let mut log = logs.open_log(partition()).unwrap().0;
-    fill(&mut log, 0, 1);
-    let first = log.begin_flush().unwrap();
-    // Enough for another segment, which the flush does not know.
-    fill(&mut log, 0, 8);
-    let newest = segment_files(&vfs).pop().unwrap();
-    vfs.inject(newest.to_str().unwrap(), DiskFault::FailSync);
-    assert!(logs.sync_disk().is_err());
-    vfs.heal();
-    let result = (first.job)(SyncBy::Job);
-    log.finish_flush(first.end, first.generation, result)
-        .unwrap();
-    assert_eq!(log.durable_end(), o(2));
-    let second = log.begin_flush().unwrap();
-    assert!(logs.sync_disk().unwrap());
-    assert!((second.job)(SyncBy::WholeDisk).is_err());
-}
-
-#[test]
-fn a_log_that_lost_nothing_is_synced_with_the_whole_disk_again_after_its_own_sync() {
-    let vfs = MemVfs::new();
-    let logs = store(&vfs);
-    let mut log = logs.open_log(partition()).unwrap().0;
-    vfs.write_file_atomically(Path::new(DIR).join("stranger").as_path(), b"a")
-        .unwrap();
-    let stranger = vfs
-        .open(&Path::new(DIR).join("stranger"), OpenMode::ReadWrite)
-        .unwrap();
-    stranger.write_all_at(b"b", 0).unwrap();
-    vfs.inject("stranger", DiskFault::FailSync);
-    assert!(logs.sync_disk().is_err());
-    vfs.heal();
-    let mut own_syncs = Vec::new();
-    for _ in 0..2 {
-        fill(&mut log, 0, 1);
-        let ticket = log.begin_flush().unwrap();
-        assert!(logs.sync_disk().unwrap());
-        let before = vfs.syncs();
-        let result = (ticket.job)(SyncBy::WholeDisk);
-        own_syncs.push(vfs.syncs() > before);
-        log.finish_flush(ticket.end, ticket.generation, result)
-            .unwrap();
-    }
-    assert_eq!(own_syncs, [true, false]);
-    assert_eq!(log.durable_end(), o(4));
 }
 
 /// The files of a log that rests are closed, and others hold all descriptors.

@@ -100,16 +100,41 @@ fn a_trickle_does_not_keep_an_active_segment_open_for_ever() {
     };
     configured(&mut log, config);
     log.assign_epoch(e(0), o(0)).unwrap();
-    log.append_as_leader(e(0), &batch(1, b"v", 10_000)).unwrap();
-    flush(&mut log);
-    log.apply_retention(UnixMillis(15_000), o(1)).unwrap();
-    assert_eq!(segment_files(&vfs).len(), 1);
-    log.apply_retention(UnixMillis(15_001), o(1)).unwrap();
-    assert_eq!(segment_files(&vfs).len(), 2);
-    log.append_as_leader(e(0), &batch(1, b"v", 20_000)).unwrap();
-    flush(&mut log);
+    // A topic may be filled with records from long ago: their age closes nothing.
+    for (timestamp, segments) in [(10_000, 1), (15_000, 1), (15_001, 2), (15_002, 2)] {
+        log.append_as_leader(e(0), &batch(1, b"v", timestamp))
+            .unwrap();
+        flush(&mut log);
+        let end = log.log_end();
+        log.apply_retention(UnixMillis(i64::MAX), end).unwrap();
+        assert_eq!(segment_files(&vfs).len(), segments, "{timestamp}");
+    }
     drop(log);
-    assert_eq!(open(&vfs).0.log_end(), o(2));
+    assert_eq!(open(&vfs).0.log_end(), o(4));
+}
+
+/// It drops what its leader has dropped. While all of that lay in the active segment nothing was freed.
+#[test]
+fn a_follower_closes_segments_so_that_it_can_drop_what_its_leader_drops() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    let config = LogConfig {
+        segment_ms: 5_000,
+        ..kept(Some(10_000), None)
+    };
+    configured(&mut log, config);
+    log.assign_epoch(e(0), o(0)).unwrap();
+    for timestamp in [10_000, 16_000, 22_000] {
+        log.append_as_leader(e(0), &batch(1, b"v", timestamp))
+            .unwrap();
+        flush(&mut log);
+        let start = log.log_start();
+        let kept = log.apply_retention(UnixMillis(30_000), start).unwrap();
+        assert_eq!(kept, start, "the leader decides");
+    }
+    let before = log.size_bytes();
+    log.trim_start(o(2)).unwrap();
+    assert!(log.size_bytes() < before);
 }
 
 fn scrub_all(log: &mut SegmentLog) -> Result<usize, LogError> {
@@ -135,6 +160,30 @@ fn verification_finds_a_flipped_bit_in_a_closed_segment() {
     assert_eq!(scrub_all(&mut log).unwrap(), 40);
     let second = &segment_files(&vfs)[1];
     vfs.flip_bit(second, 90, 3).unwrap();
+    let found = scrub_all(&mut log);
+    assert!(matches!(found, Err(LogError::Corrupt { .. })), "{found:?}");
+}
+
+/// Verification stopped at what was deleted, and never saw the rest.
+#[test]
+fn damage_below_the_log_start_hides_none_above_it() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    fill(&mut log, 0, 20);
+    flush(&mut log);
+    let files = segment_files(&vfs);
+    let base = crate::segment::Segment::parse_name(&files[1]).unwrap();
+    let half = vfs.read_file(&files[1], 1 << 20).unwrap().len() / 2;
+    log.trim_start(o(base.get() + 2)).unwrap();
+    vfs.flip_bit(&files[1], 90, 3).unwrap();
+    let mut furthest = None;
+    for _ in 0..40 {
+        let ticket = log.begin_scrub(100).unwrap();
+        log.finish_scrub(ticket.generation, (ticket.job)()).unwrap();
+        furthest = furthest.max(log.scrubbed.map(|to| to.segment));
+    }
+    assert!(furthest > Some(base));
+    vfs.flip_bit(&files[1], half + 90, 3).unwrap();
     let found = scrub_all(&mut log);
     assert!(matches!(found, Err(LogError::Corrupt { .. })), "{found:?}");
 }

@@ -14,3 +14,12 @@ fn the_same_losses_of_power_find_every_planted_bug() {
     ];
     assert_found(&FINDS, 0..2_000, run);
 }
+
+#[test]
+fn losses_of_power_find_what_is_wrong_with_the_journal() {
+    const FINDS: [&str; 2] = [
+        "segment-log.journal-does-not-sync",
+        "segment-log.journal-outlives-a-cut",
+    ];
+    assert_found(&FINDS, 0..1_500, super::journal::run);
+}

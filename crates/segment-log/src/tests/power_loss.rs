@@ -1,4 +1,4 @@
-use rivven_core_types::{LogStore, Rng, SyncBy};
+use rivven_core_types::{LogStore, Rng};
 
 use super::*;
 
@@ -57,7 +57,7 @@ fn work(log: &mut SegmentLog, rng: &mut Rng, epoch: &mut i32) {
             },
             5 if late.is_none() => {
                 if let Some(ticket) = log.begin_flush() {
-                    (ticket.job)(SyncBy::Job).unwrap();
+                    ticket.job.run().unwrap();
                     late = Some((ticket.end, ticket.generation));
                 }
             }
@@ -91,6 +91,7 @@ pub(super) fn run(seed: u64) -> Losses {
         segment_bytes: 4000,
         index_interval_bytes: 500,
         max_open_files: 2,
+        ..config()
     };
     let open = |vfs: &MemVfs| {
         let store = SegmentLogStore::open(DIR, Arc::new(vfs.clone()), config.clone());
@@ -129,10 +130,15 @@ pub(super) fn run(seed: u64) -> Losses {
     came
 }
 
+/// How many cases are played, unless somebody asks for more.
+pub(super) fn seeds(usual: u64) -> u64 {
+    let asked = std::env::var("RIVVEN_SEGMENT_LOG_SEEDS").ok();
+    asked.map_or(usual, |seeds| seeds.parse().unwrap())
+}
+
 #[test]
 fn no_durable_record_is_lost_and_nothing_invalid_is_served_after_power_losses() {
-    let asked = std::env::var("RIVVEN_SEGMENT_LOG_SEEDS").ok();
-    let seeds = asked.map_or(2_000, |seeds| seeds.parse().unwrap());
+    let seeds = seeds(2_000);
     let (mut losses, mut cuts) = (0, 0);
     for seed in 0..seeds {
         let came = run(seed);

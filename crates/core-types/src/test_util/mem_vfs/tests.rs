@@ -80,46 +80,22 @@ fn a_blown_fuse_fails_everything_until_the_power_is_back() {
 }
 
 #[test]
-fn a_sync_of_the_whole_disk_fails_if_one_file_does_and_syncs_the_others() {
-    for seed in 0..20 {
-        let vfs = MemVfs::new();
-        vfs.create_dir_all(Path::new("/d")).unwrap();
-        let disk = vfs.disk(Path::new("/d")).unwrap().unwrap();
-        write(&vfs, "/d/a", b"abc", false);
-        disk.sync_all().unwrap();
-        write(&vfs, "/d/a", b"ABC", false);
-        write(&vfs, "/d/b", b"xyz", false);
-        vfs.inject("/d/a", DiskFault::FailSync);
-        assert!(disk.sync_all().is_err());
-        let after = vfs.lose_power(&mut Rng::new(seed));
-        after.heal();
-        assert_eq!(after.read_file(Path::new("/d/b"), 100).unwrap(), b"xyz");
-        assert!(after.exists(Path::new("/d/a")).unwrap());
-        assert!(disk.sync_all().is_err(), "old handles are dead");
-    }
-}
-
-#[test]
-fn a_lost_write_is_reported_once_to_each_open_file_and_handle_of_the_disk() {
+fn a_write_that_is_lost_when_it_is_written_back_is_reported_once_to_each_open_file() {
     let vfs = MemVfs::new();
     vfs.create_dir_all(Path::new("/d")).unwrap();
-    let handle = || vfs.disk(Path::new("/d")).unwrap().unwrap();
-    let disks = [handle(), handle()];
     write(&vfs, "/d/a", b"abc", true);
     vfs.sync_dir(Path::new("/d")).unwrap();
     let open = || vfs.open(Path::new("/d/a"), OpenMode::ReadWrite).unwrap();
     let files = [open(), open()];
     files[0].write_all_at(b"ABC", 0).unwrap();
     vfs.inject("/d/a", DiskFault::FailSync);
-    assert!(disks[0].sync_all().is_err());
+    vfs.write_back(Path::new("/d"));
     vfs.heal();
-    assert!(disks[0].sync_all().is_ok(), "it has heard of it");
-    assert!(disks[1].sync_all().is_err());
-    assert!(handle().sync_all().is_ok(), "opened later");
     for file in &files {
         assert!(file.sync_data().is_err());
         assert!(file.sync_data().is_ok());
     }
+    assert!(open().sync_data().is_ok(), "opened later");
     let after = vfs.lose_power(&mut Rng::new(1));
     assert_eq!(after.read_file(Path::new("/d/a"), 100).unwrap(), b"abc");
 }

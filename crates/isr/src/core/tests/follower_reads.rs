@@ -170,3 +170,25 @@ fn kip_392_a_follower_that_may_be_behind_sends_consumers_back_to_the_leader() {
     b.apply(&next);
     assert!(is_sent_to_the_leader(b.read(0, &[2])), "not in sync");
 }
+
+/// A newer leader may have committed more, of which a leader that is cut off knows nothing: a consumer that has read
+/// it reset its position.
+#[test]
+fn a_leader_without_controller_never_says_that_there_is_no_such_offset() {
+    let [mut a, ..] = trio(Durability::Fsync, 2);
+    let read = |offset, contact| ReadIn {
+        offset: at(offset),
+        epoch: None,
+        max_bytes: 1 << 20,
+        rack_brokers: &[],
+        contact,
+    };
+    let beyond = a.read_as(&read(9, true));
+    assert!(
+        matches!(beyond, Err(ReplicationError::OffsetOutOfRange { .. })),
+        "{beyond:?}"
+    );
+    let alone = a.read_as(&read(9, false));
+    assert_eq!(alone, Err(ReplicationError::ControllerContactLost));
+    assert!(a.read_as(&read(0, false)).is_ok());
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_core_types::{
     BatchBuilder, BrokerId, Durability, LeaderEpoch, LogStore, MonoTime, NodeEpoch, Offset,
     PartitionEpoch, PartitionId, PartitionState, ProducerEpoch, ProducerId, RecordBatch,
-    RecoveryState, ReplicaLog, SyncBy, TopicId, UnixMillis,
+    RecoveryState, ReplicaLog, TopicId, UnixMillis,
 };
 
 use crate::core::consumer::{ConsumerRead, ReadIn};
@@ -167,12 +167,13 @@ impl Node {
 
     /// Whether the log start has moved.
     pub(super) fn retain(&mut self, now: UnixMillis) -> bool {
-        self.core.apply_retention(now, &mut self.log, &mut self.out)
+        self.core
+            .apply_retention(self.now, now, &mut self.log, &mut self.out)
     }
 
     pub(super) fn flush(&mut self) {
         if let Some(ticket) = self.log.begin_flush() {
-            let result = (ticket.job)(SyncBy::Job);
+            let result = ticket.job.run();
             self.core.flushed(
                 self.now,
                 Flushed {

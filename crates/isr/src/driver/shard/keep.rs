@@ -54,8 +54,8 @@ impl Shard {
         let mut trimmed = 0;
         self.retention = None;
         for (index, partition) in some.iter().enumerate() {
-            let moved = self.drive(*partition, |core, log, _view, _now, out| {
-                core.apply_retention(wall, log, out)
+            let moved = self.drive(*partition, |core, log, _view, now, out| {
+                core.apply_retention(now, wall, log, out)
             });
             trimmed += usize::from(moved == Ok(true));
             if trimmed >= TRIMS_PER_TICK || index + 1 == RETENTION_PER_TICK {

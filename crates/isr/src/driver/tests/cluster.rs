@@ -559,3 +559,17 @@ async fn a_consumer_that_is_behind_does_not_wait_for_its_least_bytes() {
         "nothing is behind"
     );
 }
+
+/// A node that was stopped while it started wrote down the high watermarks that it knew by then, and the others began
+/// again at the start of their logs.
+#[tokio::test(start_paused = true)]
+async fn a_stop_before_the_logs_are_open_leaves_the_checkpoint_alone() {
+    let mut cluster = Cluster::start(Durability::Fsync, 2).await;
+    let known = |cluster: &Cluster| cluster.stores[&broker(1)].load_checkpoint().unwrap();
+    cluster.node(1).shutdown().await;
+    let before = known(&cluster);
+    assert_eq!(before.len(), 1);
+    cluster.boot(broker(1));
+    cluster.node(1).shutdown().await;
+    assert_eq!(known(&cluster), before);
+}

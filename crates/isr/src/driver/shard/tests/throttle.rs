@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use rivven_core_types::SyncBy;
 use tokio::sync::oneshot;
 
 use super::*;
@@ -113,7 +112,7 @@ fn write(shard: &mut Shard, partition: PartitionId) {
         instance,
         end: ticket.end,
         generation: ticket.generation,
-        result: (ticket.job)(SyncBy::Job),
+        result: ticket.job.run(),
     });
 }
 

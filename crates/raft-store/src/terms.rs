@@ -1,0 +1,81 @@
+//! The term-boundary index: where each term of the log ends. A core that starts asks for it, and would
+//! otherwise search the database once for each election that the log has seen.
+
+use std::ops::RangeInclusive;
+
+use crate::types::LogId;
+
+/// The last entry of each term that the log holds, in order.
+#[derive(Debug, Default)]
+pub(crate) struct TermEnds(Vec<LogId>);
+
+impl TermEnds {
+    /// The log ends with this entry now.
+    pub(crate) fn append(&mut self, id: LogId) {
+        match self.0.last_mut() {
+            Some(last) if last.leader_id == id.leader_id => *last = id,
+            Some(_) | None => self.0.push(id),
+        }
+    }
+
+    /// Everything behind `last` is gone.
+    pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
+        self.0
+            .retain(|end| last.is_some_and(|last| end.index < last.index));
+        if let Some(last) = last {
+            self.append(last);
+        }
+    }
+
+    /// Everything up to this entry is gone.
+    pub(crate) fn purge(&mut self, upto: LogId) {
+        self.0.retain(|end| end.index > upto.index);
+    }
+
+    /// The last entry of each term within a range of entries that the log holds.
+    pub(crate) fn within(&self, range: &RangeInclusive<LogId>) -> Vec<LogId> {
+        let before_last = range.start().index..range.end().index;
+        let ends = self.0.iter().filter(|end| before_last.contains(&end.index));
+        ends.chain([range.end()]).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::Rng;
+
+    use super::*;
+
+    #[test]
+    fn it_says_what_a_walk_over_the_log_says_after_any_history() {
+        let mut rng = Rng::new(1);
+        let mut ends = TermEnds::default();
+        let mut log = vec![LogId::new_term_index(1, 0)];
+        ends.append(log[0]);
+        for _ in 0..5_000 {
+            let at = usize::try_from(rng.below(log.len() as u64)).unwrap();
+            match rng.below(20) {
+                0 => {
+                    ends.truncate_after(Some(log[at]));
+                    log.truncate(at + 1);
+                }
+                1 if at > 0 => {
+                    ends.purge(log[at - 1]);
+                    log.drain(..at);
+                }
+                draw => {
+                    let last = log.last().unwrap();
+                    let term = last.leader_id.term + u64::from(draw > 14);
+                    let id = LogId::new_term_index(term, last.index + 1);
+                    ends.append(id);
+                    log.push(id);
+                }
+            }
+            for part in [&log[..], &log[log.len() / 3..=log.len() * 2 / 3]] {
+                let terms = part.chunk_by(|a, b| a.leader_id == b.leader_id);
+                let walked: Vec<_> = terms.map(|term| *term.last().unwrap()).collect();
+                assert_eq!(ends.within(&(part[0]..=*part.last().unwrap())), walked);
+            }
+        }
+    }
+}

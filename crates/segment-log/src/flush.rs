@@ -1,0 +1,97 @@
+//! What makes a log durable: a copy in the journal of all logs, or a sync of its own files.
+
+use std::io;
+
+use rivven_core_types::{FlushJob, Offset, PartitionId};
+
+use crate::journal::{Journal, Unsettled, put_records};
+use crate::log::SegmentLog;
+
+/// A log that has written more than this since its last flush is synced by itself, in bytes: to copy it would
+/// cost more than the sync.
+const MOST_COPIED_BYTES: u64 = 32 << 10;
+
+/// The blocking part of a flush.
+struct Flush {
+    partition: PartitionId,
+    journal: Journal,
+    /// Logs that had left the journal when the flush began.
+    departures: u64,
+    unsettled: io::Result<Unsettled>,
+    /// What is not durable yet of each of these files.
+    pieces: Vec<Piece>,
+}
+
+struct Piece {
+    segment: Offset,
+    position: u64,
+    length: u64,
+}
+
+impl FlushJob for Flush {
+    fn join_journal(&mut self) -> bool {
+        let length: u64 = self.pieces.iter().map(|piece| piece.length).sum();
+        let Ok(unsettled) = &self.unsettled else {
+            return false;
+        };
+        if length > MOST_COPIED_BYTES || unsettled.gate.has_failed() {
+            return false;
+        }
+        let mut entry = Vec::new();
+        for (piece, file) in self.pieces.iter().zip(&unsettled.files) {
+            let Ok(length) = u32::try_from(piece.length) else {
+                return false;
+            };
+            let place = (piece.position, length);
+            let read = |bytes: &mut [u8]| file.read_exact_at(bytes, piece.position);
+            if put_records(&mut entry, self.partition, piece.segment, place, read).is_err() {
+                return false;
+            }
+        }
+        let unsettled = unsettled.clone();
+        let journal = &self.journal;
+        journal.stage(self.partition, self.departures, entry, unsettled)
+    }
+
+    fn run(self: Box<Self>) -> io::Result<()> {
+        self.unsettled?.sync(self.journal.open_files())
+    }
+}
+
+impl SegmentLog {
+    /// The blocking work that makes everything stored so far durable.
+    pub(crate) fn flush_job(&mut self) -> Box<dyn FlushJob> {
+        self.flushing = (self.end(), self.written());
+        let flushed = self.flushed;
+        let dirty = self
+            .segments
+            .iter()
+            .filter(|s| s.before + s.length > flushed);
+        let (mut pieces, mut files) = (Vec::new(), Ok(Vec::new()));
+        for segment in dirty {
+            let position = flushed.saturating_sub(segment.before);
+            pieces.push(Piece {
+                segment: segment.base,
+                position,
+                length: segment.length - position,
+            });
+            files = files.and_then(|mut files| {
+                files.push(segment.file.unsynced()?);
+                Ok(files)
+            });
+        }
+        let unsettled = files.map(|files| Unsettled {
+            dir: self.dir.clone(),
+            files,
+            names: self.gate.names(),
+            gate: self.gate.clone(),
+        });
+        Box::new(Flush {
+            partition: self.meta.partition,
+            journal: self.journal.clone(),
+            departures: self.journal.departures(),
+            unsettled,
+            pieces,
+        })
+    }
+}

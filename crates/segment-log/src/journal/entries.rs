@@ -1,0 +1,63 @@
+//! What a frame of the journal holds: records of logs with their place, and departures of logs.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::{Offset, PartitionId};
+
+use crate::files::{Fields, put_partition};
+
+const RECORDS: u8 = 1;
+const DEPARTURE: u8 = 2;
+
+/// Bytes of a segment file, and where they begin.
+pub(super) type Piece = (u64, Vec<u8>);
+/// What is to be written into the logs, by segment.
+pub(super) type Pieces = BTreeMap<PartitionId, BTreeMap<Offset, Vec<Piece>>>;
+
+/// Adds what `read` fills in: `length` bytes at `position` of a segment.
+pub(crate) fn put_records<E>(
+    out: &mut Vec<u8>,
+    partition: PartitionId,
+    segment: Offset,
+    (position, length): (u64, u32),
+    read: impl FnOnce(&mut [u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    out.push(RECORDS);
+    put_partition(out, partition);
+    out.extend_from_slice(&segment.get().to_be_bytes());
+    out.extend_from_slice(&position.to_be_bytes());
+    out.extend_from_slice(&length.to_be_bytes());
+    let begin = out.len();
+    out.resize(begin + length as usize, 0);
+    read(out.get_mut(begin..).unwrap_or_default())
+}
+
+/// Adds that nothing counts any more which stands before this in the journal for the log.
+pub(super) fn put_departure(out: &mut Vec<u8>, partition: PartitionId) {
+    out.push(DEPARTURE);
+    put_partition(out, partition);
+}
+
+/// Takes the entries of a frame up; `None` if it is malformed.
+pub(super) fn take_up(frame: &[u8], pieces: &mut Pieces) -> Option<()> {
+    let mut fields = Fields(frame);
+    while !fields.0.is_empty() {
+        let [kind] = fields.array()?;
+        let partition = fields.partition()?;
+        match kind {
+            RECORDS => {
+                let segment = fields.offset()?;
+                let position = u64::from_be_bytes(fields.array()?);
+                let length = usize::try_from(u32::from_be_bytes(fields.array()?)).ok()?;
+                let bytes = fields.take(length)?.to_vec();
+                let segments = pieces.entry(partition).or_default();
+                segments.entry(segment).or_default().push((position, bytes));
+            }
+            DEPARTURE => {
+                let _gone = pieces.remove(&partition);
+            }
+            _ => return None,
+        }
+    }
+    Some(())
+}
