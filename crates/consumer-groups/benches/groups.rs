@@ -16,11 +16,13 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use rivven_consumer_groups::{
-    AssignorKind, Batch, ClientInfo, Committer, Epoch, GroupConfig, GroupCoordinator, GroupId,
-    GroupPhase, GroupSpec, GroupsState, GroupsStateMachine, GroupsWatch, Heartbeat, MAX_OPS,
-    MemberId, MemberSpec, OffsetToCommit, Op, Partitions, Request, Response, Ticket, TopicCatalog,
-    TopicShape, TopicSpec, View, decode_results,
+    AssignorKind, Batch, ClassicHeartbeat, ClientInfo, Committer, Epoch, Group, GroupConfig,
+    GroupCoordinator, GroupError, GroupId, GroupPhase, GroupSpec, GroupsState, GroupsStateMachine,
+    GroupsWatch, Heartbeat, JoinRequest, Joined, MAX_OPS, MemberId, MemberSpec, OffsetToCommit, Op,
+    Partitions, Request, Response, SyncRequest, Ticket, TopicCatalog, TopicShape, TopicSpec, View,
+    decode_results,
 };
 use rivven_core_types::test_util::{Figure, Target};
 use rivven_core_types::{
@@ -128,6 +130,49 @@ fn spec(
     GroupSpec::new((0..members).map(member).collect(), specs.collect()).unwrap()
 }
 
+/// The same with one replica of each partition in one of three racks, and a third of the members in each.
+fn in_racks(spec: GroupSpec) -> GroupSpec {
+    let racks = [0, 1, 2].map(|n| RackId::new(format!("rack-{n}")).unwrap());
+    let rack = |n: usize| racks[n % racks.len()].clone();
+    let mut members = spec.members().to_vec();
+    for (n, member) in members.iter_mut().enumerate() {
+        member.rack = Some(rack(n));
+    }
+    let mut topics = spec.topics().to_vec();
+    for (n, topic) in topics.iter_mut().enumerate() {
+        let of = |index| vec![rack(n + index)];
+        topic.racks = (0..topic.partitions as usize).map(of).collect();
+    }
+    GroupSpec::new(members, topics).unwrap()
+}
+
+fn assignors_in_racks() {
+    let uniform = AssignorKind::Uniform;
+    for (members, partitions, topics, wants) in [
+        (10, 100_000, 1_000, 1_000),
+        (10_000, 100_000, 1_000, 1_000),
+        (10_000, 100_000, 10, 5),
+    ] {
+        let spec = in_racks(spec(members, partitions, topics, wants, &[]));
+        let case = format!("{members} members wanting {wants} of {topics} topics, 3 racks");
+        let time = mean(|| drop(black_box(uniform.assign(black_box(&spec)).changes())));
+        print(&case, "full", time, "ms", None);
+        let lists = uniform.assign(&spec).lists();
+        let near = spec.members().iter().zip(&lists).map(|(member, list)| {
+            let near = |p: &&PartitionId| {
+                let topic = spec.topics().iter().find(|topic| topic.id == p.topic);
+                let racks = topic.map(|topic| &topic.racks[p.index.get() as usize]);
+                racks.is_some_and(|racks| {
+                    racks.iter().any(|rack| member.rack.as_ref() == Some(rack))
+                })
+            };
+            list.iter().filter(near).count()
+        });
+        let share = near.sum::<usize>() as f64 / f64::from(partitions);
+        print(&case, "near their reader", share * 100.0, "%", None);
+    }
+}
+
 fn assignors() {
     let uniform = AssignorKind::Uniform;
     for (members, partitions, topics, wants, full, incremental) in [
@@ -191,6 +236,9 @@ impl TopicCatalog for Topics {
     }
     fn all(&self) -> Vec<TopicShape> {
         (0..self.count).map(|n| self.shape(n)).collect()
+    }
+    fn racks_version(&self) -> u64 {
+        0
     }
     fn racks(&self, _: TopicId) -> Vec<Vec<RackId>> {
         Vec::new()
@@ -318,13 +366,6 @@ fn many_groups(groups: u32) {
     for n in 0..groups {
         let group = GroupId::new(format!("group-{n:06}")).unwrap();
         let topic = TopicName::new(format!("t{}", n % 100)).unwrap();
-        for m in 0..3 {
-            let member = MemberId::new(format!("consumer-{n:06}-{m}-0123456789")).unwrap();
-            let join = beat(&group, &member, Epoch::JOIN, vec![topic.clone()]);
-            ticket += 1;
-            world.step(|c, v| c.request(v, Ticket(ticket), Request::Heartbeat(Box::new(join))));
-            members.push((group.clone(), member));
-        }
         let offsets = (0..10).map(|index| OffsetToCommit {
             partition: PartitionId::new(topic_id(n % 100), index),
             offset: i64::from(n),
@@ -336,11 +377,21 @@ fn many_groups(groups: u32) {
             instance: None,
             epoch: Epoch::new(-1),
         };
-        let (group, offsets) = (group.clone(), offsets.collect());
         ticket += 1;
-        let commit = Request::Propose(Op::Commit { group, by, offsets });
+        let commit = Request::Propose(Op::Commit {
+            group: group.clone(),
+            by,
+            offsets: offsets.collect(),
+        });
         // Before the members are there: a consumer that is none may commit.
         world.step(|c, v| c.request(v, Ticket(ticket), commit));
+        for m in 0..3 {
+            let member = MemberId::new(format!("consumer-{n:06}-{m}-0123456789")).unwrap();
+            let join = beat(&group, &member, Epoch::JOIN, vec![topic.clone()]);
+            ticket += 1;
+            world.step(|c, v| c.request(v, Ticket(ticket), Request::Heartbeat(Box::new(join))));
+            members.push((group.clone(), member));
+        }
         if n % 1_000 == 0 {
             world.settle_plans();
             world.replies.clear();
@@ -348,6 +399,14 @@ fn many_groups(groups: u32) {
     }
     world.settle_plans();
     world.replies.clear();
+    let state = world.state();
+    let is_whole = |g: &Group| (g.member_count(), g.offset_count()) == (3, 10);
+    assert!(
+        members
+            .iter()
+            .all(|(id, _)| is_whole(state.group(id).unwrap()))
+    );
+    drop(state);
     let held = resident_mib() - before;
     print(&case, "memory", held, "MiB", Some(600.0));
 
@@ -486,9 +545,141 @@ fn join_storm(count: u32, spread: Duration) {
     );
 }
 
+/// How far a member of the classic protocol is.
+enum Step {
+    /// It joins, under the id that it was given, if it was.
+    Joins(Option<MemberId>),
+    /// It asks for its assignment; the leader brings all of them.
+    Syncs(Joined),
+    /// It reads. Its heartbeats tell it of the next round.
+    Reads(Joined),
+}
+
+/// The same by the classic protocol, until everybody has what the leader has assigned in one generation.
+fn classic_join_storm(count: u32, spread: Duration) {
+    let case = format!(
+        "{count} members join one classic group within {} s",
+        spread.as_secs()
+    );
+    let mut world = World::new(Topics {
+        count: 1,
+        partitions: count,
+    });
+    let group = GroupId::new("storm").unwrap();
+    let mut members: Vec<(Step, Duration, Option<Ticket>)> = (0..count)
+        .map(|n| (Step::Joins(None), spread * n / count, None))
+        .collect();
+    let mut ticket = 0;
+    let mut last_join = Duration::ZERO;
+    let deadline = Duration::from_secs(60);
+    loop {
+        let now = world.started.elapsed();
+        assert!(now < deadline, "the group never settles");
+        for (n, (step, next, waits)) in members.iter_mut().enumerate() {
+            if let Some(asked) = waits {
+                let Some(answer) = world.replies.remove(asked) else {
+                    continue;
+                };
+                *waits = None;
+                (*step, *next) = match (&*step, answer) {
+                    (_, Response::Joined(Err(GroupError::MemberIdRequired(id)))) => {
+                        (Step::Joins(Some(id)), now)
+                    }
+                    (_, Response::Joined(joined)) => (Step::Syncs(joined.unwrap()), now),
+                    (Step::Syncs(joined), Response::Synced(Ok(_))) => {
+                        (Step::Reads(joined.clone()), now + CLASSIC_HEARTBEAT)
+                    }
+                    (Step::Reads(joined), Response::Done(Ok(()))) => {
+                        (Step::Reads(joined.clone()), now + CLASSIC_HEARTBEAT)
+                    }
+                    (Step::Syncs(joined) | Step::Reads(joined), _) => {
+                        (Step::Joins(Some(joined.member.clone())), now)
+                    }
+                    (Step::Joins(_), answer) => panic!("{answer:?}"),
+                };
+            }
+            if *next > now {
+                continue;
+            }
+            let request = match step {
+                Step::Joins(id) => {
+                    if id.is_none() {
+                        last_join = now;
+                    }
+                    Request::Join(join(&group, id.clone(), n))
+                }
+                Step::Syncs(joined) => {
+                    let all = joined.members.iter();
+                    Request::Sync(SyncRequest {
+                        group: group.clone(),
+                        member: joined.member.clone(),
+                        instance: None,
+                        generation: joined.generation,
+                        protocol_type: None,
+                        protocol: None,
+                        assignments: all
+                            .map(|m| (m.0.clone(), Bytes::from_static(&[0; 30])))
+                            .collect(),
+                    })
+                }
+                Step::Reads(joined) => Request::ClassicHeartbeat(ClassicHeartbeat {
+                    group: group.clone(),
+                    member: joined.member.clone(),
+                    instance: None,
+                    generation: joined.generation,
+                }),
+            };
+            ticket += 1;
+            *waits = Some(Ticket(ticket));
+            world.step(|c, v| c.request(v, Ticket(ticket), request));
+        }
+        world.step(|c, v| c.tick(v));
+        world.commit();
+        let state = world.state();
+        let Some(current) = state.group(&group).map(Group::epoch) else {
+            continue;
+        };
+        let reads = |(step, ..): &(Step, Duration, Option<Ticket>)| matches!(step, Step::Reads(joined) if joined.generation == current);
+        if members.iter().all(reads) {
+            break;
+        }
+    }
+    let time = (world.started.elapsed() - last_join).as_secs_f64() * 1e3;
+    print(&case, "stable after the last join", time, "ms", None);
+}
+
+/// Kafka's `heartbeat.interval.ms`.
+const CLASSIC_HEARTBEAT: Duration = Duration::from_secs(3);
+
+/// As Java's consumer joins, by default with two assignors.
+fn join(group: &GroupId, member: Option<MemberId>, n: usize) -> JoinRequest {
+    let subscription = Bytes::from_static(b"\0\x01\0\0\0\x01\0\x02t0\0\0\0\0");
+    JoinRequest {
+        group: group.clone(),
+        member,
+        fresh_id: MemberId::new(format!("member-{n:06}")).unwrap(),
+        instance: None,
+        client: ClientInfo::default(),
+        session_timeout_ms: 45_000,
+        rebalance_timeout_ms: 300_000,
+        protocol_type: "consumer".to_owned(),
+        protocols: ["range", "cooperative-sticky"]
+            .map(|name| (name.to_owned(), subscription.clone()))
+            .to_vec(),
+        knows_member_id_required: true,
+        knows_skip_assignment: true,
+    }
+}
+
 fn main() {
+    if std::env::args().any(|arg| arg == "--racks") {
+        return assignors_in_racks();
+    }
+    // First, while there is no freed memory that it could use.
+    many_groups(100_000);
     assignors();
     join_storm(10_000, Duration::ZERO);
     join_storm(10_000, Duration::from_secs(1));
-    many_groups(100_000);
+    classic_join_storm(10_000, Duration::ZERO);
+    classic_join_storm(10_000, Duration::from_secs(5));
 }

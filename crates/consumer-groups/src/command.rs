@@ -66,6 +66,18 @@ pub struct Heartbeat {
     pub owned: Option<Partitions>,
 }
 
+impl Heartbeat {
+    /// Whether everything is left out that a client leaves out when it has not changed.
+    pub(crate) const fn says_nothing_new(&self) -> bool {
+        self.owned.is_none()
+            && self.topics.is_none()
+            && self.pattern.is_none()
+            && self.assignor.is_none()
+            && self.rack.is_none()
+            && self.rebalance_timeout_ms.is_none()
+    }
+}
+
 /// Positions of topics in [`SetTarget::topics`], each with the indexes of its partitions.
 pub type TopicRuns = Vec<(u32, Vec<u32>)>;
 
@@ -101,6 +113,24 @@ pub struct ClassicMember {
     pub protocols: Vec<(String, Bytes)>,
     /// What the leader has assigned to it.
     pub assignment: Bytes,
+}
+
+impl ClassicMember {
+    /// At most how many bytes it takes in a [`ClassicRound`], which has no assignments.
+    pub(crate) fn bytes_in_a_round(&self) -> usize {
+        /// Of a number, or of the length in front of a text.
+        const VARINT: usize = 5;
+        let instance = self.instance.as_ref().map_or("", InstanceId::as_str);
+        let texts = [
+            self.id.as_str(),
+            instance,
+            &self.client.id,
+            &self.client.host,
+        ];
+        let protocols = self.protocols.iter().flat_map(|(n, m)| [n.len(), m.len()]);
+        let lengths = texts.into_iter().map(str::len).chain(protocols);
+        lengths.map(|length| VARINT + length).sum::<usize>() + 4 * VARINT
+    }
 }
 
 /// The end of a classic join barrier: a new generation, which awaits the leader's assignment.
@@ -210,7 +240,8 @@ pub enum Op {
         /// What.
         offsets: Vec<OffsetToCommit>,
     },
-    /// Offsets are deleted, all or none.
+    /// Offsets are deleted, whoever has subscribed meanwhile. Proposed by no coordinator any more, which
+    /// all use [`Op::Expire`]; logs may hold it.
     DeleteOffsets {
         /// The group.
         group: GroupId,
@@ -222,8 +253,8 @@ pub enum Op {
         /// The topics.
         topics: Vec<TopicId>,
     },
-    /// Old offsets expire (KIP-211): those of `partitions` that were committed no later than `before`,
-    /// and the group itself when it has neither members nor offsets left.
+    /// Old offsets expire (KIP-211), or a client deletes them: those of `partitions` that were committed no
+    /// later than `before`, and the group itself when it has neither members nor offsets left.
     Expire {
         /// The group.
         group: GroupId,

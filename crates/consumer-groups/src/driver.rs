@@ -32,6 +32,8 @@ const MAX_UNDER_WAY: usize = 4;
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// How long a proposal may take.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(5);
+/// How often requests from before this node leads are looked at: whoever gave up waiting has taken them back.
+const EARLY_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two looks at the timers.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
@@ -100,6 +102,12 @@ struct Joining {
 }
 
 impl Core {
+    /// When the timers' loop has something to do next.
+    fn next_tick(&self, now: MonoTime) -> Option<MonoTime> {
+        let early = (!self.early.is_empty()).then(|| now + EARLY_INTERVAL);
+        self.coordinator.next_tick().into_iter().chain(early).min()
+    }
+
     fn take_up(&mut self, view: View<'_>, request: Request, sender: oneshot::Sender<Response>) {
         self.issued += 1;
         let ticket = Ticket(self.issued);
@@ -190,7 +198,7 @@ impl ConsumerCoordinator {
         if core.coordinator.queued() > 0 {
             self.inner.wake.notify_one();
         }
-        if let Some(next) = core.coordinator.next_tick()
+        if let Some(next) = core.next_tick(view.now)
             && core.sleeps_until.is_none_or(|until| next < until)
         {
             core.sleeps_until = Some(next);
@@ -243,10 +251,6 @@ impl ConsumerCoordinator {
         let refusal = request.refusal(GroupError::NotCoordinator);
         let (sender, receiver) = oneshot::channel();
         self.step(|core, view| {
-            // Those that were taken back are in front: they came first.
-            while core.early.front().is_some_and(|(_, s)| s.is_closed()) {
-                core.early.pop_front();
-            }
             if core.coordinator.is_leading() || core.early.len() >= MAX_QUEUED_OPS {
                 core.take_up(view, request, sender);
             } else {
@@ -271,7 +275,8 @@ impl ConsumerCoordinator {
         loop {
             let next = self.step(|core, view| {
                 core.coordinator.tick(view);
-                let next = core.coordinator.next_tick();
+                core.early.retain(|(_, sender)| !sender.is_closed());
+                let next = core.next_tick(view.now);
                 core.sleeps_until = next;
                 next.map(|next: MonoTime| next.since(view.now))
             });
@@ -320,7 +325,9 @@ impl ConsumerCoordinator {
         let command = match Batch::encode_ops(ports.clock.wall(), operations) {
             Ok(command) => command,
             Err(error) => {
-                tracing::error!(%error, "a change of a group is too long for the log");
+                let group = batch.first().and_then(|proposal| proposal.op.group());
+                let group = group.map(ToString::to_string);
+                tracing::error!(%error, group, "a change of a group is too long for the log");
                 let refused = Err(too_large(&error));
                 return Box::pin(std::future::ready(refused));
             }

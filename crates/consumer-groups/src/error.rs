@@ -114,7 +114,7 @@ pub enum GroupError {
     /// The group rebalances; join again (classic protocol).
     #[error("a rebalance is in progress")]
     RebalanceInProgress,
-    /// The member has no protocol in common with the group, or speaks the other group protocol.
+    /// The member has no assignor in common with the group, or is no consumer and the group one of consumers.
     #[error("inconsistent group protocol")]
     InconsistentProtocol,
     /// The session time-out is outside of the allowed range.
@@ -164,6 +164,10 @@ pub enum GroupError {
     /// The epochs of the group are used up, after 2^31 changes.
     #[error("the epochs of the group are exhausted")]
     EpochsExhausted,
+    /// The group has members that speak the other group protocol. Retriable: the client joins once they have
+    /// left, so that a rolling restart changes the protocol.
+    #[error("group {0} has members of the other group protocol; they must leave first")]
+    OtherProtocol(GroupId),
 }
 
 impl GroupError {
@@ -172,7 +176,8 @@ impl GroupError {
         match self {
             Self::NotCoordinator => 16,
             Self::NotAvailable => 15,
-            Self::LoadInProgress | Self::Superseded => 14,
+            // The code for another protocol, 69, ends the clients for good.
+            Self::LoadInProgress | Self::Superseded | Self::OtherProtocol(_) => 14,
             Self::InvalidGroupId(_) => 24,
             Self::GroupNotFound(_) => 69,
             Self::NonEmptyGroup(_) => 68,
@@ -205,6 +210,7 @@ impl GroupError {
                 | Self::NotAvailable
                 | Self::LoadInProgress
                 | Self::Superseded
+                | Self::OtherProtocol(_)
                 | Self::RebalanceInProgress
                 | Self::StaleMemberEpoch
                 | Self::UnreleasedInstance

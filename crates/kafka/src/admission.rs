@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::config::KafkaConfig;
@@ -39,6 +40,8 @@ pub(crate) struct Admission {
     max: usize,
     max_per_source: usize,
     open: Mutex<Open>,
+    /// One for each processor.
+    decompressors: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +52,9 @@ struct Open {
 
 impl Admission {
     pub(crate) fn new(config: &KafkaConfig) -> Self {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
+            decompressors: Arc::new(Semaphore::new(processors)),
             max: config.max_connections,
             max_per_source: config.max_connections_per_source,
             open: Mutex::default(),
@@ -62,6 +67,11 @@ impl Admission {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let share = FETCHED_BYTES / open.total.max(1);
         share.clamp(LEAST_FETCHED_BYTES, max_fetch_bytes)
+    }
+
+    /// Waits for the turn to decompress a long batch, which takes a thread and the memory of its plain form.
+    pub(crate) async fn decompressor(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.decompressors).acquire_owned().await.ok()
     }
 
     /// Takes a connection in, until the ticket is dropped.

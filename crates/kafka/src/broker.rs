@@ -87,16 +87,18 @@ pub trait Broker: Send + Sync + 'static {
         request: CreateTopics,
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>>;
 
-    /// Deletes a topic with all its records.
+    /// Deletes the topic with this name and id, with all its records.
     fn delete_topic(
         &self,
         name: TopicName,
+        id: TopicId,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>>;
-    /// Changes settings of a topic.
+    /// Changes settings of the topic with this name and id.
     fn alter_topic(
         &self,
         name: TopicName,
+        id: TopicId,
         change: TopicChange,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>>;

@@ -10,8 +10,7 @@ use rivven_core_types::{Compression, RecordBatch};
 /// Longest plain form of a batch, in bytes: 32 times the longest batch. Producers bound the plain form
 /// too, by a request's length, which is 1 MiB unless it was raised.
 pub(crate) const MAX_PLAIN_BYTES: usize = 32 * 1024 * 1024;
-/// Most that is decompressed for one request, in bytes: its batches are looked into one after the other, and
-/// other connections wait.
+/// Most that is decompressed for one request, in bytes: its batches are looked into one after the other.
 pub(crate) const MAX_PLAIN_REQUEST_BYTES: usize = 8 * MAX_PLAIN_BYTES;
 
 /// What xerial's stream begins with: the Java clients write Snappy in blocks behind it, librdkafka

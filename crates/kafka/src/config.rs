@@ -26,7 +26,7 @@ pub struct KafkaConfig {
     /// none left stops reading until there are.
     pub request_memory_bytes: usize,
     /// Requests of one connection that are handled or wait for their turn to be answered. A connection
-    /// that has so many is not read.
+    /// that has so many is not read. A request counts once more for each 128 KiB that it has.
     pub max_in_flight: usize,
     /// A connection without a request, and without one in flight, is closed after this time.
     pub idle_timeout: Duration,
@@ -49,7 +49,7 @@ impl Default for KafkaConfig {
             max_frame_bytes: 16 * 1024 * 1024,
             max_fetch_bytes: 16 * 1024 * 1024,
             request_memory_bytes: 256 * 1024 * 1024,
-            max_in_flight: 64,
+            max_in_flight: 512,
             // Kafka's connections.max.idle.ms.
             idle_timeout: Duration::from_secs(600),
             frame_timeout: Duration::from_secs(30),

@@ -27,6 +27,9 @@ use crate::wire::DecodeError;
 
 /// Up to so many bytes of answers are held back while the next one is already there.
 const HELD_BYTES: usize = 16 * 1024;
+/// A request takes one more of its connection's places for each so many bytes: a deep pipeline is for short
+/// requests, and of long ones it would take the memory that all connections share.
+const PLACE_BYTES: usize = 128 * 1024;
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -154,22 +157,25 @@ async fn read(
     let config = &shared.context.config;
     let places = Arc::new(Semaphore::new(config.max_in_flight));
     let mut frames = FrameReader::new(input, Arc::clone(config), Arc::clone(&shared.memory));
+    let mut stopped = pin!(stopped(&mut stop));
     loop {
         let next = async {
             // With all places taken the socket is not read: the client feels it as back-pressure.
             let place = Arc::clone(&places).acquire_owned().await;
+            let mut place = place.map_err(|_| Close::Shutdown)?;
             let busy = || places.available_permits() + 1 < config.max_in_flight;
-            (place, frames.next(busy).await)
+            let frame = frames.next(busy).await?;
+            let more = (frame.bytes.len() / PLACE_BYTES).min(config.max_in_flight - 1);
+            if let Ok(more @ 1..) = u32::try_from(more) {
+                let more = Arc::clone(&places).acquire_many_owned(more).await;
+                place.merge(more.map_err(|_| Close::Shutdown)?);
+            }
+            start(&shared.context, frame, place).await
         };
-        let (place, frame) = tokio::select! {
+        let started = tokio::select! {
             biased;
-            () = stopped(&mut stop) => return Close::Shutdown,
+            () = &mut stopped => return Close::Shutdown,
             next = next => next,
-        };
-        let started = match (place, frame) {
-            (Ok(place), Ok(frame)) => start(&shared.context, frame, place),
-            (_, Err(error)) => return error.into(),
-            (Err(_), Ok(_)) => return Close::Shutdown,
         };
         match started {
             Ok(started) => {
@@ -183,7 +189,7 @@ async fn read(
     }
 }
 
-fn start(
+async fn start(
     context: &Context,
     frame: RequestFrame,
     place: OwnedSemaphorePermit,
@@ -207,10 +213,12 @@ fn start(
             version,
             correlation,
         };
-        handlers::start(context, call, rest).map_err(|error| Close::Malformed {
-            api: api.name(),
-            error,
-        })?
+        handlers::start(context, call, rest)
+            .await
+            .map_err(|error| Close::Malformed {
+                api: api.name(),
+                error,
+            })?
     } else if api == ApiKey::ApiVersions {
         Box::pin(async move { handlers::unsupported_version(correlation) })
     } else {

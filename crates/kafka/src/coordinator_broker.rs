@@ -16,7 +16,7 @@ use rivven_coordinator::replication::{
 use rivven_coordinator::{ClusterCoordinator, CoordinatorError, ReassignTo, replication};
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, FencedState, LeaderEpoch, MonoTime, Offset, PartitionId,
-    PartitionState, ProducerEpoch, ProducerId, RecordBatch, TopicName,
+    PartitionState, ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
 };
 
 use crate::broker::{
@@ -70,7 +70,7 @@ struct Published {
     /// How long it took.
     took: Duration,
     controller: Option<BrokerId>,
-    topics: BTreeMap<rivven_core_types::TopicId, Arc<TopicInfo>>,
+    topics: BTreeMap<TopicId, Arc<TopicInfo>>,
     fenced_since: BTreeMap<BrokerId, MonoTime>,
     snapshot: Arc<ClusterSnapshot>,
 }
@@ -302,26 +302,28 @@ impl Broker for CoordinatorBroker {
     fn delete_topic(
         &self,
         name: TopicName,
+        id: TopicId,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
             let deadline = timeout.max(MIN_CREATE_DEADLINE);
-            let deleted = coordinator.delete_topic(&name, deadline).await;
-            deleted.map(|_id| ()).map_err(|e| admin_failure(&e))
+            let deleted = coordinator.delete_topic(&name, id, deadline).await;
+            deleted.map_err(|e| admin_failure(&e))
         })
     }
 
     fn alter_topic(
         &self,
         name: TopicName,
+        id: TopicId,
         change: TopicChange,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let altered = coordinator.alter_topic(&name, change, timeout).await;
-            altered.map(|_id| ()).map_err(|e| admin_failure(&e))
+            let altered = coordinator.alter_topic(&name, id, change, timeout).await;
+            altered.map_err(|e| admin_failure(&e))
         })
     }
 
@@ -521,11 +523,7 @@ async fn create(
     let (partitions, factor, id) = if validate_only {
         let replicas = coordinator.check_topic(&topic)?;
         let factor = replicas.first().map_or(0, Vec::len);
-        (
-            replicas.len(),
-            factor,
-            rivven_core_types::TopicId::from_bytes([0; 16]),
-        )
+        (replicas.len(), factor, TopicId::from_bytes([0; 16]))
     } else {
         let id = coordinator.create_topic(&topic, deadline).await?;
         let state = coordinator.cluster_state();

@@ -51,6 +51,8 @@ pub(crate) struct FrameReader<R> {
     config: Arc<KafkaConfig>,
     memory: Arc<Semaphore>,
     waits_for_memory: bool,
+    /// Length of the frame before: its bytes have really come.
+    last_frame: usize,
     moved: Moved,
 }
 
@@ -62,6 +64,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             config,
             memory,
             waits_for_memory: false,
+            last_frame: 0,
             moved: Moved::new("in"),
         }
     }
@@ -121,6 +124,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.fill(LENGTH_BYTES + size).await?;
         self.buffer.advance(LENGTH_BYTES);
         let bytes = self.buffer.split_to(size).freeze();
+        self.last_frame = size;
         self.moved.by(LENGTH_BYTES + size);
         Ok(RequestFrame { bytes, memory })
     }
@@ -132,9 +136,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(())
     }
 
-    /// Reads once. The buffer at most doubles, so a length that is a lie costs no memory.
+    /// Reads once. The buffer grows by no more than has come of this frame or of the one before, so a length
+    /// that is a lie costs no memory, and a stream of long frames is not copied from buffer to buffer.
     async fn read_some(&mut self, missing: usize) -> Result<(), ReadError> {
-        let room = missing.clamp(CHUNK_BYTES, self.buffer.len().max(CHUNK_BYTES));
+        let proven = self.buffer.len().max(self.last_frame);
+        let room = missing.clamp(CHUNK_BYTES, proven.max(CHUNK_BYTES));
         if self.buffer.capacity() - self.buffer.len() < room.min(missing) {
             self.buffer.reserve(room);
         }

@@ -110,11 +110,16 @@ pub(crate) struct Context {
     pub(crate) peer: Option<IpAddr>,
 }
 
-/// Decodes the request behind the fixed header and starts its handler.
-pub(crate) fn start(context: &Context, call: Call, rest: Bytes) -> Result<Pending, DecodeError> {
+/// Decodes the request behind the fixed header and starts its handler. Only a Produce whose records
+/// have to be decompressed may wait here.
+pub(crate) async fn start(
+    context: &Context,
+    call: Call,
+    rest: Bytes,
+) -> Result<Pending, DecodeError> {
     let mut reader = call.open(rest)?;
     match call.api {
-        ApiKey::Produce => produce::start(context, call, &mut reader),
+        ApiKey::Produce => produce::start(context, call, &mut reader).await,
         ApiKey::Fetch => fetch::start(context, call, &mut reader),
         ApiKey::ListOffsets => list_offsets::start(context, call, &mut reader),
         ApiKey::Metadata => metadata::start(context, call, &mut reader),

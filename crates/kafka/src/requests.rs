@@ -35,7 +35,7 @@ pub(crate) use init_producer_id::InitProducerIdRequest;
 pub(crate) use list_offsets::{ListOffsetsPartitionRequest, ListOffsetsRequest};
 pub(crate) use metadata::{MetadataRequest, MetadataTopicRequest};
 pub(crate) use offset_for_leader_epoch::{EpochPartition, OffsetForLeaderEpochRequest};
-pub(crate) use produce::{ProducePartition, ProduceRequest};
+pub(crate) use produce::ProduceRequest;
 pub(crate) use reassignments::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
 };

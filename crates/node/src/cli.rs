@@ -86,6 +86,16 @@ pub enum Request {
     Version,
 }
 
+/// The help for a command, by the first argument.
+pub fn help(command: Option<&str>) -> &'static str {
+    match command {
+        Some("cluster") => cluster::HELP,
+        Some("raft") => raft::HELP,
+        Some("group") => group::HELP,
+        _ => HELP,
+    }
+}
+
 /// Parses the arguments behind the program's name; the error says what is wrong.
 pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Request, String> {
     let mut config = None;

@@ -3,13 +3,15 @@
 use rivven_kafka::KafkaConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors for everything but clients: partition logs, peers, the Raft stores, runtimes, reads ahead.
+/// Descriptors for everything but clients and partition logs: peers, the Raft stores, runtimes, reads ahead.
 const OWN_DESCRIPTORS: u64 = 2_048;
+/// Least and most files of partition logs that stay open unless the configuration says how many.
+const LOG_FILES: (u64, u64) = (512, 16_384);
 
 /// Raises the soft limit to the hard one, as servers may (the soft one is for programs that use `select`), and
 /// lowers the number of clients if there is no room for all: a refused one is better off than a node that
-/// cannot open its files.
-pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: Option<usize>) {
+/// cannot open its files. Says how many files of partition logs may stay open, if nobody has.
+pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         let raised = Rlimit {
@@ -23,6 +25,7 @@ pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: Option<usize>) {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return;
     };
+    let log_files = *log_files.get_or_insert_with(|| log_files_that_fit(limit));
     let fitting = clients_that_fit(limit, log_files);
     if fitting < kafka.max_connections {
         tracing::warn!(
@@ -35,9 +38,14 @@ pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: Option<usize>) {
     }
 }
 
-/// `log_files` is how many the configuration wants open, if it says so.
-fn clients_that_fit(limit: u64, log_files: Option<usize>) -> usize {
-    let logs = u64::try_from(log_files.unwrap_or(0)).unwrap_or(u64::MAX);
+/// Where more partitions are written to than files stay open, each write costs opening a few.
+fn log_files_that_fit(limit: u64) -> usize {
+    let (least, most) = LOG_FILES;
+    usize::try_from((limit / 4).clamp(least, most)).unwrap_or(usize::MAX)
+}
+
+fn clients_that_fit(limit: u64, log_files: usize) -> usize {
+    let logs = u64::try_from(log_files).unwrap_or(u64::MAX);
     let rest = limit.saturating_sub(OWN_DESCRIPTORS).saturating_sub(logs);
     // With next to nothing left a few clients are let in all the same: most nodes need less than that.
     usize::try_from(rest.max(limit / 4))
@@ -51,8 +59,14 @@ mod tests {
 
     #[test]
     fn clients_get_what_the_node_leaves() {
-        assert_eq!(clients_that_fit(1_048_576, None), 1_046_528);
-        assert_eq!(clients_that_fit(8_192, Some(1_000)), 5_144);
-        assert_eq!(clients_that_fit(1_024, None), 256);
+        assert_eq!(clients_that_fit(1_048_576, 16_384), 1_030_144);
+        assert_eq!(clients_that_fit(8_192, 1_000), 5_144);
+        assert_eq!(clients_that_fit(1_024, 512), 256);
+    }
+
+    #[test]
+    fn logs_get_a_quarter_within_bounds() {
+        let given = [1_024, 20_000, 1_048_576].map(log_files_that_fit);
+        assert_eq!(given, [512, 5_000, 16_384]);
     }
 }

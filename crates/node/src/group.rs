@@ -12,7 +12,7 @@ use kafka_protocol::messages::ListGroupsRequest;
 use rivven_cluster::types::Address;
 use serde::Serialize;
 
-use crate::cli::group::Action;
+use crate::cli::group::{Action, Outcome};
 use client::{Client, check, text};
 use output::{Row, render};
 
@@ -20,13 +20,13 @@ use client::Result;
 
 const LIST_GROUPS_VERSION: i16 = 5;
 
-/// Carries a command out; the result is what is printed.
-pub(crate) fn run(bootstrap: Vec<Address>, action: &Action, json: bool) -> Result<String> {
+/// Carries a command out.
+pub(crate) fn run(bootstrap: Vec<Address>, action: &Action, json: bool) -> Result<Outcome> {
     let mut client = Client::new(bootstrap);
     let client = &mut client;
-    match action {
+    let done = match action {
+        Action::Describe { groups } => return describe::run(client, groups, json),
         Action::List { states } => list(client, states, json),
-        Action::Describe { groups } => describe::run(client, groups, json),
         Action::Delete { groups } => change::delete(client, groups, json),
         Action::DeleteOffsets { group, topics } => {
             change::delete_offsets(client, group, topics, json)
@@ -38,7 +38,11 @@ pub(crate) fn run(bootstrap: Vec<Address>, action: &Action, json: bool) -> Resul
             execute,
         } => reset::run(client, group, *to, topics, *execute, json),
         Action::RemoveMember { group, who } => change::remove_member(client, group, who, json),
-    }
+    };
+    Ok(Outcome {
+        text: done?,
+        refused: None,
+    })
 }
 
 #[derive(Serialize)]

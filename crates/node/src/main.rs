@@ -5,8 +5,14 @@ use std::process::ExitCode;
 
 use rivven_node::cli::{self, Request};
 
+/// Most of what a node allocates is freed by another thread, at which the C library is slow (decision 0016).
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
-    match cli::parse(std::env::args().skip(1)) {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let help = cli::help(arguments.first().map(String::as_str));
+    match cli::parse(arguments) {
         Ok(Request::Help(text)) => say(text),
         Ok(Request::Raft(command)) => match cli::raft::run(&command) {
             Ok(outcome) if outcome.is_sound => say(&outcome.text),
@@ -21,7 +27,11 @@ fn main() -> ExitCode {
             Err(error) => complain(&error, 1),
         },
         Ok(Request::Group(command)) => match cli::group::run(&command) {
-            Ok(text) => say(&text),
+            Ok(outcome) => {
+                let code = say(&outcome.text);
+                let refused = outcome.refused.map(|reason| complain(&reason, 1));
+                refused.unwrap_or(code)
+            }
             Err(error) => complain(&error, 1),
         },
         Ok(Request::Placement(call)) => match cli::placement::run(&call) {
@@ -49,7 +59,7 @@ fn main() -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => complain(&error.to_string(), 1),
         },
-        Err(error) => complain(&format!("{error}\n\n{}", cli::HELP), 2),
+        Err(error) => complain(&format!("{error}\n\n{help}"), 2),
     }
 }
 

@@ -33,7 +33,8 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(2);
 pub(crate) fn run(options: NodeOptions, metrics: PrometheusHandle) -> Result<(), NodeError> {
     let control = runtime("rivven-control", CONTROL_THREADS)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let data = runtime("rivven-data", cores)?;
+    // No more workers than cores: one that is woken to share the work would only take a core from another.
+    let data = runtime("rivven-data", cores.saturating_sub(CONTROL_THREADS).max(1))?;
     let outcome = control.block_on(serve(options, metrics, control.handle(), data.handle()));
     data.shutdown_timeout(RUNTIME_GRACE);
     control.shutdown_timeout(RUNTIME_GRACE);
@@ -56,7 +57,7 @@ async fn serve(
     data: &Handle,
 ) -> Result<(), NodeError> {
     let mut stop = StopSignals::install()?;
-    let log_files = options.coordinator.max_open_log_files;
+    let log_files = &mut options.coordinator.max_open_log_files;
     descriptors::make_room(&mut options.kafka, log_files);
     let client_listen = resolve(&options.client_listen).await?;
     let cluster_listen = resolve(&options.cluster_listen).await?;

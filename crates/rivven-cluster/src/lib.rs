@@ -36,6 +36,47 @@
 //! assert_eq!(replicas.len(), 3);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+#![cfg_attr(
+    feature = "raft",
+    doc = r#"
+# Consumer groups
+
+A whole node has its groups at `ClusterCoordinator::groups`, which knows when to lead. By themselves they are three parts: a state
+machine that Raft replicates, the coordinator that runs where the Raft group is led, and a port that knows the topics.
+
+```
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_cluster::consumer_groups::{GroupPorts, GroupsWatch, TopicCatalog};
+use rivven_cluster::types::SystemClock;
+use rivven_cluster::{ConsumerCoordinator, GroupConfig, RaftNode};
+
+/// `state` publishes what the node's `GroupsStateMachine` applies. Called where `node` has been elected.
+async fn coordinate(
+    node: &RaftNode,
+    state: GroupsWatch,
+    topics: Arc<dyn TopicCatalog>,
+) -> Result<ConsumerCoordinator, Box<dyn std::error::Error>> {
+    let ports = GroupPorts {
+        proposer: Arc::new(node.handle()),
+        state,
+        topics,
+        clock: Arc::new(SystemClock::default()),
+    };
+    let coordinator = ConsumerCoordinator::new(GroupConfig::default(), ports);
+    let driver = coordinator.clone();
+    tokio::spawn(async move { driver.run().await });
+    // It leads behind everything that was committed before, and resigns with the node's leadership.
+    node.handle().read_barrier(Duration::from_secs(10)).await?;
+    coordinator.lead();
+    Ok(coordinator)
+}
+```
+
+Requests go to `ConsumerCoordinator::call`; committed offsets are read from the `GroupsWatch`.
+"#
+)]
 
 pub use rivven_consumer_groups as consumer_groups;
 #[cfg(feature = "coordinator")]

@@ -13,30 +13,61 @@ const MAX_PASSES: usize = 64;
 pub(super) fn assign(spec: &GroupSpec, claims: &[u32]) -> Vec<u32> {
     let mut owners = claims.to_vec();
     let subscribers = spec.subscribers();
+    let mut loads = loads(spec, &owners);
+    let order = order(&subscribers);
+    for topic in &order {
+        pour(spec, *topic, &subscribers[*topic], &mut owners, &mut loads);
+    }
+    level_topics(spec, &subscribers, &order, &mut owners, &mut loads);
+    owners
+}
+
+/// Makes shares more even in which every partition has its owner. Says whether any moved.
+pub(super) fn level_all(spec: &GroupSpec, owners: &mut [u32]) -> bool {
+    let subscribers = spec.subscribers();
+    let mut loads = loads(spec, owners);
+    let order = order(&subscribers);
+    level_topics(spec, &subscribers, &order, owners, &mut loads)
+}
+
+fn loads(spec: &GroupSpec, owners: &[u32]) -> Vec<u32> {
     let mut loads = vec![0u32; spec.members.len()];
-    for owner in &owners {
+    for owner in owners {
         if let Some(load) = loads.get_mut(*owner as usize) {
             *load += 1;
         }
     }
-    // The topics with the least choice first.
-    let mut order: Vec<usize> = (0..spec.topics.len())
+    loads
+}
+
+/// The topics that somebody wants, those with the least choice first.
+fn order(subscribers: &[Vec<u32>]) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..subscribers.len())
         .filter(|topic| !subscribers[*topic].is_empty())
         .collect();
     order.sort_by_key(|topic| subscribers[*topic].len());
-    for topic in &order {
-        pour(spec, *topic, &subscribers[*topic], &mut owners, &mut loads);
-    }
+    order
+}
+
+fn level_topics(
+    spec: &GroupSpec,
+    subscribers: &[Vec<u32>],
+    order: &[usize],
+    owners: &mut [u32],
+    loads: &mut [u32],
+) -> bool {
+    let mut any = false;
     for _ in 0..MAX_PASSES {
         let mut moved = false;
-        for topic in &order {
-            moved |= level(spec, *topic, &subscribers[*topic], &mut owners, &mut loads);
+        for topic in order {
+            moved |= level(spec, *topic, &subscribers[*topic], owners, loads);
         }
         if !moved {
             break;
         }
+        any = true;
     }
-    owners
+    any
 }
 
 fn partitions(spec: &GroupSpec, topic: usize) -> std::ops::Range<usize> {

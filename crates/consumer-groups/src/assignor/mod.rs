@@ -5,6 +5,7 @@
 mod assignment;
 mod balance;
 mod cooperative;
+mod racks;
 mod range;
 mod round_robin;
 mod spec;

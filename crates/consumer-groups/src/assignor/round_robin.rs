@@ -4,24 +4,16 @@
 use super::spec::{GroupSpec, NOBODY};
 
 pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
-    let members = spec.members.len();
     let mut owners = Vec::with_capacity(spec.total as usize);
-    let mut next = 0usize;
-    for (position, topic) in (0u32..).zip(&spec.topics) {
-        let wants = |member: usize| {
-            let topics = &spec.members[member].topics;
-            topics.binary_search(&position).is_ok()
-        };
+    // Whoever comes behind the one that got the last partition, and wants the topic.
+    let mut next = 0u32;
+    for (topic, members) in spec.topics.iter().zip(spec.subscribers()) {
+        let mut at = members.partition_point(|member| *member < next);
         for _ in 0..topic.partitions {
-            let taker = (0..members)
-                .map(|step| (next + step) % members)
-                .find(|member| wants(*member));
-            let Some(taker) = taker else {
-                owners.push(NOBODY);
-                continue;
-            };
-            owners.push(u32::try_from(taker).unwrap_or(NOBODY));
-            next = (taker + 1) % members;
+            let taker = members.get(at).or_else(|| members.first()).copied();
+            owners.push(taker.unwrap_or(NOBODY));
+            at = if at < members.len() { at + 1 } else { 1 };
+            next = taker.map_or(next, |taker| taker + 1);
         }
     }
     owners

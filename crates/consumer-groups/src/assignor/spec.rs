@@ -8,7 +8,7 @@ use rivven_core_types::{RackId, TopicId};
 
 use super::assignment::Assignment;
 use super::topic_index::TopicIndex;
-use super::{balance, range, round_robin, uniform};
+use super::{balance, racks, range, round_robin, uniform};
 use crate::error::AssignError;
 use crate::ids::{InstanceId, MAX_GROUP_MEMBERS, MemberId};
 use crate::partitions::Partitions;
@@ -116,6 +116,11 @@ impl GroupSpec {
         &self.members
     }
 
+    /// The topics, as given.
+    pub fn topics(&self) -> &[TopicSpec] {
+        &self.topics
+    }
+
     /// The position of a topic.
     pub(crate) fn position(&self, topic: TopicId) -> Option<usize> {
         self.index.position(&self.topics, topic)
@@ -176,16 +181,10 @@ impl GroupSpec {
         subscribers
     }
 
-    /// Whether the partition `number` of the topic at `position` has a replica in the member's rack;
-    /// true when racks do not count for either of them.
-    pub(super) fn is_near(&self, member: u32, position: usize, index: u32) -> bool {
-        let Some(rack) = &self.members[member as usize].rack else {
-            return true;
-        };
-        self.topics[position]
-            .racks
-            .get(index as usize)
-            .is_none_or(|racks| racks.is_empty() || racks.contains(rack))
+    /// The racks with a replica of a partition; empty when they are not known.
+    pub(super) fn racks_of(&self, position: usize, index: usize) -> &[RackId] {
+        let racks = self.topics[position].racks.get(index);
+        racks.map_or(&[], Vec::as_slice)
     }
 
     /// Whether racks count at all.
@@ -225,11 +224,36 @@ fn check_unique(members: &[MemberSpec]) -> Result<(), AssignError> {
     }
 }
 
+fn even(spec: &GroupSpec, claims: &[u32]) -> Vec<u32> {
+    if spec.homogeneous {
+        uniform::assign(spec, claims)
+    } else {
+        balance::assign(spec, claims)
+    }
+}
+
+/// Rounds of bringing near and levelling; nearly always one is enough.
+const MAX_ROUNDS: usize = 16;
+
+/// Exchanges partitions for nearer ones. Where members want different topics, one may then have more than
+/// another that would take some of it.
+fn near(spec: &GroupSpec, mut owners: Vec<u32>) -> Vec<u32> {
+    for _ in 0..MAX_ROUNDS {
+        let moved = racks::bring_near(spec, &mut owners);
+        if !moved || spec.homogeneous || !balance::level_all(spec, &mut owners) {
+            break;
+        }
+    }
+    owners
+}
+
 /// The assignors that a coordinator runs itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum AssignorKind {
-    /// Even shares with as few moves as possible; also known as `sticky`.
+    /// Even shares with as few moves as possible, near the members' racks (KIP-881); also known as `sticky`
+    /// and `cooperative-sticky`, which are the same where the coordinator has each partition given up before
+    /// it hands it out.
     #[default]
     Uniform,
     /// Per topic contiguous ranges, so that topics of equal partition counts go together.
@@ -242,7 +266,7 @@ impl AssignorKind {
     /// The assignor of that name.
     pub fn by_name(name: &str) -> Option<Self> {
         match name {
-            "uniform" | "sticky" => Some(Self::Uniform),
+            "uniform" | "sticky" | "cooperative-sticky" => Some(Self::Uniform),
             "range" => Some(Self::Range),
             "roundrobin" => Some(Self::RoundRobin),
             _ => None,
@@ -263,8 +287,7 @@ impl AssignorKind {
         let claims = spec.claims();
         let owners = match self {
             _ if spec.members.is_empty() => claims.clone(),
-            Self::Uniform if spec.homogeneous => uniform::assign(spec, &claims),
-            Self::Uniform => balance::assign(spec, &claims),
+            Self::Uniform => near(spec, even(spec, &claims)),
             Self::Range => range::assign(spec),
             Self::RoundRobin => round_robin::assign(spec),
         };

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use rivven_core_types::MonoTime;
 
 use super::requests::{JoinRequest, Ticket};
@@ -20,8 +19,10 @@ struct Joining {
 #[derive(Debug)]
 pub(super) struct Barrier {
     joined: BTreeMap<MemberId, Joining>,
-    /// Members of the last generation that have not joined yet, with the assignors that they know.
-    expected: BTreeMap<MemberId, BTreeSet<String>>,
+    /// The static members among them.
+    instances: BTreeMap<InstanceId, MemberId>,
+    /// Members of the last generation that have not joined yet.
+    expected: BTreeMap<MemberId, Share>,
     pub(super) protocol_type: String,
     /// It does not end before, so that the first members of a group start together.
     pub(super) earliest: MonoTime,
@@ -29,37 +30,58 @@ pub(super) struct Barrier {
     pub(super) latest: MonoTime,
     /// It ends then, whoever is missing.
     pub(super) deadline: MonoTime,
+    /// Since when nobody is expected any more.
+    pub(super) complete_since: Option<MonoTime>,
     /// Its end is on its way into the log, as the round of this number.
     pub(super) proposing: Option<u64>,
-    /// How many of the joined and the expected know each assignor.
-    known: Known,
+    /// Of the joined and the expected.
+    totals: Totals,
     order: usize,
 }
 
-/// The assignors, each once whatever the client says.
-fn assignors(protocols: &[(String, Bytes)]) -> BTreeSet<String> {
-    protocols.iter().map(|(name, _)| name.clone()).collect()
+/// What a member adds to a round.
+#[derive(Debug, Clone)]
+struct Share {
+    /// Each once, whatever the client says.
+    assignors: BTreeSet<String>,
+    bytes: usize,
 }
 
-/// How many know each assignor.
-#[derive(Debug, Default)]
-struct Known(BTreeMap<String, usize>);
+impl Share {
+    fn of(member: &ClassicMember) -> Self {
+        let names = member.protocols.iter().map(|(name, _)| name.clone());
+        Self {
+            assignors: names.collect(),
+            bytes: member.bytes_in_a_round(),
+        }
+    }
+}
 
-impl Known {
-    fn add(&mut self, assignors: &BTreeSet<String>) {
-        for name in assignors {
-            match self.0.get_mut(name) {
+/// The sum of shares.
+#[derive(Debug, Default)]
+struct Totals {
+    /// How many know each assignor.
+    known: BTreeMap<String, usize>,
+    bytes: usize,
+}
+
+impl Totals {
+    fn add(&mut self, share: &Share) {
+        self.bytes += share.bytes;
+        for name in &share.assignors {
+            match self.known.get_mut(name) {
                 Some(count) => *count += 1,
-                None => drop(self.0.insert(name.clone(), 1)),
+                None => drop(self.known.insert(name.clone(), 1)),
             }
         }
     }
 
-    fn remove(&mut self, assignors: &BTreeSet<String>) {
-        for name in assignors {
-            match self.0.get_mut(name) {
+    fn remove(&mut self, share: &Share) {
+        self.bytes -= share.bytes;
+        for name in &share.assignors {
+            match self.known.get_mut(name) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => drop(self.0.remove(name)),
+                _ => drop(self.known.remove(name)),
             }
         }
     }
@@ -73,22 +95,24 @@ impl Barrier {
         latest: MonoTime,
         deadline: MonoTime,
     ) -> Self {
-        let mut known = Known::default();
+        let mut totals = Totals::default();
         let mut expected = BTreeMap::new();
         for member in members {
-            let assignors = assignors(&member.protocols);
-            known.add(&assignors);
-            expected.insert(member.id.clone(), assignors);
+            let share = Share::of(member);
+            totals.add(&share);
+            expected.insert(member.id.clone(), share);
         }
         Self {
             joined: BTreeMap::new(),
+            instances: BTreeMap::new(),
             expected,
             protocol_type,
             earliest,
             latest,
             deadline,
+            complete_since: None,
             proposing: None,
-            known,
+            totals,
             order: 0,
         }
     }
@@ -104,8 +128,7 @@ impl Barrier {
     }
 
     pub(super) fn member_of(&self, instance: &InstanceId) -> Option<&MemberId> {
-        let found = |j: &&Joining| j.member.instance.as_ref() == Some(instance);
-        self.joined.values().find(found).map(|j| &j.member.id)
+        self.instances.get(instance)
     }
 
     /// The members of the last generation that have not joined yet.
@@ -115,8 +138,8 @@ impl Barrier {
 
     /// Waits for a member no longer.
     pub(super) fn forget(&mut self, member: &MemberId) {
-        if let Some(assignors) = self.expected.remove(member) {
-            self.known.remove(&assignors);
+        if let Some(share) = self.expected.remove(member) {
+            self.totals.remove(&share);
         }
     }
 
@@ -124,9 +147,9 @@ impl Barrier {
     pub(super) fn rename(&mut self, old: &MemberId, new: &ClassicMember) {
         if self.expected.contains_key(old) {
             self.forget(old);
-            let assignors = assignors(&new.protocols);
-            self.known.add(&assignors);
-            self.expected.insert(new.id.clone(), assignors);
+            let share = Share::of(new);
+            self.totals.add(&share);
+            self.expected.insert(new.id.clone(), share);
         }
     }
 
@@ -139,18 +162,25 @@ impl Barrier {
     /// Whether the member would have an assignor in common with all others, those that have not joined yet
     /// included: one that has none must not break up a group that works. `member` is who it was, if anybody.
     pub(super) fn accepts(&self, member: Option<&MemberId>, request: &JoinRequest) -> bool {
-        // A member is either joined or expected.
-        let before = member.and_then(|id| {
-            let joined = self.joined.get(id).map(|j| assignors(&j.member.protocols));
-            joined.or_else(|| self.expected.get(id).cloned())
-        });
+        let before = self.share_of(member).map(|share| share.assignors);
         let others = self.len() - usize::from(before.is_some());
         let before = before.unwrap_or_default();
         others == 0
             || request.protocols.iter().any(|(name, _)| {
-                let known = self.known.0.get(name).copied().unwrap_or(0);
+                let known = self.totals.known.get(name).copied().unwrap_or(0);
                 known - usize::from(before.contains(name)) == others
             })
+    }
+
+    /// The bytes of all in the round but this one.
+    pub(super) fn bytes_without(&self, member: Option<&MemberId>) -> usize {
+        self.totals.bytes - self.share_of(member).map_or(0, |share| share.bytes)
+    }
+
+    fn share_of(&self, member: Option<&MemberId>) -> Option<Share> {
+        // A member is either joined or expected.
+        let joined = self.joined.get(member?).map(|j| Share::of(&j.member));
+        joined.or_else(|| self.expected.get(member?).cloned())
     }
 
     /// Takes a member in; returns the ticket of its earlier join, if it had one.
@@ -162,13 +192,16 @@ impl Barrier {
     ) -> Option<Ticket> {
         let before = self.remove(&id);
         self.forget(&id);
-        self.known.add(&assignors(&request.protocols));
         self.order += 1;
+        if let Some(instance) = &request.instance {
+            self.instances.insert(instance.clone(), id.clone());
+        }
         let joining = Joining {
             ticket,
             order: self.order,
             member: request.into_member(id.clone()),
         };
+        self.totals.add(&Share::of(&joining.member));
         self.joined.insert(id, joining);
         before
     }
@@ -176,7 +209,10 @@ impl Barrier {
     /// Takes a member out; returns its ticket.
     pub(super) fn remove(&mut self, id: &MemberId) -> Option<Ticket> {
         let gone = self.joined.remove(id)?;
-        self.known.remove(&assignors(&gone.member.protocols));
+        if let Some(instance) = &gone.member.instance {
+            self.instances.remove(instance);
+        }
+        self.totals.remove(&Share::of(&gone.member));
         Some(gone.ticket)
     }
 
@@ -207,7 +243,7 @@ impl Barrier {
         let knows = |m: &ClassicMember, name: &str| m.protocols.iter().any(|(n, _)| n == name);
         let common = |name: &str| all.iter().all(|m| knows(m, name));
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
-        let names = self.known.0.keys().map(String::as_str);
+        let names = self.totals.known.keys().map(String::as_str);
         let candidates: BTreeSet<&str> = names.filter(|n| common(n)).collect();
         for member in all {
             let mut known = member.protocols.iter().map(|(name, _)| name.as_str());

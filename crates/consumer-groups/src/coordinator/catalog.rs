@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bytes::{Buf, Bytes};
 use rivven_core_types::{RackId, TopicId, TopicName};
 
 use super::consumer::compile;
+use super::embedded::consumer_topics;
 use crate::state::Group;
 
 /// The protocol type of classic groups whose members are consumers.
@@ -32,7 +32,9 @@ pub trait TopicCatalog: Send + Sync {
     fn by_id(&self, id: TopicId) -> Option<TopicShape>;
     /// All topics, by name.
     fn all(&self) -> Vec<TopicShape>;
-    /// The racks that hold a replica, per partition; empty when racks are not known.
+    /// Changes when replicas come into other racks, on one node; asked for now and then.
+    fn racks_version(&self) -> u64;
+    /// The racks that hold a replica, per partition, each once and in order; empty when racks are not known.
     fn racks(&self, id: TopicId) -> Vec<Vec<RackId>>;
 }
 
@@ -74,23 +76,4 @@ impl SubscribedTopics {
     pub fn contains(&self, topic: &str) -> bool {
         self.names.contains(topic) || self.patterns.iter().any(|p| p.is_match(topic))
     }
-}
-
-/// The topics of a `ConsumerProtocolSubscription` of any version: version, then an array of strings.
-pub(super) fn consumer_topics(mut metadata: Bytes) -> Option<Vec<String>> {
-    metadata.try_get_i16().ok()?;
-    let count = usize::try_from(metadata.try_get_i32().ok()?).ok()?;
-    // Each name has two bytes of length at least.
-    if count > metadata.remaining() / 2 {
-        return None;
-    }
-    (0..count)
-        .map(|_| {
-            let length = usize::try_from(metadata.try_get_i16().ok()?).ok()?;
-            if length > metadata.remaining() {
-                return None;
-            }
-            String::from_utf8(metadata.split_to(length).to_vec()).ok()
-        })
-        .collect()
 }

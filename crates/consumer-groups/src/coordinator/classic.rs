@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rivven_core_types::limits::MAX_COMMAND_BYTES;
+
 use super::barrier::Barrier;
-use super::catalog::{CONSUMERS, consumer_topics};
+use super::catalog::CONSUMERS;
+use super::embedded::{consumer_topics, has_to_revoke};
 use super::requests::{JoinRequest, Joined, Response, Ticket};
 use super::timers::Timer;
 use super::{GroupCoordinator, View, Waiter};
-use crate::command::{ClassicRound, Op, OpResult};
+use crate::command::{ClassicMember, ClassicRound, Op, OpResult};
 use crate::error::GroupError;
 use crate::ids::{GroupId, MAX_GROUP_MEMBERS, MemberId};
 use crate::state::{ClassicGroup, Group, MAX_GROUPS};
@@ -17,8 +20,13 @@ use crate::state::{ClassicGroup, Group, MAX_GROUPS};
 const PENDING_ID_LIFE: Duration = Duration::from_secs(60);
 /// Most member ids of one group that wait to be used.
 const MAX_PENDING_IDS: usize = 20_000;
-/// Most bytes of one member's subscriptions.
-const MAX_PROTOCOL_BYTES: usize = 256 * 1024;
+/// How long a round waits, once it has everybody, for those that were handed an id: clients come back with it at
+/// once.
+const PENDING_ID_WAIT: Duration = Duration::from_secs(1);
+/// Most bytes of one member's subscriptions, of which a client sends one for each assignor that it knows.
+const MAX_PROTOCOL_BYTES: usize = 1024 * 1024;
+/// Most bytes of all members of a round, which is one command; the rest of that is for the round's own names.
+const MAX_ROUND_BYTES: usize = MAX_COMMAND_BYTES - 128 * 1024;
 
 pub(super) fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
@@ -84,14 +92,21 @@ impl GroupCoordinator {
             let text = format!("the subscriptions have {bytes} bytes of {MAX_PROTOCOL_BYTES}");
             return Err(GroupError::InvalidRequest(text));
         }
-        if group.is_some_and(|g| g.consumer().is_some_and(|c| c.member_count() > 0)) {
-            return Err(GroupError::InconsistentProtocol);
+        if let Some(group) = group
+            && group.consumer().is_some_and(|c| c.member_count() > 0)
+        {
+            return Err(if request.protocol_type == CONSUMERS {
+                GroupError::OtherProtocol(group.id.clone())
+            } else {
+                GroupError::InconsistentProtocol
+            });
         }
         let classic = group
             .and_then(Group::classic)
             .filter(|c| c.member_count() > 0);
+        let max_flap_delay = self.config.max_flap_delay;
         let local = self.local(&request.group);
-        let barrier = local.barrier.as_ref();
+        let barrier = local.barrier.as_deref();
         let of_type = match barrier {
             Some(barrier) => (!barrier.is_empty()).then_some(barrier.protocol_type.as_str()),
             None => classic.map(|c| c.protocol_type.as_str()),
@@ -112,6 +127,7 @@ impl GroupCoordinator {
         if !accepted {
             return Err(GroupError::InconsistentProtocol);
         }
+        check_room(barrier, classic, before, request)?;
         let members = barrier.map_or_else(
             || classic.map_or(0, ClassicGroup::member_count),
             Barrier::len,
@@ -127,11 +143,24 @@ impl GroupCoordinator {
             },
             (Some(id), None) if known(id) => Ok(id.clone()),
             (Some(id), None) => match local.pending_ids.remove(id) {
+                Some(_) if members >= MAX_GROUP_MEMBERS => {
+                    Err(GroupError::GroupMaxSize(MAX_GROUP_MEMBERS))
+                }
                 Some(_) => Ok(id.clone()),
                 None => Err(GroupError::UnknownMember),
             },
             (None, _) if by_instance.is_none() && members >= MAX_GROUP_MEMBERS => {
                 Err(GroupError::GroupMaxSize(MAX_GROUP_MEMBERS))
+            }
+            (None, _)
+                if by_instance.is_none()
+                    && classic.is_some_and(|c| {
+                        let who = request.into();
+                        let flapping = &mut local.flapping;
+                        flapping.refuses(view.now, who, c.members(), max_flap_delay)
+                    }) =>
+            {
+                Err(GroupError::LoadInProgress)
             }
             (None, None) if request.knows_member_id_required => {
                 if local.pending_ids.len() >= MAX_PENDING_IDS {
@@ -159,8 +188,8 @@ impl GroupCoordinator {
         if let (Some(group), Some(classic), false) = (group, classic, preparing) {
             let old = request.instance.as_ref().and_then(|i| classic.member_of(i));
             if let Some(old) = old.filter(|old| old.id != id) {
-                // A static member came back. With an unchanged subscription its assignment stands.
-                if classic.settled && same_subscription(classic, &old.protocols, &request) {
+                // A static member came back.
+                if classic.settled && assignment_stands(classic, old, &request) {
                     let op = Op::ClassicReplace {
                         group: group.id.clone(),
                         generation: group.epoch,
@@ -175,7 +204,8 @@ impl GroupCoordinator {
             if let Some(member) = classic.member(&id) {
                 let same = member.protocols == request.protocols;
                 let leads = classic.leader.as_ref() == Some(&id);
-                if same && (!classic.settled || !leads) {
+                let stands = !classic.settled || !leads;
+                if same && stands && !self.is_adrift(view, &request.group) {
                     self.arm_session(view, group, &id);
                     let skip = request.knows_skip_assignment;
                     let joined = joined(group, classic, &id, skip && classic.settled);
@@ -285,7 +315,7 @@ impl GroupCoordinator {
         );
         let wake = barrier.deadline.max(barrier.earliest);
         let local = self.local(group);
-        local.barrier = Some(barrier);
+        local.barrier = Some(Box::new(barrier));
         local.sync_deadline = None;
         for (member, ticket) in std::mem::take(&mut local.syncs) {
             // It waited for us; its session begins when it is answered.
@@ -308,8 +338,16 @@ impl GroupCoordinator {
         if barrier.proposing.is_some() || now < barrier.earliest {
             return;
         }
-        if now < barrier.deadline && barrier.expected().next().is_some() {
-            return;
+        if now < barrier.deadline {
+            if barrier.expected().next().is_some() {
+                return;
+            }
+            // Without those who are about to join there would be one more round for each.
+            let until = *barrier.complete_since.get_or_insert(now) + PENDING_ID_WAIT;
+            if now < until && !local.pending_ids.is_empty() {
+                self.timers.at(until, Timer::Group(group.clone()));
+                return;
+            }
         }
         let found = view.state.group(group);
         let classic = found.and_then(Group::classic);
@@ -320,7 +358,7 @@ impl GroupCoordinator {
             .filter_map(|id| classic.and_then(|c| c.member(id)))
             .filter(|m| m.instance.is_some())
             .collect();
-        let all: Vec<_> = barrier.members().chain(stay).collect();
+        let all: Vec<_> = barrier.members().chain(stay.iter().copied()).collect();
         let led = classic
             .and_then(|c| c.leader.as_ref())
             .filter(|l| barrier.has(l));
@@ -332,14 +370,28 @@ impl GroupCoordinator {
                 protocol_type: barrier.protocol_type.clone(),
                 protocol,
                 leader,
-                members: all.into_iter().cloned().collect(),
+                // Whoever is carried over has no part in what the leader assigns now, unless it says so.
+                members: all
+                    .into_iter()
+                    .map(|member| ClassicMember {
+                        assignment: bytes::Bytes::new(),
+                        ..member.clone()
+                    })
+                    .collect(),
             })),
             // Nobody came: those who did not are members no longer.
-            _ => Op::RemoveMembers {
-                group: group.clone(),
-                epoch: Some(after),
-                members: barrier.expected().cloned().collect(),
-            },
+            _ => {
+                let stays = |id: &&MemberId| stay.iter().any(|m| m.id == **id);
+                Op::RemoveMembers {
+                    group: group.clone(),
+                    epoch: Some(after),
+                    members: barrier
+                        .expected()
+                        .filter(|id| !stays(id))
+                        .cloned()
+                        .collect(),
+                }
+            }
         };
         self.rounds += 1;
         barrier.proposing = Some(self.rounds);
@@ -453,22 +505,47 @@ impl GroupCoordinator {
     }
 }
 
-/// Whether the subscription under the chosen assignor is the same. Of consumers the topics count: the rest of it is what
-/// they own, which is nothing after a restart.
-fn same_subscription(
-    classic: &ClassicGroup,
-    before: &[(String, bytes::Bytes)],
+/// Refuses the one join with which a round would be too long for the log, and so fail for all. `before` is who the
+/// member was, if anybody.
+fn check_room(
+    barrier: Option<&Barrier>,
+    classic: Option<&ClassicGroup>,
+    before: Option<&MemberId>,
     request: &JoinRequest,
-) -> bool {
+) -> Result<(), GroupError> {
+    let others = match barrier {
+        Some(barrier) => barrier.bytes_without(before),
+        None => {
+            let members = classic.into_iter().flat_map(ClassicGroup::members);
+            let others = members.filter(|member| Some(&member.id) != before);
+            others.map(ClassicMember::bytes_in_a_round).sum()
+        }
+    };
+    let id = request.member.as_ref().unwrap_or(&request.fresh_id);
+    let own = request.clone().into_member(id.clone()).bytes_in_a_round();
+    let (length, max) = (others + own, MAX_ROUND_BYTES);
+    if length > max {
+        return Err(GroupError::TooLarge { length, max });
+    }
+    Ok(())
+}
+
+/// Whether a static member that came back gets its assignment without a round: its subscription under the chosen
+/// assignor is the same. Of consumers the topics count: the rest of it is what they own, which is nothing after a restart.
+fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &JoinRequest) -> bool {
     let of = |protocols: &[(String, bytes::Bytes)]| {
         let found = protocols.iter().find(|(name, _)| *name == classic.protocol);
         found.map(|(_, metadata)| metadata.clone())
     };
-    let (Some(before), Some(now)) = (of(before), of(&request.protocols)) else {
+    let (Some(before), Some(now)) = (of(&old.protocols), of(&request.protocols)) else {
         return false;
     };
+    let is_consumer = classic.protocol_type == CONSUMERS;
+    if is_consumer && has_to_revoke(before.clone(), old.assignment.clone()) {
+        // Its former life owed the group a round, and this one has no reason to begin it.
+        return false;
+    }
     let topics = |metadata: &bytes::Bytes| {
-        let is_consumer = classic.protocol_type == CONSUMERS;
         let topics = is_consumer.then(|| consumer_topics(metadata.clone()))??;
         Some(topics.into_iter().collect::<BTreeSet<_>>())
     };

@@ -1,5 +1,6 @@
 //! Who leaves a group, and what the others do then.
 
+use super::flapping::Who;
 use super::requests::{LeaveRequest, Leaving, Response, Ticket};
 use super::{GroupCoordinator, View, Waiter};
 use crate::command::{Op, OpResult};
@@ -7,6 +8,9 @@ use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::state::Group;
+
+/// Where more members go at once, that is not what their clients are like.
+const MAX_FLAPPING: usize = 16;
 
 impl GroupCoordinator {
     pub(super) fn leave(&mut self, view: View<'_>, ticket: Ticket, request: LeaveRequest) {
@@ -86,6 +90,15 @@ impl GroupCoordinator {
         members: Vec<MemberId>,
         reply: Option<(Ticket, Response)>,
     ) {
+        if let Some(classic) = view.state.group(group).and_then(Group::classic)
+            && members.len() <= MAX_FLAPPING
+        {
+            for gone in members.iter().filter_map(|id| classic.member(id)) {
+                let stay = classic.members().filter(|m| !members.contains(&m.id));
+                let flapping = &mut self.local(group).flapping;
+                flapping.left(view.now, Who::from(gone), stay);
+            }
+        }
         if let Some(barrier) = &mut self.local(group).barrier {
             members.iter().for_each(|id| barrier.forget(id));
         }

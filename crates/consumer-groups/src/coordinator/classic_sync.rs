@@ -3,7 +3,7 @@
 use super::classic::millis;
 use super::requests::{ClassicHeartbeat, Response, SyncRequest, Synced, Ticket};
 use super::timers::Timer;
-use super::{GroupCoordinator, View, Waiter};
+use super::{GroupCoordinator, Local, View, Waiter};
 use crate::command::{Op, OpResult};
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
@@ -140,11 +140,24 @@ impl GroupCoordinator {
         ticket: Ticket,
         request: &ClassicHeartbeat,
     ) {
-        let outcome = self.check_heartbeat(view, request);
+        let mut outcome = self.check_heartbeat(view, request);
+        if outcome.is_ok() && self.is_adrift(view, &request.group) {
+            self.start_barrier(view, &request.group, false);
+            outcome = Err(GroupError::RebalanceInProgress);
+        }
         if matches!(outcome, Ok(()) | Err(GroupError::RebalanceInProgress)) {
             self.touch(view, &request.group, &request.member);
         }
         self.replies.push((ticket, Response::Done(outcome)));
+    }
+
+    /// Whether a round is due that nobody has come to: static members that were away keep their place, and the first
+    /// that comes back begins it anew.
+    pub(super) fn is_adrift(&self, view: View<'_>, group: &GroupId) -> bool {
+        let classic = view.state.group(group).and_then(Group::classic);
+        let is_awaited = |l: &Local| l.sync_deadline.is_some() || l.sync_in_flight;
+        let is_awaited = self.groups.get(group).is_some_and(is_awaited);
+        classic.is_some_and(|c| c.rejoin || !c.settled && !is_awaited)
     }
 
     fn check_heartbeat(&self, view: View<'_>, request: &ClassicHeartbeat) -> OpResult {

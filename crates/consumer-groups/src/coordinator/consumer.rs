@@ -1,7 +1,10 @@
 //! The consumer protocol (KIP-848): heartbeats.
 
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::flapping::Who;
 use super::requests::{HeartbeatAnswer, Response, Ticket};
 use super::timers::Timer;
 use super::{GroupCoordinator, View, Waiter};
@@ -23,9 +26,38 @@ const MAX_COMPILED_PATTERN_BYTES: usize = 128 * 1024;
 const MEMBERS_AT_SHORTEST_INTERVAL: usize = 5_000;
 
 impl GroupCoordinator {
-    pub(super) fn heartbeat(&mut self, view: View<'_>, ticket: Ticket, beat: Shared<Heartbeat>) {
-        match self.trial(view, &beat) {
+    pub(super) fn heartbeat(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        mut beat: Shared<Heartbeat>,
+    ) {
+        let group = view.state.group(&beat.group).and_then(Group::consumer);
+        let member = group.and_then(|group| group.member(&beat.member));
+        if member.is_some_and(|member| member.missed_a_revocation(&beat)) {
+            // It will give them up once it is told so again.
+            beat.make_mut().owned = None;
+        }
+        let mut trial = self.trial(view, &beat);
+        if let (Ok(changes), Some(member)) = (&mut trial, member) {
+            *changes &= !self.repeats_a_grant(member, &beat, *changes);
+        }
+        match trial {
+            // What the same client said before may be on its way still: the join of one that closes at once, the
+            // leave of the life before. Were it refused by what is applied, the first would be a member that
+            // reads nothing, and the second end for good.
+            Err(GroupError::UnknownMember | GroupError::UnreleasedInstance)
+                if beat.epoch <= Epoch::JOIN && !self.is_full() =>
+            {
+                self.starts_change(view, &beat);
+                self.push(Op::Heartbeat(beat.clone()), Waiter::Heartbeat(ticket, beat));
+            }
+            Err(GroupError::UnreleasedInstance) if self.is_full() => self.defer(ticket),
             Err(error) => self.replies.push((ticket, Response::Heartbeat(Err(error)))),
+            Ok(true) if self.is_full() => {
+                self.touch(view, &beat.group, &beat.member);
+                self.defer(ticket);
+            }
             Ok(true) => {
                 self.starts_change(view, &beat);
                 self.push(Op::Heartbeat(beat.clone()), Waiter::Heartbeat(ticket, beat));
@@ -38,6 +70,32 @@ impl GroupCoordinator {
         }
     }
 
+    /// Whether the member is told once more what it has before anything is taken from it. One that missed the
+    /// answer which gave it a partition has no reason to say that it gave that up, and the next reader would wait
+    /// until it is fenced.
+    fn repeats_a_grant(
+        &mut self,
+        member: &ConsumerMember,
+        beat: &Heartbeat,
+        changes: bool,
+    ) -> bool {
+        let Some(session) = self.local(&beat.group).sessions.get_mut(&beat.member) else {
+            return false;
+        };
+        let repeats = session.may_lack_a_grant
+            && beat.epoch == member.epoch
+            && beat.says_nothing_new()
+            && member.assigned.iter().any(|p| !member.target.contains(p));
+        session.may_lack_a_grant = changes && !repeats && member.state == MemberState::Unreleased;
+        repeats
+    }
+
+    /// Has a client say it again later: too much waits for the log.
+    fn defer(&mut self, ticket: Ticket) {
+        let refused = Response::Heartbeat(Err(GroupError::LoadInProgress));
+        self.replies.push((ticket, refused));
+    }
+
     /// What is to be noted before a heartbeat is replicated.
     fn starts_change(&mut self, view: View<'_>, beat: &Heartbeat) {
         if beat.epoch != Epoch::JOIN {
@@ -46,8 +104,9 @@ impl GroupCoordinator {
             return;
         }
         let group = view.state.group(&beat.group).and_then(Group::consumer);
+        let max_delay = self.config.max_flap_delay;
         let local = self.groups.entry(beat.group.clone()).or_default();
-        local.flapping.joins(view.now, beat, group, &self.config);
+        (local.flapping).joins(view.now, beat.into(), group, max_delay);
     }
 
     /// Runs the heartbeat on a copy of the group: what it would change is for Raft to decide, and a
@@ -68,7 +127,15 @@ impl GroupCoordinator {
                     "a joining member names its topics and its rebalance time-out".to_owned(),
                 ));
             }
-            view.state.group_or_new(&beat.group)?
+            let group = view.state.group_or_new(&beat.group)?;
+            let before = group.consumer().and_then(|c| c.member(&beat.member));
+            // Two members would have the same one, and the assignors refuse such a group.
+            if before.is_some_and(|m| beat.instance.is_some() && m.instance != beat.instance) {
+                return Err(GroupError::InvalidRequest(
+                    "a member keeps its group.instance.id".to_owned(),
+                ));
+            }
+            group
         } else {
             let group = view.state.group(&beat.group);
             group.cloned().ok_or(GroupError::UnknownMember)?
@@ -95,9 +162,9 @@ impl GroupCoordinator {
         if matches!(beat.epoch, Epoch::LEAVE | Epoch::LEAVE_STATIC) {
             // A static member that will come back moves nothing.
             if beat.epoch == Epoch::LEAVE {
-                let consumer = group.consumer();
+                let members = group.consumer().into_iter().flat_map(|c| c.members());
                 let flapping = &mut self.local(&beat.group).flapping;
-                flapping.left(view.now, &beat, consumer);
+                flapping.left(view.now, Who::from(&*beat), members);
             }
             let answer = HeartbeatAnswer {
                 member: beat.member.clone(),
@@ -224,14 +291,14 @@ impl GroupCoordinator {
     ) {
         let found = view.state.group(&group).and_then(Group::consumer);
         let known = found.and_then(|c| c.member(&member));
-        let late = known.is_some_and(|m| m.state == MemberState::Unrevoked && m.epoch == epoch);
-        if late {
+        let late = known.filter(|m| m.state == MemberState::Unrevoked && m.epoch == epoch);
+        if let Some(late) = late {
             let op = Op::Fence {
-                group,
+                group: group.clone(),
                 member,
                 epoch,
             };
-            self.push(op, Waiter::Nobody);
+            self.push(op, Waiter::Fenced(group, Arc::clone(late)));
         }
     }
 
@@ -254,6 +321,32 @@ impl GroupCoordinator {
     }
 }
 
+/// The pattern with its quoted parts escaped: `\Q...\E` takes them literally in RE2/J, by which KIP-848 defines
+/// patterns, and is not known here.
+fn without_quotes(pattern: &str) -> Cow<'_, str> {
+    if !pattern.contains("\\Q") {
+        return pattern.into();
+    }
+    let mut plain = String::with_capacity(pattern.len());
+    let mut rest = pattern;
+    while let Some(at) = rest.find('\\') {
+        plain.push_str(&rest[..at]);
+        rest = &rest[at..];
+        if let Some(quoted) = rest.strip_prefix("\\Q") {
+            let (literal, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
+            plain.push_str(&regex_lite::escape(literal));
+            rest = after;
+        } else {
+            // With what it escapes, which may be another backslash.
+            let escaped = rest[1..].chars().next().map_or(0, char::len_utf8);
+            plain.push_str(&rest[..=escaped]);
+            rest = &rest[1 + escaped..];
+        }
+    }
+    plain.push_str(rest);
+    plain.into()
+}
+
 /// Compiles a subscription pattern, which must match a topic's whole name. An empty one is none.
 pub(super) fn compile(pattern: &str) -> Result<Option<regex_lite::Regex>, GroupError> {
     if pattern.is_empty() {
@@ -263,7 +356,7 @@ pub(super) fn compile(pattern: &str) -> Result<Option<regex_lite::Regex>, GroupE
         let text = format!("it has {} bytes of {MAX_PATTERN_BYTES}", pattern.len());
         return Err(GroupError::InvalidRegex(text));
     }
-    regex_lite::RegexBuilder::new(&format!("^(?:{pattern})$"))
+    regex_lite::RegexBuilder::new(&format!("^(?:{})$", without_quotes(pattern)))
         .size_limit(MAX_COMPILED_PATTERN_BYTES)
         .build()
         .map(Some)

@@ -1,15 +1,18 @@
 //! Clients that come and go again and again: each time their partitions move, and move back. Such a
-//! client is kept waiting when it joins, and nobody else: plans for the others go on without it.
+//! client is kept waiting when it joins, and nobody else: plans for the others go on without it. In a classic
+//! group, where everybody has to take part in a round, it is told to try again instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::MonoTime;
+use rivven_core_types::{MonoTime, TopicName};
 
-use super::config::GroupConfig;
-use crate::command::{ClientInfo, Heartbeat};
+use crate::command::{ClassicMember, ClientInfo, Heartbeat};
 use crate::ids::{InstanceId, MemberId};
 use crate::state::{ConsumerGroup, ConsumerMember};
+
+use super::requests::JoinRequest;
 
 /// Leaves within [`MEMORY`] after which a client counts as flapping.
 const FLAPS: u32 = 3;
@@ -29,6 +32,18 @@ struct Leaves {
     away: bool,
 }
 
+impl Leaves {
+    /// Until when the client waits, if it has left so often.
+    fn wait_until(&self, now: MonoTime, max_delay: Duration) -> Option<MonoTime> {
+        if self.count < FLAPS || now.since(self.last) >= MEMORY {
+            return None;
+        }
+        let doubled = FIRST_DELAY * 2u32.saturating_pow((self.count - FLAPS).min(16));
+        let until = self.last + doubled.min(max_delay);
+        (until > now).then_some(until)
+    }
+}
+
 /// What is remembered of a group's flapping clients.
 #[derive(Debug, Default)]
 pub(super) struct Flapping {
@@ -37,18 +52,84 @@ pub(super) struct Flapping {
     withheld: BTreeMap<MemberId, MonoTime>,
 }
 
-/// A client is known by its static id, else by its client id and host.
-fn key(instance: Option<&InstanceId>, client: &ClientInfo) -> String {
-    instance.map_or_else(
-        || format!("{}@{}", client.id, client.host),
-        |instance| instance.to_string(),
-    )
+/// Who comes or goes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Who<'a> {
+    /// As whom, if it has been one before.
+    member: Option<&'a MemberId>,
+    instance: Option<&'a InstanceId>,
+    client: &'a ClientInfo,
 }
 
-/// Whether a member is one of the client that sent the heartbeat.
-fn is_of_client(member: &ConsumerMember, beat: &Heartbeat) -> bool {
-    // Compared part by part: a large group is walked through.
-    member.instance == beat.instance && (beat.instance.is_some() || *member.client == beat.client)
+impl<'a> From<&'a Heartbeat> for Who<'a> {
+    fn from(beat: &'a Heartbeat) -> Self {
+        Self {
+            member: Some(&beat.member),
+            instance: beat.instance.as_ref(),
+            client: &beat.client,
+        }
+    }
+}
+
+impl<'a> From<&'a Arc<ConsumerMember>> for Who<'a> {
+    fn from(member: &'a Arc<ConsumerMember>) -> Self {
+        Self {
+            member: Some(&member.id),
+            instance: member.instance.as_ref(),
+            client: &member.client,
+        }
+    }
+}
+
+impl<'a> From<&'a ClassicMember> for Who<'a> {
+    fn from(member: &'a ClassicMember) -> Self {
+        Self {
+            member: Some(&member.id),
+            instance: member.instance.as_ref(),
+            client: &member.client,
+        }
+    }
+}
+
+impl<'a> From<&'a JoinRequest> for Who<'a> {
+    fn from(join: &'a JoinRequest) -> Self {
+        Self {
+            member: join.member.as_ref(),
+            instance: join.instance.as_ref(),
+            client: &join.client,
+        }
+    }
+}
+
+impl Who<'_> {
+    /// A client is known by its static id, else by its client id and host.
+    fn key(&self) -> String {
+        self.instance.map_or_else(
+            || format!("{}@{}", self.client.id, self.client.host),
+            ToString::to_string,
+        )
+    }
+
+    /// Whether one of these members is the client's.
+    pub(super) fn is_among<'m, M: Into<Who<'m>>>(&self, members: impl Iterator<Item = M>) -> bool {
+        // Compared part by part: a large group is walked through.
+        members.map(Into::into).any(|m| {
+            m.instance == self.instance && (self.instance.is_some() || m.client == self.client)
+        })
+    }
+}
+
+/// The topics that a member names, sorted, and its pattern.
+type Subscription<'a> = (&'a [TopicName], &'a str);
+
+fn subscription(member: &ConsumerMember) -> Subscription<'_> {
+    (&member.topics, &member.pattern)
+}
+
+/// Whether all that is wanted is also wanted by others.
+fn is_read((topics, pattern): Subscription<'_>, others: &BTreeSet<Subscription<'_>>) -> bool {
+    let named = |topic| others.iter().any(|(o, _)| o.binary_search(topic).is_ok());
+    topics.iter().all(named) && (pattern.is_empty() || others.iter().any(|(_, o)| *o == pattern))
 }
 
 impl Flapping {
@@ -61,15 +142,22 @@ impl Flapping {
         self.withheld.retain(|_, until| *until > now);
     }
 
-    /// Remembers that a client left. One with several members leaves with the last of them: the restart
-    /// of a host counts once. `group` may show the leaves of several of them already.
-    pub(super) fn left(&mut self, now: MonoTime, beat: &Heartbeat, group: Option<&ConsumerGroup>) {
+    /// Remembers that a client left, or was silent for too long. One with several members leaves with the last
+    /// of them: the restart of a host counts once. `members` are those that are left.
+    pub(super) fn left<'m, M: Into<Who<'m>>>(
+        &mut self,
+        now: MonoTime,
+        who: Who<'_>,
+        members: impl Iterator<Item = M>,
+    ) {
         self.forget(now);
-        self.withheld.remove(&beat.member);
-        let key = key(beat.instance.as_ref(), &beat.client);
+        if let Some(member) = who.member {
+            self.withheld.remove(member);
+        }
+        let key = who.key();
         let known = self.leaves.get(&key);
         let is_counted = known.map_or(self.leaves.len() < MAX_CLIENTS, |l| !l.away);
-        if !is_counted || group.is_some_and(|g| g.members().any(|m| is_of_client(m, beat))) {
+        if !is_counted || who.is_among(members) {
             return;
         }
         let leaves = self.leaves.entry(key).or_insert(Leaves {
@@ -86,30 +174,42 @@ impl Flapping {
     pub(super) fn joins(
         &mut self,
         now: MonoTime,
-        beat: &Heartbeat,
+        who: Who<'_>,
         group: Option<&ConsumerGroup>,
-        config: &GroupConfig,
+        max_delay: Duration,
     ) {
-        let key = key(beat.instance.as_ref(), &beat.client);
-        let leaves = self.leaves.get_mut(&key).map(|leaves| {
-            leaves.away = false;
-            *leaves
-        });
-        let Some(group) = group.filter(|g| g.member(&beat.member).is_none()) else {
+        let Some(leaves) = self.leaves.get_mut(&who.key()) else {
             return;
         };
-        let Some(leaves) = leaves.filter(|l| l.count >= FLAPS && now.since(l.last) < MEMORY) else {
+        leaves.away = false;
+        let until = leaves.wait_until(now, max_delay);
+        let (Some(group), Some(member), Some(until)) = (group, who.member, until) else {
             return;
         };
         // Several members that share a client id are restarted one after another: none of them flaps.
-        if group.members().any(|m| is_of_client(m, beat)) {
-            return;
+        if group.member(member).is_none() && !who.is_among(group.members()) {
+            self.withheld.insert(member.clone(), until);
         }
-        let doubled = FIRST_DELAY * 2u32.saturating_pow((leaves.count - FLAPS).min(16));
-        let until = leaves.last + doubled.min(config.max_flap_delay);
-        if until > now {
-            self.withheld.insert(beat.member.clone(), until);
-        }
+    }
+
+    /// Whether a client that wants to join the members of a classic group is to try again later.
+    pub(super) fn refuses<'m>(
+        &mut self,
+        now: MonoTime,
+        who: Who<'_>,
+        mut members: impl Iterator<Item = &'m ClassicMember>,
+        max_delay: Duration,
+    ) -> bool {
+        let Some(leaves) = self.leaves.get_mut(&who.key()) else {
+            return false;
+        };
+        let mut members = members.by_ref().peekable();
+        // Where nobody else is, it disturbs nobody.
+        let waits = members.peek().is_some()
+            && leaves.wait_until(now, max_delay).is_some()
+            && !who.is_among(members);
+        leaves.away = waits;
+        waits
     }
 
     /// Whether the member has joined and waits.
@@ -117,14 +217,26 @@ impl Flapping {
         self.withheld.get(member).is_some_and(|until| *until > now)
     }
 
-    /// The members of the group that are not to be planned for, sorted, and until when at most; none if nobody
-    /// else would be left.
+    /// The members of the group that are not to be planned for, sorted, and until when the first of them waits.
+    /// Whoever wants what nobody else reads is planned for: it disturbs nobody, and that would stand unread.
     pub(super) fn waiting(
         &mut self,
         now: MonoTime,
         group: &ConsumerGroup,
     ) -> Option<(Vec<MemberId>, MonoTime)> {
         self.withheld.retain(|_, until| *until > now);
+        if self.withheld.is_empty() {
+            return None;
+        }
+        let read: BTreeSet<Subscription<'_>> = group
+            .members()
+            .filter(|member| !self.withheld.contains_key(&member.id))
+            .map(|member| subscription(member))
+            .collect();
+        self.withheld.retain(|member, _| {
+            let member = group.member(member);
+            member.is_none_or(|member| is_read(subscription(member), &read))
+        });
         let present = self.withheld.iter();
         let present = present.filter(|(member, _)| group.member(member).is_some());
         let next = present.clone().map(|(_, until)| *until).min()?;

@@ -14,6 +14,10 @@ use crate::state::{Group, GroupPhase};
 /// How often the topics are compared with those of the last look.
 const TOPICS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
+/// How often it is looked at whether replicas have come into other racks. Nobody waits for that, and each look
+/// goes through all partitions.
+const RACKS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// How often the groups that nobody is in any more are forgotten.
 const FORGET_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -30,6 +34,9 @@ pub(super) struct Maintenance {
     /// How many groups are being told of changed topics: of each, one command is queued or on its way.
     telling: usize,
     next_topics: MonoTime,
+    /// The version of the topics at the last look at the racks, and that of the racks.
+    racks_seen: (u64, u64),
+    next_racks: MonoTime,
     next_offsets: MonoTime,
     next_forget: MonoTime,
     next_probe: Option<MonoTime>,
@@ -42,6 +49,7 @@ impl Maintenance {
     pub(super) fn start(&mut self, view: View<'_>, config: &GroupConfig) {
         *self = Self {
             next_topics: view.now + TOPICS_INTERVAL,
+            next_racks: view.now + RACKS_INTERVAL,
             next_offsets: view.now + config.offsets_check_interval,
             next_forget: view.now + FORGET_INTERVAL,
             ..Self::default()
@@ -95,8 +103,18 @@ impl GroupCoordinator {
                 let shapes_hash = record_hash(Kind::Head, &shapes);
                 if self.maintenance.shapes_hash != Some(shapes_hash) {
                     self.maintenance.shapes_hash = Some(shapes_hash);
-                    self.topics_changed(view);
+                    self.topics_changed(view, false);
                     self.topics_deleted(shapes.into_iter().map(|(id, _)| id).collect());
+                }
+            }
+            let (of_topics, of_racks) = self.maintenance.racks_seen;
+            let is_new = version != of_topics && self.maintenance.next_racks <= view.now;
+            if is_new && self.maintenance.telling == 0 {
+                let racks = view.topics.racks_version();
+                self.maintenance.racks_seen = (version, racks);
+                self.maintenance.next_racks = view.now + RACKS_INTERVAL;
+                if racks != of_racks {
+                    self.topics_changed(view, true);
                 }
             }
         }
@@ -144,6 +162,16 @@ impl GroupCoordinator {
         let mut missing = BTreeSet::new();
         let mut ops = Vec::new();
         for group in view.state.groups() {
+            if group.offset_count() == 0 && self.phase(group) == GroupPhase::Empty {
+                // Nothing of it is worth keeping, and there may be a new one with each run of a client.
+                ops.push(Op::Expire {
+                    group: group.id().clone(),
+                    epoch: group.epoch,
+                    before: now,
+                    partitions: Vec::new(),
+                });
+                continue;
+            }
             for (partition, _) in group.offsets() {
                 if view.topics.by_id(partition.topic).is_none() {
                     missing.insert(partition.topic);

@@ -10,6 +10,7 @@ mod classic_leave;
 mod classic_sync;
 mod config;
 mod consumer;
+mod embedded;
 mod flapping;
 mod maintenance;
 mod plan;
@@ -17,6 +18,7 @@ mod requests;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use rivven_core_types::{MonoTime, UnixMillis};
 
@@ -24,8 +26,9 @@ use crate::command::{Heartbeat, Op, OpResult};
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::shared::Shared;
-use crate::state::{Group, GroupPhase, GroupsState};
+use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
 use barrier::Barrier;
+use flapping::Who;
 use timers::{Timer, Timers};
 
 pub use catalog::{SubscribedTopics, TopicCatalog, TopicShape};
@@ -79,6 +82,8 @@ pub(crate) enum Waiter {
     Replace(Ticket, Box<JoinRequest>, MemberId, MemberId),
     /// Members have been taken out of a classic group.
     Removed(GroupId, Option<(Ticket, Response)>),
+    /// The member of a consumer group that was silent for too long, or gave nothing up, is out.
+    Fenced(GroupId, Arc<ConsumerMember>),
 }
 
 /// An operation on its way into the log.
@@ -97,13 +102,16 @@ struct Session {
     deadline: MonoTime,
     /// The consumer has confirmed the assignment that it was last told.
     confirmed: bool,
+    /// It may have been given partitions within its epoch, so that the epoch does not tell whether it has heard.
+    may_lack_a_grant: bool,
 }
 
 /// What the coordinator keeps of a group besides the state.
 #[derive(Debug, Default)]
 struct Local {
     sessions: BTreeMap<MemberId, Session>,
-    barrier: Option<Barrier>,
+    /// In a box, since most groups have none.
+    barrier: Option<Box<Barrier>>,
     /// Joins that came while the end of a barrier was on its way into the log.
     waiting: VecDeque<(Ticket, JoinRequest)>,
     /// Member ids handed out and not used yet (KIP-394), with their ends.
@@ -202,6 +210,10 @@ impl GroupCoordinator {
     fn adopt_member(&mut self, view: View<'_>, group: &Group, member: &MemberId) {
         if !self.local(group.id()).sessions.contains_key(member) {
             self.arm_session(view, group, member);
+            if let Some(session) = self.local(group.id()).sessions.get_mut(member) {
+                // Nothing is known of what it was answered before.
+                session.may_lack_a_grant = true;
+            }
         }
     }
 
@@ -231,6 +243,7 @@ impl GroupCoordinator {
             | Waiter::Target(_)
             | Waiter::Round(..)
             | Waiter::Sync(_)
+            | Waiter::Fenced(..)
             | Waiter::Removed(_, None) => return,
         };
         self.replies.push(reply);
@@ -243,7 +256,16 @@ impl GroupCoordinator {
                 .push((ticket, request.refusal(GroupError::NotCoordinator)));
             return;
         }
-        if self.queue.len() >= MAX_QUEUED_OPS {
+        // Most heartbeats need no log.
+        let is_heartbeat = matches!(
+            request,
+            Request::ClassicHeartbeat(_) | Request::Heartbeat(_)
+        );
+        if self.is_full() && !is_heartbeat {
+            // That the log stands still is no reason to take whoever speaks for gone.
+            if let Some((group, member)) = request.sender() {
+                self.touch(view, group, member);
+            }
             self.replies
                 .push((ticket, request.refusal(GroupError::LoadInProgress)));
             return;
@@ -274,11 +296,17 @@ impl GroupCoordinator {
                 self.touch(view, group, member);
             }
         }
-        if let Op::DeleteGroup { group } = &op
-            && self.is_preparing(group)
-        {
-            // Its members ask for the offsets as soon as they have joined.
-            let error = GroupError::NonEmptyGroup(group.clone());
+        // Members that are joining ask for the offsets as soon as they have joined.
+        let refusal = match &op {
+            Op::DeleteGroup { group } if self.is_preparing(group) => {
+                Some(GroupError::NonEmptyGroup(group.clone()))
+            }
+            Op::Expire { group, .. } if self.is_preparing(group) => {
+                Some(GroupError::LoadInProgress)
+            }
+            _ => None,
+        };
+        if let Some(error) = refusal {
             self.replies.push((ticket, Response::Done(Err(error))));
             return;
         }
@@ -288,6 +316,11 @@ impl GroupCoordinator {
     fn push(&mut self, op: Op, waiter: Waiter) {
         let office = self.office;
         self.queue.push_back(Proposal { op, waiter, office });
+    }
+
+    /// Whether as many operations wait for the log as may.
+    fn is_full(&self) -> bool {
+        self.queue.len() >= MAX_QUEUED_OPS
     }
 
     fn local(&mut self, group: &GroupId) -> &mut Local {
@@ -418,6 +451,14 @@ impl GroupCoordinator {
                 self.replies.extend(reply);
                 self.rejoin_rest(view, &group);
             }
+            Waiter::Fenced(group, member) => {
+                let consumer = view.state.group(&group).and_then(Group::consumer);
+                if result.is_ok() {
+                    let members = consumer.into_iter().flat_map(|c| c.members());
+                    let flapping = &mut self.local(&group).flapping;
+                    flapping.left(view.now, Who::from(&member), members);
+                }
+            }
         }
     }
 
@@ -484,6 +525,7 @@ impl GroupCoordinator {
         let session = local.sessions.entry(member.clone()).or_insert(Session {
             deadline,
             confirmed: false,
+            may_lack_a_grant: false,
         });
         session.deadline = deadline;
         if !armed {
@@ -543,7 +585,7 @@ impl GroupCoordinator {
                     member: member.clone(),
                     epoch: known.epoch,
                 };
-                self.push(op, Waiter::Nobody);
+                self.push(op, Waiter::Fenced(group.clone(), Arc::clone(known)));
             }
         } else {
             let epoch = Some(found.epoch);
@@ -557,7 +599,7 @@ impl Local {
         let joins = self
             .barrier
             .into_iter()
-            .flat_map(Barrier::into_tickets)
+            .flat_map(|barrier| barrier.into_tickets())
             .chain(self.waiting.into_iter().map(|(ticket, _)| ticket));
         replies.extend(joins.map(|t| (t, Response::Joined(Err(error.clone())))));
         let syncs = self.syncs.into_values();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rivven_core_types::{MonoTime, TopicId, TopicName};
+use rivven_core_types::{MonoTime, RackId, TopicId, TopicName};
 
 use super::catalog::{TopicCatalog, TopicShape};
 use super::consumer::compile;
@@ -96,15 +96,16 @@ impl GroupCoordinator {
             self.release_parked(view, group);
             return;
         };
-        // Whoever waits is not planned for, and the group stays one epoch behind until it is. So the epoch
-        // of this plan is that of the change before, and where there was none there is nothing to plan.
+        // Whoever waits is not planned for, and the group stays an epoch behind for each until it is. So the
+        // epoch of this plan is that of the changes before, and where there was none there is nothing to plan.
         let waiting = local.flapping.waiting(view.now, consumer);
         let mut epoch = found.epoch;
         let mut left_out = Vec::new();
         if let Some((members, until)) = waiting {
             (local.plan.noted, local.plan.due) = (epoch, Some(until));
             self.timers.at(until, Timer::Group(group.clone()));
-            epoch = Epoch::new(epoch.get() - 1);
+            let joins = i32::try_from(members.len()).unwrap_or(i32::MAX);
+            epoch = Epoch::new(epoch.get().saturating_sub(joins));
             if epoch <= consumer.target_epoch {
                 return;
             }
@@ -157,12 +158,16 @@ impl GroupCoordinator {
         self.plan_due(view, group);
     }
 
-    /// The topics of the cluster have changed: groups whose subscriptions that concerns are planned for.
-    pub(super) fn topics_changed(&mut self, view: View<'_>) {
+    /// The topics of the cluster or, if `racks`, only where their replicas are may have changed: groups whose
+    /// subscriptions that concerns are planned for.
+    pub(super) fn topics_changed(&mut self, view: View<'_>, racks: bool) {
         for group in view.state.groups() {
             let Some(consumer) = group.consumer().filter(|c| c.member_count() > 0) else {
                 continue;
             };
+            if racks && !has_racks(consumer) {
+                continue;
+            }
             // Also of a group that is to be planned for: a plan on its way knows the old topics, and one that
             // is held back for a client that flaps would hold the new partitions back too.
             let fingerprint = Wanted::of(consumer, view.topics).fingerprint();
@@ -185,6 +190,12 @@ struct Wanted {
     topics: BTreeMap<TopicId, TopicShape>,
     /// Per distinct subscription its topics.
     subscriptions: BTreeMap<(Vec<TopicName>, String), Vec<TopicId>>,
+    /// The racks of each topic's partitions, in the order of `topics`; only if members have racks.
+    racks: Option<Vec<Vec<Vec<RackId>>>>,
+}
+
+fn has_racks(consumer: &ConsumerGroup) -> bool {
+    consumer.members().any(|m| m.rack.is_some())
 }
 
 impl Wanted {
@@ -192,6 +203,7 @@ impl Wanted {
         let mut wanted = Self {
             topics: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
+            racks: None,
         };
         let mut last: Option<Subscription<'_>> = None;
         for member in consumer.members() {
@@ -221,14 +233,22 @@ impl Wanted {
             wanted.topics.extend(found.into_iter().map(|t| (t.id, t)));
             wanted.subscriptions.insert(key, ids);
         }
+        if has_racks(consumer) {
+            let topics = wanted.topics.keys();
+            wanted.racks = Some(topics.map(|id| catalog.racks(*id)).collect());
+        }
         wanted
     }
 
-    /// Changes when the topics or their partitions do.
+    /// Changes when the topics or their partitions do, and for members with racks also when replicas come
+    /// into other racks (KIP-1101).
     fn fingerprint(&self) -> u64 {
         let shapes: Vec<(TopicId, u32)> =
             self.topics.values().map(|t| (t.id, t.partitions)).collect();
-        digest::record_hash(digest::Kind::Head, &shapes)
+        match &self.racks {
+            None => digest::record_hash(digest::Kind::Head, &shapes),
+            Some(racks) => digest::record_hash(digest::Kind::Head, &(shapes, racks)),
+        }
     }
 }
 
@@ -241,7 +261,7 @@ fn target(
     catalog: &dyn TopicCatalog,
 ) -> Result<SetTarget, AssignError> {
     let wanted = Wanted::of(consumer, catalog);
-    let spec = spec(consumer, left_out, &wanted, catalog)?;
+    let spec = spec(consumer, left_out, &wanted)?;
     let assignment = chosen_assignor(consumer).assign(&spec);
     let mut topics: Vec<TopicId> = Vec::new();
     let mut positions: BTreeMap<TopicId, u32> = BTreeMap::new();
@@ -289,20 +309,15 @@ fn spec(
     consumer: &ConsumerGroup,
     left_out: &[MemberId],
     wanted: &Wanted,
-    catalog: &dyn TopicCatalog,
 ) -> Result<GroupSpec, AssignError> {
-    let racks_count = consumer.members().any(|m| m.rack.is_some());
+    let mut racks = wanted.racks.iter().flatten();
     let topics: Vec<TopicSpec> = wanted
         .topics
         .values()
         .map(|topic| TopicSpec {
             id: topic.id,
             partitions: topic.partitions,
-            racks: if racks_count {
-                catalog.racks(topic.id)
-            } else {
-                Vec::new()
-            },
+            racks: racks.next().cloned().unwrap_or_default(),
         })
         .collect();
     let position = |id: &TopicId| {

@@ -193,6 +193,18 @@ impl Request {
         }
     }
 
+    /// The member that says this, if it is one.
+    pub(super) fn sender(&self) -> Option<(&GroupId, &MemberId)> {
+        match self {
+            Self::Join(join) => Some((&join.group, join.member.as_ref()?)),
+            Self::Sync(sync) => Some((&sync.group, &sync.member)),
+            Self::ClassicHeartbeat(beat) => Some((&beat.group, &beat.member)),
+            Self::Heartbeat(beat) => Some((&beat.group, &beat.member)),
+            Self::Propose(Op::Commit { group, by, .. }) => Some((group, by.member.as_ref()?)),
+            Self::Leave(_) | Self::Propose(_) => None,
+        }
+    }
+
     /// The refusal of this request.
     pub fn refusal(&self, error: GroupError) -> Response {
         match self {

@@ -164,7 +164,7 @@ impl Group {
             return Err(GroupError::Superseded);
         }
         if self.consumer().is_some_and(|c| c.member_count() > 0) {
-            return Err(GroupError::InconsistentProtocol);
+            return Err(GroupError::OtherProtocol(self.id.clone()));
         }
         self.bump_epoch()?;
         if let Kind::Classic(classic) = &mut self.kind {

@@ -288,6 +288,27 @@ impl ConsumerGroup {
 }
 
 impl ConsumerMember {
+    /// Whether the client still says its former epoch, and has what it shall give up by the newer one: it did not
+    /// hear the answer that told it so. Java's consumer says all that it owns again after a failure.
+    pub(crate) fn missed_a_revocation(&self, beat: &Heartbeat) -> bool {
+        // Whoever joins or leaves says no epoch that it was told.
+        beat.epoch > Epoch::JOIN
+            && self.was_at(beat.epoch)
+            && beat.owned.as_ref().is_some_and(|owned| {
+                let revoked = |p: &PartitionId| self.revoking.contains(p);
+                owned.iter().any(revoked)
+                    && owned
+                        .iter()
+                        .all(|p| revoked(p) || self.assigned.contains(p))
+            })
+    }
+
+    /// Whether the client may still say this epoch: its last word, or one since of which it may have heard.
+    fn was_at(&self, epoch: Epoch) -> bool {
+        let since = self.previous_epoch > Epoch::JOIN && epoch > self.previous_epoch;
+        epoch != self.epoch && (epoch == self.previous_epoch || since && epoch < self.epoch)
+    }
+
     fn set_epoch(&mut self, epoch: Epoch) {
         if epoch != self.epoch {
             self.previous_epoch = self.epoch;
@@ -335,7 +356,7 @@ fn check_epoch(member: &ConsumerMember, heartbeat: &Heartbeat) -> Result<(), Gro
     // The answer that carried the newer epoch was lost, or came after the client's patience: librdkafka then
     // beats again without saying what it owns, which means that this has not changed.
     let lost_answer = !member.is_away()
-        && heartbeat.epoch == member.previous_epoch
+        && member.was_at(heartbeat.epoch)
         && heartbeat
             .owned
             .as_ref()
@@ -435,6 +456,12 @@ impl Group {
                 ));
             }
             next.set_epoch(Epoch::LEAVE_STATIC);
+            // What it was giving up it does not read any more, and the next reader need not wait for its return.
+            let revoked = std::mem::take(&mut next.revoking);
+            parts.consumer.set_owner(revoked.as_slice(), 0);
+            if next.state == MemberState::Unrevoked {
+                next.state = MemberState::Stable;
+            }
         } else {
             check_epoch(&member, heartbeat)?;
             if next.update(heartbeat, &mut parts.consumer.subscriptions) {
@@ -446,6 +473,10 @@ impl Group {
             let owned = heartbeat.owned.as_ref();
             if owned.is_some() || heartbeat.epoch == member.epoch {
                 parts.consumer.reconcile(&mut next, owned);
+            }
+            if next.epoch != member.epoch {
+                // What the client says until it hears of the new one, however often it has to say it.
+                next.previous_epoch = heartbeat.epoch;
             }
         }
         if next == *member {
@@ -459,7 +490,7 @@ impl Group {
         match &self.kind {
             Kind::Consumer(_) => {}
             Kind::Classic(classic) if classic.member_count() > 0 => {
-                return Err(GroupError::GroupNotFound(self.id.clone()));
+                return Err(GroupError::OtherProtocol(self.id.clone()));
             }
             Kind::Simple | Kind::Classic(_) => {
                 self.kind = Kind::Consumer(ConsumerGroup::new(self.epoch, 0, 1));

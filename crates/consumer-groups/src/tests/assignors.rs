@@ -8,6 +8,12 @@ use rivven_core_types::{PartitionId, RackId, Rng, TopicId};
 use super::world::member;
 use crate::{AssignorKind, GroupSpec, MemberSpec, Partitions, TopicSpec, assign_cooperatively};
 
+const KINDS: [AssignorKind; 3] = [
+    AssignorKind::Uniform,
+    AssignorKind::Range,
+    AssignorKind::RoundRobin,
+];
+
 fn topic(n: u8, partitions: u32) -> TopicSpec {
     TopicSpec {
         id: TopicId::from_bytes([n; 16]),
@@ -119,11 +125,7 @@ fn different_subscriptions_are_covered_and_no_single_move_makes_them_more_even()
     let mut rng = Rng::new(2);
     for _ in 0..2_000 {
         let spec = random(&mut rng, false);
-        for kind in [
-            AssignorKind::Uniform,
-            AssignorKind::Range,
-            AssignorKind::RoundRobin,
-        ] {
+        for kind in KINDS {
             check_complete(&spec, &kind.assign(&spec).lists());
         }
         let lists = AssignorKind::Uniform.assign(&spec).lists();
@@ -247,6 +249,127 @@ fn partitions_go_to_members_of_their_rack_as_far_as_shares_allow() {
     for (n, list) in (0u32..).zip(&lists) {
         assert_eq!(list.len(), 4);
         assert!(list.iter().all(|p| p.index.get() % 3 == n));
+    }
+}
+
+fn is_near(spec: &GroupSpec, member: usize, partition: &PartitionId) -> bool {
+    let position = spec.position(partition.topic).unwrap();
+    let racks = &spec.topics[position].racks[partition.index.get() as usize];
+    let rack = &spec.members()[member].rack;
+    racks.is_empty() || rack.as_ref().is_none_or(|rack| racks.contains(rack))
+}
+
+fn wants(spec: &GroupSpec, member: usize, partition: &PartitionId) -> bool {
+    let position = spec.position(partition.topic).unwrap();
+    let position = u32::try_from(position).unwrap();
+    spec.members()[member].topics.contains(&position)
+}
+
+/// Puts replicas and members into three racks, some members into none.
+fn in_racks(spec: GroupSpec, rng: &mut Rng) -> GroupSpec {
+    let racks: Vec<RackId> = (0..3)
+        .map(|n| RackId::new(format!("rack-{n}")).unwrap())
+        .collect();
+    let mut topics = spec.topics.clone();
+    for topic in &mut topics {
+        let replicas = 1 + rng.below(2);
+        let mut some = || {
+            let some = (0..replicas).map(|_| racks[below(rng, 3) as usize].clone());
+            some.collect()
+        };
+        topic.racks = (0..topic.partitions).map(|_| some()).collect();
+    }
+    let members = spec.members().iter().map(|m| MemberSpec {
+        rack: racks.get(below(rng, 4) as usize).cloned(),
+        ..m.clone()
+    });
+    GroupSpec::new(members.collect(), topics).unwrap()
+}
+
+#[test]
+fn no_move_and_no_exchange_brings_more_partitions_near_whatever_members_want() {
+    let mut rng = Rng::new(3);
+    for round in 0..1_000 {
+        let spec = in_racks(random(&mut rng, round % 2 == 0), &mut rng);
+        let lists = AssignorKind::Uniform.assign(&spec).lists();
+        check_complete(&spec, &lists);
+        let all = || (0..lists.len()).flat_map(|at| lists[at].iter().map(move |p| (at, p)));
+        for (at, far) in all() {
+            for other in (0..lists.len()).filter(|other| wants(&spec, *other, far)) {
+                assert!(lists[other].len() + 1 >= lists[at].len(), "uneven");
+                // Whoever has no rack is no nearer to anything.
+                let has_rack = spec.members()[other].rack.is_some();
+                if is_near(&spec, at, far) || !has_rack || !is_near(&spec, other, far) {
+                    continue;
+                }
+                assert!(lists[other].len() >= lists[at].len(), "{far} could move");
+                let fits = |p: &&PartitionId| {
+                    let farther = is_near(&spec, other, p) && !is_near(&spec, at, p);
+                    wants(&spec, at, p) && !farther
+                };
+                assert_eq!(lists[other].iter().find(fits), None, "for {far}");
+            }
+        }
+        let members = spec.members().iter().zip(&lists);
+        let members = members.map(|(m, list)| MemberSpec {
+            owned: Partitions::new(list.clone()),
+            ..m.clone()
+        });
+        let again = GroupSpec::new(members.collect(), spec.topics.clone()).unwrap();
+        assert_eq!(
+            AssignorKind::Uniform.assign(&again).lists(),
+            lists,
+            "it stays"
+        );
+    }
+}
+
+/// A few readers of many partitions: a search that begins anew for each of them would end long before.
+#[test]
+fn nearly_all_of_a_hundred_thousand_partitions_come_near_their_few_readers() {
+    let racks: Vec<RackId> = (0..3)
+        .map(|n| RackId::new(format!("rack-{n}")).unwrap())
+        .collect();
+    let mut rng = Rng::new(4);
+    let topics = (1..=10).map(|n| {
+        let racks = (0..10_000).map(|_| vec![racks[below(&mut rng, 3) as usize].clone()]);
+        TopicSpec {
+            racks: racks.collect(),
+            ..topic(n, 10_000)
+        }
+    });
+    let topics: Vec<TopicSpec> = topics.collect();
+    let members = (0..9).map(|n| MemberSpec {
+        rack: racks.get(usize::try_from(n % 3).unwrap()).cloned(),
+        ..spec_member(n, (0..10).collect::<Vec<_>>(), Vec::new())
+    });
+    let spec = GroupSpec::new(members.collect(), topics).unwrap();
+    let lists = AssignorKind::Uniform.assign(&spec).lists();
+    check_complete(&spec, &lists);
+    let near = lists.iter().enumerate().map(|(at, list)| {
+        let near = list.iter().filter(|p| is_near(&spec, at, p));
+        near.count()
+    });
+    let near: usize = near.sum();
+    assert!(near > 99_000, "{near}");
+}
+
+#[test]
+fn the_order_in_which_members_are_given_changes_nothing() {
+    let mut rng = Rng::new(5);
+    for round in 0..500 {
+        let spec = in_racks(random(&mut rng, round % 2 == 0), &mut rng);
+        let mut members = spec.members().to_vec();
+        for at in (1..members.len()).rev() {
+            members.swap(at, below(&mut rng, at as u64 + 1) as usize);
+        }
+        let shuffled = GroupSpec::new(members, spec.topics.clone()).unwrap();
+        for kind in KINDS {
+            let lists = kind.assign(&shuffled).lists();
+            assert_eq!(lists, kind.assign(&spec).lists(), "{kind:?}");
+        }
+        let lists = assign_cooperatively(&shuffled).lists();
+        assert_eq!(lists, assign_cooperatively(&spec).lists());
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     Synced, Ticket,
 };
 
-fn join(id: Option<&str>, fresh: &str) -> JoinRequest {
+pub(super) fn join(id: Option<&str>, fresh: &str) -> JoinRequest {
     JoinRequest {
         group: group("g"),
         member: id.map(member),
@@ -27,14 +27,14 @@ fn join(id: Option<&str>, fresh: &str) -> JoinRequest {
     }
 }
 
-fn joined(world: &mut World, ticket: Ticket) -> Joined {
+pub(super) fn joined(world: &mut World, ticket: Ticket) -> Joined {
     match world.replies.remove(&ticket) {
         Some(Response::Joined(Ok(joined))) => joined,
         other => panic!("{other:?}"),
     }
 }
 
-fn sync(joined: &Joined, assignments: &[(&str, &'static [u8])]) -> Request {
+pub(super) fn sync(joined: &Joined, assignments: &[(&str, &'static [u8])]) -> Request {
     let assignments = assignments.iter();
     Request::Sync(SyncRequest {
         group: group("g"),
@@ -49,14 +49,14 @@ fn sync(joined: &Joined, assignments: &[(&str, &'static [u8])]) -> Request {
     })
 }
 
-fn synced(response: Option<Response>) -> Bytes {
+pub(super) fn synced(response: Option<Response>) -> Bytes {
     match response {
         Some(Response::Synced(Ok(Synced { assignment, .. }))) => assignment,
         other => panic!("{other:?}"),
     }
 }
 
-fn beat(joined: &Joined) -> Request {
+pub(super) fn beat(joined: &Joined) -> Request {
     Request::ClassicHeartbeat(ClassicHeartbeat {
         group: group("g"),
         member: joined.member.clone(),
@@ -66,7 +66,7 @@ fn beat(joined: &Joined) -> Request {
 }
 
 /// Two members, a leads; both have their assignment.
-fn two(world: &mut World) -> (Joined, Joined) {
+pub(super) fn two(world: &mut World) -> (Joined, Joined) {
     let a = world.ask(Request::Join(join(None, "a")));
     let b = world.ask(Request::Join(join(None, "b")));
     world.pass(Duration::from_secs(1));
@@ -425,7 +425,7 @@ fn the_end_of_a_round_that_was_refused_does_not_end_the_next() {
     assert_eq!(a.members.len(), 3);
 }
 
-fn leave(id: &str) -> Request {
+pub(super) fn leave(id: &str) -> Request {
     Request::Leave(LeaveRequest {
         group: group("g"),
         members: vec![Leaving {
@@ -552,4 +552,111 @@ fn a_member_has_a_whole_session_from_when_it_hears_of_its_assignment() {
     assert_eq!(synced(world.replies.remove(&waits)), "B");
     world.pass(Duration::from_secs(5));
     assert_eq!(world.call(beat(&b)), Some(Response::Done(Ok(()))));
+}
+
+/// Each newcomer that came back with its id a moment too late cost all others one more round.
+#[test]
+fn a_round_waits_a_moment_for_whom_was_handed_an_id() {
+    let mut world = World::new();
+    two(&mut world);
+    let newcomer = |id| JoinRequest {
+        knows_member_id_required: true,
+        ..join(id, "c")
+    };
+    let first = world.ask(Request::Join(join(Some("a"), "x")));
+    world.call(Request::Join(newcomer(None)));
+    let second = world.ask(Request::Join(join(Some("b"), "x")));
+    world.settle();
+    assert!(!world.replies.contains_key(&first));
+    let third = world.ask(Request::Join(newcomer(Some("c"))));
+    world.settle();
+    let first = joined(&mut world, first);
+    assert_eq!(first.members.len(), 3);
+    for other in [second, third] {
+        assert_eq!(joined(&mut world, other).generation, first.generation);
+    }
+    world.call(sync(&first, &[]));
+    // One that does not come back costs a second.
+    world.call(Request::Join(JoinRequest {
+        fresh_id: member("d"),
+        ..newcomer(None)
+    }));
+    let again = ["a", "b", "c"].map(|id| world.ask(Request::Join(join(Some(id), "x"))));
+    world.settle();
+    assert!(!world.replies.contains_key(&again[0]));
+    world.pass(Duration::from_secs(1));
+    assert_eq!(joined(&mut world, again[0]).members.len(), 3);
+}
+
+/// All were taken out, and their partitions given to nobody they knew of.
+#[test]
+fn static_members_that_are_away_keep_their_place_when_nobody_rejoins() {
+    let mut world = World::new();
+    let fixed = |id, fresh: &str, instance: &str| {
+        Request::Join(JoinRequest {
+            instance: Some(InstanceId::new(instance).unwrap()),
+            session_timeout_ms: 60_000,
+            ..join(id, fresh)
+        })
+    };
+    let joins = ["a", "b", "c"].map(|id| world.ask(fixed(None, id, &format!("i-{id}"))));
+    world.pass(Duration::from_secs(1));
+    let [a, b, _] = joins.map(|ticket| joined(&mut world, ticket));
+    world.call(sync(&a, &[("a", b"A"), ("b", b"B"), ("c", b"C")]));
+    world.call(leave("a"));
+    world.pass(Duration::from_secs(25));
+    let members = |world: &World| world.state().group(&group("g")).unwrap().member_count();
+    assert_eq!(members(&world), 2);
+    // Nobody has what `a` had: the first that comes back begins the round anew.
+    let rejoin = Err(GroupError::RebalanceInProgress);
+    assert_eq!(world.call(beat(&b)), Some(Response::Done(rejoin)));
+    let b = world.ask(fixed(Some("b"), "x", "i-b"));
+    world.pass(Duration::from_secs(20));
+    assert_eq!(joined(&mut world, b).members.len(), 2);
+}
+
+/// Somebody always had an id and was about to come: the round never ended.
+#[test]
+fn a_round_does_not_wait_for_one_fresh_id_after_the_other() {
+    let mut world = World::new();
+    two(&mut world);
+    let newcomer = |n: u32| {
+        Request::Join(JoinRequest {
+            knows_member_id_required: true,
+            ..join(None, &format!("c{n}"))
+        })
+    };
+    world.call(newcomer(0));
+    let again = ["a", "b"].map(|id| world.ask(Request::Join(join(Some(id), "x"))));
+    for n in 1..=3 {
+        world.call(newcomer(n));
+        world.pass(Duration::from_millis(400));
+    }
+    assert_eq!(joined(&mut world, again[0]).members.len(), 2);
+}
+
+/// Nobody was left who would assign, and it waited for its assignment for ever.
+#[test]
+fn a_static_member_that_comes_back_to_a_group_without_leader_begins_a_round() {
+    let mut world = World::new();
+    let fixed = |id| {
+        Request::Join(JoinRequest {
+            instance: Some(InstanceId::new("i-b").unwrap()),
+            session_timeout_ms: 60_000,
+            ..join(id, "b")
+        })
+    };
+    let a = world.ask(Request::Join(join(None, "a")));
+    let b = world.ask(fixed(None));
+    world.pass(Duration::from_secs(1));
+    assert_eq!(joined(&mut world, a).leader, "a");
+    let first = joined(&mut world, b);
+    world.call(leave("a"));
+    world.pass(Duration::from_secs(25));
+    let b = world.ask(fixed(Some("b")));
+    world.settle();
+    let b = joined(&mut world, b);
+    assert!(b.generation > first.generation);
+    assert_eq!(b.leader, "b");
+    assert_eq!(synced(world.call(sync(&b, &[("b", b"B")]))), "B");
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use rivven_core_types::{PartitionId, TopicName};
+use rivven_core_types::{PartitionId, TopicName, UnixMillis};
 
 use super::rules::{beat, call};
 use super::world::{World, group, member};
 use crate::{
-    ClientInfo, Committer, Epoch, Heartbeat, JoinRequest, OffsetToCommit, Op, Request, Response,
-    SyncRequest, Ticket,
+    ClientInfo, Committer, Epoch, GroupError, Heartbeat, JoinRequest, OffsetToCommit, Op, Request,
+    Response, SyncRequest, Ticket,
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -133,7 +133,7 @@ fn a_group_whose_first_members_are_joining_is_not_deleted() {
     commit(&mut world, "c", None, partition);
     world.ask(Request::Join(join("c", "m", subscription(&["t"]))));
     let group = group("c");
-    let refused = crate::GroupError::NonEmptyGroup(group.clone());
+    let refused = GroupError::NonEmptyGroup(group.clone());
     let delete = Request::Propose(Op::DeleteGroup { group });
     let answer = world.call(delete.clone());
     assert_eq!(answer, Some(Response::Done(Err(refused.clone()))));
@@ -268,8 +268,94 @@ fn while_members_are_to_join_again_nothing_expires() {
         ..join("c", "n", subscription(&[]))
     }));
     hours(&mut world, 3, |world| {
-        let again = Response::Done(Err(crate::GroupError::RebalanceInProgress));
+        let again = Response::Done(Err(GroupError::RebalanceInProgress));
         assert_eq!(world.call(classic_beat("c", generation)), Some(again));
     });
     assert!(has(&world, "c", left));
+}
+
+/// A client may delete offsets of topics that nobody reads. Whether somebody does is looked up first, and a
+/// member that joined after that read from the start.
+#[test]
+fn offsets_stay_when_somebody_subscribes_after_the_client_was_checked() {
+    let mut world = World::new();
+    let partition = PartitionId::new(world.topics.put("t", 1), 0);
+    commit(&mut world, "g", None, partition);
+    let seen = world.state().group(&group("g")).unwrap().epoch();
+    let delete = |epoch| {
+        Request::Propose(Op::Expire {
+            group: group("g"),
+            epoch,
+            before: UnixMillis(i64::MAX),
+            partitions: vec![partition],
+        })
+    };
+    call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let refused = world.call(delete(seen));
+    assert_eq!(refused, Some(Response::Done(Err(GroupError::Superseded))));
+    assert!(has(&world, "g", partition));
+}
+
+/// The first members of a group are joining, of which the state shows nothing yet.
+#[test]
+fn offsets_stay_while_the_first_members_join() {
+    let mut world = World::new();
+    let partition = PartitionId::new(world.topics.put("t", 1), 0);
+    commit(&mut world, "g", None, partition);
+    let epoch = world.state().group(&group("g")).unwrap().epoch();
+    world.ask(Request::Join(join("g", "m", subscription(&["t"]))));
+    let refused = world.call(Request::Propose(Op::Expire {
+        group: group("g"),
+        epoch,
+        before: UnixMillis(i64::MAX),
+        partitions: vec![partition],
+    }));
+    let later = GroupError::LoadInProgress;
+    assert_eq!(refused, Some(Response::Done(Err(later))));
+    assert!(has(&world, "g", partition));
+}
+
+/// Clients that take a new group for each run filled the cluster with them for a week.
+#[test]
+fn a_group_without_members_and_offsets_goes_with_the_next_look() {
+    let mut world = World::new();
+    world.topics.put("t", 1);
+    call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    hours(&mut world, 1, |world| {
+        let state = world.state();
+        let consumer = state.group(&group("g")).unwrap().consumer().unwrap();
+        let epoch = consumer.member(&member("a")).unwrap().epoch;
+        call(world, beat("a", epoch, &[])).unwrap();
+    });
+    let leave = Heartbeat {
+        owned: None,
+        ..beat("a", Epoch::LEAVE, &[])
+    };
+    call(&mut world, leave).unwrap();
+    assert!(world.state().group(&group("g")).is_some());
+    hours(&mut world, 1, |_| {});
+    assert!(world.state().group(&group("g")).is_none());
+}
+
+/// A topic of the same name has another id, and its readers begin where their settings say.
+#[test]
+fn the_offsets_of_a_deleted_topic_go_with_it_whoever_coordinates_then() {
+    for fails_over in [false, true] {
+        let mut world = World::new();
+        let [gone, stays] = ["t", "u"].map(|name| PartitionId::new(world.topics.put(name, 1), 0));
+        for partition in [gone, stays] {
+            commit(&mut world, "g", None, partition);
+        }
+        world.pass(Duration::from_secs(1));
+        world.topics.remove("t");
+        if fails_over {
+            // It never knew the topic: it waits until it can tell a deleted one from one that it lacks.
+            world.fail_over();
+            hours(&mut world, 1, |_| {});
+        } else {
+            world.pass(Duration::from_secs(1));
+        }
+        let left = [gone, stays].map(|partition| has(&world, "g", partition));
+        assert_eq!(left, [false, true], "fails over: {fails_over}");
+    }
 }

@@ -66,6 +66,21 @@ fn a_member_whose_join_came_through_unheard_is_out_when_it_stays_silent() {
 }
 
 #[test]
+fn a_step_of_the_time_of_day_ends_no_session() {
+    let mut world = World::new();
+    world.topics.put("t", 1);
+    call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let session = GroupConfig::default().consumer_session_timeout;
+    for ahead in [24 * 3_600, 0] {
+        world.wall_ahead = Duration::from_secs(ahead);
+        world.pass(session / 3);
+        assert!(is_member(&world, "a"));
+    }
+    world.pass(session);
+    assert!(!is_member(&world, "a"), "it was silent for a whole session");
+}
+
+#[test]
 fn who_leaves_before_its_join_is_answered_does_not_come_back() {
     // The coordinator repeats a join once there is a plan with it. A consumer that had closed meanwhile
     // was a member again, for as long as a session lasts, and what it was given was read by nobody.
@@ -312,4 +327,118 @@ fn a_heartbeat_that_waits_for_the_log_is_a_sign_of_life() {
     world.commit(stalled);
     world.settle();
     assert!(is_member(&world, "a"));
+}
+
+/// It was in the middle of giving partitions up when the coordinator died, and Java's consumer then says all that it
+/// owns anew, under the epoch that it knows: it was fenced and lost everything.
+#[test]
+fn a_member_that_did_not_hear_what_it_shall_give_up_next_is_told_again() {
+    let mut world = World::new();
+    world.topics.put("t", 6);
+    let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    assert_eq!(owned(&a).len(), 6);
+    call(&mut world, beat("a", a.epoch, &owned(&a))).unwrap();
+    world.ask(Request::Heartbeat(Box::new(beat("b", Epoch::JOIN, &[]))));
+    world.pass(Duration::from_secs(1));
+    let first = call(&mut world, beat("a", a.epoch, &owned(&a))).unwrap();
+    assert_eq!(owned(&first).len(), 3);
+    world.ask(Request::Heartbeat(Box::new(beat("c", Epoch::JOIN, &[]))));
+    world.pass(Duration::from_secs(1));
+    // It has given up three, and shall give up one more: that answer is lost.
+    let lost = call(&mut world, beat("a", first.epoch, &owned(&first))).unwrap();
+    assert!(lost.epoch > first.epoch);
+    assert_eq!(owned(&lost).len(), 2);
+    world.fail_over();
+    let told = call(&mut world, beat("a", first.epoch, &owned(&first))).unwrap();
+    assert_eq!((told.epoch, owned(&told)), (lost.epoch, owned(&lost)));
+    let done = call(&mut world, beat("a", told.epoch, &owned(&told))).unwrap();
+    assert!(done.epoch > told.epoch);
+}
+
+/// librdkafka gives an answer no more time than lies between two heartbeats, and says the same again.
+#[test]
+fn a_member_that_has_to_repeat_itself_while_the_group_moves_on_is_not_fenced() {
+    let mut world = World::new();
+    world.topics.put("t", 4);
+    let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let b = call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
+    let told = call(&mut world, beat("a", a.epoch, &owned(&a))).unwrap();
+    let given = beat("a", a.epoch, &owned(&told));
+    let lost = call(&mut world, given.clone()).unwrap();
+    // What another one says begins a new epoch, and changes nothing for this one.
+    let moves = Heartbeat {
+        rack: Some(rivven_core_types::RackId::new("x").unwrap()),
+        ..beat("b", b.epoch, &[])
+    };
+    call(&mut world, moves).unwrap();
+    let lost_too = call(&mut world, given.clone()).unwrap();
+    assert!(a.epoch < lost.epoch && lost.epoch < lost_too.epoch);
+    let heard = call(&mut world, given).unwrap();
+    assert_eq!(heard.epoch, lost_too.epoch);
+    // Whichever of them it has heard.
+    for epoch in [lost.epoch, heard.epoch] {
+        call(&mut world, beat("a", epoch, &owned(&told))).unwrap();
+    }
+}
+
+/// Java's consumer says that it leaves while its join is still under way. Refused, it was a member all the same,
+/// and its partitions were read by nobody for as long as a session lasts.
+#[test]
+fn who_leaves_before_its_join_is_in_the_log_is_out() {
+    let mut world = World::new();
+    world.topics.put("t", 2);
+    world.ask(Request::Heartbeat(Box::new(beat("a", Epoch::JOIN, &[]))));
+    let leave = Heartbeat {
+        owned: None,
+        ..beat("a", Epoch::LEAVE, &[])
+    };
+    let left = world.ask(Request::Heartbeat(Box::new(leave)));
+    world.pass(Duration::from_secs(1));
+    let left = world.replies.remove(&left);
+    assert!(matches!(left, Some(Response::Heartbeat(Ok(_)))), "{left:?}");
+    assert!(!is_member(&world, "a"));
+}
+
+/// That its instance is in use ends a client for good.
+#[test]
+fn a_static_member_may_come_back_while_its_leave_is_on_its_way() {
+    let mut world = World::new();
+    world.topics.put("t", 2);
+    call(&mut world, fixed("old", Epoch::JOIN)).unwrap();
+    world.ask(Request::Heartbeat(Box::new(fixed(
+        "old",
+        Epoch::LEAVE_STATIC,
+    ))));
+    assert_eq!(
+        call(&mut world, fixed("new", Epoch::JOIN))
+            .unwrap()
+            .epoch
+            .get(),
+        1
+    );
+    let second = call(&mut world, fixed("third", Epoch::JOIN));
+    assert_eq!(second, Err(GroupError::UnreleasedInstance));
+}
+
+#[test]
+fn what_a_static_member_was_giving_up_is_free_when_it_leaves_for_a_while() {
+    let mut world = World::new();
+    world.topics.put("t", 2);
+    let old = call(&mut world, fixed("old", Epoch::JOIN)).unwrap();
+    let b = call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
+    let told = call(
+        &mut world,
+        Heartbeat {
+            owned: None,
+            ..fixed("old", old.epoch)
+        },
+    )
+    .unwrap();
+    assert_eq!(owned(&told).len(), 1);
+    assert!(owned(&b).is_empty());
+    call(&mut world, fixed("old", Epoch::LEAVE_STATIC)).unwrap();
+    let gets = call(&mut world, beat("b", b.epoch, &[])).unwrap();
+    assert_eq!(owned(&gets).len(), 1);
+    let back = call(&mut world, fixed("new", Epoch::JOIN)).unwrap();
+    assert_eq!(owned(&back).len(), 1);
 }

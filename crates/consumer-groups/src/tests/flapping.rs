@@ -2,18 +2,35 @@
 
 use std::time::Duration;
 
+use rivven_core_types::TopicName;
+
 use super::rules::{beat, call, owned};
 use super::world::{World, group, member};
-use crate::{ClientInfo, Epoch, GroupPhase, Heartbeat, InstanceId, Request};
+use crate::{ClientInfo, Epoch, GroupError, GroupPhase, Heartbeat, InstanceId, Request};
 
 /// How often the client has left.
 const LIVES: u32 = 6;
 
-/// A heartbeat of the client that flaps, in a new life each time.
-fn flapping(life: u32, epoch: Epoch) -> Heartbeat {
+/// A heartbeat of a client that flaps, in a new life each time.
+fn of_client(name: &str, life: u32, epoch: Epoch) -> Heartbeat {
     Heartbeat {
-        instance: Some(InstanceId::new("flapping").unwrap()),
-        ..beat(&format!("f{life}"), epoch, &[])
+        instance: Some(InstanceId::new(name).unwrap()),
+        ..beat(&format!("{name}{life}"), epoch, &[])
+    }
+}
+
+fn flapping(life: u32, epoch: Epoch) -> Heartbeat {
+    of_client("f", life, epoch)
+}
+
+/// A client comes and goes again and again, while members `a` and `b` stay.
+fn flap(world: &mut World, name: &str, lives: u32) {
+    for life in 0..lives {
+        let joined = call(world, of_client(name, life, Epoch::JOIN)).unwrap();
+        assert!(joined.epoch.get() > 0);
+        settle(world, &["a", "b"]);
+        call(world, of_client(name, life, Epoch::LEAVE)).unwrap();
+        settle(world, &["a", "b"]);
     }
 }
 
@@ -22,13 +39,7 @@ fn flapped(world: &mut World) {
     world.topics.put("t", 6);
     call(world, beat("a", Epoch::JOIN, &[])).unwrap();
     call(world, beat("b", Epoch::JOIN, &[])).unwrap();
-    for life in 0..LIVES {
-        let joined = call(world, flapping(life, Epoch::JOIN)).unwrap();
-        assert!(joined.epoch.get() > 0);
-        settle(world, &["a", "b"]);
-        call(world, flapping(life, Epoch::LEAVE)).unwrap();
-        settle(world, &["a", "b"]);
-    }
+    flap(world, "f", LIVES);
 }
 
 fn known(world: &World, id: &str) -> (Epoch, usize) {
@@ -97,6 +108,63 @@ fn a_client_that_flaps_is_not_kept_waiting_where_nobody_else_reads() {
         assert_eq!(owned(&joined).len(), 6, "life {life}");
         call(&mut world, flapping(life, Epoch::LEAVE)).unwrap();
     }
+}
+
+/// Services that share a group's name read different topics.
+#[test]
+fn a_client_that_flaps_gets_at_once_what_nobody_else_wants() {
+    let mut world = World::new();
+    world.topics.put("t", 2);
+    world.topics.put("u", 3);
+    call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    for life in 0..5 {
+        let joins = Heartbeat {
+            topics: Some(vec![TopicName::new("u").unwrap()]),
+            ..flapping(life, Epoch::JOIN)
+        };
+        let joined = call(&mut world, joins).unwrap();
+        assert_eq!(owned(&joined).len(), 3, "life {life}");
+        call(&mut world, flapping(life, Epoch::LEAVE)).unwrap();
+    }
+}
+
+#[test]
+fn of_two_clients_that_flap_neither_waits_for_the_other() {
+    let mut world = World::new();
+    flapped(&mut world);
+    flap(&mut world, "f", LIVES);
+    // Half a minute for the one, two seconds for the other.
+    flap(&mut world, "o", 4);
+    for client in ["f", "o"] {
+        let joined = call(&mut world, of_client(client, LIVES, Epoch::JOIN)).unwrap();
+        assert_eq!(owned(&joined), []);
+    }
+    let (f, o) = (format!("f{LIVES}"), format!("o{LIVES}"));
+    settle(&mut world, &["a", "b", &f, &o]);
+    settle(&mut world, &["a", "b", &f, &o]);
+    assert_eq!([&f, &o].map(|id| known(&world, id).1), [0, 2]);
+}
+
+#[test]
+fn a_member_keeps_its_static_id() {
+    let mut world = World::new();
+    world.topics.put("t", 2);
+    call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let away = Heartbeat {
+        owned: None,
+        ..flapping(0, Epoch::LEAVE_STATIC)
+    };
+    call(&mut world, flapping(0, Epoch::JOIN)).unwrap();
+    call(&mut world, away).unwrap();
+    let takes = Heartbeat {
+        instance: flapping(0, Epoch::JOIN).instance,
+        ..beat("a", Epoch::JOIN, &[])
+    };
+    let refused = call(&mut world, takes).unwrap_err();
+    assert!(
+        matches!(refused, GroupError::InvalidRequest(_)),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -187,4 +255,31 @@ fn a_host_whose_members_are_restarted_together_is_not_one_that_flaps() {
         settle(&mut world, &["other", "a2"]);
         assert_eq!(known(&world, "a2").1, 5, "together: {together}");
     }
+}
+
+/// Killed each time, it never says that it leaves.
+#[test]
+fn a_client_that_dies_again_and_again_waits_too() {
+    let mut world = World::new();
+    world.topics.put("t", 6);
+    call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
+    for life in 0..LIVES {
+        let died = format!("f{life}");
+        let joined = call(&mut world, flapping(life, Epoch::JOIN)).unwrap();
+        assert!(joined.epoch.get() > 0);
+        let is_there = |world: &World| {
+            let state = world.state();
+            let consumer = state.group(&group("g")).unwrap().consumer().unwrap();
+            consumer.member(&member(&died)).is_some()
+        };
+        while is_there(&world) {
+            world.pass(Duration::from_secs(1));
+            settle(&mut world, &["a", "b"]);
+        }
+    }
+    let joined = call(&mut world, flapping(LIVES, Epoch::JOIN)).unwrap();
+    settle(&mut world, &["a", "b"]);
+    assert!(owned(&joined).is_empty());
+    assert_eq!([known(&world, "a").1, known(&world, "b").1], [3, 3]);
 }

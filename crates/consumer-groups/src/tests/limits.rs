@@ -10,7 +10,7 @@ use super::world::{World, group, member};
 use crate::{
     AssignError, Batch, ClientInfo, Committer, Epoch, GroupError, GroupId, Heartbeat, InstanceId,
     JoinRequest, MAX_GROUP_ID_BYTES, MAX_GROUP_MEMBERS, MAX_ID_BYTES, MAX_OFFSET_METADATA_BYTES,
-    MemberId, OffsetToCommit, Op, Request, Response,
+    MAX_QUEUED_OPS, MemberId, OffsetToCommit, Op, Request, Response,
 };
 
 fn join(id: &str) -> JoinRequest {
@@ -159,6 +159,18 @@ fn subscriptions_have_a_known_assignor_and_a_pattern_that_parses() {
         ..beat("a", Epoch::JOIN, &[])
     };
     assert!(call(&mut world, longest).is_ok());
+    // As RE2/J takes it, by which Java's clients check their patterns.
+    let quoted = Heartbeat {
+        group: group("quoted"),
+        topics: None,
+        pattern: Some(r"\Qt.\E[uv]".to_owned()),
+        ..beat("a", Epoch::JOIN, &[])
+    };
+    for name in ["t.u", "txu"] {
+        world.topics.put(name, 1);
+    }
+    let found = call(&mut world, quoted).unwrap().assignment;
+    assert_eq!(found.map(|partitions| partitions.len()), Some(1));
     let nothing = Heartbeat {
         topics: None,
         ..beat("a", Epoch::JOIN, &[])
@@ -186,7 +198,7 @@ fn classic_members_keep_to_the_limits_of_sessions_and_subscriptions() {
         assert_eq!(refused(&mut world, odd), range);
     }
     let long = JoinRequest {
-        protocols: vec![("range".to_owned(), Bytes::from(vec![0; 256 * 1024]))],
+        protocols: vec![("range".to_owned(), Bytes::from(vec![0; 1024 * 1024]))],
         ..join("a")
     };
     let outcome = refused(&mut world, long);
@@ -261,4 +273,110 @@ fn a_change_that_is_too_long_for_the_log_is_refused_before_it_gets_there() {
     };
     let at = rivven_core_types::UnixMillis(1);
     assert!(Batch::encode_ops(at, [&op]).is_err());
+}
+
+/// The log stands still, and clients go on committing: whoever speaks is alive all the same.
+#[test]
+fn members_stay_while_too_much_waits_for_the_log() {
+    let mut world = World::new();
+    let partition = PartitionId::new(world.topics.put("t", 1), 0);
+    let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let commit = || {
+        Request::Propose(Op::Commit {
+            group: group("g"),
+            by: Committer {
+                member: Some(member("a")),
+                instance: None,
+                epoch: a.epoch,
+            },
+            offsets: vec![OffsetToCommit {
+                partition,
+                offset: 1,
+                leader_epoch: -1,
+                metadata: "".into(),
+            }],
+        })
+    };
+    for _ in 0..MAX_QUEUED_OPS {
+        world.ask(commit());
+    }
+    let loading = GroupError::LoadInProgress;
+    let full = world.ask(commit());
+    assert_eq!(
+        world.replies.remove(&full),
+        Some(Response::Done(Err(loading.clone())))
+    );
+    let heartbeat = beat("a", a.epoch, &super::rules::owned(&a));
+    let unchanged = world.ask(Request::Heartbeat(Box::new(heartbeat.clone())));
+    let answer = world.replies.remove(&unchanged);
+    assert!(
+        matches!(answer, Some(Response::Heartbeat(Ok(_)))),
+        "{answer:?}"
+    );
+    // One that changes something must wait for its turn.
+    let changes = world.ask(Request::Heartbeat(Box::new(Heartbeat {
+        rebalance_timeout_ms: Some(7_000),
+        ..heartbeat
+    })));
+    assert_eq!(
+        world.replies.remove(&changes),
+        Some(Response::Heartbeat(Err(loading)))
+    );
+}
+
+#[test]
+fn an_id_that_was_handed_out_is_no_place_in_a_group_that_is_full_since() {
+    let mut world = World::new();
+    let asks = JoinRequest {
+        knows_member_id_required: true,
+        ..join("late")
+    };
+    assert_eq!(
+        refused(&mut world, asks),
+        GroupError::MemberIdRequired(member("late"))
+    );
+    for n in 0..MAX_GROUP_MEMBERS {
+        world.ask(Request::Join(join(&format!("m{n}"))));
+    }
+    let comes = JoinRequest {
+        member: Some(member("late")),
+        ..join("x")
+    };
+    assert_eq!(
+        refused(&mut world, comes),
+        GroupError::GroupMaxSize(MAX_GROUP_MEMBERS)
+    );
+}
+
+#[test]
+fn the_member_that_makes_a_round_too_long_is_refused_and_the_others_go_on() {
+    let mut world = World::new();
+    let long = |id: &str| JoinRequest {
+        protocols: vec![("range".to_owned(), Bytes::from(vec![0; 1_000_000]))],
+        ..join(id)
+    };
+    let fit = ["a", "b", "c", "d"];
+    let mut joins = fit.map(|id| world.ask(Request::Join(long(id))));
+    for small in ["x", "y"] {
+        // While a round is open, and after it.
+        assert!(matches!(
+            refused(&mut world, long("e")),
+            GroupError::TooLarge { .. }
+        ));
+        world.pass(Duration::from_secs(4));
+        assert!(matches!(
+            refused(&mut world, long("e")),
+            GroupError::TooLarge { .. }
+        ));
+        for ticket in joins {
+            super::classic::joined(&mut world, ticket);
+        }
+        world.ask(Request::Join(join(small)));
+        joins = fit.map(|id| {
+            world.ask(Request::Join(JoinRequest {
+                member: Some(member(id)),
+                ..long(id)
+            }))
+        });
+    }
 }

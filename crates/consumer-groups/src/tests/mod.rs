@@ -1,6 +1,7 @@
 mod assignors;
 mod classic;
 mod classic_model;
+mod comings;
 #[cfg(feature = "tokio")]
 mod driver;
 mod expiry;

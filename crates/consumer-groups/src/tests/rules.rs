@@ -424,6 +424,32 @@ fn offsets_of_nobodys_group_and_of_members_only() {
     assert_eq!(own, Some(Response::Done(Ok(()))));
 }
 
+/// KIP-1101.
+#[test]
+fn replicas_that_come_into_other_racks_take_their_readers_along() {
+    let mut world = World::new();
+    let topic = world.topics.put("t", 4);
+    world.topics.put_racks(topic, &["x", "x", "y", "y"]);
+    let targets = |world: &World| {
+        let state = world.state();
+        let consumer = state.group(&group("g")).unwrap().consumer().unwrap();
+        let targets = consumer.members().map(|m| m.target.iter());
+        targets
+            .map(|target| target.map(|p| p.index.get()).collect())
+            .collect::<Vec<Vec<u32>>>()
+    };
+    for (id, rack) in [("a", "x"), ("b", "y")] {
+        let rack = Some(rivven_core_types::RackId::new(rack).unwrap());
+        let joins = beat(id, Epoch::JOIN, &[]);
+        call(&mut world, Heartbeat { rack, ..joins }).unwrap();
+    }
+    world.pass(Duration::from_secs(1));
+    assert_eq!(targets(&world), [[0, 1], [2, 3]]);
+    world.topics.put_racks(topic, &["y", "x", "x", "y"]);
+    world.pass(Duration::from_secs(6));
+    assert_eq!(targets(&world), [[1, 2], [0, 3]]);
+}
+
 /// A Raft core that is built anew applies the log once more. Members that are gone meanwhile would join anew, and
 /// committed offsets that are gone would be read from the start.
 #[test]
@@ -466,4 +492,32 @@ fn arbitrary_bytes_are_neither_a_panic_nor_a_change() {
     }
     let nothing = Partitions::default();
     assert!(nothing.is_empty());
+}
+
+/// Its epoch does not change with a partition that another member has released.
+#[test]
+fn a_member_that_missed_a_released_partition_hears_of_it_before_it_has_to_give_it_up() {
+    misses_a_grant(|_| ());
+    misses_a_grant(World::fail_over);
+}
+
+fn misses_a_grant(meanwhile: fn(&mut World)) {
+    let mut world = World::new();
+    world.topics.put("t", 6);
+    let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let b = call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
+    let a = call(&mut world, beat("a", a.epoch, &owned(&a))).unwrap();
+    call(&mut world, beat("a", a.epoch, &owned(&a))).unwrap();
+    let unchanged = || Heartbeat {
+        owned: None,
+        ..beat("b", b.epoch, &[])
+    };
+    let lost = call(&mut world, unchanged()).unwrap();
+    assert_eq!((lost.epoch, owned(&lost).len()), (b.epoch, 3));
+    meanwhile(&mut world);
+    call(&mut world, beat("c", Epoch::JOIN, &[])).unwrap();
+    let again = call(&mut world, unchanged()).unwrap();
+    assert_eq!(owned(&again), owned(&lost));
+    let next = call(&mut world, unchanged()).unwrap();
+    assert_eq!(owned(&next).len(), 2, "once is enough");
 }

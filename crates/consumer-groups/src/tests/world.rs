@@ -20,13 +20,20 @@ const MAX_IN_FLIGHT: usize = 4;
 
 /// Topics that tests change at will.
 #[derive(Debug, Default)]
-pub(super) struct Topics(Mutex<(u64, BTreeMap<TopicName, TopicShape>)>);
+pub(super) struct Topics(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    version: u64,
+    topics: BTreeMap<TopicName, TopicShape>,
+    racks: BTreeMap<TopicId, Vec<Vec<RackId>>>,
+}
 
 impl Topics {
     pub(super) fn put(&self, name: &str, partitions: u32) -> TopicId {
         let name = TopicName::new(name).unwrap();
         let mut inner = self.0.lock().unwrap();
-        inner.0 += 1;
+        inner.version += 1;
         let mut bytes = [0; 16];
         for (to, from) in bytes.iter_mut().zip(name.as_str().bytes()) {
             *to = from;
@@ -37,27 +44,45 @@ impl Topics {
             name: name.clone(),
             partitions,
         };
-        inner.1.insert(name, shape);
+        inner.topics.insert(name, shape);
         id
+    }
+
+    pub(super) fn remove(&self, name: &str) {
+        let mut inner = self.0.lock().unwrap();
+        inner.version += 1;
+        inner.topics.remove(&TopicName::new(name).unwrap());
+    }
+
+    /// Puts the replica of each partition into a rack.
+    pub(super) fn put_racks(&self, topic: TopicId, racks: &[&str]) {
+        let mut inner = self.0.lock().unwrap();
+        inner.version += 1;
+        let racks = racks.iter().map(|rack| vec![RackId::new(*rack).unwrap()]);
+        inner.racks.insert(topic, racks.collect());
     }
 }
 
 impl TopicCatalog for Topics {
     fn version(&self) -> u64 {
-        self.0.lock().unwrap().0
+        self.0.lock().unwrap().version
     }
     fn by_name(&self, name: &TopicName) -> Option<TopicShape> {
-        self.0.lock().unwrap().1.get(name).cloned()
+        self.0.lock().unwrap().topics.get(name).cloned()
     }
     fn by_id(&self, id: TopicId) -> Option<TopicShape> {
         let inner = self.0.lock().unwrap();
-        inner.1.values().find(|topic| topic.id == id).cloned()
+        inner.topics.values().find(|topic| topic.id == id).cloned()
     }
     fn all(&self) -> Vec<TopicShape> {
-        self.0.lock().unwrap().1.values().cloned().collect()
+        self.0.lock().unwrap().topics.values().cloned().collect()
     }
-    fn racks(&self, _: TopicId) -> Vec<Vec<RackId>> {
-        Vec::new()
+    fn racks_version(&self) -> u64 {
+        self.version()
+    }
+    fn racks(&self, id: TopicId) -> Vec<Vec<RackId>> {
+        let inner = self.0.lock().unwrap();
+        inner.racks.get(&id).cloned().unwrap_or_default()
     }
 }
 

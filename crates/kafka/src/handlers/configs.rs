@@ -6,7 +6,7 @@ use kafka_protocol::messages::IncrementalAlterConfigsResponse;
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::metadata::TopicChange;
-use rivven_core_types::{BoxFuture, PartitionId, TopicName};
+use rivven_core_types::{BoxFuture, PartitionId, TopicId, TopicName};
 
 use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within};
 use crate::api::Call;
@@ -38,7 +38,8 @@ pub(super) fn start(
         for resource in &request.resources {
             *repeats.entry((resource.kind, &resource.name)).or_default() += 1;
         }
-        let cluster = context.broker.cluster();
+        // A topic that has just been made anew has another id.
+        let cluster = context.broker.latest_cluster();
         let under_way = context.broker.reassignments();
         let mut changes: Vec<BoxFuture<'static, Result<(), TopicFailure>>> = Vec::new();
         for resource in &request.resources {
@@ -47,7 +48,11 @@ pub(super) fn start(
             let topics = (&*cluster, &under_way);
             changes.push(match read(topics, resource, once, default_min_isr) {
                 Ok(_) if request.validate_only => Box::pin(async { Ok(()) }),
-                Ok((name, change)) => context.broker.alter_topic(name, change, DEFAULT_TIMEOUT),
+                Ok(((name, id), change)) => {
+                    context
+                        .broker
+                        .alter_topic(name, id, change, DEFAULT_TIMEOUT)
+                }
                 Err(failure) => Box::pin(async move { Err(failure) }),
             });
         }
@@ -82,7 +87,7 @@ fn read(
     resource: &AlterResource,
     once: bool,
     default_min_isr: u32,
-) -> Result<(TopicName, TopicChange), TopicFailure> {
+) -> Result<((TopicName, TopicId), TopicChange), TopicFailure> {
     if !once {
         let message = "the resource is named more than once in the request";
         return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
@@ -124,7 +129,7 @@ fn read(
         );
         return Err(TopicFailure::new(BrokerError::InvalidConfig, message));
     }
-    Ok((topic.name.clone(), change))
+    Ok(((topic.name.clone(), topic.id), change))
 }
 
 /// How many replicas a partition has, or is to have once its reassignment is done.

@@ -26,7 +26,8 @@ pub(super) fn start(
     let context = context.clone();
     Ok(Box::pin(async move {
         let timeout = bounded_timeout(request.timeout_ms);
-        let cluster = context.broker.cluster();
+        // A topic that has just been made anew has another id.
+        let cluster = context.broker.latest_cluster();
         let mut deletions: Vec<BoxFuture<'static, Result<(), Refused>>> = Vec::new();
         let mut named = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
@@ -37,8 +38,8 @@ pub(super) fn start(
             };
             named.push((name, id));
             deletions.push(match found {
-                Ok((name, _)) => {
-                    let deleted = context.broker.delete_topic(name, timeout);
+                Ok((name, id)) => {
+                    let deleted = context.broker.delete_topic(name, id, timeout);
                     Box::pin(async move { deleted.await.map_err(refused) })
                 }
                 Err(refused) => Box::pin(async move { Err(refused) }),

@@ -11,12 +11,13 @@ use rivven_core_types::{BatchError, BoxFuture, BrokerId, Compression, RecordBatc
 
 use super::list_offsets::partition_id;
 use super::{Answer, Context, Outcome, Pending, all_within, bounded_timeout};
+use crate::admission::Admission;
 use crate::api::Call;
 use crate::broker::{Acks, Produced};
 use crate::compression::{CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress};
 use crate::error::{BrokerError, CurrentLeader};
 use crate::frame::{EncodeError, Frame};
-use crate::requests::{ProducePartition, ProduceRequest};
+use crate::requests::ProduceRequest;
 use crate::snapshot::{BrokerInfo, ClusterSnapshot};
 use crate::wire::{DecodeError, Reader};
 
@@ -28,6 +29,10 @@ const FIRST_WITH_ZSTD: i16 = 7;
 const MAGIC_AT: usize = 16;
 /// The attribute bit that says that the broker stamps the records.
 const LOG_APPEND_TIME: u16 = 0x08;
+/// Most that is decompressed at a time where the partitions and the other connections are served, in bytes.
+const INLINE_PLAIN_BYTES: usize = 1024 * 1024;
+/// So many plain bytes count as one of the 128 operations after which tokio has a task give way.
+const PLAIN_BYTES_PER_OPERATION: usize = INLINE_PLAIN_BYTES / 128;
 
 /// Why one partition's records were not taken.
 #[derive(Debug, Clone)]
@@ -96,15 +101,8 @@ impl From<CompressionError> for Refusal {
 
 type Taken = Result<Produced, Refusal>;
 
-/// What a request may ask for.
-struct Limits {
-    version: i16,
-    /// How much may still be decompressed for it.
-    plain_bytes: usize,
-}
-
 /// Queues the appends before it returns: that is what keeps a connection's records in order.
-pub(super) fn start(
+pub(super) async fn start(
     context: &Context,
     call: Call,
     reader: &mut Reader,
@@ -113,20 +111,22 @@ pub(super) fn start(
     let timeout = bounded_timeout(request.timeout_ms);
     let cluster = context.broker.cluster();
     let acks = check_request(&request);
-    let mut limits = Limits {
-        version: call.version,
-        plain_bytes: MAX_PLAIN_REQUEST_BYTES,
-    };
+    let mut plain_left = MAX_PLAIN_REQUEST_BYTES;
     let mut queued: Vec<BoxFuture<'static, Taken>> = Vec::new();
     let mut shape = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut indexes = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             indexes.push(partition.index);
-            let checked = acks.clone().and_then(|acks| {
-                check_partition(&cluster, &topic.name, partition, acks, &mut limits)
-            });
-            queued.push(match checked {
+            let checked = async {
+                let acks = acks.clone()?;
+                let id = partition_id(&cluster, &topic.name, partition.index);
+                let id = id.ok_or(BrokerError::UnknownPartition)?;
+                let batch = check_batch(partition.records.unwrap_or_default(), call.version)?;
+                check_records(&batch, &mut plain_left, &context.admission).await?;
+                Ok((id, batch, acks))
+            };
+            queued.push(match checked.await {
                 Ok((id, batch, acks)) => {
                     let appended = context.broker.produce(id, batch, acks, timeout);
                     Box::pin(async move { appended.await.map_err(Refusal::from) })
@@ -178,22 +178,9 @@ fn check_request(request: &ProduceRequest) -> Result<Acks, Refusal> {
     }
 }
 
-fn check_partition(
-    cluster: &ClusterSnapshot,
-    topic: &str,
-    partition: ProducePartition,
-    acks: Acks,
-    limits: &mut Limits,
-) -> Result<(rivven_core_types::PartitionId, RecordBatch, Acks), Refusal> {
-    let id = partition_id(cluster, topic, partition.index)
-        .ok_or_else(|| Refusal::from(BrokerError::UnknownPartition))?;
-    let batch = check_batch(partition.records.unwrap_or_default(), limits)?;
-    Ok((id, batch, acks))
-}
-
 /// From version 3 a partition's records are exactly one batch of magic 2. What the batch says of
 /// itself is checked here, so that no lie reaches a log.
-fn check_batch(mut records: Bytes, limits: &mut Limits) -> Result<RecordBatch, Refusal> {
+fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal> {
     let invalid = |message| Refusal::new(Kafka::InvalidRecord, message);
     if records.is_empty() {
         return Err(invalid("no record batch"));
@@ -210,7 +197,7 @@ fn check_batch(mut records: Bytes, limits: &mut Limits) -> Result<RecordBatch, R
         return Err(invalid("more than one record batch in a partition"));
     }
     let header = batch.header();
-    if header.compression() == Compression::Zstd && limits.version < FIRST_WITH_ZSTD {
+    if header.compression() == Compression::Zstd && version < FIRST_WITH_ZSTD {
         return Err(Refusal::new(
             Kafka::UnsupportedCompressionType,
             "zstd needs version 7 of produce requests",
@@ -234,15 +221,45 @@ fn check_batch(mut records: Bytes, limits: &mut Limits) -> Result<RecordBatch, R
     if header.producer_id >= 0 && (header.producer_epoch < 0 || header.base_sequence < 0) {
         return Err(invalid("an idempotent batch without epoch or sequence"));
     }
-    if header.compression() == Compression::None {
-        batch.records().verify()?;
-    } else {
-        let most = MAX_PLAIN_BYTES.min(limits.plain_bytes);
-        let plain = decompress(&batch, most);
-        limits.plain_bytes -= plain.as_ref().map_or(most, Vec::len);
-        batch.records_of(&plain?).verify()?;
-    }
     Ok(batch)
+}
+
+/// Checks that the records are what their batch says; what is decompressed for that is taken from `plain_left`.
+/// A few bytes of a request may stand for many megabytes, which nobody else is to wait for.
+async fn check_records(
+    batch: &RecordBatch,
+    plain_left: &mut usize,
+    admission: &Admission,
+) -> Result<(), Refusal> {
+    if batch.header().compression() == Compression::None {
+        return Ok(batch.records().verify()?);
+    }
+    let most = MAX_PLAIN_BYTES.min(*plain_left);
+    let mut checked = check_plain(batch, most.min(INLINE_PLAIN_BYTES));
+    if matches!(checked, Err(CompressionError::TooLong(tried)) if tried < most) {
+        let (batch, turn) = (batch.clone(), admission.decompressor().await);
+        let aside = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            check_plain(&batch, most)
+        });
+        checked = aside.await.map_err(|_| BrokerError::Unavailable)?;
+    }
+    let plain_bytes = checked.as_ref().map_or(most, |(length, _)| *length);
+    *plain_left -= plain_bytes;
+    for _ in 0..=plain_bytes.min(INLINE_PLAIN_BYTES) / PLAIN_BYTES_PER_OPERATION {
+        tokio::task::coop::consume_budget().await;
+    }
+    let (_, verdict) = checked?;
+    Ok(verdict?)
+}
+
+/// The length of the plain records, and whether they are what their batch says.
+fn check_plain(
+    batch: &RecordBatch,
+    most: usize,
+) -> Result<(usize, Result<(), BatchError>), CompressionError> {
+    let plain = decompress(batch, most)?;
+    Ok((plain.len(), batch.records_of(&plain).verify()))
 }
 
 fn respond(

@@ -1,5 +1,7 @@
 //! Requests of consumer group members and of the tools that look after groups.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
@@ -261,7 +263,7 @@ pub(crate) struct OffsetFetchRequest {
 
 impl OffsetFetchRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Decoded<Self> {
-        let groups = if version <= 7 {
+        let mut groups = if version <= 7 {
             let group = reader.string("group id")?;
             vec![(group, named_partitions(reader)?)]
         } else {
@@ -280,6 +282,16 @@ impl OffsetFetchRequest {
             reader.bool("require stable")?;
         }
         end(reader)?;
+        // Each offset is answered once, however often it is asked for: a few bytes of a request stand for
+        // kilobytes of metadata, or for all offsets of a group.
+        let (mut whole, mut single) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<_>>::new());
+        groups.retain(|(group, topics)| topics.is_some() || whole.insert(group.clone()));
+        for (group, topics) in &mut groups {
+            for (topic, partitions) in topics.iter_mut().flatten() {
+                let asked = single.entry((group.clone(), topic.clone())).or_default();
+                partitions.retain(|partition| asked.insert(*partition));
+            }
+        }
         Ok(Self { groups })
     }
 }
@@ -332,7 +344,10 @@ pub(crate) struct GroupIdsRequest {
 impl GroupIdsRequest {
     /// `authorized`: whether the version asks for authorized operations too.
     pub(crate) fn decode(reader: &mut Reader, authorized: bool) -> Decoded<Self> {
-        let groups = reader.array("groups", MAX_GROUPS, 1, |r| r.string("group id"))?;
+        let mut groups = reader.array("groups", MAX_GROUPS, 1, |r| r.string("group id"))?;
+        // Each is answered once: the description of one may have megabytes.
+        let mut named = BTreeSet::new();
+        groups.retain(|group| named.insert(group.clone()));
         if authorized {
             reader.bool("include authorized operations")?;
         }

@@ -169,7 +169,20 @@ async fn a_decompression_bomb_is_cut_off_at_its_bound() {
     assert_eq!(code(9, with_payload(&many(), ZSTD, &once)).await, 10);
 }
 
-/// They are looked into without a pause in which others get their turn.
+/// On one thread, as on a node with two cores: one long batch, and many short ones.
+#[tokio::test]
+async fn others_are_served_while_records_are_decompressed() {
+    for (batches, plain_bytes) in [(1, 8 << 20), (32, 256 << 10)] {
+        let bomb = with_payload(&many(), ZSTD, &zstd(&vec![0; plain_bytes]));
+        let mut request = produce_to(TOPIC, 0, bomb, -1);
+        let partitions = &mut request.topic_data[0].partition_data;
+        partitions.resize(batches, partitions[0].clone());
+        let other = tokio::spawn(async {});
+        call(&FakeBroker::new(), 9, &request).await;
+        assert!(other.is_finished(), "{batches} of {plain_bytes} bytes");
+    }
+}
+
 #[tokio::test]
 async fn many_bombs_in_one_request_share_its_bound() {
     let bomb = with_payload(&many(), ZSTD, &zstd(&vec![0; MAX_PLAIN_BYTES]));

@@ -381,6 +381,7 @@ impl Broker for Arc<FakeBroker> {
     fn delete_topic(
         &self,
         name: TopicName,
+        _id: TopicId,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
         self.asked(format!("delete {name}"))
@@ -389,6 +390,7 @@ impl Broker for Arc<FakeBroker> {
     fn alter_topic(
         &self,
         name: TopicName,
+        _id: TopicId,
         change: TopicChange,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
@@ -529,7 +531,7 @@ pub(crate) fn open(frame: &Bytes) -> (Call, Bytes) {
 /// What the handlers answer to a request of a client.
 pub(crate) async fn answer<M: Request>(broker: &Arc<FakeBroker>, version: i16, m: &M) -> Answer {
     let (call, rest) = open(&encode(version, 42, m));
-    let pending = handlers::start(&context(broker), call, rest).unwrap();
+    let pending = handlers::start(&context(broker), call, rest).await.unwrap();
     pending.await.unwrap()
 }
 

@@ -21,13 +21,15 @@ use crate::requests::{
 };
 use crate::wire::Reader;
 
-/// Refuses groups called `bad`, and answers all others as if everything went well.
+/// Refuses groups called `bad`, has no time for those called `loading`, and answers all others as if everything went
+/// well.
 pub(super) struct FakeGroups {
     /// Why they cannot be read, if they cannot.
     pub(super) unread: Option<GroupError>,
 }
 
 const BAD: &str = "bad";
+const LOADING: &str = "loading";
 
 impl GroupBroker for FakeGroups {
     fn coordinator(&self) -> BoxFuture<'static, Option<BrokerId>> {
@@ -63,6 +65,9 @@ impl GroupBroker for FakeGroups {
             }
             Request::Join(_) => Response::Joined(Ok(joined)),
             Request::Sync(s) if s.group.as_str() == BAD => Response::Synced(Err(unknown)),
+            Request::Sync(s) if s.group.as_str() == LOADING => {
+                Response::Synced(Err(GroupError::LoadInProgress))
+            }
             Request::Sync(_) => Response::Synced(Ok(synced)),
             Request::Leave(l) if l.group.as_str() == BAD => Response::Left(Err(unknown)),
             Request::Leave(l) => Response::Left(Ok(vec![Ok(()); l.members.len()])),
@@ -138,7 +143,8 @@ async fn joining_and_syncing() {
         let assignment = kp::sync_group_request::SyncGroupRequestAssignment::default()
             .with_member_id(text("m"))
             .with_assignment(Bytes::from_static(b"x"));
-        for (group, code) in [("g", 0), (BAD, 25)] {
+        // Java's consumer throws "loading" out of `poll` here, and rejoins when it hears of a rebalance.
+        for (group, code) in [("g", 0), (BAD, 25), (LOADING, 27)] {
             let sent = kp::SyncGroupRequest::default()
                 .with_group_id(text(group).into())
                 .with_generation_id(3)
@@ -189,6 +195,8 @@ async fn staying_and_leaving() {
                 .with_member_id(text("m"))
                 .with_member_epoch(4)
                 .with_rebalance_timeout_ms(-1)
+                // No broker can be in such a rack, which is no reason to end the client.
+                .with_rack_id(Some(text("/dc1/r2")))
                 .with_topic_partitions(Some(vec![owned]));
             let got =
                 ConsumerHeartbeatRequest::decode(&mut reader(version, &sent), version).unwrap();
@@ -340,4 +348,19 @@ async fn what_tools_ask() {
     }
     let sent = kp::OffsetDeleteRequest::default().with_group_id(text("g").into());
     assert_eq!(call(&FakeBroker::new(), 0, &sent).await.error_code, 69);
+}
+
+/// Forty kilobytes asked for all offsets of a group ten thousand times.
+#[tokio::test]
+async fn what_is_asked_for_again_and_again_is_answered_once() {
+    let broker = FakeBroker::new();
+    let mut request = offset_fetch(8);
+    request.groups[0].topics.as_mut().unwrap()[0].partition_indexes = vec![0, 1, 0, 0, 1];
+    let all = request.groups[0].clone().with_topics(None);
+    request.groups.extend(vec![all; 9_999]);
+    let answer = call(&broker, 8, &request).await;
+    assert_eq!(answer.groups.len(), 2);
+    assert_eq!(answer.groups[0].topics[0].partitions.len(), 2);
+    let request = kp::DescribeGroupsRequest::default().with_groups(vec![text("g").into(); 10_000]);
+    assert_eq!(call(&broker, 5, &request).await.groups.len(), 1);
 }

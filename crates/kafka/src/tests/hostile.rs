@@ -17,7 +17,9 @@ fn decode(api: ApiKey, version: i16, rest: Bytes) -> Result<(), DecodeError> {
         correlation: 1,
     };
     let context = context(&FakeBroker::new());
-    handlers::start(&context, call, rest).map(drop)
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    let started = handlers::start(&context, call, rest);
+    runtime.unwrap().block_on(started).map(drop)
 }
 
 fn all() -> impl Iterator<Item = (ApiKey, i16)> {

@@ -162,16 +162,25 @@ async fn pipelined_requests_are_appended_in_order_and_answered_in_order() {
 
 #[tokio::test]
 async fn requests_in_flight_are_bounded() {
+    three_are_in_flight(3, "v").await;
+}
+
+#[tokio::test]
+async fn a_long_request_takes_more_places_than_a_short_one() {
+    three_are_in_flight(7, &"v".repeat(130 * 1024)).await;
+}
+
+async fn three_are_in_flight(max_in_flight: usize, value: &str) {
     let config = KafkaConfig {
-        max_in_flight: 3,
+        max_in_flight,
         shutdown_grace: Duration::from_millis(50),
         ..KafkaConfig::default()
     };
     let (broker, server) = serve(config).await;
     broker.never_answer();
     let mut client = Client::connect(&server).await;
-    for correlation in 0..10 {
-        client.send(9, correlation, &produce("v", -1)).await;
+    for correlation in 0..4 {
+        client.send(9, correlation, &produce(value, -1)).await;
     }
     broker.appended(3).await;
     // A second connection is served meanwhile; by then the first would have read on.

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use rivven_cluster::consumer_groups::GroupPhase;
 use rivven_cluster::types::{Address, TopicName};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -156,6 +157,15 @@ struct Options {
     words: Vec<String>,
 }
 
+/// A state as Kafka spells it. One that does not exist would list nothing, as if there were no group.
+fn state(text: &str) -> Result<String, String> {
+    let names = GroupPhase::ALL.map(GroupPhase::name);
+    match names.iter().find(|name| name.eq_ignore_ascii_case(text)) {
+        Some(name) => Ok((*name).to_owned()),
+        None => Err(format!("--state {text}: there are {}", names.join(", "))),
+    }
+}
+
 fn number(key: &str, text: &str) -> Result<i64, String> {
     text.parse()
         .map_err(|_| format!("{key} {text:?} is no number"))
@@ -251,7 +261,7 @@ impl Options {
         let value = value.ok_or_else(|| format!("{key} needs a value"))?;
         match key {
             "--bootstrap" => self.endpoint = Some(Endpoint::Bootstrap(addresses(&value)?)),
-            "--state" => self.states.push(value),
+            "--state" => self.states.push(state(&value)?),
             "--topic" => self.topics.push(topic(&value)?),
             "--to-offset" => self.to.push(ResetTo::Offset(number(key, &value)?)),
             "--to-datetime" => self.to.push(ResetTo::Time(datetime(&value)?)),
@@ -353,8 +363,17 @@ pub(super) fn parse(
     }))
 }
 
-/// Runs a command; the answer is text for standard output.
-pub fn run(command: &GroupCommand) -> Result<String, String> {
+/// What came of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    /// For standard output.
+    pub text: String,
+    /// Why a part of it was not done.
+    pub refused: Option<String>,
+}
+
+/// Runs a command.
+pub fn run(command: &GroupCommand) -> Result<Outcome, String> {
     let bootstrap = match &command.endpoint {
         Endpoint::Bootstrap(addresses) => addresses.clone(),
         Endpoint::Config(path) => {
@@ -381,7 +400,7 @@ mod tests {
     #[test]
     fn commands_are_understood() {
         let states = vec!["Stable".to_owned()];
-        assert_eq!(action("list --state Stable"), Action::List { states });
+        assert_eq!(action("list --state stable"), Action::List { states });
         let groups = vec!["a".to_owned(), "b".to_owned()];
         assert_eq!(action("describe a b"), Action::Describe { groups });
         let reset = action("reset g --topic t:0,2 --topic u --shift-by -5 --execute");
@@ -427,6 +446,7 @@ mod tests {
             ("list --bootstrap", "value"),
             ("list --wat x --bootstrap h:1", "--wat"),
             ("list --execute --bootstrap h:1", "--execute"),
+            ("list --state Stabel --bootstrap h:1", "Reconciling"),
             ("describe --bootstrap h:1", "name"),
             ("describe g --topic t --bootstrap h:1", "--topic"),
             ("reset g --bootstrap h:1", "--to-earliest"),

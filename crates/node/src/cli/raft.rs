@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rivven_cluster::raft::RaftStoreError;
 use rivven_cluster::raft::offline::{self, LogPosition, StoreReport};
 use rivven_cluster::types::{OsVfs, RaftGroupId, Vfs};
 
@@ -23,11 +24,11 @@ Options:
   --data-dir DIR  The node's data directory
   --config FILE   Take it from the node's configuration
   --group N       The Raft group (default 0, the metadata)
-  --json          inspect, verify: print JSON
+  --json          Print JSON; dump: one object in each line
   --yes           force-single: really do it
 
 All but force-single read alone. Exit status: 0 sound or done, 1 cannot look or refused, 2 wrong usage,
-3 the store contradicts itself.
+3 the store is damaged or contradicts itself.
 ";
 
 /// What to do.
@@ -139,7 +140,10 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
     };
     match command.action {
         Action::Inspect | Action::Verify => {
-            let report = offline::inspect(&vfs, &dir, command.group).map_err(|e| e.to_string())?;
+            let report = match offline::inspect(&vfs, &dir, command.group) {
+                Ok(report) => report,
+                Err(error) => return damage(&error, command.json),
+            };
             let text = match (command.json, command.action) {
                 (true, _) => json(&report),
                 (false, Action::Verify) => problems(&report),
@@ -151,15 +155,27 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
         Action::Dump => {
             let mut text = String::new();
             let told = offline::dump(&vfs, &dir, command.group, |entry| {
-                let (at, kind) = (position(Some(entry.at)), entry.kind);
-                // Writing to a String cannot fail.
-                writeln!(text, "{at} {kind} {}", entry.bytes).unwrap_or_default();
+                let (at, kind, bytes) = (entry.at, entry.kind, entry.bytes);
+                let line = if command.json {
+                    let at = json_position(Some(at));
+                    format!("{{\"at\":{at},\"kind\":\"{kind}\",\"bytes\":{bytes}}}\n")
+                } else {
+                    format!("{} {kind} {bytes}\n", position(Some(at)))
+                };
+                text.push_str(&line);
             });
-            told.map_err(|e| e.to_string()).map(|()| sound(text))
+            match told {
+                Ok(()) => Ok(sound(text)),
+                Err(error) => damage(&error, command.json),
+            }
         }
         Action::ForceSingle => {
             let done = offline::force_single(&vfs, &dir, command.group);
             let at = done.map_err(|e| e.to_string())?;
+            if command.json {
+                let at = json_position(Some(at));
+                return Ok(sound(format!("{{\"only_voter_from\":{at}}}\n")));
+            }
             let at = position(Some(at));
             Ok(sound(format!(
                 "this node is the only voter from entry {at} on; never start another former member \
@@ -167,6 +183,23 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
             )))
         }
     }
+}
+
+/// Damage is what these commands look for; whatever else keeps them from looking is an error.
+fn damage(error: &RaftStoreError, json: bool) -> Result<Outcome, String> {
+    let found = error.to_string();
+    if !matches!(error, RaftStoreError::Corrupt { .. }) {
+        return Err(found);
+    }
+    let text = if json {
+        format!("{{\"problems\":[{}]}}\n", quoted(&found))
+    } else {
+        found + "\n"
+    };
+    Ok(Outcome {
+        text,
+        is_sound: false,
+    })
 }
 
 fn position(at: Option<LogPosition>) -> String {
@@ -256,14 +289,15 @@ fn quoted(text: &str) -> String {
     out
 }
 
+fn json_position(at: Option<LogPosition>) -> String {
+    at.map_or_else(
+        || "null".to_owned(),
+        |at| format!("{{\"term\":{},\"index\":{}}}", at.term, at.index),
+    )
+}
+
 fn json(report: &StoreReport) -> String {
     let list = |items: Vec<String>| format!("[{}]", items.join(","));
-    let at = |at: Option<LogPosition>| {
-        at.map_or_else(
-            || "null".to_owned(),
-            |at| format!("{{\"term\":{},\"index\":{}}}", at.term, at.index),
-        )
-    };
     let names = |members: &[rivven_cluster::raft::Member]| {
         list(members.iter().map(|m| quoted(m.name.as_str())).collect())
     };
@@ -280,9 +314,9 @@ fn json(report: &StoreReport) -> String {
         report.group,
         report.entries,
         report.first,
-        at(report.last),
-        at(report.committed),
-        at(report.purged),
+        json_position(report.last),
+        json_position(report.committed),
+        json_position(report.purged),
         report.database_bytes,
         names(&report.voters),
         names(&report.learners),
@@ -318,6 +352,15 @@ mod tests {
             let error = parsed(line).unwrap_err();
             assert!(error.contains(word), "{line}: {error}");
         }
+        let path = PathBuf::from("/d/log.redb");
+        let corrupt = RaftStoreError::Corrupt {
+            path: path.clone(),
+            what: "vote".to_owned(),
+            reason: "gone".to_owned(),
+        };
+        let found = damage(&corrupt, true).unwrap();
+        assert!(!found.is_sound && found.text.starts_with("{\"problems\":["));
+        assert!(damage(&RaftStoreError::AlreadyOpen { path }, true).is_err());
         assert_eq!(quoted("a\"b\\c\n"), "\"a\\\"b\\\\c\\u000a\"");
     }
 }

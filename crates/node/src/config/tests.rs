@@ -2,6 +2,7 @@ use super::*;
 use rivven_cluster::consumer_groups::GroupConfig;
 use rivven_cluster::coordinator::ClusterMode;
 use rivven_cluster::placement::Limits;
+use rivven_cluster::transport::TransportLimits;
 use rivven_cluster::{PlacementConfig, PlacementStrategy};
 use std::time::Duration;
 
@@ -180,6 +181,11 @@ fn every_complaint_names_line_and_key() {
         text.contains(":23:") && text.contains("election_timeout"),
         "{text}"
     );
+    let slow = format!("{SEED}{REST}").replace("max_ms: 300", "max_ms: 5000");
+    let session = parsed(&slow).unwrap().coordinator.session;
+    assert_eq!(session.timeout, Duration::from_secs(10));
+    let short = "  session: { timeout_ms: 9999 }\n";
+    assert!(complaint(&format!("{slow}{short}")).contains("cluster.session.timeout_ms"));
     let text = complaint("cluster: { node_id: 'a b' }");
     assert!(
         text.contains("cluster.node_id") && text.contains("' '"),
@@ -391,4 +397,12 @@ fn replication_has_no_rate_unless_one_is_given() {
     assert_eq!(config.follower_throttled_bytes_per_second, Some(2048));
     let text = rated(10).unwrap_err().to_string();
     assert!(text.contains("leader_throttled_bytes_per_second"), "{text}");
+}
+
+/// After links were gone for long, a broker that still waited to dial the controller lost its session.
+#[test]
+fn a_controller_that_is_reachable_again_is_dialled_within_a_session() {
+    let limits = TransportLimits::default();
+    let options = parsed("cluster: { node_id: a, mode: standalone }").unwrap();
+    assert!(limits.connect_timeout + limits.backoff_max <= options.coordinator.session.timeout);
 }

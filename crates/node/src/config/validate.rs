@@ -216,17 +216,19 @@ pub(super) fn validate(file: model::File, path: &Path) -> Result<NodeOptions, Co
         .data_dir
         .map_or_else(|| DEFAULT_DATA_DIR.into(), |d| d.value);
     let kafka = clients(&place, cluster.clients)?;
+    let raft = raft(&place, cluster.raft)?;
     let coordinator = CoordinatorConfig {
         node,
         mode,
         data_dir: relative_to(path, &data_dir),
         members,
-        raft: raft(&place, cluster.raft)?,
         swim: swim(&place, cluster.swim, swim_security)?,
         max_open_log_files: open_files(&place, cluster.replication.max_open_log_files.clone())?,
+        log_journal_bytes: None,
         replication: replication(&place, cluster.replication)?,
         groups: groups(&place, cluster.groups)?,
-        session: session(&place, cluster.session)?,
+        session: session(&place, cluster.session, raft.election_timeout_max_ms)?,
+        raft,
         topic_defaults: topic_defaults(&place, cluster.topic_defaults)?,
         move_limits: move_limits(&place, &cluster.placement)?,
         placement: placement(&place, cluster.placement)?,
@@ -510,7 +512,11 @@ fn replication(
     })
 }
 
-fn session(place: &Place<'_>, session: model::Session) -> Result<SessionConfig, ConfigError> {
+fn session(
+    place: &Place<'_>,
+    session: model::Session,
+    election_timeout: u64,
+) -> Result<SessionConfig, ConfigError> {
     let default = SessionConfig::default();
     let heartbeat = place.in_range(
         session.heartbeat_interval_ms,
@@ -518,13 +524,17 @@ fn session(place: &Place<'_>, session: model::Session) -> Result<SessionConfig, 
         10..=60_000,
         u64::try_from(default.heartbeat_interval.as_millis()).unwrap_or(u64::MAX),
     )?;
+    // A controller that is cut off has to notice before it holds the others for silent.
+    let shortest = heartbeat
+        .saturating_mul(3)
+        .max(election_timeout.saturating_mul(2));
     let timeout = place.in_range(
         session.timeout_ms,
         "cluster.session.timeout_ms",
-        heartbeat.saturating_mul(3)..=600_000,
+        shortest..=600_000,
         u64::try_from(default.timeout.as_millis())
             .unwrap_or(u64::MAX)
-            .max(heartbeat * 3),
+            .max(shortest),
     )?;
     Ok(SessionConfig {
         timeout: Duration::from_millis(timeout),

@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::client::{Client, GroupCommandError, Result, check, text};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
+use crate::cli::group::Outcome;
 
 const CONSUMER_DESCRIBE_VERSION: i16 = 1;
 const CLASSIC_DESCRIBE_VERSION: i16 = 5;
@@ -118,19 +119,42 @@ impl Row for PartitionRow {
 struct Report {
     #[serde(flatten)]
     group: Described,
-    /// Of all partitions with a committed offset.
-    lag: i64,
+    /// Of all partitions of which it is known; none if it is known of none.
+    lag: Option<i64>,
+    /// Of how many partitions it is not: nothing is committed, or no leader answers.
+    lag_unknown: usize,
     partitions: Vec<PartitionRow>,
 }
 
-pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<String> {
-    let mut reports = Vec::new();
+/// Describes those that there are, and says which are not.
+pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<Outcome> {
+    let (mut reports, mut missing) = (Vec::new(), Vec::new());
     for group in groups {
-        reports.push(report(client, group)?);
+        match report(client, group) {
+            Ok(report) => reports.push(report),
+            // A name that cannot be one, such as an empty variable, is no reason to keep silent on the others.
+            Err(error) if is_of_group(&error) => missing.push(error.to_string()),
+            Err(error) => return Err(error),
+        }
     }
-    if json {
-        return output::json(&reports);
+    let refused = (!missing.is_empty()).then(|| missing.join("; "));
+    let text = match json {
+        true => output::json(&reports)?,
+        false => tell(&reports),
+    };
+    Ok(Outcome { text, refused })
+}
+
+/// Whether another group may still be described.
+fn is_of_group(error: &GroupCommandError) -> bool {
+    match error {
+        GroupCommandError::Failed(_) => true,
+        GroupCommandError::Refused { code, .. } => *code == ResponseError::InvalidGroupId.code(),
+        GroupCommandError::Unreachable { .. } => false,
     }
+}
+
+fn tell(reports: &[Report]) -> String {
     let mut said = String::new();
     for (at, report) in reports.iter().enumerate() {
         let group = &report.group;
@@ -142,14 +166,18 @@ pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<
         // Writing to a String cannot fail.
         writeln!(
             said,
-            "{}GROUP {}: {} ({}{}{assignor}), {} members, lag {}",
+            "{}GROUP {}: {} ({}{}{assignor}), {} members, lag {}{}",
             if at == 0 { "" } else { "\n" },
             output::or_dash(&group.group),
             group.state,
             group.kind,
             epoch.unwrap_or_default(),
             group.members.len(),
-            report.lag,
+            output::number(report.lag),
+            match report.lag_unknown {
+                0 => String::new(),
+                n => format!(" and {n} partitions unknown"),
+            },
         )
         .unwrap_or_default();
         if !group.members.is_empty() {
@@ -161,7 +189,7 @@ pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<
             said.push_str(&render(&report.partitions));
         }
     }
-    Ok(said)
+    said
 }
 
 fn report(client: &mut Client, name: &str) -> Result<Report> {
@@ -179,6 +207,13 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     let leaders = Leaders::of(client, &topics)?;
     let ends = leaders.list_offsets(client, &all, LATEST)?;
     let starts = leaders.list_offsets(client, &all, EARLIEST)?;
+    // What retention has deleted is not waiting any more.
+    let unread = committed.iter().filter_map(|(at, done)| {
+        let offset = |offsets: &BTreeMap<_, Option<i64>>| offsets.get(at).copied().flatten();
+        let next = offset(&starts).unwrap_or(0).max(*done);
+        (offset(&ends)? > *done).then(|| (at.clone(), next))
+    });
+    let times = leaders.times_at(client, &unread.collect())?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
     let mut partitions = Vec::new();
@@ -188,15 +223,11 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
         let lag = done
             .zip(end)
             .map(|(done, end)| end.saturating_sub(done).max(0));
-        let time_lag_ms = match (lag, done) {
-            (Some(0), _) => Some(0),
-            (Some(_), Some(done)) => {
-                // What retention has deleted is not waiting any more.
-                let start = starts.get(&at).copied().flatten().unwrap_or(0);
-                let since = leaders.time_at(client, &at, done.max(start))?;
-                since.map(|since| now.saturating_sub(since).max(0))
-            }
-            _ => None,
+        let time_lag_ms = match lag {
+            Some(0) => Some(0),
+            _ => times
+                .get(&at)
+                .map(|since| now.saturating_sub(*since).max(0)),
         };
         partitions.push(PartitionRow {
             committed: done,
@@ -208,8 +239,10 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
             partition: at.1,
         });
     }
+    let known: Vec<i64> = partitions.iter().filter_map(|p| p.lag).collect();
     Ok(Report {
-        lag: partitions.iter().filter_map(|p| p.lag).sum(),
+        lag: (partitions.is_empty() || !known.is_empty()).then(|| known.iter().sum()),
+        lag_unknown: partitions.len() - known.len(),
         group,
         partitions,
     })

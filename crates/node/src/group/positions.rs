@@ -18,6 +18,11 @@ const FETCH_VERSION: i16 = 11;
 /// Who asks as a client and not as a replica.
 const CLIENT: i32 = -1;
 
+/// Most partitions of which the first batch is asked for at once: 4 MiB of short ones.
+const FETCHED_AT_ONCE: usize = 128;
+/// What clients send as one batch unless told otherwise is no longer.
+const SHORT_BATCH_BYTES: i32 = 32 << 10;
+
 /// A topic's name and a partition's index.
 pub(super) type TopicPartition = (String, i32);
 
@@ -79,6 +84,22 @@ impl Leaders {
         Ok(Self(leaders))
     }
 
+    /// The partitions by the node that leads them; those that nobody leads are left out.
+    fn by_leader<'a>(
+        &self,
+        partitions: impl Iterator<Item = &'a TopicPartition>,
+    ) -> Vec<(Address, Vec<&'a TopicPartition>)> {
+        let mut led: BTreeMap<String, (Address, Vec<&TopicPartition>)> = BTreeMap::new();
+        for at in partitions {
+            if let Some(leader) = self.0.get(at).cloned().flatten() {
+                let of_leader = led.entry(leader.to_string());
+                let (_, all) = of_leader.or_insert_with(|| (leader, Vec::new()));
+                all.push(at);
+            }
+        }
+        led.into_values().collect()
+    }
+
     /// The offsets at a time or a special one, of the partitions whose leader answers. `None`: no record
     /// is so late.
     pub(super) fn list_offsets(
@@ -87,29 +108,18 @@ impl Leaders {
         partitions: &BTreeSet<TopicPartition>,
         time: i64,
     ) -> Result<BTreeMap<TopicPartition, Option<i64>>> {
-        let mut asked: BTreeMap<String, (Address, BTreeMap<String, Vec<i32>>)> = BTreeMap::new();
-        for (topic, index) in partitions {
-            let at = (topic.clone(), *index);
-            let Some(leader) = self.0.get(&at).cloned().flatten() else {
-                continue;
-            };
-            let (_, topics) = asked
-                .entry(leader.to_string())
-                .or_insert_with(|| (leader, BTreeMap::new()));
-            topics.entry(topic.clone()).or_default().push(*index);
-        }
         let mut offsets = BTreeMap::new();
-        for (leader, topics) in asked.into_values() {
-            let topics = topics.into_iter().map(|(name, indexes)| {
-                let one = |index| {
+        for (leader, led) in self.by_leader(partitions.iter()) {
+            let topics = led.chunk_by(|a, b| a.0 == b.0).map(|run| {
+                let one = |at: &&TopicPartition| {
                     ListOffsetsPartition::default()
-                        .with_partition_index(index)
+                        .with_partition_index(at.1)
                         .with_current_leader_epoch(-1)
                         .with_timestamp(time)
                 };
                 ListOffsetsTopic::default()
-                    .with_name(text(&name).into())
-                    .with_partitions(indexes.into_iter().map(one).collect())
+                    .with_name(text(&run[0].0).into())
+                    .with_partitions(run.iter().map(one).collect())
             });
             let request = ListOffsetsRequest::default()
                 .with_replica_id(CLIENT.into())
@@ -128,41 +138,60 @@ impl Leaders {
         Ok(offsets)
     }
 
-    /// The time of the first batch that reaches to `offset`, Unix milliseconds, if there is one and its
-    /// leader answers.
-    pub(super) fn time_at(
+    /// The times of the first batches that reach to these offsets, Unix milliseconds, where there is one
+    /// and its leader answers.
+    pub(super) fn times_at(
         &self,
         client: &mut Client,
-        at: &TopicPartition,
-        offset: i64,
-    ) -> Result<Option<i64>> {
-        let Some(leader) = self.0.get(at).cloned().flatten() else {
-            return Ok(None);
-        };
-        let (topic, index) = at;
-        // The first batch is always whole, however few bytes are asked for (KIP-74).
-        let partition = FetchPartition::default()
-            .with_partition(*index)
-            .with_fetch_offset(offset)
-            .with_partition_max_bytes(1);
-        let topic = FetchTopic::default()
-            .with_topic(text(topic).into())
-            .with_partitions(vec![partition]);
-        let request = FetchRequest::default()
-            .with_replica_id(CLIENT.into())
-            .with_max_wait_ms(0)
-            .with_min_bytes(0)
-            .with_max_bytes(1)
-            .with_topics(vec![topic]);
-        let found = match client.call(&leader, FETCH_VERSION, &request) {
-            Err(GroupCommandError::Unreachable { .. }) => return Ok(None),
-            found => found?,
-        };
-        let mut partitions = found.responses.into_iter().flat_map(|t| t.partitions);
-        let Some(mut records) = partitions.next().and_then(|p| p.records) else {
-            return Ok(None);
-        };
-        let batch = RecordBatch::split_from(&mut records).ok();
-        Ok(batch.map(|batch| batch.header().base_timestamp))
+        offsets: &BTreeMap<TopicPartition, i64>,
+    ) -> Result<BTreeMap<TopicPartition, i64>> {
+        let mut times = BTreeMap::new();
+        for (leader, mut waiting) in self.by_leader(offsets.keys()) {
+            // The first partition gives its batch however long that is (KIP-74), the others if it is short:
+            // each answer settles the first one at least.
+            while let Some(first) = waiting.first().copied() {
+                let asked = &waiting[..waiting.len().min(FETCHED_AT_ONCE)];
+                let request = first_batches(asked, offsets);
+                let found = match client.call(&leader, FETCH_VERSION, &request) {
+                    Err(GroupCommandError::Unreachable { .. }) => break,
+                    found => found?,
+                };
+                for topic in found.responses {
+                    for partition in topic.partitions {
+                        let at = (topic.topic.to_string(), partition.partition_index);
+                        let batch = partition
+                            .records
+                            .and_then(|mut records| RecordBatch::split_from(&mut records).ok());
+                        times.extend(batch.map(|batch| (at, batch.header().base_timestamp)));
+                    }
+                }
+                waiting.retain(|at| *at != first && !times.contains_key(*at));
+            }
+        }
+        Ok(times)
     }
+}
+
+/// Asks for one short batch of each partition.
+fn first_batches(
+    partitions: &[&TopicPartition],
+    offsets: &BTreeMap<TopicPartition, i64>,
+) -> FetchRequest {
+    let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|run| {
+        let one = |at: &&TopicPartition| {
+            FetchPartition::default()
+                .with_partition(at.1)
+                .with_fetch_offset(offsets.get(*at).copied().unwrap_or_default())
+                .with_partition_max_bytes(SHORT_BATCH_BYTES)
+        };
+        FetchTopic::default()
+            .with_topic(text(&run[0].0).into())
+            .with_partitions(run.iter().map(one).collect())
+    });
+    FetchRequest::default()
+        .with_replica_id(CLIENT.into())
+        .with_max_wait_ms(0)
+        .with_min_bytes(0)
+        .with_max_bytes(i32::MAX)
+        .with_topics(topics.collect())
 }

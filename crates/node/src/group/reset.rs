@@ -92,7 +92,8 @@ fn refuse_live(client: &mut Client, group: &str) -> Result<()> {
         return Ok(());
     }
     Err(GroupCommandError::Failed(format!(
-        "group {group} is {} with {} members; stop them first",
+        "group {group} is {} with {} members; stop them first (one that crashed stays until its session ends, \
+         or until remove-member takes it out)",
         described.state,
         described.members.len()
     )))

@@ -61,6 +61,10 @@ impl TopicCatalog for Orders {
         }]
     }
 
+    fn racks_version(&self) -> u64 {
+        0
+    }
+
     fn racks(&self, _: TopicId) -> Vec<Vec<RackId>> {
         Vec::new()
     }

@@ -19,8 +19,8 @@ use crate::handlers::{Answer, Context, Outcome, Pending};
 use crate::requests::{HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest};
 use crate::wire::{DecodeError, Reader};
 
-/// Longest time that a member may take to rejoin, whatever it asks for.
-const MAX_REBALANCE_TIMEOUT_MS: u32 = 3_600_000;
+/// Longest time that a member may take to rejoin, whatever it asks for: a day.
+const MAX_REBALANCE_TIMEOUT_MS: u32 = 86_400_000;
 
 /// A request to the coordinator, or why there is none.
 fn call_or_refuse(
@@ -171,6 +171,10 @@ fn sync_request(request: SyncGroupRequest) -> Result<SyncRequest, GroupError> {
 fn sync_response(version: i16, outcome: Result<Synced, GroupError>) -> SyncGroupResponse {
     let response = SyncGroupResponse::default();
     match outcome {
+        // Java's consumer takes "loading" for an unexpected error here, and throws it out of `poll`.
+        Err(GroupError::LoadInProgress) => {
+            response.with_error_code(GroupError::RebalanceInProgress.code())
+        }
         Err(error) => response.with_error_code(error.code()),
         Ok(synced) => {
             let response = response.with_assignment(synced.assignment);

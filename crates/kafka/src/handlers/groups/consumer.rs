@@ -69,10 +69,8 @@ fn heartbeat_request(
         },
         instance: instance_id(request.instance.as_ref())?,
         epoch: Epoch::new(request.epoch),
-        rack: rack
-            .map(|rack| rack.as_str().parse())
-            .transpose()
-            .map_err(|e: rivven_core_types::InvalidId| invalid(e.to_string()))?,
+        // One that no broker can be in is none: refused, Java's consumer would end.
+        rack: rack.and_then(|rack| rack.as_str().parse().ok()),
         client,
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).ok(),
         topics: topics.transpose().map_err(|e| invalid(e.to_string()))?,

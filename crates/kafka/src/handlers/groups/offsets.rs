@@ -19,7 +19,7 @@ use rivven_coordinator::consumer_groups::{
     CommittedOffset, Committer, Epoch, GroupError, GroupsState, MAX_OFFSET_METADATA_BYTES,
     OffsetToCommit, Op, Request, SubscribedTopics,
 };
-use rivven_core_types::PartitionId;
+use rivven_core_types::{PartitionId, UnixMillis};
 
 use super::{done, group_id, instance_id, member_id, text};
 use crate::api::Call;
@@ -268,7 +268,7 @@ pub(in crate::handlers) fn delete(
             match SubscribedTopics::of(group) {
                 // Nobody can tell what its members read.
                 None if group.member_count() > 0 => Err(GroupError::NonEmptyGroup(id)),
-                subscribed => Ok((id, subscribed.unwrap_or_default())),
+                subscribed => Ok((id, group.epoch(), subscribed.unwrap_or_default())),
             }
         });
         let mut code = checked.as_ref().err().map_or(0, GroupError::code);
@@ -277,7 +277,7 @@ pub(in crate::handlers) fn delete(
         for (name, indexes) in request.topics {
             let subscribed = checked
                 .as_ref()
-                .is_ok_and(|(_, s)| s.contains(name.as_str()));
+                .is_ok_and(|(_, _, s)| s.contains(name.as_str()));
             let partitions = indexes.into_iter().map(|index| {
                 let own = match partition_id(&cluster, &name, index) {
                     None => GroupError::UnknownPartition.code(),
@@ -298,9 +298,14 @@ pub(in crate::handlers) fn delete(
                     .with_partitions(partitions),
             );
         }
-        if let (Ok((group, _)), false) = (checked, wanted.is_empty()) {
-            let partitions = wanted;
-            let op = Op::DeleteOffsets { group, partitions };
+        if let (Ok((group, epoch, _)), false) = (checked, wanted.is_empty()) {
+            // Whoever subscribes meanwhile changes the epoch: the client is told to try again.
+            let op = Op::Expire {
+                group,
+                epoch,
+                before: UnixMillis(i64::MAX),
+                partitions: wanted,
+            };
             let outcome = done(groups.call(Request::Propose(op)).await);
             code = outcome.err().map_or(0, |e| e.code());
         }

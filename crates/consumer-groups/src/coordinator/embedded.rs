@@ -1,0 +1,60 @@
+//! What consumers embed in the classic protocol: `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment`.
+//! Later versions only add to the end of both. The bytes are a client's, and may be anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf, Bytes};
+
+/// The topics of a subscription of any version.
+pub(super) fn consumer_topics(mut subscription: Bytes) -> Option<Vec<String>> {
+    let _version = subscription.try_get_i16().ok()?;
+    array(&mut subscription, string)
+}
+
+/// Whether a cooperative consumer was told to give up some of what it owned when it subscribed. Nobody else gets
+/// that before it has joined once more (KIP-429).
+pub(super) fn has_to_revoke(subscription: Bytes, assignment: Bytes) -> bool {
+    let assigned = assigned(assignment).unwrap_or_default();
+    let nothing = BTreeSet::new();
+    let mut owned = owned(subscription).into_iter().flatten();
+    owned.any(|(topic, owned)| !owned.is_subset(assigned.get(&topic).unwrap_or(&nothing)))
+}
+
+type Partitions = BTreeMap<String, BTreeSet<i32>>;
+
+fn owned(mut subscription: Bytes) -> Option<Partitions> {
+    let _version = subscription.try_get_i16().ok().filter(|v| *v >= 1)?;
+    let _topics: Vec<_> = array(&mut subscription, string)?;
+    // Null has a negative length.
+    let user_data = usize::try_from(subscription.try_get_i32().ok()?).unwrap_or(0);
+    take(&mut subscription, user_data)?;
+    partitions(&mut subscription)
+}
+
+fn assigned(mut assignment: Bytes) -> Option<Partitions> {
+    let _version = assignment.try_get_i16().ok()?;
+    partitions(&mut assignment)
+}
+
+fn partitions(bytes: &mut Bytes) -> Option<Partitions> {
+    let index = |bytes: &mut Bytes| bytes.try_get_i32().ok();
+    array(bytes, |bytes| Some((string(bytes)?, array(bytes, index)?)))
+}
+
+/// Nothing is reserved by the count: it ends with the first item that is missing.
+fn array<T, C: FromIterator<T>>(
+    bytes: &mut Bytes,
+    item: impl Fn(&mut Bytes) -> Option<T>,
+) -> Option<C> {
+    let count = u32::try_from(bytes.try_get_i32().ok()?).ok()?;
+    (0..count).map(|_| item(bytes)).collect()
+}
+
+fn string(bytes: &mut Bytes) -> Option<String> {
+    let length = usize::try_from(bytes.try_get_i16().ok()?).ok()?;
+    String::from_utf8(take(bytes, length)?.to_vec()).ok()
+}
+
+fn take(bytes: &mut Bytes, length: usize) -> Option<Bytes> {
+    (length <= bytes.remaining()).then(|| bytes.split_to(length))
+}
