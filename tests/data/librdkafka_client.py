@@ -37,7 +37,6 @@ def consume():
     consumer = Consumer({
         "bootstrap.servers": brokers,
         "log_level": 0,
-    "log_level": 0,
         "group.id": "unused-but-demanded",
         "enable.auto.commit": False,
         "auto.offset.reset": "error",

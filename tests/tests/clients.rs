@@ -7,6 +7,8 @@
 mod follower_reads;
 #[path = "clients/groups.rs"]
 mod groups;
+#[path = "clients/killed_members.rs"]
+mod killed_members;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::PathBuf;

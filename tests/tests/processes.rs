@@ -8,6 +8,8 @@
 
 #[path = "processes/membership.rs"]
 mod membership;
+#[path = "processes/offline.rs"]
+mod offline;
 #[path = "processes/rotation.rs"]
 mod rotation;
 

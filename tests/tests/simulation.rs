@@ -11,12 +11,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_coordinator::ClusterCoordinator;
+use rivven_coordinator::{ClusterCoordinator, NewTopic};
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{
-    BatchBuilder, Offset, OpenMode, PartitionId, ProducerEpoch, ProducerId, Vfs,
+    BatchBuilder, FencedState, Offset, OpenMode, PartitionId, ProducerEpoch, ProducerId, Vfs,
 };
 use rivven_isr::{Acks, Fetch, FetchPartition, Produce};
+use rivven_metadata::BrokerRecord;
 use rivven_tests::sim::{SimCluster, SwarmOptions, Weather, run_swarm};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -94,10 +95,13 @@ async fn read(cluster: &SimCluster, partition: PartitionId) -> Vec<String> {
 }
 
 async fn formed(seed: u64) -> (SimCluster, Vec<PartitionId>) {
-    let cluster = SimCluster::start(3, seed).await.unwrap();
+    with_topic(SimCluster::start(3, seed).await.unwrap()).await
+}
+
+async fn with_topic(cluster: SimCluster) -> (SimCluster, Vec<PartitionId>) {
     assert!(
         cluster.wait(LIMIT, all_active).await,
-        "three nodes must form a cluster"
+        "the nodes must form a cluster"
     );
     let topic = SimCluster::topic("smoke", 3).unwrap();
     let any = cluster.living().next().unwrap();
@@ -251,6 +255,223 @@ async fn two_voters_removed_one_right_after_the_other_leave_the_consumer_groups_
     assert!(cluster.wait(LIMIT, coordinated).await, "nobody coordinates");
 }
 
+/// It reported that it was removed and stopped, and the other one has no vote yet: nobody could lead any more.
+#[tokio::test(start_paused = true)]
+async fn a_removed_node_that_alone_votes_goes_only_once_another_does() {
+    let cluster = SimCluster::start_and_join(1, 1, 14).await.unwrap();
+    assert!(cluster.wait(LIMIT, all_active).await);
+    let leads = |node: &&ClusterCoordinator| node.health().is_leader;
+    let voter = cluster.living().find(leads).unwrap();
+    let learner = cluster.living().find(|node| !leads(node)).unwrap();
+    assert_eq!(voter.raft_status().voters.len(), 1);
+    let [a, b] = [0, 1].map(|n| cluster.nodes[n].address);
+    cluster.network.set_link(a, b, false);
+    let name = voter.config().node.name.clone();
+    let short = Duration::from_secs(1);
+    drop(voter.remove_node(name, true, short).await);
+    let is_removed = |record: &BrokerRecord| record.state == FencedState::Removed;
+    assert!(voter.cluster_state().brokers().any(is_removed));
+    let has_ended = |node: &ClusterCoordinator| node.watch_failure().borrow().is_some();
+    assert!(!cluster.wait(LIMIT, |_| has_ended(voter)).await);
+    cluster.network.restore_links();
+    let handed_over = |_: &SimCluster| leads(&learner) && has_ended(voter);
+    assert!(cluster.wait(LIMIT, handed_over).await);
+}
+
+/// Its members heard from it that all is well, while the next coordinator took them for dead and gave their partitions
+/// to others.
+#[tokio::test(start_paused = true)]
+async fn a_group_coordinator_that_is_cut_off_answers_for_no_group_any_more() {
+    let (cluster, _) = formed(8).await;
+    let coordinators = |cluster: &SimCluster| {
+        let coordinates = |n: &usize| {
+            let node = cluster.nodes[*n].coordinator.as_ref();
+            node.is_some_and(|node| node.groups().is_coordinator())
+        };
+        (0..3).filter(coordinates).collect::<Vec<_>>()
+    };
+    assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);
+    let old = coordinators(&cluster)[0];
+    let others = (0..3).filter(|n| *n != old);
+    for other in others {
+        let [here, there] = [old, other].map(|n| cluster.nodes[n].address);
+        cluster.network.set_link(here, there, false);
+    }
+    let moved = |c: &SimCluster| !coordinators(c).contains(&old) && coordinators(c).len() == 1;
+    let within = Duration::from_secs(10);
+    assert!(
+        cluster.wait(within, moved).await,
+        "{:?}",
+        coordinators(&cluster)
+    );
+    // Whoever was cut off coordinates again if the others are gone instead.
+    cluster.network.restore_links();
+    assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);
+    let leader = coordinators(&cluster)[0];
+    let others = (0..3).filter(|n| *n != leader);
+    let others: Vec<_> = others.map(|n| cluster.nodes[n].address).collect();
+    for other in &others {
+        let here = cluster.nodes[leader].address;
+        cluster.network.set_link(here, *other, false);
+    }
+    cluster.network.set_link(others[0], others[1], false);
+    let nobody = |c: &SimCluster| coordinators(c).is_empty();
+    assert!(cluster.wait(within, nobody).await);
+    cluster.network.restore_links();
+    assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);
+}
+
+/// openraft's leader does not step down. Its own broker was in session for ever, and took records for partitions that
+/// others led by then.
+#[tokio::test(start_paused = true)]
+async fn a_controller_that_is_cut_off_leads_no_partition_for_longer_than_a_session_lasts() {
+    let (cluster, partitions) = formed(9).await;
+    let controller = (0..3).find(|n| {
+        let node = cluster.nodes[*n].coordinator.as_ref().unwrap();
+        node.raft_status().state == rivven_raft_store::RaftState::Leader
+    });
+    let controller = controller.unwrap();
+    let node = cluster.nodes[controller].coordinator.as_ref().unwrap();
+    let own = node.session().local.unwrap().id;
+    let state = node.cluster_state();
+    let leads = |p: &&PartitionId| state.partition(p).unwrap().leader == Some(own);
+    let led = *partitions.iter().find(leads).unwrap();
+    let batch = BatchBuilder::new(0).record(0, None, Some(b"value"));
+    let batch = batch.build().unwrap();
+    let produce = || Produce {
+        partition: led,
+        batch: batch.clone(),
+        acks: Acks::Leader,
+        timeout: Duration::from_secs(1),
+    };
+    let replication = node.replication().unwrap();
+    replication.produce(produce()).await.unwrap();
+    for other in (0..3).filter(|n| *n != controller) {
+        let [here, there] = [controller, other].map(|n| cluster.nodes[n].address);
+        cluster.network.set_link(here, there, false);
+    }
+    // Half of the session until it knows that nobody follows it, and the session that it had then.
+    let session = node.config().session.timeout;
+    cluster.wait(session * 2, |_| false).await;
+    assert!(replication.produce(produce()).await.is_err());
+    let elsewhere = |cluster: &SimCluster| {
+        cluster.living().any(|n| {
+            let leader = n.cluster_state().partition(&led).unwrap().leader;
+            leader.is_some_and(|leader| leader != own)
+        })
+    };
+    assert!(cluster.wait(LIMIT, elsewhere).await);
+    cluster.network.restore_links();
+    assert!(cluster.wait(LIMIT, all_active).await);
+}
+
+/// Whom it had turned away while nobody followed it was fenced as soon as somebody did again, and every partition lost its
+/// leader.
+#[tokio::test(start_paused = true)]
+async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there() {
+    let mut cluster = SimCluster::start(5, 10).await.unwrap();
+    let votes = |node: &ClusterCoordinator| {
+        let voters = node.raft_status().voters;
+        voters.len() == 3 && voters.iter().any(|v| v.name == node.config().node.name)
+    };
+    let settled = |c: &SimCluster| all_active(c) && c.living().filter(|n| votes(n)).count() == 3;
+    assert!(cluster.wait(LIMIT, settled).await, "three of five vote");
+    let topic = SimCluster::topic("smoke", 10).unwrap();
+    let any = cluster.living().next().unwrap();
+    let id = any.create_topic(&topic, LIMIT).await.unwrap();
+    // Both other voters are gone for three sessions. Whoever is left goes on.
+    let leads = |node: &ClusterCoordinator| {
+        let state = node.raft_status().state;
+        state == rivven_raft_store::RaftState::Leader
+    };
+    let falls = |n: &usize| {
+        let node = cluster.nodes[*n].coordinator.as_ref().unwrap();
+        votes(node) && !leads(node)
+    };
+    let fallen: Vec<usize> = (0..5).filter(falls).collect();
+    fallen.iter().for_each(|n| cluster.kill(*n));
+    let controller = |cluster: &SimCluster| {
+        let controller = cluster.living().find(|node| leads(node)).unwrap();
+        (controller.raft_status().term, controller.cluster_state())
+    };
+    let (term, before) = controller(&cluster);
+    let living = cluster.living().map(|n| n.session().local.unwrap().id);
+    let living: Vec<_> = living.collect();
+    let session = cluster.living().next().unwrap().config().session.timeout;
+    cluster.wait(session * 3, |_| false).await;
+    for n in fallen {
+        cluster.boot(n).await.unwrap();
+    }
+    assert!(cluster.wait(LIMIT, all_active).await);
+    let (same_term, after) = controller(&cluster);
+    assert_eq!(same_term, term, "the same controller");
+    let mut led = 0;
+    for old in before.partitions_of_topic(id) {
+        if old.leader.is_some_and(|leader| living.contains(&leader)) {
+            led += 1;
+            assert_eq!(
+                after.partition(&old.id).unwrap().leader_epoch,
+                old.leader_epoch
+            );
+        }
+    }
+    assert!(led > 0);
+}
+
+/// A switch that fails for a while: each node holds all others for dead, also when the links are back. The
+/// controller believed that, and fenced all that had not been heard of within 50 ms. SWIM finds them again
+/// one by one: of six, some are still dead to it when a majority is back.
+#[tokio::test(start_paused = true)]
+async fn nobody_is_fenced_because_all_links_were_gone_for_a_while() {
+    for seed in [1, 2, 3, 9] {
+        let six = SimCluster::start_and_join(3, 3, seed).await.unwrap();
+        let (cluster, partitions) = with_topic(six).await;
+        let epochs = || {
+            let state = cluster.living().next().unwrap().cluster_state();
+            let leader_epoch = |p: &PartitionId| state.partition(p).unwrap().leader_epoch;
+            partitions.iter().map(leader_epoch).collect::<Vec<_>>()
+        };
+        let before = epochs();
+        let addresses: Vec<_> = cluster.nodes.iter().map(|n| n.address).collect();
+        for (n, a) in addresses.iter().enumerate() {
+            for b in &addresses[n + 1..] {
+                cluster.network.set_link(*a, *b, false);
+            }
+        }
+        cluster.wait(Duration::from_secs(20), |_| false).await;
+        assert!(cluster.living().all(|n| !n.health().has_controller));
+        cluster.network.restore_links();
+        cluster.wait(Duration::from_secs(20), |_| false).await;
+        assert!(all_active(&cluster));
+        assert_eq!(epochs(), before);
+    }
+}
+
+/// A machine that was frozen finds all timers due at once.
+#[tokio::test(start_paused = true)]
+async fn a_lone_node_that_stood_still_does_not_fence_itself() {
+    let cluster = SimCluster::start(1, 13).await.unwrap();
+    assert!(cluster.wait(LIMIT, all_active).await);
+    let topic = NewTopic {
+        replication_factor: Some(1),
+        min_isr: Some(1),
+        ..SimCluster::topic("smoke", 1).unwrap()
+    };
+    let node = cluster.living().next().unwrap();
+    let id = node.create_topic(&topic, LIMIT).await.unwrap();
+    let partition = PartitionId::new(id, 0);
+    let epoch = || {
+        let state = node.cluster_state();
+        state.partition(&partition).unwrap().leader_epoch
+    };
+    let before = epoch();
+    for _ in 0..20 {
+        tokio::time::advance(Duration::from_secs(10)).await;
+        cluster.wait(Duration::from_millis(700), |_| false).await;
+    }
+    assert_eq!(epoch(), before);
+}
+
 /// Seeds of the swarm that always run; each is a cluster under its own mix of faults.
 const SWARM_SEEDS: std::ops::Range<u64> = 1..16;
 
@@ -276,14 +497,17 @@ async fn a_broker_whose_log_directory_was_removed_does_not_lead_with_nothing() {
     assert_eq!(read(&cluster, partition).await, expected);
 }
 
+fn active_segment(disk: &MemVfs, partition: PartitionId) -> PathBuf {
+    let dir = PathBuf::from(format!("/data/logs/{partition}"));
+    let mut segments = disk.read_dir(&dir).unwrap().into_iter();
+    let last = segments.rfind(|p| p.extension().is_some_and(|e| e == "log"));
+    last.unwrap()
+}
+
 /// What a process leaves behind that dies in the middle of an append: half a batch at the end of the
 /// active segment.
 fn tear_tail(disk: &MemVfs, partition: PartitionId) {
-    let dir = PathBuf::from(format!("/data/logs/{partition}"));
-    let mut segments = disk.read_dir(&dir).unwrap().into_iter();
-    let segment = segments
-        .rfind(|p| p.extension().is_some_and(|e| e == "log"))
-        .unwrap();
+    let segment = active_segment(disk, partition);
     let file = disk.open(&segment, OpenMode::ReadWrite).unwrap();
     file.write_all_at(&[0x5a; 100], file.len().unwrap())
         .unwrap();
@@ -320,6 +544,48 @@ async fn a_partition_whose_holders_all_lost_a_tail_recovers_once_all_are_back() 
     write(&cluster, partition, 20, "value-20").await;
     let expected: Vec<_> = (0..=20).map(|i| format!("value-{i}")).collect();
     assert_eq!(read(&cluster, partition).await, expected);
+}
+
+/// The first of the last in-sync set used to be elected, whatever was left of its log.
+#[tokio::test(start_paused = true)]
+async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an_empty_one() {
+    for [damaged, wiped, torn] in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
+        let (mut cluster, partitions) = formed(3).await;
+        let partition = partitions[0];
+        for i in 0..20 {
+            write(&cluster, partition, i, &format!("value-{i}")).await;
+        }
+        // Until the journal has nothing left to mend the damage with.
+        cluster.wait(Duration::from_secs(11), |_| false).await;
+        (0..3).for_each(|n| cluster.kill(n));
+        let disk = |n: usize| &cluster.nodes[n].disk;
+        let segment = active_segment(disk(damaged), partition);
+        disk(damaged).flip_bit(&segment, 70, 0).unwrap();
+        disk(wiped).remove_dir_all("/data/logs".as_ref()).unwrap();
+        tear_tail(disk(torn), partition);
+        // The first to be back leaves an in-sync set that is large enough without it.
+        for n in [torn, wiped] {
+            cluster.boot(n).await.unwrap();
+        }
+        assert!(cluster.wait(LIMIT, all_active).await);
+        cluster.boot(damaged).await.unwrap();
+        assert!(cluster.wait(LIMIT, all_active).await);
+        let record = |c: &SimCluster| {
+            let state = c.living().next().unwrap().cluster_state();
+            state.partition(&partition).unwrap().clone()
+        };
+        let led = cluster.wait(Duration::from_secs(5), |c| record(c).leader.is_some());
+        assert!(!led.await, "the damaged log may have more than the others");
+
+        let any = cluster.living().next().unwrap();
+        let elected = any.elect_unclean(partition, LIMIT).await.unwrap();
+        assert_eq!(cluster.node_of(elected.leader.unwrap()), Some(torn));
+        let healed = cluster.wait(LIMIT, |c| record(c).isr.len() == 3).await;
+        assert!(healed, "{:?}", record(&cluster));
+        write(&cluster, partition, 20, "value-20").await;
+        let expected: Vec<_> = (0..=20).map(|i| format!("value-{i}")).collect();
+        assert_eq!(read(&cluster, partition).await, expected);
+    }
 }
 
 #[test]

@@ -29,8 +29,6 @@ pub(crate) const COMMAND: Command = Command {
 /// Seeds that every CI run plays, with simulated seconds of faults each.
 const CI_SEEDS: &str = "50";
 const CI_SECONDS: &str = "120";
-/// How many of them are played once more, in another process.
-const CI_COMPARED: u64 = 25;
 /// Seeds that no run has played before, and how many are played before the next look at the time.
 const CI_FRESH_SEEDS: u64 = 500;
 const CI_FRESH_BLOCK: u64 = 50;
@@ -147,22 +145,27 @@ pub(crate) fn fresh(in_time: impl Fn() -> bool) -> Result<Report, Failure> {
         report.check("single parts", cores()?);
     }
     let from = FRESH + today() * FRESH_PER_DAY;
-    let (mut played, mut ok) = (0, true);
+    let (mut played, mut failed) = (0, Vec::new());
     while played < CI_FRESH_SEEDS && (played == 0 || in_time()) {
         let words = format!(
             "--seed {} --seeds {CI_FRESH_BLOCK} --secs {CI_SECONDS} --dense",
             from + played
         );
-        let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
-        ok &= run_process(&mut program(&words)?)?;
+        let arguments: Vec<String> = words.split(' ').map(str::to_owned).collect();
+        let ok = run_lines(&mut program(&arguments)?, |line| {
+            failed.extend(line.contains("VIOLATION").then(|| line.to_owned()));
+        })?;
+        failed.extend((!ok).then(|| format!("`cargo xtask sim {words}` has failed")));
         played += CI_FRESH_BLOCK;
     }
+    // Once more at the end, which is all that may be left of a long output.
+    failed.iter().for_each(|line| println!("fresh: {line}"));
     println!("fresh: {played} of {CI_FRESH_SEEDS} seeds, as the time allowed");
-    report.check("fresh seeds", ok);
+    report.check("fresh seeds", failed.is_empty());
     Ok(report)
 }
 
-/// A step of `cargo xtask ci`: the same seeds of whole clusters each time; some of them in another process, whose
+/// A step of `cargo xtask ci`: the same seeds of whole clusters each time; once more in another process, whose
 /// traces must be equal; a loss of power at each of the first syncs; and each planted bug, which must be found.
 pub(crate) fn ci() -> Result<Report, Failure> {
     let mut report = Report::new("sim");
@@ -176,10 +179,8 @@ pub(crate) fn ci() -> Result<Report, Failure> {
     })?;
     report.check("base seeds", ok);
     report.check("members that change", members()?);
-    let compared = CI_COMPARED.to_string();
-    let again = words(&["--seed", "1", "--seeds", &compared, "--secs", CI_SECONDS]);
+    let again = words(&["--seed", "1", "--seeds", CI_SEEDS, "--secs", CI_SECONDS]);
     let second = traces(&again)?;
-    first.retain(|seed, _| *seed <= CI_COMPARED);
     compare(&mut report, &first, &second);
     let cuts = [
         "--boundaries",

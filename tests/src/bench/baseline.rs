@@ -6,16 +6,14 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Bytes of one synced append.
-const APPEND_BYTES: usize = 4096;
 /// Bytes of one write on loopback.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// How many appends of 4 KiB, each made durable before the next, a file in `dir` takes per second.
-pub fn synced_appends_per_second(dir: &Path, time: Duration) -> io::Result<f64> {
+/// How many appends of so many bytes, each made durable before the next, a file in `dir` takes per second.
+pub fn synced_appends_per_second(dir: &Path, bytes: usize, time: Duration) -> io::Result<f64> {
     let path = dir.join("baseline");
     let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
-    let block = vec![7u8; APPEND_BYTES];
+    let block = vec![7u8; bytes];
     let started = Instant::now();
     let mut count = 0u32;
     while started.elapsed() < time {

@@ -60,7 +60,7 @@ async fn main() -> ExitCode {
 
 async fn run(time: Duration) -> Result<(), Failure> {
     let mut cluster = ProcessCluster::start(ClusterOptions::default(), LIMIT).await?;
-    let appends = synced_appends_per_second(cluster.dir(), time.min(Duration::from_secs(3)))?;
+    let appends = synced_appends_per_second(cluster.dir(), 4096, time.min(Duration::from_secs(3)))?;
     Figure::new("append and fdatasync 4 KiB", "rate", appends, "1/s", None).print();
     let client = KafkaClient::new(cluster.bootstrap());
     client.create_topic(TOPIC, 10, 3, 2, LIMIT).await?;

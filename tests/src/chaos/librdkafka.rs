@@ -29,16 +29,6 @@ const MAX_WARNINGS: usize = 20;
 /// Lines that may wait for their acknowledgement before no more are written.
 const MAX_UNACKED: usize = 50_000;
 
-/// The Python that has confluent-kafka, if there is one.
-pub(super) async fn python() -> Option<String> {
-    let python = std::env::var("RIVVEN_PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    let mut check = Command::new(&python);
-    check.args(["-c", "import confluent_kafka"]);
-    check.stdout(Stdio::null()).stderr(Stdio::null());
-    let works = check.status().await.is_ok_and(|status| status.success());
-    works.then_some(python)
-}
-
 /// What was sent and not acknowledged yet, by line.
 #[derive(Debug, Default)]
 struct Lines {

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::creators::{Creators, Races};
-use super::librdkafka::{self, Librdkafka};
+use super::librdkafka::Librdkafka;
 use super::nemesis::{Episode, Nemesis, Schedule};
 use super::options::ChaosOptions;
 use super::report::{ChaosReport, Figure};
@@ -15,6 +15,7 @@ use crate::check::{LogReport, compare_replicas};
 use crate::demo::Teller;
 use crate::failure::Failure;
 use crate::kafka::{KafkaClient, ReadPartition, TopicInfo};
+use crate::process::python_with_librdkafka;
 use crate::wait;
 
 /// The topic of our own clients.
@@ -153,7 +154,7 @@ impl Run {
                 .create_topic(topic, partitions, REPLICAS, MIN_ISR, LIMIT)
         };
         let topic: TopicInfo = create(TOPIC, PARTITIONS).await?;
-        let librdkafka = match librdkafka::python().await {
+        let librdkafka = match python_with_librdkafka().await {
             None => {
                 let reason = "confluent-kafka is not installed";
                 self.report.skip(&self.teller, "librdkafka", reason);

@@ -85,8 +85,11 @@ impl Administrator {
     }
 
     async fn delete(&mut self, node: &Node) {
-        if let Some(name) = self.some_topic() {
-            let deleted = node.coordinator.delete_topic(&name, DEADLINE).await;
+        let state = node.coordinator.cluster_state();
+        let topic = self.some_topic().and_then(|name| state.topic(&name));
+        if let Some(topic) = topic {
+            let (name, id) = (topic.name.clone(), topic.id);
+            let deleted = node.coordinator.delete_topic(&name, id, DEADLINE).await;
             if deleted.is_ok() {
                 self.stage.mark(Mark::TopicDeleted);
             }

@@ -10,12 +10,13 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{BrokerId, Durability, Offset, PartitionId, PartitionState, split_batches};
 use rivven_isr::{PartitionStatus, ReplicaRole};
 use rivven_metadata::ClusterState;
-use rivven_segment_log::dump_bytes_from;
+use rivven_segment_log::{SegmentLogConfig, SegmentLogStore, dump_bytes_from};
 
 use super::lives::LOGS;
 use super::marks::Mark;
 use super::stage::{Node, Stage};
 use super::views::{replicated, whole};
+use super::world::LOG_JOURNAL_BYTES;
 
 /// The replicas on one living node.
 struct Copies {
@@ -184,9 +185,20 @@ pub(super) fn check_durable(
     disk: &MemVfs,
     durable: &[(PartitionId, Offset)],
 ) {
+    // A part of it may be in the journal, from which the next start completes the logs.
+    let disk = disk.copy();
+    disk.heal();
+    let config = SegmentLogConfig {
+        journal_bytes: LOG_JOURNAL_BYTES,
+        ..SegmentLogConfig::default()
+    };
+    if let Err(error) = SegmentLogStore::open(LOGS, Arc::new(disk.clone()), config) {
+        let detail = format!("node {}: {error}", n + 1);
+        stage.violate("the logs open after a loss of power", detail);
+    }
     for (partition, end) in durable {
         // A log that is gone was deleted, or never got its first record.
-        let bytes = dump_bytes_from(disk, LOGS.as_ref(), *partition, *end);
+        let bytes = dump_bytes_from(&disk, LOGS.as_ref(), *partition, *end);
         let Ok(batches) = bytes.map(|bytes| split_batches(bytes.into())) else {
             continue;
         };

@@ -12,6 +12,7 @@ use rivven_isr::ReplicaRole;
 use super::copies::{check_durable, durable_ends, may_lose_copies};
 use super::marks::Mark;
 use super::stage::Stage;
+use super::views::whole;
 
 /// Where a node keeps the records.
 pub(super) const LOGS: &str = "/data/logs";
@@ -236,6 +237,7 @@ pub(super) async fn supervise(stage: Arc<Stage>) {
         let healing = stage.healing.load(Ordering::Relaxed);
         if healing || stage.overtime.load(Ordering::Relaxed) {
             restart_offline(&stage);
+            give_up_damaged_logs(&stage).await;
         }
         for (n, since) in down_since.iter_mut().enumerate() {
             if stage.cluster().nodes[n].is_up() {
@@ -265,6 +267,30 @@ fn restart_offline(stage: &Arc<Stage>) {
         if offline {
             stage.mark(Mark::LogOffline);
             crash(stage, node.number, false);
+        }
+    }
+}
+
+/// A partition whose last in-sync set has all lost something, and one of them a damaged log, waits for an unclean
+/// election (decision 0008): a person's work too. It must lose nothing, since no fault here leaves a committed
+/// record in a damaged log alone.
+async fn give_up_damaged_logs(stage: &Stage) {
+    for node in stage.living() {
+        let node = node.coordinator;
+        let (Some(local), Some(replication)) = (node.session().local, node.replication()) else {
+            continue;
+        };
+        let state = node.cluster_state();
+        for record in state.needing_recovery() {
+            let is_damaged = replication.status(record.id).is_some_and(|s| s.corrupt);
+            if is_damaged && record.last_known_isr.contains(&local.id) && whole(stage) {
+                let elected = node.elect_unclean(record.id, Duration::from_secs(2)).await;
+                stage.count("unclean elections");
+                let label = stage.label(record.id);
+                stage.tell(format!(
+                    "the damaged log of {label} is given up: {elected:?}"
+                ));
+            }
         }
     }
 }

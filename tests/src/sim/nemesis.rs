@@ -235,15 +235,15 @@ impl Nemesis {
     }
 
     /// Half of the time they all die in the midst of an append to the same partition: nobody can say then
-    /// that he has lost nothing of it (D9). Not while a copy is damaged or gone, which the others make up for.
+    /// that he has lost nothing of it (D9). Not while a copy is gone, which the others make up for; while one is
+    /// damaged it takes an operator.
     fn kill_all(&mut self) {
-        let torn = match (self.rng.below(2), self.stage.lost_copies()) {
-            (0, None) => self.partition(),
-            _ => None,
-        };
+        let is_damaged = self.stage.damaged.load(Ordering::Relaxed);
+        let may_tear = self.stage.lost_copies().is_none() || is_damaged;
+        let torn = (self.rng.below(2) == 0 && may_tear).then(|| self.partition());
         for n in 0..self.nodes() {
             self.crash(n, false);
-            if let Some(partition) = torn {
+            if let Some(partition) = torn.flatten() {
                 tear_tail(&self.stage, n, partition);
             }
         }

@@ -29,6 +29,8 @@ use super::disk_thread::{DiskPace, DiskThreads};
 use super::network::SimNetwork;
 use super::plan::Settings;
 
+/// So short that it is full now and then.
+pub(super) const LOG_JOURNAL_BYTES: usize = 64 << 10;
 /// Pause between two looks at a condition, in simulated time.
 const POLL: Duration = Duration::from_millis(5);
 /// How long the remains of a dead node may take to go away.
@@ -142,7 +144,16 @@ impl SimCluster {
 
     /// Starts `count` blank nodes; all randomness comes from `seed`.
     pub async fn start(count: u16, seed: u64) -> Result<Self, CoordinatorError> {
-        let mut cluster = Self::stopped(count, seed);
+        Self::start_and_join(count, 0, seed).await
+    }
+
+    /// As [`SimCluster::start`], with `others` that join the cluster once it is formed.
+    pub async fn start_and_join(
+        count: u16,
+        others: u16,
+        seed: u64,
+    ) -> Result<Self, CoordinatorError> {
+        let mut cluster = Self::configured(count, others, seed, Settings::default());
         for n in 0..cluster.nodes.len() {
             cluster.boot(n).await?;
         }
@@ -335,6 +346,7 @@ impl SimCluster {
             swim,
             // Few, so that logs lose their open files in every run.
             max_open_log_files: Some(4),
+            log_journal_bytes: Some(LOG_JOURNAL_BYTES),
             replication: ReplicationConfig {
                 replica_lag_max_time: self.settings.lag_max,
                 fetch_max_wait: self.settings.fetch_wait(),

@@ -1,11 +1,10 @@
 """Keeps consumer groups of confluent-kafka reading while brokers die and restart, and counts what they
 notice: rebalances, and records that nobody processed.
 
-Usage: failover.py BROKERS TOPIC FILE RATE; the lines of FILE are written to TOPIC, RATE a second (0: as
-fast as it goes). Says "stable" once every member has partitions and reads. Then it takes commands, a line
-each: "report" prints per group the rebalances since it was stable; "finish" ends the writing (with RATE 0
-once all is written), waits until every group has processed every record, closes all members and prints
-per group "NAME rebalances=N missing=N skipped=N".
+Usage: failover.py BROKERS TOPIC FILE RATE; the lines of FILE are written to TOPIC, RATE a second. Says
+"stable" once every member has partitions and reads. Then it takes commands, a line each: "report" prints
+per group the rebalances since it was stable; "finish" ends the writing, waits until every group has
+processed every record, closes all members and prints per group "NAME rebalances=N missing=N skipped=N".
 """
 
 import sys
@@ -36,7 +35,7 @@ def write():
     producer = Producer({"bootstrap.servers": brokers, "acks": "all", "enable.idempotence": True})
     with open(path, encoding="utf-8") as lines:
         for number, line in enumerate(lines):
-            if rate and finishing.is_set():
+            if finishing.is_set():
                 break
             while True:
                 try:
@@ -45,8 +44,7 @@ def write():
                 except BufferError:
                     producer.poll(0.05)
             producer.poll(0)
-            if rate:
-                time.sleep(1 / rate)
+            time.sleep(1 / rate)
     if producer.flush(60):
         failures.append("records were not written in time")
 

@@ -1,11 +1,11 @@
 //! Consumer groups of confluent-kafka: members that come and go, coordinators that die, and what an
 //! operator sees and changes with `rivven-node group`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rivven_tests::flights::{flights, flights_from};
+use rivven_tests::flights::flights;
 use rivven_tests::process::node_binary;
 use rivven_tests::{Failure, wait};
 
@@ -13,15 +13,19 @@ use super::{Client, LIMIT, Scene, is_there, python, some_flights, works};
 
 /// Records a second that are written while brokers die and restart.
 const RATE: &str = "200";
-/// Writes and reads every flight instead, as fast as it goes: those of January with the value 1, those of
-/// the file (CSV, compressed by zstd) that it names otherwise.
-const ALL_FLIGHTS: &str = "RIVVEN_ALL_FLIGHTS";
 
-fn script(name: &str) -> PathBuf {
+pub(super) fn script(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/clients")
         .join(name)
 }
+
+/// The protocols of confluent-kafka, with the assignors that make a difference to the coordinator.
+const PROTOCOLS: [&[&str]; 3] = [
+    &["consumer"],
+    &["classic", "range"],
+    &["classic", "cooperative-sticky"],
+];
 
 fn confluent_is_there() -> bool {
     let found = works(Command::new(python()).args(["-c", "import confluent_kafka"]));
@@ -35,11 +39,7 @@ async fn consumer_groups_of_both_protocols_process_every_record_while_members_co
     }
     let mut scene = Scene::new().await;
     let script = script("groups.py");
-    for arguments in [
-        &["consumer"][..],
-        &["classic", "range"],
-        &["classic", "cooperative-sticky"],
-    ] {
+    for arguments in PROTOCOLS {
         let topic = format!("groups-{}", arguments.join("-"));
         scene.topic(&topic, 6).await;
         let records = fill(&scene, &topic).await;
@@ -57,21 +57,46 @@ async fn consumer_groups_of_both_protocols_process_every_record_while_members_co
     }
 }
 
-/// Writes some records with confluent-kafka; returns how many.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_static_member_of_either_protocol_restarts_without_a_rebalance() {
+    if !confluent_is_there() {
+        return;
+    }
+    let mut scene = Scene::new().await;
+    let mut groups = Vec::new();
+    for arguments in PROTOCOLS {
+        let topic = arguments.join("-");
+        scene.topic(&topic, 6).await;
+        let mut members = Command::new(python());
+        members.arg(script("static_members.py"));
+        members.args([scene.brokers.as_str(), &topic, "6"]);
+        groups.push((Client::start(members.args(arguments)), topic));
+    }
+    for (members, topic) in groups {
+        assert_eq!(members.finish("static members").await, ["ok"], "{topic}");
+    }
+}
+
+/// Writes some records; returns how many.
 async fn fill(scene: &Scene, topic: &str) -> usize {
     let records = some_flights();
-    let mut producer = Command::new(python());
-    let write = "import sys; from confluent_kafka import Producer\n\
-                 p = Producer({'bootstrap.servers': sys.argv[1], 'acks': 'all'})\n\
-                 [p.produce(sys.argv[2], l.strip()) for l in sys.stdin]\n\
-                 sys.exit(p.flush(60))";
-    producer.args(["-c", write, &scene.brokers, topic]);
-    let mut producer = Client::start(&mut producer);
+    let mut writer = writer(scene, topic);
     for record in &records {
-        producer.write(&format!("{}\n", record.value));
+        writer.write(&format!("{}\n", record.value));
     }
-    producer.finish("writing for a group").await;
+    writer.finish("writing for a group").await;
     records.len()
+}
+
+/// confluent-kafka, which writes each line that it is given as a record.
+pub(super) fn writer(scene: &Scene, topic: &str) -> Client {
+    let write = "import sys; from confluent_kafka import Producer\n\
+                 p = Producer({'bootstrap.servers': sys.argv[1], 'acks': 'all', \
+                 'enable.idempotence': True, 'queue.buffering.max.messages': 1000000})\n\
+                 for line in sys.stdin: p.produce(sys.argv[2], line.strip()); p.poll(0)\n\
+                 sys.exit(p.flush(60))";
+    let mut producer = Command::new(python());
+    Client::start(producer.args(["-c", write, &scene.brokers, topic]))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +147,7 @@ async fn kcat_reads_all_of_a_topic_as_a_consumer_group() {
 }
 
 /// Runs `rivven-node group ...`; its output, or what it complains of.
-async fn group(scene: &Scene, arguments: &str) -> Result<String, String> {
+pub(super) async fn group(scene: &Scene, arguments: &str) -> Result<String, String> {
     let mut command = Command::new(node_binary().await.unwrap());
     command.arg("group").args(arguments.split(' '));
     command.args(["--bootstrap", &scene.brokers]);
@@ -132,7 +157,7 @@ async fn group(scene: &Scene, arguments: &str) -> Result<String, String> {
         return Ok(text(output.stdout));
     }
     assert_eq!(output.status.code(), Some(1), "{arguments}");
-    Err(text(output.stderr))
+    Err(text(output.stdout) + &text(output.stderr))
 }
 
 /// The next line of a client, which fails if there is none.
@@ -156,15 +181,10 @@ async fn groups_outlive_their_coordinator_and_a_rolling_restart_without_a_rebala
     if !confluent_is_there() {
         return;
     }
-    let all = std::env::var_os(ALL_FLIGHTS);
     let mut scene = Scene::new().await;
     scene.topic("flights", 6).await;
     let input = scene.cluster.dir().join("flights");
-    let chosen = match all.as_ref().filter(|all| *all != "1") {
-        Some(file) => flights_from(Path::new(file)),
-        None => flights(),
-    };
-    let records: Vec<String> = chosen
+    let records: Vec<String> = flights()
         .unwrap()
         .into_iter()
         .map(|r| r.value + "\n")
@@ -174,9 +194,7 @@ async fn groups_outlive_their_coordinator_and_a_rolling_restart_without_a_rebala
     command
         .arg(script("failover.py"))
         .args([&scene.brokers, "flights"]);
-    command
-        .arg(&input)
-        .arg(if all.is_some() { "0" } else { RATE });
+    command.args([input.as_os_str(), RATE.as_ref()]);
     let client = Client::start(&mut command);
     let (mut client, said) = line(client, LIMIT).await;
     assert_eq!(said, "stable");
@@ -301,8 +319,10 @@ async fn live_groups_are_described_and_protected(scene: &Scene) {
         let refused = group(scene, &format!("remove-member {name} --member nobody")).await;
         assert!(refused.unwrap_err().contains("no member nobody"));
     }
-    let refused = group(scene, "describe nothing").await;
-    assert!(refused.unwrap_err().contains("nothing does not exist"));
+    let partly = group(scene, "describe nothing flights-classic").await;
+    let partly = partly.unwrap_err();
+    assert!(partly.starts_with("GROUP flights-classic: Stable"));
+    assert!(partly.contains("nothing does not exist"), "{partly}");
 }
 
 async fn left_groups_are_reset_and_deleted(scene: &Scene) {

@@ -2,39 +2,37 @@
 //! acks=all, one partition. The client shares the machine with the nodes.
 #![allow(clippy::print_stderr, reason = "a program says how far it is")]
 
+mod failover;
+mod loads;
 mod many;
 mod restart;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rivven_core_types::test_util::{Figure, Target};
 use rivven_tests::Failure;
-use rivven_tests::bench::{
-    JetStream, Load, create_topic, loopback_bytes_per_second, percentile, processor_ticks,
-    run_load, synced_appends_per_second,
-};
+use rivven_tests::bench::{Load, LoadError, Loaded, create_topic, run_load};
 use rivven_tests::kafka::{KafkaClient, TopicInfo};
 use rivven_tests::process::{ClusterOptions, ProcessCluster};
 
 const HELP: &str = "\
 bench-isr - replication through the Kafka port
 
-Usage: bench-isr [--secs N] [--failovers N] [--only PART] [--compare]
+Usage: bench-isr [--secs N] [--failovers N] [--only PART] [--load TEXT] [--compare]
 
   --secs N       Seconds of each load (default 30)
-  --failovers N  How many leaders are killed for the failover gap (default 3)
-  --only PART    One part: replicated, fsync, failover, restart (of a node with what was written in N
+  --failovers N  How many leaders are killed for the failover gap (default 9)
+  --only PART    One part: replicated, fsync, failover, restart (of a node that lacks what was written in N
                  seconds), hot (1,000 partitions written at once) or idle (10,000 partitions)
+  --load TEXT    Of replicated and fsync only the loads with this in their name, such as '64 KiB'
   --compare      Also runs NATS JetStream with three replicas, if nats-server is installed
 ";
 const LIMIT: Duration = Duration::from_secs(90);
-/// JetStream R3 on the machine that the targets were set on, in the same units.
-const JETSTREAM_SEQUENTIAL_US: f64 = 542.0;
 
 struct Options {
-    secs: u64,
+    time: Duration,
+    load: String,
     failovers: usize,
     compare: bool,
     only: Option<String>,
@@ -45,8 +43,9 @@ const PARTS: [&str; 6] = ["replicated", "fsync", "failover", "restart", "hot", "
 
 fn options() -> Result<Option<Options>, String> {
     let mut options = Options {
-        secs: 30,
-        failovers: 3,
+        time: Duration::from_secs(30),
+        load: String::new(),
+        failovers: 9,
         compare: false,
         only: None,
     };
@@ -58,7 +57,8 @@ fn options() -> Result<Option<Options>, String> {
                 .map_err(|_| format!("{argument} needs a number, not {text:?}"))
         };
         match argument.as_str() {
-            "--secs" => options.secs = number()?.max(1),
+            "--secs" => options.time = Duration::from_secs(number()?.max(1)),
+            "--load" => options.load = arguments.next().unwrap_or_default(),
             "--failovers" => {
                 options.failovers = usize::try_from(number()?).unwrap_or(usize::MAX);
             }
@@ -100,80 +100,51 @@ async fn main() -> ExitCode {
 }
 
 async fn run(options: &Options) -> Result<(), Failure> {
-    let time = Duration::from_secs(options.secs);
-    let jetstream = if options.compare {
-        let compared = tokio::task::spawn_blocking(move || compare(time)).await;
-        compared.map_err(|e| Failure::new(e.to_string()))??
-    } else {
-        None
-    };
-    let mut cluster = ProcessCluster::start(ClusterOptions::default(), LIMIT).await?;
-    let short = time.min(Duration::from_secs(3));
-    let appends = synced_appends_per_second(cluster.dir(), short)?;
-    let loopback = loopback_bytes_per_second(short)? / 1e6;
-    for (case, metric, value, unit) in [
-        ("append and fdatasync 4 KiB", "rate", appends, "1/s"),
-        ("loopback copy", "throughput", loopback, "MB/s"),
-    ] {
-        Figure::new(case, metric, value, unit, None).print();
-    }
+    let time = options.time;
     let wanted = |part: &str| options.only.as_deref().is_none_or(|only| only == part);
     for durability in ["replicated", "fsync"] {
-        if !wanted(durability) {
-            continue;
+        if wanted(durability) {
+            loads::measure(options, durability, &loads::baselines(time)?).await?;
         }
-        let sequential = jetstream.unwrap_or(JETSTREAM_SEQUENTIAL_US);
-        let baselines = [appends, loopback, sequential];
-        measure(&mut cluster, durability, time, baselines).await?;
     }
-    if wanted("failover") && options.failovers > 0 {
-        failover(&mut cluster, options.failovers).await?;
+    if wanted("failover") {
+        on_a_cluster(async |cluster| failover::measure(cluster, options.failovers).await).await?;
     }
     if wanted("restart") {
-        restart::measure(&mut cluster, time).await?;
+        on_a_cluster(async |cluster| restart::measure(cluster, time).await).await?;
     }
     if wanted("hot") {
-        many::hot(&mut cluster, time).await?;
+        on_a_cluster(async |cluster| many::hot(cluster, time).await).await?;
     }
     if wanted("idle") {
-        many::idle(&mut cluster, time).await?;
+        on_a_cluster(async |cluster| many::idle(cluster, time).await).await?;
     }
-    cluster.check_no_panic()
+    Ok(())
 }
 
-/// The same loads on JetStream. Returns its sequential p50 in microseconds, `None` if it is not here.
-fn compare(time: Duration) -> Result<Option<f64>, Failure> {
-    let failed = |e| Failure::new(format!("JetStream: {e}"));
-    let Some(peer) = JetStream::start().map_err(failed)? else {
-        eprintln!("SKIPPED: there is no nats-server");
-        return Ok(None);
-    };
-    let mut sequential = None;
-    for (what, bytes, in_flight) in [
-        ("one by one 128 B", 128, 1),
-        ("pipelined 128 B", 128, 4096),
-        ("batched 1 KiB", 1024, 4096),
-        ("batched 64 KiB", 64 << 10, 64),
-    ] {
-        eprintln!("{what}, JetStream, {} s", time.as_secs());
-        let loaded = peer.run_load(bytes, in_flight, time).map_err(failed)?;
-        let figure = |metric, value, unit| {
-            let case = format!("{what}, JetStream R3");
-            Figure::new(&case, metric, value, unit, None).print();
-        };
-        if in_flight == 1 {
-            let micros = |percent| percentile(&loaded.latencies, percent).as_secs_f64() * 1e6;
-            sequential = Some(micros(50));
-            figure("p50", micros(50), "us");
-            figure("p99", micros(99), "us");
-        } else if bytes == 128 {
-            figure("rate", loaded.rate(1), "records/s");
-        } else {
-            let bytes = f64::from(u32::try_from(bytes).unwrap_or(u32::MAX));
-            figure("throughput", loaded.rate(1) * bytes / 1e6, "MB/s");
-        }
-    }
-    Ok(sequential)
+/// Measures on three new nodes, which are gone with their files afterwards.
+async fn on_a_cluster<T>(
+    measure: impl AsyncFnOnce(&mut ProcessCluster) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let mut cluster = ProcessCluster::start(ClusterOptions::default(), LIMIT).await?;
+    let measured = measure(&mut cluster).await;
+    cluster.check_no_panic()?;
+    measured.map_err(|failure| cluster.explain(failure))
+}
+
+/// Runs a client that blocks.
+async fn blocking<T: Send + 'static>(
+    what: &str,
+    client: impl FnOnce() -> Result<T, LoadError> + Send + 'static,
+) -> Result<T, Failure> {
+    let ended = tokio::task::spawn_blocking(client).await;
+    let outcome = ended.map_err(|e| Failure::new(e.to_string()))?;
+    outcome.map_err(|e| Failure::new(format!("{what}: {e}")))
+}
+
+async fn write(leader: SocketAddr, load: &Load) -> Result<Loaded, Failure> {
+    let copy = load.clone();
+    blocking(&load.topic, move || run_load(leader, &copy)).await
 }
 
 /// Makes a topic and returns it once all its replicas are in sync.
@@ -184,182 +155,29 @@ async fn make_topic(
     durability: &str,
 ) -> Result<TopicInfo, Failure> {
     let broker = cluster.bootstrap().into_iter().next();
-    let broker = broker.ok_or_else(|| Failure::new("no node".to_owned()))?;
+    let broker = broker.ok_or_else(|| Failure::new("no node"))?;
     let (name, kind) = (topic.to_owned(), durability.to_owned());
-    let made =
-        tokio::task::spawn_blocking(move || create_topic(broker, &name, partitions, &kind)).await;
-    made.map_err(|e| Failure::new(e.to_string()))?
-        .map_err(|e| Failure::new(format!("cannot create {topic}: {e}")))?;
+    blocking(topic, move || {
+        create_topic(broker, &name, partitions, &kind)
+    })
+    .await?;
     cluster.wait_in_sync(LIMIT).await?;
     let client = KafkaClient::new(cluster.bootstrap());
     client.led_topic(topic, LIMIT).await
 }
 
-/// Makes a topic and returns where its leader listens.
+/// Which node leads the first partition of a topic, and where it listens.
 async fn leader_of(
     cluster: &mut ProcessCluster,
     topic: &str,
-    durability: &str,
-) -> Result<SocketAddr, Failure> {
-    let info = make_topic(cluster, topic, 1, durability).await?;
+) -> Result<(usize, SocketAddr), Failure> {
+    let client = KafkaClient::new(cluster.bootstrap());
+    let info = client.led_topic(topic, LIMIT).await?;
     let leader = info.partitions.first().and_then(|p| p.leader);
-    let (_, address) = leader.ok_or_else(|| Failure::new("no leader".to_owned()))?;
-    Ok(address)
+    let (broker, address) = leader.ok_or_else(|| Failure::new("no leader"))?;
+    Ok((cluster.node_of_broker(broker).await?, address))
 }
 
-/// The name, records of a batch, bytes of a record, requests under way; the target, and whether it
-/// is in MB/s.
-type LoadCase = (&'static str, usize, usize, usize, Option<f64>, bool);
-
-async fn measure(
-    cluster: &mut ProcessCluster,
-    durability: &str,
-    time: Duration,
-    [appends, loopback, sequential]: [f64; 3],
-) -> Result<(), Failure> {
-    let lazy = durability == "replicated";
-    let loads: [LoadCase; 5] = [
-        ("one by one 128 B", 1, 128, 1, None, false),
-        (
-            "pipelined 128 B",
-            1,
-            128,
-            4096,
-            lazy.then_some(100_000.0),
-            false,
-        ),
-        (
-            "batched 128 B",
-            400,
-            128,
-            64,
-            lazy.then_some(1_000_000.0),
-            false,
-        ),
-        ("batched 1 KiB", 60, 1024, 64, None, true),
-        (
-            "batched 64 KiB",
-            1,
-            64 << 10,
-            64,
-            lazy.then_some(300.0),
-            true,
-        ),
-    ];
-    for (index, (what, records, bytes, in_flight, target, in_megabytes)) in
-        loads.into_iter().enumerate()
-    {
-        let topic = format!("{durability}-{index}");
-        let leader = leader_of(cluster, &topic, durability).await?;
-        let load = Load {
-            topic,
-            value_bytes: bytes,
-            batch_records: records,
-            in_flight,
-            time,
-        };
-        eprintln!("{what}, {durability}, {} s", time.as_secs());
-        let before = processor_ticks()?;
-        let loaded = tokio::task::spawn_blocking(move || run_load(leader, &load)).await;
-        let loaded = loaded
-            .map_err(|e| Failure::new(e.to_string()))?
-            .map_err(|e| Failure::new(format!("{what}: {e}")))?;
-        let after = processor_ticks()?;
-        let busy = (after.1 - before.1) * 100 / (after.0 - before.0).max(1);
-        eprintln!("  the machine's processors were busy for {busy} % of the time");
-        let case = format!("{what}, {durability}");
-        if in_flight == 1 {
-            let limit = if lazy { 0.7 * sequential } else { 1200.0 };
-            for (metric, percent, target) in
-                [("p50", 50, Some(Target::AtMost(limit))), ("p99", 99, None)]
-            {
-                let value = percentile(&loaded.latencies, percent).as_secs_f64() * 1e6;
-                Figure::new(&case, metric, value, "us", target).print();
-            }
-            continue;
-        }
-        let rate = loaded.rate(records);
-        let figure = if in_megabytes {
-            let value = rate * f64::from(u32::try_from(bytes).unwrap_or(u32::MAX)) / 1e6;
-            let target = target.map(Target::AtLeast);
-            let baseline = Some(loopback);
-            Figure {
-                case: &case,
-                metric: "throughput",
-                value,
-                unit: "MB/s",
-                target,
-                baseline,
-            }
-        } else {
-            // Three replicas sync what the machine syncs once.
-            let baseline = (!lazy).then_some(appends / 3.0);
-            let target = target.map(Target::AtLeast);
-            Figure {
-                case: &case,
-                metric: "rate",
-                value: rate,
-                unit: "records/s",
-                target,
-                baseline,
-            }
-        };
-        figure.print();
-    }
-    Ok(())
-}
-
-/// From `kill -9` of the leader to the first acknowledged write elsewhere.
-async fn failover(cluster: &mut ProcessCluster, rounds: usize) -> Result<(), Failure> {
-    let topic = "failover";
-    leader_of(cluster, topic, "fsync").await?;
-    let mut gaps = Vec::with_capacity(rounds);
-    for _ in 0..rounds {
-        cluster.wait_in_sync(LIMIT).await?;
-        let client = KafkaClient::new(cluster.bootstrap());
-        let info = client.led_topic(topic, LIMIT).await?;
-        let leader = info.partitions.first().and_then(|p| p.leader);
-        let (broker, _) = leader.ok_or_else(|| Failure::new("no leader".to_owned()))?;
-        let node = cluster.node_of_broker(broker).await?;
-        let survivors: Vec<SocketAddr> = cluster
-            .bootstrap()
-            .into_iter()
-            .enumerate()
-            .filter(|(n, _)| *n != node)
-            .map(|(_, address)| address)
-            .collect();
-        cluster.kill(node)?;
-        let gap = tokio::task::spawn_blocking(move || first_write(&survivors, topic)).await;
-        gaps.push(gap.map_err(|e| Failure::new(e.to_string()))??);
-        cluster.spawn(node)?;
-    }
-    gaps.sort_unstable();
-    let value = percentile(&gaps, 50).as_secs_f64() * 1e3;
-    let case = format!("kill -9 of the leader, {rounds} times");
-    let limit = Some(Target::AtMost(1000.0));
-    Figure::new(&case, "median gap", value, "ms", limit).print();
-    Ok(())
-}
-
-/// Asks the survivors in turn until one of them has acknowledged a write.
-fn first_write(survivors: &[SocketAddr], topic: &str) -> Result<Duration, Failure> {
-    let started = Instant::now();
-    let probe = Load {
-        topic: topic.to_owned(),
-        value_bytes: 128,
-        batch_records: 1,
-        in_flight: 1,
-        // One request: the time is over when it is answered.
-        time: Duration::from_nanos(1),
-    };
-    while started.elapsed() < LIMIT {
-        for address in survivors {
-            match run_load(*address, &probe) {
-                Ok(loaded) if loaded.requests > 0 => return Ok(started.elapsed()),
-                // Not the leader yet.
-                Ok(_) | Err(_) => std::thread::yield_now(),
-            }
-        }
-    }
-    Err(Failure::new("no survivor acknowledges writes".to_owned()))
+fn float(value: u64) -> f64 {
+    f64::from(u32::try_from(value).unwrap_or(u32::MAX))
 }

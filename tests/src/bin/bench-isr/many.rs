@@ -10,16 +10,12 @@ use rivven_tests::bench::{Footprint, Load, footprint, percentile, run_spread_loa
 use rivven_tests::kafka::TopicInfo;
 use rivven_tests::process::ProcessCluster;
 
-use crate::make_topic;
+use crate::{float, make_topic};
 
 const HOT: u16 = 1_000;
 const IDLE: u16 = 10_000;
 /// How long the first writes, or a restart with so many, may take.
 const MANY_LIMIT: Duration = Duration::from_secs(300);
-
-fn float(value: u64) -> f64 {
-    f64::from(u32::try_from(value).unwrap_or(u32::MAX))
-}
 
 /// The partitions that each broker leads.
 type Led = BTreeMap<SocketAddr, Vec<i32>>;
@@ -84,6 +80,7 @@ pub(crate) async fn hot(cluster: &mut ProcessCluster, time: Duration) -> Result<
     let topic = make_topic(cluster, "hot", HOT, "fsync").await?;
     let led = led(&topic)?;
     write_first("hot", &led).await?;
+    eprintln!("{HOT} partitions, {} s", time.as_secs());
     let (latencies, rate) = write_all("hot", &led, usize::from(HOT), time).await?;
     let case = format!("{HOT} partitions written at once, fsync");
     for (percent, metric, target) in [(50, "p50", Some(Target::AtMost(10.0))), (99, "p99", None)] {

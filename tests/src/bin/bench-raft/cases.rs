@@ -1,8 +1,8 @@
 //! The figures, with their targets and the peer's figures on a machine of this size (etcd 3.4.23, three
 //! processes on loopback, 256-byte values, gRPC clients on the same two cores).
 
+use std::array::from_fn;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::{Figure, Target as Goal};
@@ -10,6 +10,7 @@ use rivven_core_types::{NodeName, PeerRpc, RpcKind};
 use rivven_tests::{Failure, wait};
 
 use crate::Options;
+use crate::catchup::catchup;
 use crate::cluster::{Cluster, request};
 use crate::load::{Load, Operation, Seen, Target, command};
 use crate::node::runtime;
@@ -17,10 +18,12 @@ use crate::peer;
 use crate::soak::soak;
 
 /// Entries in the log for the figures of restarts and newcomers.
-const ENTRIES: u64 = 100_000;
-const FOREVER: Duration = Duration::from_secs(600);
+pub(crate) const ENTRIES: u64 = 100_000;
+pub(crate) const FOREVER: Duration = Duration::from_secs(600);
 /// Between two attempts at the first write.
-const RETRY: Duration = Duration::from_millis(5);
+pub(crate) const RETRY: Duration = Duration::from_millis(5);
+/// Each figure is the median of so many clusters, in turns with those of etcd.
+const TURNS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
@@ -42,11 +45,12 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             reads(options).await?;
         }
         if wanted("failover") {
-            failover(options, "default", 650.0).await?;
-            failover(options, "fast", 374.0).await?;
+            let peer = peer::failover(options).await?.unwrap_or(374.0);
+            failover(options, "default", 650.0, peer).await?;
+            failover(options, "fast", peer, peer).await?;
         }
         if wanted("restart") {
-            restart().await?;
+            restart(options).await?;
         }
         if wanted("catchup") {
             catchup(options).await?;
@@ -55,7 +59,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     })
 }
 
-fn load(
+pub(crate) fn load(
     cluster: &Cluster,
     targets: &[usize],
     operation: Operation,
@@ -77,6 +81,31 @@ fn load(
     }
 }
 
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
+
+/// Takes turns of which each measures some rows of values; the median of each value.
+async fn medians<const ROWS: usize, const VALUES: usize>(
+    turn: impl AsyncFn() -> Result<[[f64; VALUES]; ROWS], Failure>,
+) -> Result<[[f64; VALUES]; ROWS], Failure> {
+    let mut turns = Vec::new();
+    for _ in 0..TURNS {
+        let rows = turn().await?;
+        eprintln!("  {rows:.2?}");
+        turns.push(rows);
+    }
+    let of = |row: usize, at: usize| median(turns.iter().map(|rows| rows[row][at]).collect());
+    Ok(from_fn(|row| from_fn(|at| of(row, at))))
+}
+
+/// Runs a load of which no request may fail.
+async fn measure(load: Load) -> Result<Seen, Failure> {
+    let seen = load.run().await?;
+    check(&seen).map(|()| seen)
+}
+
 pub(crate) fn check(seen: &Seen) -> Result<(), Failure> {
     if seen.errors > 0 {
         return Err(Failure::new(format!("{} requests failed", seen.errors)));
@@ -86,15 +115,16 @@ pub(crate) fn check(seen: &Seen) -> Result<(), Failure> {
 
 async fn single(options: &Options) -> Result<(), Failure> {
     eprintln!("one node, 64 clients");
-    let cluster = Cluster::start(1, "default").await?;
-    let seen = load(&cluster, &[0], Operation::Write, 64, options.seconds)
-        .run()
-        .await?;
-    check(&seen)?;
+    let [[value]] = medians(async || {
+        let cluster = Cluster::start(1, "default").await?;
+        let writes = load(&cluster, &[0], Operation::Write, 64, options.seconds);
+        Ok([[measure(writes).await?.per_second()]])
+    })
+    .await?;
     Figure {
         case: "one node, 64 clients",
         metric: "durable proposals",
-        value: seen.per_second(),
+        value,
         unit: "1/s",
         target: Some(Goal::AtLeast(20_000.0)),
         baseline: Some(2_222.0),
@@ -141,30 +171,38 @@ const ROWS: [Row; 4] = [
     },
 ];
 
-async fn three(options: &Options) -> Result<(), Failure> {
+/// For each row the rate and the latency, then those of etcd.
+async fn turn_of_three(options: &Options) -> Result<[[f64; 4]; ROWS.len()], Failure> {
     let peers = peer::writes(options, &ROWS.map(|row| row.clients)).await?;
     let cluster = Cluster::start(3, "default").await?;
-    let leader = cluster.leader().await?;
+    let leader = [cluster.leader().await?];
+    let mut values = [[0.0; 4]; ROWS.len()];
     for (at, row) in ROWS.iter().enumerate() {
-        let (clients, (percent, most)) = (row.clients, row.latency);
-        let (peer, peer_millis) = peers.get(at).map_or(row.recorded, |seen| {
-            (seen.per_second(), seen.millis(percent))
-        });
-        eprintln!("three nodes, {clients} clients");
-        let run = load(
+        eprintln!("three nodes, {} clients", row.clients);
+        let of = |seen: &Seen| (seen.per_second(), seen.millis(row.latency.0));
+        let writes = load(
             &cluster,
-            &[leader],
+            &leader,
             Operation::Write,
-            clients,
+            row.clients,
             options.seconds,
         );
-        let seen = run.run().await?;
-        check(&seen)?;
+        let (rate, millis) = of(&measure(writes).await?);
+        let (peer, peer_millis) = peers.get(at).map_or(row.recorded, of);
+        values[at] = [rate, millis, peer, peer_millis];
+    }
+    Ok(values)
+}
+
+async fn three(options: &Options) -> Result<(), Failure> {
+    let values = medians(async || turn_of_three(options).await).await?;
+    for (row, [rate, millis, peer, peer_millis]) in ROWS.iter().zip(values) {
+        let (clients, (percent, most)) = (row.clients, row.latency);
         let case = format!("three nodes, {clients} clients");
         Figure {
             case: &case,
             metric: "durable proposals",
-            value: seen.per_second(),
+            value: rate,
             unit: "1/s",
             target: Some(Goal::AtLeast(row.times * peer)),
             baseline: Some(peer),
@@ -173,7 +211,7 @@ async fn three(options: &Options) -> Result<(), Failure> {
         Figure {
             case: &case,
             metric: &format!("latency p{percent}"),
-            value: seen.millis(percent),
+            value: millis,
             unit: "ms",
             target: Some(Goal::AtMost(most)),
             baseline: Some(peer_millis),
@@ -198,15 +236,10 @@ async fn journal(options: &Options) -> Result<(), Failure> {
                     clients,
                     options.seconds,
                 );
-                let seen = run.run().await?;
-                check(&seen)?;
-                rates.push(seen.per_second());
+                rates.push(measure(run).await?.per_second());
             }
         }
-        let [without, with] = rates.map(|mut rates| {
-            rates.sort_by(f64::total_cmp);
-            rates.get(rates.len() / 2).copied().unwrap_or_default()
-        });
+        let [without, with] = rates.map(median);
         Figure {
             case: &format!("{nodes} nodes, {clients} clients, with the journal against without"),
             metric: "durable proposals",
@@ -221,40 +254,28 @@ async fn journal(options: &Options) -> Result<(), Failure> {
 }
 
 async fn reads(options: &Options) -> Result<(), Failure> {
-    let peer = peer::reads(options, 64).await?;
-    let recorded = (9_742.0, 9_742.0);
-    let (leaders, followers_read) = peer.map_or(recorded, |seen| {
-        (seen[0].per_second(), seen[1].per_second())
-    });
-    let cluster = Cluster::start(3, "default").await?;
-    let leader = cluster.leader().await?;
-    fill(&cluster, leader, 10_000).await?;
-    let followers: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-    for (case, targets, least, peer) in [
-        (
-            "linearizable reads at the leader, 64 clients",
-            vec![leader],
-            3.0 * leaders,
-            leaders,
-        ),
-        (
-            "linearizable reads at the followers, 64 clients",
-            followers,
-            followers_read,
-            followers_read,
-        ),
-    ] {
-        eprintln!("{case}");
-        let seen = load(&cluster, &targets, Operation::Read, 64, options.seconds)
-            .run()
-            .await?;
-        check(&seen)?;
+    let values = medians(async || {
+        let peer = peer::reads(options, 64).await?;
+        let peer = peer.map_or([9_742.0; 2], |both| both.map(|seen| seen.per_second()));
+        eprintln!("linearizable reads, 64 clients");
+        let cluster = Cluster::start(3, "default").await?;
+        let leader = cluster.leader().await?;
+        fill(&cluster, leader, 10_000).await?;
+        let followers: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
+        let at = |nodes: &[usize]| load(&cluster, nodes, Operation::Read, 64, options.seconds);
+        Ok([
+            [measure(at(&[leader])).await?.per_second(), peer[0]],
+            [measure(at(&followers)).await?.per_second(), peer[1]],
+        ])
+    })
+    .await?;
+    for (nodes, [value, peer]) in ["leader", "followers"].into_iter().zip(values) {
         Figure {
-            case,
+            case: &format!("linearizable reads at the {nodes}, 64 clients"),
             metric: "reads",
-            value: seen.per_second(),
+            value,
             unit: "1/s",
-            target: Some(Goal::AtLeast(least)),
+            target: Some(Goal::AtLeast(3.0 * peer)),
             baseline: Some(peer),
         }
         .print();
@@ -291,7 +312,12 @@ async fn first_write(cluster: &Cluster) -> Result<Duration, Failure> {
     Err(Failure::new("nobody takes a write"))
 }
 
-async fn failover(options: &Options, preset: &'static str, target: f64) -> Result<(), Failure> {
+async fn failover(
+    options: &Options,
+    preset: &'static str,
+    target: f64,
+    peer: f64,
+) -> Result<(), Failure> {
     let mut cluster = Cluster::start(3, preset).await?;
     let mut millis = Vec::new();
     for kill in 1..=options.kills {
@@ -325,14 +351,15 @@ async fn failover(options: &Options, preset: &'static str, target: f64) -> Resul
             value,
             unit: "ms",
             target: Some(Goal::AtMost(target)),
-            baseline: Some(374.0),
+            baseline: Some(peer),
         }
         .print();
     }
     Ok(())
 }
 
-async fn restart() -> Result<(), Failure> {
+/// From the start of all three, after `kill -9`, to the first write, in milliseconds.
+async fn restart_once() -> Result<f64, Failure> {
     eprintln!("restart of all three with {ENTRIES} entries");
     let mut cluster = Cluster::start(3, "default").await?;
     let leader = cluster.leader().await?;
@@ -345,63 +372,23 @@ async fn restart() -> Result<(), Failure> {
         cluster.spawn(node)?;
     }
     first_write(&cluster).await?;
+    Ok(started.elapsed().as_secs_f64() * 1000.0)
+}
+
+async fn restart(options: &Options) -> Result<(), Failure> {
+    let [[peer, value]] = medians(async || {
+        let peer = peer::restart(options).await?.unwrap_or(2_431.0);
+        Ok([[peer, restart_once().await?]])
+    })
+    .await?;
     Figure {
         case: "restart of three nodes with 100,000 entries",
         metric: "time to the first write",
-        value: started.elapsed().as_secs_f64() * 1000.0,
+        value,
         unit: "ms",
         target: Some(Goal::AtMost(1_000.0)),
-        baseline: Some(2_431.0),
+        baseline: Some(peer),
     }
     .print();
-    Ok(())
-}
-
-async fn catchup(options: &Options) -> Result<(), Failure> {
-    eprintln!("an empty node joins under load");
-    let mut cluster = Cluster::start(3, "default").await?;
-    let leader = cluster.leader().await?;
-    fill(&cluster, leader, ENTRIES).await?;
-    let mut paced = load(&cluster, &[leader], Operation::Write, 10, options.seconds);
-    paced.pace = Some(Duration::from_millis(10));
-    let calm = paced.run().await?;
-    check(&calm)?;
-    let node = cluster.add()?;
-    // Until the newcomer is there: what comes after is calm again.
-    paced.time = FOREVER;
-    let stop = Arc::clone(&paced.stop);
-    let running = tokio::spawn(async move { paced.run().await });
-    let index = cluster.status(leader).await?.applied;
-    let started = Instant::now();
-    cluster.admit(leader, node).await?;
-    cluster.applied(node, index).await?;
-    let took = started.elapsed();
-    stop.store(true, Ordering::Relaxed);
-    let busy = running.await.map_err(|e| Failure::new(e.to_string()))??;
-    check(&busy)?;
-    for (metric, value, unit, target) in [
-        (
-            "time until it has 100,000 entries",
-            took.as_secs_f64(),
-            "s",
-            3.0,
-        ),
-        (
-            "p99 of the leader, against calm",
-            busy.millis(99) / calm.millis(99).max(0.001),
-            "x",
-            2.0,
-        ),
-    ] {
-        Figure {
-            case: "an empty node joins at 1,000 writes/s",
-            metric,
-            value,
-            unit,
-            target: Some(Goal::AtMost(target)),
-            baseline: None,
-        }
-        .print();
-    }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -12,6 +12,9 @@ use rivven_tests::process::free_address;
 use rivven_tests::{Failure, wait};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::cases::RETRY;
 
 const MEMBERS: usize = 3;
 /// Connections that the clients share: more cost etcd throughput on two cores.
@@ -22,18 +25,32 @@ const MAX_ANSWER_BYTES: usize = 1 << 20;
 
 /// Three `etcd` processes. Dropping it kills them.
 pub(crate) struct Etcd {
-    members: Vec<Child>,
+    members: Vec<Member>,
     addresses: Vec<SocketAddr>,
     _dir: TempDir,
 }
 
-impl Drop for Etcd {
+struct Member {
+    command: Command,
+    process: Child,
+}
+
+impl Member {
+    fn kill(&mut self) {
+        // It may have ended by itself.
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+
+    fn start_again(&mut self) -> Result<(), Failure> {
+        self.process = self.command.spawn()?;
+        Ok(())
+    }
+}
+
+impl Drop for Member {
     fn drop(&mut self) {
-        for member in &mut self.members {
-            // It may have ended by itself.
-            drop(member.kill());
-            drop(member.wait());
-        }
+        self.kill();
     }
 }
 
@@ -91,7 +108,8 @@ impl Etcd {
                 .arg(format!("--initial-cluster={}", cluster.join(",")))
                 .stdout(Stdio::null())
                 .stderr(Stdio::null());
-            this.members.push(command.spawn()?);
+            let process = command.spawn()?;
+            this.members.push(Member { command, process });
         }
         Ok(Some(this))
     }
@@ -116,9 +134,69 @@ impl Etcd {
         })
         .await
     }
+
+    /// From `kill -9` of the leader to the next write. The leader is started again.
+    pub(crate) async fn failover(&mut self) -> Result<Duration, Failure> {
+        // All three are back.
+        for member in self.connect().await?.concat() {
+            member.first_write().await?;
+        }
+        for (member, address) in self.members.iter_mut().zip(&self.addresses) {
+            if Connections::open(*address).await?.leads().await? {
+                member.kill();
+                let took = first_write(&self.addresses).await?;
+                return member.start_again().map(|()| took);
+            }
+        }
+        Err(failed("nobody leads"))
+    }
+
+    /// From the start of all three, after `kill -9`, to the first write.
+    pub(crate) async fn restart(&mut self) -> Result<Duration, Failure> {
+        self.members.iter_mut().for_each(Member::kill);
+        self.members.iter_mut().try_for_each(Member::start_again)?;
+        first_write(&self.addresses).await
+    }
+}
+
+/// How long it takes until one of the members has acknowledged a write.
+async fn first_write(members: &[SocketAddr]) -> Result<Duration, Failure> {
+    let started = Instant::now();
+    let mut attempts = JoinSet::new();
+    for &address in members {
+        attempts.spawn(async move {
+            loop {
+                match Connections::open(address).await {
+                    Ok(member) => return member.first_write().await,
+                    Err(error) if started.elapsed() > START => return Err(error),
+                    Err(_) => wait::pause(RETRY).await,
+                }
+            }
+        });
+    }
+    let first = attempts.join_next().await;
+    first
+        .ok_or_else(|| failed("no members"))?
+        .map_err(failed)??;
+    Ok(started.elapsed())
 }
 
 impl Connections {
+    /// Writes until one write is acknowledged. One that was forwarded to a dead leader hangs for seconds, so
+    /// the next does not wait for it.
+    async fn first_write(&self) -> Result<(), Failure> {
+        let (started, mut writes) = (Instant::now(), JoinSet::new());
+        while started.elapsed() < START {
+            let member = self.clone();
+            writes.spawn(async move { member.put(0, b"first", b"write").await });
+            tokio::select! {
+                Some(Ok(Ok(()))) = writes.join_next() => return Ok(()),
+                () = wait::pause(RETRY) => {}
+            }
+        }
+        Err(failed("nobody takes a write"))
+    }
+
     async fn open(address: SocketAddr) -> Result<Self, Failure> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {

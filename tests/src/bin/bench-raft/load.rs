@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rivven_core_types::{NodeName, PeerRpc, RpcKind};
+use rivven_core_types::{NodeName, PeerRpc, Rng, RpcKind};
 use rivven_raft_store::KvCommand;
 use rivven_tests::Failure;
 use rivven_transport::Transport;
@@ -25,17 +25,22 @@ fn key(number: u64) -> [u8; 8] {
     (number % KEYS).to_le_bytes()
 }
 
+/// Random bytes, so that a compressed snapshot is as long as the state.
 fn value(number: u64) -> Vec<u8> {
-    let mut value = vec![b'v'; COMMAND_BYTES - key(number).len()];
-    for (place, byte) in value.iter_mut().zip(number.to_le_bytes()) {
-        *place = byte;
-    }
+    let mut rng = Rng::new(number);
+    let mut value = vec![0; COMMAND_BYTES - key(number).len()];
+    let (words, _) = value.as_chunks_mut();
+    words.fill_with(|| rng.next_u64().to_le_bytes());
     value
 }
 
 /// The command with this number.
 pub(crate) fn command(number: u64) -> Result<Bytes, Failure> {
-    let command = KvCommand::put(key(number).to_vec(), value(number)).encode();
+    put(key(number), number)
+}
+
+fn put(key: [u8; 8], number: u64) -> Result<Bytes, Failure> {
+    let command = KvCommand::put(key.to_vec(), value(number)).encode();
     command.map_err(|e| Failure::new(e.to_string()))
 }
 
@@ -44,6 +49,8 @@ pub(crate) fn command(number: u64) -> Result<Bytes, Failure> {
 pub(crate) enum Operation {
     /// A command, durable on a majority when it is answered.
     Write,
+    /// A write to a key of its own, so that the state grows with the log.
+    Insert,
     /// A linearizable read of one key.
     Read,
 }
@@ -69,6 +76,7 @@ impl Target {
             Self::Node(transport, name) => {
                 let (kind, body) = match operation {
                     Operation::Write => (RpcKind::PROPOSE, command(number)?),
+                    Operation::Insert => (RpcKind::PROPOSE, put(number.to_le_bytes(), number)?),
                     Operation::Read => (READ, Bytes::copy_from_slice(&key(number))),
                 };
                 let answer = transport.call(name, request(kind, body, DEADLINE)).await;
@@ -77,6 +85,11 @@ impl Target {
             #[cfg(feature = "compare")]
             Self::Etcd(connections) => match operation {
                 Operation::Write => connections.put(client, &key(number), &value(number)).await,
+                Operation::Insert => {
+                    connections
+                        .put(client, &number.to_le_bytes(), &value(number))
+                        .await
+                }
                 Operation::Read => connections.get(client, &key(number)).await,
             },
         }

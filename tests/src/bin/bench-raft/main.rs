@@ -10,6 +10,7 @@
 )]
 
 mod cases;
+mod catchup;
 mod cluster;
 #[cfg(feature = "compare")]
 mod etcd;
@@ -21,15 +22,20 @@ mod soak;
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// That of `rivven-node`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const HELP: &str = "\
-Usage: bench-raft [--seconds N] [--kills N] [--only CASE] [--compare]
+Usage: bench-raft [--seconds N] [--kills N] [--panics N] [--only CASE] [--compare]
 
   --seconds N  how long each load runs (default 3)
   --kills N    leaders that are killed for the failover figure (default 10)
+  --panics N   how often the core of the leader is made to panic during soak (default 0)
   --only CASE  one of: single, three, reads, failover, restart, catchup; or journal or soak, which are not
                among those that run without this option. soak is to run for long: it fails if an acknowledged
                write is lost or nothing is acknowledged for a second, and counts the cores that died
-  --compare    Also runs etcd with three members under the same writes and reads, if it is installed, and
+  --compare    Also runs etcd with three members under the same loads and kills, if it is installed, and
                holds the figures against those of this run
 ";
 
@@ -38,6 +44,7 @@ Usage: bench-raft [--seconds N] [--kills N] [--only CASE] [--compare]
 struct Options {
     seconds: Duration,
     kills: usize,
+    panics: u32,
     only: Option<String>,
     /// Whether etcd runs under the same load.
     compare: bool,
@@ -47,6 +54,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
     let mut options = Options {
         seconds: Duration::from_secs(3),
         kills: 10,
+        panics: 0,
         only: None,
         compare: false,
     };
@@ -61,6 +69,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
         match argument.as_str() {
             "--seconds" => options.seconds = Duration::from_secs(number(value()?)?.into()),
             "--kills" => options.kills = usize::try_from(number(value()?)?).unwrap_or(usize::MAX),
+            "--panics" => options.panics = number(value()?)?,
             "--only" => options.only = Some(value()?.clone()),
             "--compare" => options.compare = true,
             other => return Err(format!("unknown argument {other:?}")),

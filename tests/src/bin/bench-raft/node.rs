@@ -12,6 +12,7 @@ use rivven_core_types::{
     Address, Entropy, NodeName, OsEntropy, OsVfs, PeerIdentity, ProposeError, Proposer,
     RaftGroupId, RaftNodeId, Reply, RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse, Vfs,
 };
+use rivven_raft_store::fuzzing::panic_at_next_commit;
 use rivven_raft_store::{
     Identity, KvStateMachine, Member, RaftHandle, RaftNode, RaftNodeConfig, RaftNodeOptions, Voter,
 };
@@ -31,6 +32,8 @@ pub(crate) const STATUS: RpcKind = RpcKind(0x7002);
 pub(crate) const FORM: RpcKind = RpcKind(0x7003);
 /// Add the node in the body as a learner.
 pub(crate) const ADD: RpcKind = RpcKind(0x7004);
+/// Have the Raft core panic at its next commit.
+pub(crate) const PANIC: RpcKind = RpcKind(0x7006);
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -106,8 +109,9 @@ async fn serve(
     if preset == "no-journal" {
         options.limits.journal_bytes = 0;
     }
-    if preset == "soak" {
+    if preset == "snapshots" {
         config.snapshot_threshold = 20_000;
+        options.limits.max_restarts_per_minute = u32::MAX;
         options.limits.snapshot_min_log_bytes = 0;
         options.limits.logs_kept_behind_snapshot = 1_000;
     }
@@ -260,6 +264,7 @@ impl RpcHandler for Handler {
                 let text = format!("{leader} {applied} {} {snapshots}", status.restarts);
                 Reply::Now(Ok(body(text.into())))
             }
+            PANIC if panic_at_next_commit(&self.raft) => Reply::Now(Ok(RpcResponse::default())),
             FORM | ADD => self.change(request.kind, &request.body),
             _ => self.raft.handle(peer, request),
         }

@@ -26,6 +26,13 @@ mod none {
         say(options);
         Ok(None)
     }
+
+    pub(crate) async fn failover(options: &Options) -> Result<Option<f64>, Failure> {
+        say(options);
+        Ok(None)
+    }
+
+    pub(crate) use failover as restart;
 }
 
 #[cfg(feature = "compare")]
@@ -33,7 +40,7 @@ mod some {
     use std::sync::Arc;
 
     use super::{Failure, Options, Seen};
-    use crate::cases::check;
+    use crate::cases::{ENTRIES, FOREVER, check, median};
     use crate::etcd::{Connections, Etcd};
     use crate::load::{Load, Operation, Target};
 
@@ -70,6 +77,43 @@ mod some {
         Ok(seen)
     }
 
+    async fn fill(leader: &[Connections], requests: u64) -> Result<(), Failure> {
+        let fill = Load {
+            targets: leader.iter().cloned().map(Target::Etcd).collect(),
+            operation: Operation::Write,
+            clients: 256,
+            time: FOREVER,
+            requests,
+            pace: None,
+            stop: Arc::default(),
+        };
+        check(&fill.run().await?)
+    }
+
+    /// The median time from `kill -9` of the leader to the next write, in milliseconds.
+    pub(crate) async fn failover(options: &Options) -> Result<Option<f64>, Failure> {
+        let Some(mut etcd) = start(options).await? else {
+            return Ok(None);
+        };
+        let mut millis = Vec::new();
+        for kill in 1..=options.kills {
+            let took = etcd.failover().await?;
+            eprintln!("etcd, kill {kill}: {took:?}");
+            millis.push(took.as_secs_f64() * 1000.0);
+        }
+        Ok(Some(median(millis)))
+    }
+
+    /// From the restart of all three with their entries to the first write, in milliseconds.
+    pub(crate) async fn restart(options: &Options) -> Result<Option<f64>, Failure> {
+        let Some(mut etcd) = start(options).await? else {
+            return Ok(None);
+        };
+        let [leader, _] = etcd.connect().await?;
+        fill(&leader, ENTRIES).await?;
+        Ok(Some(etcd.restart().await?.as_secs_f64() * 1000.0))
+    }
+
     /// One run of writes at the leader per number of clients; none if there is no etcd.
     pub(crate) async fn writes(options: &Options, clients: &[usize]) -> Result<Vec<Seen>, Failure> {
         let mut all = Vec::new();
@@ -92,16 +136,7 @@ mod some {
         };
         let [leader, followers] = etcd.connect().await?;
         // As many keys as ours holds.
-        let fill = Load {
-            targets: leader.iter().cloned().map(Target::Etcd).collect(),
-            operation: Operation::Write,
-            clients: 256,
-            time: std::time::Duration::from_secs(60),
-            requests: 10_000,
-            pace: None,
-            stop: Arc::default(),
-        };
-        check(&fill.run().await?)?;
+        fill(&leader, 10_000).await?;
         Ok(Some([
             run(
                 options,
@@ -124,6 +159,6 @@ mod some {
 }
 
 #[cfg(not(feature = "compare"))]
-pub(crate) use none::{reads, writes};
+pub(crate) use none::{failover, reads, restart, writes};
 #[cfg(feature = "compare")]
-pub(crate) use some::{reads, writes};
+pub(crate) use some::{failover, reads, restart, writes};

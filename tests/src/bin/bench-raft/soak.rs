@@ -17,7 +17,7 @@ use rivven_transport::Transport;
 
 use crate::Options;
 use crate::cluster::{Cluster, request};
-use crate::node::{READ, SWAP};
+use crate::node::{PANIC, READ, SWAP};
 
 const CLIENTS: u32 = 256;
 /// Keys per client: some megabytes of state in all.
@@ -130,6 +130,8 @@ impl Client {
             held.check(&key, before.as_ref())?;
             held.acknowledged = write;
         }
+        // A pause that lasts until the end counts too.
+        pulse.beat();
         Ok(acknowledged)
     }
 
@@ -158,7 +160,7 @@ pub(crate) async fn soak(options: &Options) -> Result<(), Failure> {
         "{CLIENTS} clients for {:?}, snapshots all the time",
         options.seconds
     );
-    let cluster = Cluster::start(3, "soak").await?;
+    let cluster = Cluster::start(3, "snapshots").await?;
     let leader = cluster.leader().await?;
     let pulse = Arc::new(Pulse {
         started: Instant::now(),
@@ -181,6 +183,11 @@ pub(crate) async fn soak(options: &Options) -> Result<(), Failure> {
             client.check().await?;
             Ok::<_, Failure>(acknowledged)
         });
+    }
+    for _ in 0..options.panics {
+        wait::pause(options.seconds / (options.panics + 2)).await;
+        let leader = cluster.leader().await?;
+        cluster.call(leader, PANIC, Bytes::new(), DEADLINE).await?;
     }
     let mut acknowledged = 0;
     while let Some(ended) = clients.join_next().await {
@@ -225,6 +232,11 @@ fn report(options: &Options, pulse: &Pulse, counts: [u64; 3]) -> Result<(), Fail
         return Err(Failure::new(format!(
             "nothing was acknowledged for {pause} ms"
         )));
+    }
+    if restarts < f64::from(options.panics) {
+        return Err(Failure::new(
+            "fewer cores have died than were made to panic",
+        ));
     }
     if snapshots == 0.0 {
         return Err(Failure::new("there was no snapshot"));

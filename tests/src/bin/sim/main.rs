@@ -20,6 +20,10 @@ use arguments::{Arguments, Task, USAGE};
 use rivven_tests::sim::{SwarmReport, shrink};
 use totals::Totals;
 
+/// That of `rivven-node`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let arguments = match Arguments::parse(std::env::args().skip(1)) {
         Ok(Some(arguments)) => arguments,

@@ -2,7 +2,7 @@
 //! them: a simulation of one part plays a hundred times as many histories, and loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 19] = [
+pub(crate) const SUITES: [(&str, &str); 21] = [
     ("isr.equal-epoch-settles-a-proposal", "rivven-isr"),
     ("isr.joins-without-the-epochs-records", "rivven-isr"),
     ("isr.leads-an-epoch-twice", "rivven-isr"),
@@ -20,6 +20,8 @@ pub(crate) const SUITES: [(&str, &str); 19] = [
     ("raft-store.snapshot-without-barrier", "rivven-raft-store"),
     ("raft-store.truncation-not-stored", "rivven-raft-store"),
     ("segment-log.flush-outlives-a-cut", "rivven-segment-log"),
+    ("segment-log.journal-does-not-sync", "rivven-segment-log"),
+    ("segment-log.journal-outlives-a-cut", "rivven-segment-log"),
     ("segment-log.knows-replaced-records", "rivven-segment-log"),
     ("segment-log.torn-batch-is-served", "rivven-segment-log"),
 ];

@@ -1,0 +1,67 @@
+//! `rivven-node raft` on the data directories of real nodes, and the way back from a lost majority.
+
+use std::process::Command;
+
+use rivven_tests::kafka::KafkaClient;
+use rivven_tests::process::{ClusterOptions, ProcessCluster, node_binary};
+use serde_json::{Value, json};
+
+use super::{LIMIT, pass};
+
+/// What the command prints, which must end with this status.
+async fn raft(cluster: &ProcessCluster, node: usize, words: &str, status: i32) -> String {
+    let mut command = Command::new(node_binary().await.unwrap());
+    command.arg("raft").args(words.split(' '));
+    command.arg("--data-dir").arg(cluster.node(node).data_dir());
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(status), "{words}: {output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn parsed(text: &str) -> Value {
+    serde_json::from_str(text).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
+    let started = ProcessCluster::start(ClusterOptions::patient(), LIMIT).await;
+    let mut cluster = started.unwrap();
+    let client = KafkaClient::new(cluster.bootstrap());
+    pass(
+        &cluster,
+        client.create_topic("before", 1, 3, 2, LIMIT).await,
+    );
+    // Whoever coordinates the groups is a member of both Raft groups.
+    let (broker, _) = pass(&cluster, client.group_coordinator(LIMIT).await);
+    let last = cluster.node_of_broker(broker).await.unwrap();
+    let client = KafkaClient::new(vec![cluster.bootstrap()[last]]);
+    pass(&cluster, client.led_topic("before", LIMIT).await);
+    assert!(raft(&cluster, last, "verify", 1).await.contains("in use"));
+    (0..3).for_each(|node| cluster.kill(node).unwrap());
+
+    assert!(raft(&cluster, last, "verify", 0).await.starts_with("sound"));
+    let described = raft(&cluster, last, "inspect", 0).await;
+    assert_eq!(described.matches("\nvoter ").count(), 3, "{described}");
+    let report = parsed(&raft(&cluster, last, "inspect --json", 0).await);
+    let dump = raft(&cluster, last, "dump --json", 0).await;
+    assert_eq!(report["entries"], dump.lines().count());
+    assert_eq!(report["last"], parsed(dump.lines().last().unwrap())["at"]);
+
+    let lost = (last + 1) % 3;
+    let journal = cluster.node(lost).data_dir().join("raft/log.journal");
+    std::fs::write(journal, "what a broken disk has left").unwrap();
+    let damage = parsed(&raft(&cluster, lost, "verify --json", 3).await);
+    assert!(damage["problems"][0].as_str().unwrap().contains("journal"));
+    raft(&cluster, lost, "force-single --yes", 1).await;
+
+    raft(&cluster, last, "force-single", 2).await;
+    raft(&cluster, last, "force-single --yes --group 1", 0).await;
+    let forced = parsed(&raft(&cluster, last, "force-single --yes --json", 0).await);
+    let report = parsed(&raft(&cluster, last, "verify --json", 0).await);
+    assert_eq!(report["last"], forced["only_voter_from"]);
+    assert_eq!(report["voters"], json!([report["node"]]));
+    cluster.spawn(last).unwrap();
+    pass(&cluster, client.create_topic("after", 1, 1, 1, LIMIT).await);
+    pass(&cluster, client.led_topic("before", LIMIT).await);
+    pass(&cluster, client.group_coordinator(LIMIT).await);
+}
