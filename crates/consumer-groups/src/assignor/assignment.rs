@@ -1,19 +1,25 @@
 //! What an assignor found.
 
+use std::iter::zip;
+
 use rivven_core_types::PartitionId;
 
+use super::claims::Claims;
 use super::spec::{GroupSpec, NOBODY};
+
+/// Partitions that are compared at once: most of them stay where they are.
+const STRIDE: usize = 256;
 
 /// Who reads what, by the partitions' numbers; lists are only made of what is asked for.
 #[derive(Debug, Clone)]
 pub struct Assignment<'a> {
     spec: &'a GroupSpec,
-    before: Vec<u32>,
+    before: Claims,
     owners: Vec<u32>,
 }
 
 impl<'a> Assignment<'a> {
-    pub(super) const fn new(spec: &'a GroupSpec, before: Vec<u32>, owners: Vec<u32>) -> Self {
+    pub(super) const fn new(spec: &'a GroupSpec, before: Claims, owners: Vec<u32>) -> Self {
         Self {
             spec,
             before,
@@ -23,59 +29,59 @@ impl<'a> Assignment<'a> {
 
     /// One sorted list for each of [`GroupSpec::members`].
     pub fn lists(&self) -> Vec<Vec<PartitionId>> {
-        self.lists_of(&vec![true; self.spec.members.len()])
+        let lists = self.lists_of(|_, _| true).into_iter();
+        lists.map(|(_, list)| list).collect()
     }
 
     /// The members that are to have something else than they have, by their positions in
     /// [`GroupSpec::members`], each with the sorted list of all that it is to have.
     pub fn changes(&self) -> Vec<(usize, Vec<PartitionId>)> {
-        let members = &self.spec.members;
-        let mut valid = vec![0usize; members.len()];
-        let mut changed = vec![false; members.len()];
-        for (before, after) in self.before.iter().zip(&self.owners) {
-            if let Some(valid) = valid.get_mut(*before as usize) {
-                *valid += 1;
-            }
-            if before != after {
-                for member in [before, after] {
-                    if let Some(changed) = changed.get_mut(*member as usize) {
-                        *changed = true;
-                    }
+        // Also whoever has something that is not there any more, or that it does not want, or that another one
+        // has a better claim to.
+        self.lists_of(|member, has_moves| {
+            let valid = self.before.counts[member] as usize;
+            has_moves || self.spec.members[member].owned.len() != valid
+        })
+    }
+
+    /// For each member how many partitions it is to have, and whether any come or go.
+    fn shares(&self) -> Vec<(u32, bool)> {
+        let counts = self.before.counts.iter();
+        let mut shares: Vec<_> = counts.map(|count| (*count, false)).collect();
+        let strides = zip(
+            self.before.owners.chunks(STRIDE),
+            self.owners.chunks(STRIDE),
+        );
+        for (before, after) in strides.filter(|(before, after)| before != after) {
+            for (from, to) in zip(before, after).filter(|(from, to)| from != to) {
+                if let Some(share) = shares.get_mut(*from as usize) {
+                    *share = (share.0 - 1, true);
+                }
+                if let Some(share) = shares.get_mut(*to as usize) {
+                    *share = (share.0 + 1, true);
                 }
             }
         }
-        // Whoever has something that is not there any more, or that it does not want, or that another one
-        // has a better claim to.
-        for ((member, valid), changed) in members.iter().zip(valid).zip(&mut changed) {
-            *changed |= member.owned.len() != valid;
-        }
-        let lists = self.lists_of(&changed);
-        let lists = lists.into_iter().enumerate().zip(changed);
-        let lists = lists.filter_map(|(list, changed)| changed.then_some(list));
-        lists.collect()
+        shares
     }
 
-    /// The lists of the chosen members, the others empty.
-    fn lists_of(&self, chosen: &[bool]) -> Vec<Vec<PartitionId>> {
-        let mut counts = vec![0usize; chosen.len()];
-        for owner in &self.owners {
-            if let Some(count) = counts.get_mut(*owner as usize) {
-                *count += 1;
+    /// The lists of the members that are chosen, by their position and whether partitions come or go.
+    fn lists_of(&self, chooses: impl Fn(usize, bool) -> bool) -> Vec<(usize, Vec<PartitionId>)> {
+        let mut lists = Vec::new();
+        let mut places = vec![usize::MAX; self.spec.members.len()];
+        for (member, (count, has_moves)) in self.shares().into_iter().enumerate() {
+            if chooses(member, has_moves) {
+                places[member] = lists.len();
+                lists.push((member, Vec::with_capacity(count as usize)));
             }
         }
-        let sizes = counts.into_iter().zip(chosen);
-        let mut lists: Vec<Vec<PartitionId>> = sizes
-            .map(|(count, chosen)| Vec::with_capacity(if *chosen { count } else { 0 }))
-            .collect();
-        let mut rest = self.owners.as_slice();
-        for topic in &self.spec.topics {
-            let (owners, others) = rest.split_at(topic.partitions as usize);
-            rest = others;
-            for (index, owner) in (0..).zip(owners) {
-                let owner = *owner as usize;
-                if chosen.get(owner) == Some(&true)
-                    && let Some(list) = lists.get_mut(owner)
-                {
+        for (position, topic) in self.spec.topics.iter().enumerate() {
+            for (index, owner) in zip(
+                0..topic.partitions,
+                &self.owners[self.spec.numbers(position)],
+            ) {
+                let place = places.get(*owner as usize);
+                if let Some((_, list)) = place.and_then(|place| lists.get_mut(*place)) {
                     list.push(PartitionId::new(topic.id, index));
                 }
             }
@@ -85,7 +91,7 @@ impl<'a> Assignment<'a> {
 
     /// Takes from members what somebody else has still.
     pub(super) fn withhold(&mut self) {
-        for (before, owner) in self.before.iter().zip(&mut self.owners) {
+        for (before, owner) in self.before.owners.iter().zip(&mut self.owners) {
             if *before != NOBODY && before != owner {
                 *owner = NOBODY;
             }

@@ -4,6 +4,7 @@
 
 mod assignment;
 mod balance;
+mod claims;
 mod cooperative;
 mod racks;
 mod range;

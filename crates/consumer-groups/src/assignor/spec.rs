@@ -1,12 +1,14 @@
 //! What an assignor is given.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC;
 use rivven_core_types::{RackId, TopicId};
 
 use super::assignment::Assignment;
+use super::claims::Claims;
 use super::topic_index::TopicIndex;
 use super::{balance, racks, range, round_robin, uniform};
 use crate::error::AssignError;
@@ -126,46 +128,10 @@ impl GroupSpec {
         self.index.position(&self.topics, topic)
     }
 
-    /// Who has each partition at present, by its number through all topics: the valid claim of the
-    /// highest generation, and nobody where two such claims meet.
-    pub(crate) fn claims(&self) -> Vec<u32> {
-        let mut owners = vec![NOBODY; self.total as usize];
-        let mut disputed: Vec<bool> = Vec::new();
-        for (member, spec) in (0u32..).zip(&self.members) {
-            let wants_all = spec.topics.len() == self.topics.len();
-            for run in spec.owned.as_slice().chunk_by(|a, b| a.topic == b.topic) {
-                let Some(position) = run.first().and_then(|p| self.position(p.topic)) else {
-                    continue;
-                };
-                let wanted = u32::try_from(position).unwrap_or(NOBODY);
-                if !wants_all && spec.topics.binary_search(&wanted).is_err() {
-                    continue;
-                }
-                let (first, count) = (self.first[position], self.topics[position].partitions);
-                for partition in run.iter().filter(|p| p.index.get() < count) {
-                    let number = (first + partition.index.get()) as usize;
-                    let owner = owners[number];
-                    if owner == NOBODY {
-                        owners[number] = member;
-                        continue;
-                    }
-                    disputed.resize(owners.len(), false);
-                    let other = self.members[owner as usize].generation;
-                    if spec.generation > other {
-                        owners[number] = member;
-                        disputed[number] = false;
-                    } else if spec.generation == other {
-                        disputed[number] = true;
-                    }
-                }
-            }
-        }
-        for (owner, disputed) in owners.iter_mut().zip(&disputed) {
-            if *disputed {
-                *owner = NOBODY;
-            }
-        }
-        owners
+    /// The numbers of a topic's partitions.
+    pub(super) fn numbers(&self, position: usize) -> Range<usize> {
+        let first = self.first[position] as usize;
+        first..first + self.topics[position].partitions as usize
     }
 
     /// The members of each topic, by position.
@@ -189,8 +155,8 @@ impl GroupSpec {
 
     /// Whether racks count at all.
     pub(super) fn has_racks(&self) -> bool {
-        self.members.iter().any(|m| m.rack.is_some())
-            && self.topics.iter().any(|t| !t.racks.is_empty())
+        self.topics.iter().any(|t| !t.racks.is_empty())
+            && self.members.iter().any(|m| m.rack.is_some())
     }
 }
 
@@ -224,11 +190,11 @@ fn check_unique(members: &[MemberSpec]) -> Result<(), AssignError> {
     }
 }
 
-fn even(spec: &GroupSpec, claims: &[u32]) -> Vec<u32> {
+fn even(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
     if spec.homogeneous {
         uniform::assign(spec, claims)
     } else {
-        balance::assign(spec, claims)
+        balance::assign(spec, &claims.owners)
     }
 }
 
@@ -286,7 +252,7 @@ impl AssignorKind {
     pub fn assign(self, spec: &GroupSpec) -> Assignment<'_> {
         let claims = spec.claims();
         let owners = match self {
-            _ if spec.members.is_empty() => claims.clone(),
+            _ if spec.members.is_empty() => claims.owners.clone(),
             Self::Uniform => near(spec, even(spec, &claims)),
             Self::Range => range::assign(spec),
             Self::RoundRobin => round_robin::assign(spec),

@@ -207,7 +207,7 @@ fn two_claims_of_one_generation_cancel_out_and_an_older_one_yields() {
     let older = claim(0, 1, vec![partition(0), partition(1)]);
     let newer = claim(1, 2, vec![partition(0), partition(1)]);
     let spec = GroupSpec::new(vec![older, newer], vec![topic(1, 2)]).unwrap();
-    assert_eq!(spec.claims(), [1, 1]);
+    assert_eq!(spec.claims().owners, [1, 1]);
     let same = [
         claim(0, 2, vec![partition(0)]),
         claim(1, 2, vec![partition(0)]),
@@ -215,6 +215,7 @@ fn two_claims_of_one_generation_cancel_out_and_an_older_one_yields() {
     let spec = GroupSpec::new(same.to_vec(), vec![topic(1, 2)]).unwrap();
     assert!(
         spec.claims()
+            .owners
             .iter()
             .all(|owner| *owner == super::super::assignor::nobody())
     );

@@ -1,0 +1,67 @@
+//! Who has each partition before an assignment.
+
+use super::spec::{GroupSpec, NOBODY};
+
+/// The valid claims of the highest generation; nobody's where two such claims meet (KIP-792).
+#[derive(Debug, Clone)]
+pub(crate) struct Claims {
+    /// By the partitions' numbers through all topics.
+    pub(crate) owners: Vec<u32>,
+    /// How many of them each member has.
+    pub(super) counts: Vec<u32>,
+}
+
+impl GroupSpec {
+    pub(crate) fn claims(&self) -> Claims {
+        let mut owners = vec![NOBODY; self.total as usize];
+        let mut counts = Vec::with_capacity(self.members.len());
+        let mut contested = Vec::new();
+        for (member, spec) in (0u32..).zip(&self.members) {
+            let wants_all = spec.topics.len() == self.topics.len();
+            let mut count = 0;
+            for run in spec.owned.as_slice().chunk_by(|a, b| a.topic == b.topic) {
+                let Some(position) = run.first().and_then(|p| self.position(p.topic)) else {
+                    continue;
+                };
+                let wanted = u32::try_from(position).unwrap_or(NOBODY);
+                if !wants_all && spec.topics.binary_search(&wanted).is_err() {
+                    continue;
+                }
+                let numbers = self.numbers(position);
+                let (first, of_topic) = (numbers.start, &mut owners[numbers]);
+                for index in run.iter().map(|p| p.index.get() as usize) {
+                    match of_topic.get_mut(index) {
+                        Some(owner @ &mut NOBODY) => {
+                            *owner = member;
+                            count += 1;
+                        }
+                        Some(_) => contested.push((first + index, member)),
+                        None => {}
+                    }
+                }
+            }
+            counts.push(count);
+        }
+        let mut claims = Claims { owners, counts };
+        self.settle(&mut claims, contested);
+        claims
+    }
+
+    /// Decides between whoever claimed a partition first and the members that did so too.
+    fn settle(&self, claims: &mut Claims, mut contested: Vec<(usize, u32)>) {
+        contested.sort_unstable();
+        for rivals in contested.chunk_by(|a, b| a.0 == b.0) {
+            let owner = &mut claims.owners[rivals[0].0];
+            let all = rivals.iter().map(|(_, member)| *member).chain([*owner]);
+            let generation = |member: u32| self.members[member as usize].generation;
+            let newest = all.clone().map(generation).max();
+            let mut best = all.filter(|member| Some(generation(*member)) == newest);
+            claims.counts[*owner as usize] -= 1;
+            *owner = NOBODY;
+            if let (Some(alone), None) = (best.next(), best.next()) {
+                *owner = alone;
+                claims.counts[alone as usize] += 1;
+            }
+        }
+    }
+}
