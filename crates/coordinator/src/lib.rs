@@ -25,6 +25,8 @@ mod controller;
 mod coordinator;
 mod error;
 mod formation;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod groups;
 mod health;
 mod layout;

@@ -33,6 +33,8 @@ pub use core::{
     FetchReply, Flushed, OffsetSpec, Output, PartitionReplica, PartitionStatus, ProduceIn, ReadIn,
     ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus, Settings,
 };
+#[cfg(feature = "fuzzing")]
+pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
     ControllerError, Fetch, FetchPartition, Fetched, FetchedPartition, LocalBroker, LocalLog,

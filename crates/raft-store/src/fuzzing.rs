@@ -1,18 +1,24 @@
 //! The decoders of what peers send, for a fuzzer that feeds them anything, and a way to make a core panic.
 //! Only with feature `fuzzing`.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use openraft::EntryPayload;
 use rivven_core_types::limits::MAX_RPC_META_BYTES;
-use rivven_core_types::{Address, NodeName, wire};
+use rivven_core_types::{Address, NodeName, RaftGroupId, StateMachine, Vfs, wire};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
 use crate::messages::{
     AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage,
     VERSION, VoteAnswer, VoteMessage, decode_entries, encode_entries,
 };
+use crate::snapshot::{SnapshotDir, SnapshotHeader};
 use crate::types::{
     Command, Entry, LastMembership, LastMembershipRecord, LogId, LogIdRecord, Membership, PeerNode,
     VoteRecord,
@@ -25,6 +31,57 @@ pub fn panic_at_next_commit(raft: &RaftHandle) -> bool {
     running
         .map(|core| core.store.log.panic_at_next_commit())
         .is_ok()
+}
+
+/// Longest snapshot here, in bytes.
+const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
+
+fn snapshots(vfs: Arc<dyn Vfs>) -> Result<SnapshotDir, RaftStoreError> {
+    SnapshotDir::open(
+        vfs,
+        Path::new("/fuzz"),
+        RaftGroupId::METADATA,
+        MAX_SNAPSHOT_BYTES as u64,
+    )
+}
+
+/// The snapshot file of a state, made on the empty disk `vfs`.
+///
+/// # Errors
+/// Those of the disk.
+pub fn snapshot_file(
+    vfs: &Arc<dyn Vfs>,
+    state: &dyn StateMachine,
+) -> Result<Vec<u8>, RaftStoreError> {
+    let last = LogIdRecord { term: 3, index: 70 };
+    let header = SnapshotHeader {
+        group: RaftGroupId::METADATA.get(),
+        cluster: Some([2; 16]),
+        last: Some(last),
+        membership: (&LastMembership::new(Some(last.into()), membership())).into(),
+    };
+    let file = snapshots(Arc::clone(vfs))?.write(&header, &*state.freeze())?;
+    let bytes = vfs.read_file(&file.path, MAX_SNAPSHOT_BYTES);
+    bytes.map_err(RaftStoreError::io("read", &file.path))
+}
+
+/// Takes `bytes` for a snapshot file that has arrived on the empty disk `vfs`, and builds its state.
+///
+/// # Errors
+/// If they are none.
+pub fn restore_snapshot(
+    vfs: Arc<dyn Vfs>,
+    prototype: &dyn StateMachine,
+    bytes: &[u8],
+) -> Result<(), RaftStoreError> {
+    let dir = snapshots(vfs)?;
+    let path = dir.temporary("arriving");
+    let written = dir.create(&path)?.write_all_at(bytes, 0);
+    written.map_err(RaftStoreError::io("write", &path))?;
+    let opened = dir.open_snapshot(&path)?;
+    let meta = opened.header.meta();
+    meta.map_err(|reason| RaftStoreError::corrupt(&path, "snapshot", reason))?;
+    opened.restore(prototype).map(drop)
 }
 
 /// How many kinds of messages there are.
@@ -63,15 +120,7 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         committed: true,
     };
     let (last, target, commit, prev) = (Some(id), 5, Some(id), Some(id));
-    let nodes = [(9, peer("a")), (5, peer("b"))]
-        .into_iter()
-        .flat_map(|(id, peer): (u64, Option<PeerNode>)| peer.map(|peer| (id, peer)));
-    let nodes: std::collections::BTreeMap<u64, PeerNode> = nodes.collect();
-    let config = nodes
-        .keys()
-        .copied()
-        .collect::<std::collections::BTreeSet<u64>>();
-    let membership = Membership::new(vec![config], nodes).unwrap_or_default();
+    let membership = membership();
     let known = LastMembership::new(Some(LogId::from(id)), membership.clone());
     let entries = [
         EntryPayload::Blank,
@@ -132,6 +181,15 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         encode(&refused),
     ];
     (0..KINDS).zip(encoded).collect()
+}
+
+fn membership() -> Membership {
+    let nodes = [(9, "a"), (5, "b")].into_iter();
+    let nodes: BTreeMap<_, _> = nodes
+        .filter_map(|(id, name)| Some((id, peer(name)?)))
+        .collect();
+    let voters = nodes.keys().copied().collect();
+    Membership::new(vec![voters], nodes).unwrap_or_default()
 }
 
 fn peer(name: &str) -> Option<PeerNode> {

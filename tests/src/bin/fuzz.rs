@@ -17,7 +17,7 @@ fn main() -> ExitCode {
         }
         Ok(Request::List) => {
             for target in targets() {
-                println!("{:<10} {}", target.name, target.about);
+                println!("{:<14} {}", target.name, target.about);
             }
             ExitCode::SUCCESS
         }

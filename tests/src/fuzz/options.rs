@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// What `--help` says.
 pub const HELP: &str = "\
-Usage: fuzz [--secs N] [--executions N] [--target NAME] [--seed N] [--json]
+Usage: fuzz [--secs N] [--executions N] [--target NAME] [--seed N] [--json | --guided]
        fuzz --target NAME --input HEX
 
 Feeds changed messages to every decoder, and reports how many of them decode.
@@ -15,6 +15,7 @@ Feeds changed messages to every decoder, and reports how many of them decode.
   --seed N         what the changes are drawn from (default: drawn and printed)
   --input HEX      this input alone, as a finding printed it
   --json           one JSON object with all figures as the last line
+  --guided         by libFuzzer, which follows coverage (cargo install cargo-fuzz --locked)
   --list           the targets
 ";
 
@@ -44,6 +45,8 @@ pub struct FuzzOptions {
     pub input: Option<Vec<u8>>,
     /// Whether to print the figures as JSON.
     pub json: bool,
+    /// Whether libFuzzer makes the inputs.
+    pub guided: bool,
 }
 
 impl Default for FuzzOptions {
@@ -55,6 +58,7 @@ impl Default for FuzzOptions {
             seed: None,
             input: None,
             json: false,
+            guided: false,
         }
     }
 }
@@ -73,6 +77,7 @@ impl FuzzOptions {
                 "--help" | "-h" => return Ok(Request::Help),
                 "--list" => return Ok(Request::List),
                 "--json" => options.json = true,
+                "--guided" => options.guided = true,
                 "--secs" => {
                     is_timed = true;
                     options.time = Duration::from_secs(number(&word, &value()?)?);
@@ -90,6 +95,9 @@ impl FuzzOptions {
         }
         if options.input.is_some() && options.target.is_none() {
             return Err("--input needs --target".to_owned());
+        }
+        if options.guided && (options.json || options.input.is_some()) {
+            return Err("--guided goes with neither --json nor --input".to_owned());
         }
         Ok(Request::Run(options))
     }

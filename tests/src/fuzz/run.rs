@@ -5,15 +5,16 @@
     reason = "the fuzzer speaks to a person"
 )]
 
-use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rivven_core_types::Rng;
+use rivven_core_types::test_util::golden::hex;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
+use super::guided::run_guided;
 use super::mutate::mutate;
 use super::options::FuzzOptions;
 use super::targets::{Decode, Target, find, targets};
@@ -23,7 +24,7 @@ use crate::process::workspace_root;
 /// Memory that the whole program may have: a decoder that wants more ends it.
 const MAX_MEMORY_BYTES: u64 = 2 << 30;
 /// An input that takes longer is a finding.
-const MAX_TIME: Duration = Duration::from_secs(5);
+pub(super) const MAX_TIME: Duration = Duration::from_secs(5);
 /// Inputs between two looks at the clock.
 const ROUND: u64 = 256;
 /// The least share of inputs that must decode, in per cent: otherwise only the first checks are tested.
@@ -41,15 +42,24 @@ struct Tally {
 
 /// Runs all targets; false if there is a finding.
 pub fn run_fuzz(options: &FuzzOptions) -> Result<bool, Failure> {
+    let chosen = match &options.target {
+        Some(name) => vec![find(name)?],
+        None => targets().into_iter().collect(),
+    };
+    if options.guided {
+        for target in &chosen {
+            println!("{}", target.name);
+            if !run_guided(target, options)? {
+                return Ok(false);
+            }
+        }
+        return Ok(true);
+    }
     let limit = Rlimit {
         current: Some(MAX_MEMORY_BYTES),
         maximum: Some(MAX_MEMORY_BYTES),
     };
     setrlimit(Resource::As, limit).doing(|| "limiting the memory".to_owned())?;
-    let chosen = match &options.target {
-        Some(name) => vec![find(name)?],
-        None => targets().into_iter().collect(),
-    };
     if let (Some(input), [target]) = (&options.input, chosen.as_slice()) {
         let mut decode = (target.decoder)()?;
         println!("{}: decodes: {}", target.name, decode(input));
@@ -64,7 +74,7 @@ pub fn run_fuzz(options: &FuzzOptions) -> Result<bool, Failure> {
         let share = tally.decoded * 100 / tally.executions.max(1);
         let decodes = share >= LEAST_DECODED;
         println!(
-            "{:<10} {:>10} inputs in {:>6.1} s, {share:>3} % decode, slowest {:.1} ms{}",
+            "{:<14} {:>10} inputs in {:>6.1} s, {share:>3} % decode, slowest {:.1} ms{}",
             target.name,
             tally.executions,
             tally.took.as_secs_f64(),
@@ -114,10 +124,10 @@ fn regressions(name: &str) -> Result<Vec<Vec<u8>>, Failure> {
     files.into_iter().map(read).collect()
 }
 
-fn run_target(target: &Target, options: &FuzzOptions, seed: u64) -> Result<Tally, Failure> {
+/// The samples of a target, which must decode, and its former findings.
+pub(super) fn corpus(target: &Target) -> Result<Vec<Vec<u8>>, Failure> {
     let samples = (target.samples)()?;
     let mut decode = (target.decoder)()?;
-    let mut tally = Tally::default();
     for sample in &samples {
         if !decode(sample) {
             let hex = hex(sample);
@@ -125,8 +135,13 @@ fn run_target(target: &Target, options: &FuzzOptions, seed: u64) -> Result<Tally
             return Err(Failure::new(text));
         }
     }
-    let mut corpus = samples;
-    corpus.extend(regressions(target.name)?);
+    Ok([samples, regressions(target.name)?].concat())
+}
+
+fn run_target(target: &Target, options: &FuzzOptions, seed: u64) -> Result<Tally, Failure> {
+    let corpus = corpus(target)?;
+    let mut decode = (target.decoder)()?;
+    let mut tally = Tally::default();
     let mut rng = Rng::new(seed);
     let started = Instant::now();
     let mut old = corpus.clone().into_iter();
@@ -181,14 +196,6 @@ impl Tally {
             }
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut hex, byte| {
-        // Writing to a String cannot fail.
-        write!(hex, "{byte:02x}").unwrap_or_default();
-        hex
-    })
 }
 
 #[cfg(test)]

@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::messages as kp;
 use kafka_protocol::protocol::{Request, StrBytes};
-use rivven_core_types::test_util::SeededEntropy;
+use rivven_core_types::test_util::golden::unhex;
+use rivven_core_types::test_util::{MemVfs, SeededEntropy};
 use rivven_core_types::{
     Address, AlterPartitionProposal, BatchBuilder, BrokerId, ClusterId, CommittedEntry, Durability,
     Incarnation, IsrMember, Lane, LeaderEpoch, LogConfig, LogDirId, LogIndex, MonoTime, NodeEpoch,
     NodeInfo, NodeName, Offset, PartitionEpoch, PartitionId, ProducerEpoch, ProducerId, RaftNodeId,
-    RecoveryState, StateMachine, Term, TopicId, TopicName,
+    RecoveryState, StateMachine, Term, TopicId, TopicName, Vfs,
 };
 use rivven_metadata::{Command, LevelCommand, MetadataLevel, MetadataStateMachine, ReplicaClaim};
 use rivven_swim::{Detector, Input, Output, SwimConfig, SwimSecurity};
@@ -523,14 +524,54 @@ fn group_requests() -> Samples {
 
 /// Raft messages, each behind a byte that names its kind.
 pub(super) fn raft() -> Samples {
-    let sample = |(kind, bytes): (u8, Vec<u8>)| {
-        let mut sample = BytesMut::new();
-        sample.put_u8(kind);
-        sample.extend_from_slice(&bytes);
-        sample.to_vec()
+    Ok(tagged(rivven_raft_store::fuzzing::samples()))
+}
+
+/// A follower's fetch and its answer.
+pub(super) fn fetches() -> Samples {
+    Ok(tagged(rivven_isr::fuzzing::samples()))
+}
+
+fn tagged(samples: Vec<(u8, Vec<u8>)>) -> Vec<Vec<u8>> {
+    let join = |(tag, bytes)| [vec![tag], bytes].concat();
+    samples.into_iter().map(join).collect()
+}
+
+/// What coordinators say to each other.
+pub(super) fn coordination() -> Samples {
+    rivven_coordinator::fuzzing::samples().ok_or_else(|| Failure::new("no samples"))
+}
+
+/// Snapshot files of the metadata.
+pub(super) fn snapshot_files() -> Samples {
+    let empty = MetadataStateMachine::new(Arc::new(|_| ()));
+    let disk: Arc<dyn Vfs> = Arc::new(MemVfs::new());
+    let file = |state| {
+        rivven_raft_store::fuzzing::snapshot_file(&disk, &state)
+            .doing(|| "a sample snapshot".to_owned())
     };
-    let samples = rivven_raft_store::fuzzing::samples();
-    Ok(samples.into_iter().map(sample).collect())
+    [empty, metadata()?].into_iter().map(file).collect()
+}
+
+/// Of the golden bytes of the groups, those whose name is chosen.
+fn golden_of_groups(chooses: fn(&str) -> bool) -> Samples {
+    let golden = include_str!("../../../crates/consumer-groups/src/tests/golden.txt");
+    let chosen = golden.lines().filter_map(|line| {
+        let mut words = line.split(' ');
+        words.next().filter(|name| chooses(name)).and(words.next())
+    });
+    let bytes = |hex| unhex(hex).ok_or_else(|| Failure::new(format!("{hex} is not hexadecimal")));
+    chosen.map(bytes).collect()
+}
+
+/// A history with every operation on groups.
+pub(super) fn group_operations() -> Samples {
+    golden_of_groups(|name| !["Image", "Hash"].contains(&name))
+}
+
+/// The image of the groups after that history.
+pub(super) fn group_images() -> Samples {
+    golden_of_groups(|name| name == "Image")
 }
 
 /// Configuration files.

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rivven_core_types::test_util::SeededEntropy;
+use rivven_coordinator::consumer_groups::GroupsStateMachine;
+use rivven_core_types::test_util::{MemVfs, SeededEntropy};
 use rivven_core_types::{
     CommittedEntry, Lane, LogIndex, MonoTime, Rng, StateMachine, Term, split_batches,
 };
@@ -38,7 +39,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const fn targets() -> [Target; 9] {
+pub const fn targets() -> [Target; 14] {
     const fn leave(_: &mut Rng, _: &mut [u8]) {}
     [
         Target {
@@ -71,12 +72,21 @@ pub const fn targets() -> [Target; 9] {
             about: "Raft messages, entries and memberships",
             samples: samples::raft,
             repair: leave,
-            decoder: || {
-                Ok(Box::new(|input| {
-                    let (kind, bytes) = input.split_first().unwrap_or((&0, &[]));
-                    rivven_raft_store::fuzzing::decodes(*kind, bytes)
-                }))
-            },
+            decoder: || Ok(tagged(rivven_raft_store::fuzzing::decodes)),
+        },
+        Target {
+            name: "fetch",
+            about: "fetches of followers, and their answers",
+            samples: samples::fetches,
+            repair: leave,
+            decoder: || Ok(tagged(rivven_isr::fuzzing::decodes)),
+        },
+        Target {
+            name: "coordination",
+            about: "messages of forming, joining, heartbeats and recovery",
+            samples: samples::coordination,
+            repair: leave,
+            decoder: || Ok(Box::new(rivven_coordinator::fuzzing::decodes)),
         },
         Target {
             name: "command",
@@ -90,13 +100,34 @@ pub const fn targets() -> [Target; 9] {
             about: "images of the metadata, restored",
             samples: samples::images,
             repair: leave,
+            decoder: || Ok(image(MetadataStateMachine::new(Arc::new(|_| ())))),
+        },
+        Target {
+            name: "snapshot-file",
+            about: "snapshot files as they arrive, restored",
+            samples: samples::snapshot_files,
+            repair: |_, input| reseal_snapshot(input),
             decoder: || {
                 let machine = MetadataStateMachine::new(Arc::new(|_| ()));
-                Ok(Box::new(move |mut input| {
-                    let restored = machine.restore(&mut input);
-                    restored.is_ok_and(|state| state.hash() == state.hash())
+                Ok(Box::new(move |input| {
+                    let disk = Arc::new(MemVfs::new());
+                    rivven_raft_store::fuzzing::restore_snapshot(disk, &machine, input).is_ok()
                 }))
             },
+        },
+        Target {
+            name: "group-command",
+            about: "operations on consumer groups, applied to a state machine",
+            samples: samples::group_operations,
+            repair: leave,
+            decoder: group_command,
+        },
+        Target {
+            name: "group-image",
+            about: "images of the consumer groups, restored",
+            samples: samples::group_images,
+            repair: leave,
+            decoder: || Ok(image(GroupsStateMachine::new(Arc::new(|_| ())))),
         },
         Target {
             name: "batch",
@@ -129,6 +160,73 @@ pub const fn targets() -> [Target; 9] {
             },
         },
     ]
+}
+
+/// For a decoder that takes the first byte apart.
+fn tagged(decodes: fn(u8, &[u8]) -> bool) -> Decode {
+    Box::new(move |input| {
+        input
+            .split_first()
+            .is_some_and(|(tag, bytes)| decodes(*tag, bytes))
+    })
+}
+
+fn image(prototype: impl StateMachine) -> Decode {
+    Box::new(move |mut input| {
+        let restored = prototype.restore(&mut input);
+        restored.map(|state| assert_restorable(&*state)).is_ok()
+    })
+}
+
+/// A node that has such a state must be able to start from its snapshot.
+fn assert_restorable(state: &dyn StateMachine) {
+    let mut image = Vec::new();
+    let written = state.freeze().write_to(&mut image);
+    assert!(written.is_ok(), "a state without an image: {written:?}");
+    let again = state.restore(&mut image.as_slice());
+    let again = again.map(|again| again.hash()).map_err(|e| e.to_string());
+    assert_eq!(again, Ok(state.hash()), "an image of another state");
+}
+
+fn entry(index: u64, command: &[u8]) -> [CommittedEntry; 1] {
+    [CommittedEntry {
+        index: LogIndex::new(index),
+        term: Term::new(1),
+        command: Bytes::copy_from_slice(command),
+    }]
+}
+
+/// Each operation meets every state of the samples' history.
+fn group_command() -> Result<Decode, Failure> {
+    let mut machine = GroupsStateMachine::new(Arc::new(|_| ()));
+    let mut states = Vec::new();
+    for (index, command) in (1..).zip(samples::group_operations()?) {
+        states.push((index, machine.clone()));
+        let applied = machine.apply(&entry(index, &command));
+        applied.doing(|| "applying the sample operations".to_owned())?;
+    }
+    Ok(Box::new(move |input| {
+        states.iter().all(|(index, before)| {
+            let mut state = before.clone();
+            let applied = state.apply(&entry(*index, input));
+            applied.map(|_| assert_restorable(&state)).is_ok()
+        })
+    }))
+}
+
+/// Puts the checksums of a snapshot file right, as far as its lengths lead (docs/formats.md).
+fn reseal_snapshot(mut rest: &mut [u8]) {
+    // Header and frames each begin with a head that ends in the length of what follows.
+    let (mut head, mut crc) = (10, 0);
+    while let Some(length) = rest.get(..head).and_then(<[u8]>::last_chunk) {
+        let length = head + u32::from_le_bytes(*length) as usize;
+        let Some((piece, others)) = rest.split_at_mut_checked(length + 4) else {
+            return;
+        };
+        crc = crc32c::crc32c_append(crc, &piece[..length]);
+        piece[length..].copy_from_slice(&crc.to_le_bytes());
+        (head, rest) = (9, others);
+    }
 }
 
 /// Frames come in pieces: what is decoded must not depend on where they are cut.
@@ -223,11 +321,7 @@ fn command() -> Result<Decode, Failure> {
         if index % LIFE == 0 {
             machine = fresh.clone();
         }
-        let applied = machine.apply(&[CommittedEntry {
-            index: LogIndex::new(index),
-            term: Term::new(1),
-            command: Bytes::copy_from_slice(input),
-        }]);
+        let applied = machine.apply(&entry(index, input));
         let decoded = Command::decode(input);
         let understood = decoded.is_ok();
         match applied {

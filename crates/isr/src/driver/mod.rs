@@ -5,6 +5,8 @@ mod api;
 mod command;
 mod fetcher;
 mod flusher;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod inner;
 mod manager;
 mod protocol;

@@ -1,0 +1,73 @@
+//! The decoders of what peers send, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
+
+use rivven_core_types::{
+    Address, ClusterId, Incarnation, NodeName, PartitionEpoch, PartitionId, RaftNodeId, TopicId,
+};
+use serde::de::DeserializeOwned;
+
+use crate::messages::{
+    ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, FirstVoter, GroupLeaderReply,
+    HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, ProbeReply, ProbeRequest,
+    ProposeReply, ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
+};
+
+const DECODERS: [fn(&[u8]) -> bool; 15] = [
+    is::<ProbeRequest>,
+    is::<ProbeReply>,
+    is::<JoinRequest>,
+    is::<JoinReply>,
+    is::<RemoveRequest>,
+    is::<RemoveReply>,
+    is::<CommitRequest>,
+    is::<CommitReply>,
+    is::<ProposeRequest>,
+    is::<ProposeReply>,
+    is::<HeartbeatRequest>,
+    is::<HeartbeatReply>,
+    is::<GroupLeaderReply>,
+    is::<ClaimsRequest>,
+    is::<ClaimsReply>,
+];
+
+fn is<T: DeserializeOwned>(bytes: &[u8]) -> bool {
+    decode::<T>(bytes).is_ok()
+}
+
+/// Gives `bytes` to the decoder of every message; whether one of them takes them.
+pub fn decodes(bytes: &[u8]) -> bool {
+    DECODERS.iter().filter(|decodes| decodes(bytes)).count() > 0
+}
+
+/// Valid messages with each kind of field: names, addresses, ids, lists and texts.
+pub fn samples() -> Option<Vec<Vec<u8>>> {
+    let node = FirstVoter {
+        name: NodeName::new("node-1").ok()?,
+        incarnation: Incarnation::from_bytes([1; 16]),
+        raft_id: RaftNodeId::new(9),
+        address: Address::new("node-1.example", 9093).ok()?,
+    };
+    let partition = PartitionId::new(TopicId::from_bytes([7; 16]), 3);
+    let encoded = [
+        encode(&CommitRequest {
+            cluster: ClusterId::from_bytes([2; 16]),
+            voters: vec![node.clone(); 2],
+        }),
+        encode(&HeartbeatReply::NotController {
+            leader: Some(node.name.clone()),
+        }),
+        encode(&JoinRequest {
+            node,
+            forwarded: true,
+        }),
+        encode(&ClaimsRequest {
+            partitions: vec![(partition, PartitionEpoch::new(4)); 2],
+        }),
+        encode(&ProposeReply::Unknown {
+            reason: "the leader is gone".to_owned(),
+        }),
+    ];
+    encoded
+        .into_iter()
+        .map(|bytes| bytes.ok().map(Vec::from))
+        .collect()
+}

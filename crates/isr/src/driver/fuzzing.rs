@@ -1,0 +1,71 @@
+//! The decoders of what peers send, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
+
+use bytes::Bytes;
+use rivven_core_types::{LeaderEpoch, NodeEpoch, Offset, PartitionId, RpcResponse, TopicId};
+
+use super::protocol::{
+    Answer, AnswerEntry, FetchEntry, FetchHeader, decode_answer, decode_fetch, encode_answer,
+    encode_fetch,
+};
+use crate::core::FetchPosition;
+
+/// Whether `bytes` are a follower's fetch or the answer to one, whose body begins at `body_at`.
+pub fn decodes(body_at: u8, bytes: &[u8]) -> bool {
+    let Some((meta, body)) = bytes.split_at_checked(body_at.into()) else {
+        return false;
+    };
+    let response = RpcResponse {
+        meta: Bytes::copy_from_slice(meta),
+        body: Bytes::copy_from_slice(body),
+    };
+    decode_fetch(meta, body).is_ok() || decode_answer(&response).is_ok()
+}
+
+/// A valid fetch and a valid answer, each with where its body begins.
+pub fn samples() -> Vec<(u8, Vec<u8>)> {
+    let partition = PartitionId::new(TopicId::from_bytes([7; 16]), 3);
+    let (epoch, log_start) = (LeaderEpoch::new(2), Offset::ZERO);
+    let end = Offset::new(900).unwrap_or_default();
+    let header = FetchHeader {
+        node_epoch: NodeEpoch::default(),
+        session_id: 5,
+        sequence: 2,
+        answered: 1,
+        session_epoch: 40,
+        max_wait_ms: 500,
+        max_bytes: 1 << 20,
+        partition_max_bytes: 1 << 16,
+    };
+    let entry = FetchEntry {
+        partition,
+        position: FetchPosition {
+            leader_epoch: epoch,
+            fetch_offset: end,
+            durable_end: end,
+            last_fetched_epoch: Some(epoch),
+            log_start,
+        },
+        high_watermark: end,
+    };
+    let answers = [
+        Answer::Data {
+            high_watermark: end,
+            log_start,
+            bytes: 7,
+        },
+        Answer::Diverging { epoch, end },
+        Answer::OutOfRange {
+            log_start,
+            log_end: end,
+        },
+        Answer::Refused(6),
+    ];
+    let answers = answers.map(|answer| AnswerEntry { partition, answer });
+    let answer = encode_answer(&answers, &[Bytes::from_static(b"records")]);
+    let fetch = encode_fetch(&header, &[entry, entry]);
+    let both = [fetch.ok(), answer.ok().map(|a| (a.meta, a.body))];
+    let join = |(meta, body): (Bytes, Bytes)| {
+        (u8::try_from(meta.len()).unwrap_or(0), [meta, body].concat())
+    };
+    both.map(Option::unwrap_or_default).map(join).to_vec()
+}
