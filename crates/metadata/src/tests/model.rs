@@ -346,13 +346,13 @@ fn committed_records_stay_with_whoever_may_lead() {
         total.altered += model.tally.altered;
         total.commits += model.world.commits;
     }
-    assert!(total.commands >= 20_000, "{total:?}");
-    assert!(total.commits >= 1000, "{total:?}");
-    assert!(total.clean_elections >= 1000, "{total:?}");
-    assert!(total.from_elr >= 100, "{total:?}");
-    assert!(total.recoveries >= 200, "{total:?}");
-    assert!(total.unclean >= 10, "{total:?}");
-    assert!(total.altered >= 1000, "{total:?}");
+    assert!(total.commands >= seeds * 500, "{total:?}");
+    assert!(total.commits >= seeds * 25, "{total:?}");
+    assert!(total.clean_elections >= seeds * 25, "{total:?}");
+    assert!(total.from_elr >= seeds * 5 / 2, "{total:?}");
+    assert!(total.recoveries >= seeds * 5, "{total:?}");
+    assert!(total.unclean >= seeds / 4, "{total:?}");
+    assert!(total.altered >= seeds * 25, "{total:?}");
 }
 
 /// Applies in batches of various lengths.
