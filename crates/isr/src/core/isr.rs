@@ -1,5 +1,7 @@
 //! The in-sync set: who joins, who leaves, and the proposal on its way to the controller (KIP-497).
 
+use std::borrow::Cow;
+
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionProposal, BrokerId, IsrMember, MonoTime, PartitionState,
     RecoveryState, ReplicaLog, planted,
@@ -32,14 +34,24 @@ pub(crate) struct PendingIsr {
     phase: Phase,
 }
 
+impl PendingIsr {
+    /// When it goes out again, if it is to.
+    pub(crate) const fn repeat_at(&self) -> Option<MonoTime> {
+        match self.phase {
+            Phase::RepeatAt(at) => Some(at),
+            Phase::InFlight | Phase::AwaitMetadata => None,
+        }
+    }
+}
+
 /// What the controller said to a proposal.
 pub type AlterResult = Result<PartitionState, AlterPartitionError>;
 
 impl PartitionReplica {
     /// The committed in-sync set and whoever is proposed to join: the controller may already have
     /// made any of them a leader-to-be.
-    pub(crate) fn maximal_isr(&self) -> Vec<BrokerId> {
-        let mut members = self.state.isr.clone();
+    pub(crate) fn maximal_isr(&self) -> Cow<'_, [BrokerId]> {
+        let mut members = Cow::from(&self.state.isr);
         if planted("isr.proposed-shrink-counts")
             && let Role::Leader(leader) = &self.role
             && let Some(pending) = leader.pending.as_ref().filter(|p| p.adds.is_none())
@@ -51,7 +63,7 @@ impl PartitionReplica {
             && !members.contains(&adds)
             && !planted("isr.joiner-does-not-count")
         {
-            members.push(adds);
+            members.to_mut().push(adds);
         }
         members
     }
@@ -262,11 +274,11 @@ impl PartitionReplica {
             new_isr,
             recovery: RecoveryState::Recovered,
         };
-        leader.pending = Some(PendingIsr {
+        leader.pending = Some(Box::new(PendingIsr {
             proposal: proposal.clone(),
             adds,
             phase: Phase::InFlight,
-        });
+        }));
         out.push(Output::Alter(proposal));
     }
 
@@ -274,8 +286,7 @@ impl PartitionReplica {
     pub(crate) fn repeat_proposal(&mut self, now: MonoTime, out: &mut Vec<Output>) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(pending) = &mut leader.pending
-            && let Phase::RepeatAt(at) = pending.phase
-            && now >= at
+            && pending.repeat_at().is_some_and(|at| now >= at)
         {
             pending.phase = Phase::InFlight;
             out.push(Output::Alter(pending.proposal.clone()));

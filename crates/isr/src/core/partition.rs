@@ -1,5 +1,8 @@
 //! One partition on one node: its role, and the changes of it.
 
+use std::mem::take;
+use std::sync::Arc;
+
 use rivven_core_types::{
     BrokerId, Durability, LeaderEpoch, LogError, MonoTime, Offset, PartitionEpoch, PartitionId,
     PartitionState, RecoveryState, ReplicaLog, planted,
@@ -21,7 +24,8 @@ pub(crate) struct Leader {
     /// watermark is not known (KIP-207).
     pub(crate) epoch_start: Offset,
     pub(crate) remotes: Remotes,
-    pub(crate) pending: Option<PendingIsr>,
+    /// In a box, since it is rare.
+    pub(crate) pending: Option<Box<PendingIsr>>,
     /// No expansion is proposed before this, after one was refused.
     pub(crate) expand_not_before: MonoTime,
     pub(crate) next_lag_check: MonoTime,
@@ -81,7 +85,7 @@ pub(crate) enum Role {
 #[derive(Debug, Clone)]
 pub struct PartitionReplica {
     pub(crate) me: BrokerId,
-    pub(crate) settings: Settings,
+    pub(crate) settings: Arc<Settings>,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) high_watermark: Offset,
@@ -100,11 +104,12 @@ impl PartitionReplica {
     /// If the log cannot be scanned for its producers.
     pub fn open(
         me: BrokerId,
-        settings: Settings,
+        settings: impl Into<Arc<Settings>>,
         partition: PartitionId,
         high_watermark_hint: Offset,
         log: &dyn ReplicaLog,
     ) -> Result<Self, LogError> {
+        let settings = settings.into();
         let producers = ProducerTable::rebuild(settings.max_producers, log)?;
         let high_watermark = high_watermark_hint.min(log.log_end()).max(log.log_start());
         Ok(Self {
@@ -215,7 +220,7 @@ impl PartitionReplica {
                 }
             }
             (Role::Leader(leader), _) if leads && goes_on => {
-                let waiting = std::mem::take(&mut leader.waiting);
+                let waiting = take(&mut leader.waiting);
                 self.become_leader(now, waiting, view, log, out);
             }
             (_, _) if leads => self.become_leader(now, WaitingWrites::default(), view, log, out),
@@ -295,7 +300,7 @@ impl PartitionReplica {
     /// Answers all waiting writes with `error`.
     pub fn fail_waiting(&mut self, error: &ReplicationError, out: &mut Vec<Output>) {
         if let Role::Leader(leader) = &mut self.role {
-            std::mem::take(&mut leader.waiting).fail(error, out);
+            take(&mut leader.waiting).fail(error, out);
         }
     }
 
@@ -386,7 +391,7 @@ impl PartitionReplica {
     /// next opening reads no more than what comes after.
     pub fn checkpoint(&self, least_bytes: u64, log: &mut dyn ReplicaLog) {
         // The producers of a log that has failed may be those of records that it has not.
-        let is_sound = !matches!(self.role, Role::Offline(_));
+        let is_sound = !self.is_offline();
         if is_sound && log.bytes_since_checkpoint() >= least_bytes {
             log.checkpoint(self.high_watermark, &self.producers.encode());
         }
@@ -426,23 +431,28 @@ impl PartitionReplica {
         }
     }
 
-    /// Whether time alone may make this partition act before the next lag check.
-    pub fn has_deadlines(&self) -> bool {
-        match &self.role {
-            Role::Leader(leader) => {
-                leader.pending.is_some()
-                    || leader.restate_at.is_some()
-                    || !leader.waiting.durable.is_empty()
-                    || !leader.waiting.committed.is_empty()
-                    || !leader.waiting.trimmed.is_empty()
-            }
-            Role::Idle | Role::Follower(_) | Role::Offline(_) => false,
-        }
+    /// Before when [`PartitionReplica::tick`] has nothing to do; `None` if nothing waits, so that only the
+    /// check for lagging followers is ever due.
+    pub fn next_deadline(&self) -> Option<MonoTime> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        let (waiting, lag_check) = (&leader.waiting, leader.next_lag_check);
+        let proposal = leader.pending.as_ref();
+        let deadlines = [
+            proposal.map(|proposal| proposal.repeat_at().unwrap_or(lag_check)),
+            leader.restate_at,
+            waiting.durable.next_deadline(),
+            waiting.committed.next_deadline(),
+            waiting.trimmed.next_deadline(),
+        ];
+        let first = deadlines.into_iter().flatten().min()?;
+        Some(first.min(lag_check))
     }
 
     /// Gives the role up for good: the partition is removed, or the node stops.
     pub fn retire(&mut self, out: &mut Vec<Output>) {
-        if !matches!(self.role, Role::Offline(_)) {
+        if !self.is_offline() {
             self.leave_role(out);
         }
     }
@@ -450,6 +460,11 @@ impl PartitionReplica {
     /// The committed record in force; its epochs are -1 before the first.
     pub const fn record(&self) -> &PartitionState {
         &self.state
+    }
+
+    /// Whether its log has failed.
+    pub const fn is_offline(&self) -> bool {
+        matches!(self.role, Role::Offline(_))
     }
 
     /// Whether stored bytes were found to be wrong.
@@ -469,12 +484,23 @@ impl PartitionReplica {
 
     /// The state as it is published.
     pub fn status(&self, log: &dyn ReplicaLog) -> PartitionStatus {
-        let mut followers = Vec::new();
+        let mut status = PartitionStatus::blank(self.state.id);
+        self.refresh_status(log, &mut status);
+        status
+    }
+
+    /// As [`PartitionReplica::status`], in the memory of an earlier one: each write changes it several times.
+    pub fn refresh_status(&self, log: &dyn ReplicaLog, status: &mut PartitionStatus) {
+        status.isr.clone_from(&self.state.isr);
+        status.replicas.clone_from(&self.state.replicas);
+        let mut followers = take(&mut status.followers);
+        followers.clear();
         let (role, offline_reason) = match &self.role {
             Role::Idle => (ReplicaRole::Idle, None),
             Role::Follower(_) => (ReplicaRole::Follower, None),
             Role::Offline(reason) => (ReplicaRole::Offline, Some(reason.clone())),
             Role::Leader(leader) => {
+                followers.reserve_exact(leader.remotes.iter().count());
                 followers.extend(leader.remotes.iter().map(|(broker, r)| ReplicaStatus {
                     broker,
                     log_end: r.progress.map(|p| p.log_end),
@@ -483,7 +509,7 @@ impl PartitionReplica {
                 (ReplicaRole::Leader, None)
             }
         };
-        PartitionStatus {
+        *status = PartitionStatus {
             partition: self.state.id,
             role,
             leader: self.state.leader,
@@ -495,13 +521,13 @@ impl PartitionReplica {
             durable_end: log.durable_end(),
             size_bytes: log.size_bytes(),
             last_epoch: log.last_epoch(),
-            isr: self.state.isr.clone(),
+            isr: take(&mut status.isr),
             under_min_isr: self.has_record() && self.state.is_under_min_isr(),
-            replicas: self.state.replicas.clone(),
+            replicas: take(&mut status.replicas),
             followers,
             offline_reason,
             corrupt: self.corrupt,
-        }
+        };
     }
 }
 

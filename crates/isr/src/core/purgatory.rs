@@ -39,6 +39,11 @@ impl Purgatory {
         self.queue.is_empty()
     }
 
+    /// Before when no write expires; `None` if none waits.
+    pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
+        self.next_deadline.filter(|_| !self.is_empty())
+    }
+
     /// Adds a write. Appends arrive in order; only a duplicate goes further to the front.
     pub(crate) fn insert(&mut self, waiting: Waiting) {
         let at = self
@@ -64,6 +69,10 @@ impl Purgatory {
 
     /// Takes out the writes whose deadline has passed.
     pub(crate) fn expire(&mut self, now: MonoTime) -> VecDeque<Waiting> {
+        if self.is_empty() {
+            // A partition that rests does not keep the room of its last burst.
+            return self.drain();
+        }
         if self.next_deadline.is_none_or(|next| next > now) {
             return VecDeque::new();
         }

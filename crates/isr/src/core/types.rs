@@ -105,8 +105,17 @@ impl PartitionStatus {
     /// The status of a log that could not be opened.
     pub fn failed(partition: PartitionId, reason: &str, corrupt: bool) -> Self {
         Self {
-            partition,
             role: ReplicaRole::Offline,
+            offline_reason: Some(reason.to_owned()),
+            corrupt,
+            ..Self::blank(partition)
+        }
+    }
+
+    pub(super) const fn blank(partition: PartitionId) -> Self {
+        Self {
+            partition,
+            role: ReplicaRole::Idle,
             leader: None,
             leader_epoch: LeaderEpoch::new(-1),
             partition_epoch: PartitionEpoch::new(-1),
@@ -120,8 +129,8 @@ impl PartitionStatus {
             under_min_isr: false,
             replicas: Vec::new(),
             followers: Vec::new(),
-            offline_reason: Some(reason.to_owned()),
-            corrupt,
+            offline_reason: None,
+            corrupt: false,
         }
     }
 }

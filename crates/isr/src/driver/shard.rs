@@ -20,8 +20,7 @@ use super::session::{Session, tell};
 use super::throttle::Throttles;
 use crate::config::ReplicationConfig;
 use crate::core::{
-    AckId, ClusterView, FetchPosition, Flushed, Output, PartitionReplica, PartitionStatus,
-    ReplicaRole, Settings,
+    AckId, ClusterView, FetchPosition, Flushed, Output, PartitionReplica, PartitionStatus, Settings,
 };
 use crate::error::ReplicationError;
 use follower_readers::FollowerReaders;
@@ -44,7 +43,7 @@ mod write;
 const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
 
 /// The published states, by partition.
-pub(super) type StatusTable = Arc<RwLock<BTreeMap<PartitionId, Arc<PartitionStatus>>>>;
+pub(super) type StatusTable = Arc<RwLock<BTreeMap<PartitionId, Box<PartitionStatus>>>>;
 
 /// What a shard shares with the manager.
 #[derive(Debug, Default)]
@@ -117,7 +116,7 @@ struct OpenFailure {
 
 pub(super) struct Shard {
     parts: ShardParts,
-    settings: Settings,
+    settings: Arc<Settings>,
     /// In boxes, since a map keeps room for about as many entries again.
     partitions: BTreeMap<PartitionId, Box<Entry>>,
     /// Logs that could not be opened, and why.
@@ -149,8 +148,8 @@ pub(super) struct Shard {
     unflushed: BTreeSet<PartitionId>,
     /// Flushes that have begun and did not fit into the flusher's queue.
     held_flushes: VecDeque<FlushJob>,
-    /// Partitions that have deadlines.
-    hot: BTreeSet<PartitionId>,
+    /// Partitions that have deadlines, and before when none of these is.
+    hot: BTreeMap<PartitionId, MonoTime>,
     next_sweep: MonoTime,
     hints: Option<BTreeMap<PartitionId, Offset>>,
     /// Reads for followers that catch up, which wait for the quota.
@@ -171,7 +170,7 @@ impl Shard {
             follower_reads: config.follower_reads,
         };
         Self {
-            settings,
+            settings: Arc::new(settings),
             parts,
             partitions: BTreeMap::new(),
             failed: BTreeMap::new(),
@@ -192,7 +191,7 @@ impl Shard {
             touched: BTreeSet::new(),
             unflushed: BTreeSet::new(),
             held_flushes: VecDeque::new(),
-            hot: BTreeSet::new(),
+            hot: BTreeMap::new(),
             next_sweep: MonoTime::default(),
             hints: None,
             put_off: PutOff::default(),
@@ -382,8 +381,8 @@ impl Shard {
                 }
             }
         }
-        if entry.core.has_deadlines() {
-            let _new = self.hot.insert(partition);
+        if let Some(deadline) = entry.core.next_deadline() {
+            let _before = self.hot.insert(partition, deadline);
         }
         if let Some(leader) = entry.core.follows() {
             let moved = self.moved.entry(leader).or_default();
@@ -413,8 +412,7 @@ impl Shard {
             };
             core.flushed(now, flushed, view, log, out);
             let behind = log.durable_end() < log.log_end();
-            let offline = core.status(log).role == ReplicaRole::Offline;
-            if behind && !offline {
+            if behind && !core.is_offline() {
                 out.push(core.flush_wish());
             }
         });
@@ -430,16 +428,15 @@ impl Shard {
             let leading = all.filter(|(_, entry)| entry.core.follows().is_none());
             leading.map(|(partition, _)| *partition).collect()
         } else {
-            self.hot.iter().copied().collect()
+            let due = self.hot.iter().filter(|(_, deadline)| now >= **deadline);
+            due.map(|(partition, _)| *partition).collect()
         };
         for partition in due {
-            let hot = self.drive(partition, |core, log, view, now, out| {
+            // It comes back with its next deadline.
+            let _known = self.hot.remove(&partition);
+            let _open = self.drive(partition, |core, log, view, now, out| {
                 core.tick(now, view, log, out);
-                core.has_deadlines()
             });
-            if hot != Ok(true) {
-                let _known = self.hot.remove(&partition);
-            }
         }
         if sweep {
             self.sweep();
@@ -508,7 +505,12 @@ impl Shard {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         for partition in std::mem::take(&mut self.touched) {
-            let status = match self.partitions.get(&partition) {
+            let entry = self.partitions.get(&partition);
+            if let (Some(entry), Some(status)) = (entry, table.get_mut(&partition)) {
+                entry.core.refresh_status(&*entry.log, status);
+                continue;
+            }
+            let status = match entry {
                 Some(entry) => Some(entry.core.status(&*entry.log)),
                 None => self
                     .failed
@@ -516,7 +518,7 @@ impl Shard {
                     .map(|f| PartitionStatus::failed(partition, &f.reason, f.corrupt)),
             };
             let _previous = match status {
-                Some(status) => table.insert(partition, Arc::new(status)),
+                Some(status) => table.insert(partition, Box::new(status)),
                 None => table.remove(&partition),
             };
         }

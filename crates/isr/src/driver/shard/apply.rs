@@ -42,7 +42,8 @@ impl Shard {
         let hint = self.hint(partition);
         let opened = self.parts.logs.open(partition)?;
         let log = opened.log;
-        let core = PartitionReplica::open(self.parts.me, self.settings, partition, hint, &*log)?;
+        let settings = Arc::clone(&self.settings);
+        let core = PartitionReplica::open(self.parts.me, settings, partition, hint, &*log)?;
         self.next_instance += 1;
         Ok(Entry {
             core,
