@@ -1,38 +1,132 @@
-//! `cargo xtask mutants`: which small changes of the code no test notices.
+//! `cargo xtask mutants`: which small changes of the cores no test notices.
 
 use crate::args::Args;
+use crate::json::Json;
 use crate::process::{cargo, run as run_process, works};
-use crate::report::Report;
+use crate::report::{Case, Report};
 use crate::workspace::root;
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "mutants",
     about: "changes code in small ways and names the changes that no test notices",
-    help: "Usage: cargo xtask mutants -p CRATE [arguments of cargo mutants]\n\n\
-        Needs cargo-mutants: cargo install cargo-mutants --locked. Each mutant is one build and one\n\
-        run of the crate's tests; `-f FILE` picks files, `--shard K/N` a part, `--list` only lists.\n\
-        Details of each mutant are put into target/mutants.",
-    passes_on: true,
+    help: "Usage: cargo xtask mutants -p CRATE [--json] [arguments of cargo gamma run]\n\n\
+        Needs cargo-gamma (cargo install cargo-gamma --locked), which compiles all mutants at once.\n\
+        Fails if the tests of the crate notice less than 90 % of them, by failing or by not ending.\n\
+        `--file GLOB` picks files. What is changed: .cargo/gamma.toml. Reports: target/mutants.",
+    passes_on: false,
     run,
 };
 
+/// The least share of the mutants that tests must notice, in per cent.
+const LEAST_NOTICED: usize = 90;
+
+/// Random histories are played in fewer numbers, and always the same ones.
+const BRIEFLY: [(&str, &str); 9] = [
+    ("RIVVEN_ISR_SEEDS", "40"),
+    ("RIVVEN_SWIM_SEEDS", "10"),
+    ("RIVVEN_METADATA_SEEDS", "6"),
+    ("RIVVEN_GROUPS_MODEL_STEPS", "20000"),
+    ("PROPTEST_CASES", "200"),
+    ("PROPTEST_RNG_SEED", "1"),
+    ("PROPTEST_MAX_SHRINK_ITERS", "0"),
+    ("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1"),
+    ("RUST_BACKTRACE", "0"),
+];
+
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let root = root()?;
-    if !works(cargo(&root).args(["mutants", "--version"])) {
+    if !works(cargo(&root).args(["gamma", "--version"])) {
         return Err(Failure::new(
-            "cargo-mutants is missing: cargo install cargo-mutants --locked",
+            "cargo-gamma is missing: cargo install cargo-gamma --locked",
         ));
     }
     let picks = |word: &String| word == "-p" || word.starts_with("--package");
     if !args.rest.iter().any(picks) {
         return Err(Failure::new("name a crate with -p; see --help"));
     }
-    let mut mutants = cargo(&root);
-    mutants.args(["mutants", "--output"]);
-    mutants.arg(root.join("target/mutants")).args(&args.rest);
-    let ok = run_process(&mut mutants)?;
-    let mut report = Report::new("mutants");
-    report.check("every mutant is noticed", ok);
-    Ok(report)
+    let reports = root.join("target/mutants");
+    let mut gamma = cargo(&root);
+    gamma.args([
+        "gamma",
+        "run",
+        "--config",
+        ".cargo/gamma.toml",
+        "--artifact-dir",
+    ]);
+    gamma.arg(&reports).args(&args.rest).envs(BRIEFLY);
+    // It works offline, and asks about the dependencies of every platform.
+    if !run_process(cargo(&root).args(["fetch", "--quiet"]))? || !run_process(&mut gamma)? {
+        return Ok(Report::failed("mutants"));
+    }
+    let path = reports.join("gamma-report.json");
+    let text = std::fs::read_to_string(&path);
+    let text = text.map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
+    Ok(Tally::of(&Json::parse(&text)?).report())
+}
+
+/// The fates of the mutants that compile.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Tally {
+    killed: usize,
+    hung: usize,
+    survived: usize,
+}
+
+impl Tally {
+    /// Of a report in the schema of mutation-testing-elements.
+    fn of(report: &Json) -> Self {
+        let files = report.get("files");
+        let mut tally = Self::default();
+        for mutant in files
+            .keys()
+            .flat_map(|file| files.get(file).get("mutants").items())
+        {
+            let text = |key| mutant.get(key).as_text().unwrap_or_default();
+            match text("status") {
+                "CompileError" | "Ignored" => {}
+                "Killed" => tally.killed += 1,
+                _ if text("statusReason").starts_with("timed out") => tally.hung += 1,
+                _ => tally.survived += 1,
+            }
+        }
+        tally
+    }
+
+    fn report(&self) -> Report {
+        let Self {
+            killed,
+            hung,
+            survived,
+        } = *self;
+        let permille = (killed + hung) * 1000 / (killed + hung + survived).max(1);
+        let percent = format!("{}.{}", permille / 10, permille % 10);
+        println!("mutants: {killed} killed, {hung} hung, {survived} survived: {percent} % noticed");
+        let mut report = Report::new("mutants");
+        for (metric, count) in [("killed", killed), ("hung", hung), ("survived", survived)] {
+            report.count("mutants", metric, count);
+        }
+        let mut noticed = Case::new("mutants", "noticed", percent, "%");
+        noticed.ok = Some(permille >= LEAST_NOTICED * 10);
+        let target = Json::Number(LEAST_NOTICED.to_string());
+        noticed.more.push(("target".to_owned(), target));
+        report.cases.push(noticed);
+        report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_does_not_compile_does_not_count_and_what_no_test_reaches_survives() {
+        let text = r#"{"files": {"a.rs": {"mutants": [{"status": "Killed"}, {"status": "CompileError"},
+            {"status": "Survived", "statusReason": "timed out: after 4 s"}, {"status": "NoCoverage"}]}}}"#;
+        let tally = Tally::of(&Json::parse(text).unwrap());
+        assert_eq!((tally.killed, tally.hung, tally.survived), (1, 1, 1));
+        assert!(!Tally { killed: 7, ..tally }.report().is_ok());
+        assert!(Tally { killed: 8, ..tally }.report().is_ok());
+        assert!(!Tally::default().report().is_ok());
+    }
 }
