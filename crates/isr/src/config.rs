@@ -229,6 +229,12 @@ mod tests {
         assert_eq!(config.min_isr, 2);
         assert_eq!(config.replica_lag_max_messages, 1000);
         assert_eq!(config.replica_lag_max_time, Duration::from_secs(10));
+        assert_eq!(config.fetch_max_bytes, 8 << 20);
+        assert_eq!(config.fetch_partition_max_bytes, 1 << 20);
+        assert_eq!(config.shard_queue_bytes, 64 << 20);
+        assert_eq!(config.log_checkpoint_bytes, 16 << 20);
+        assert_eq!(config.scrub_bytes_per_second, 8 << 20);
+        assert_eq!(config.disk_reserve_bytes, 4 << 30);
     }
 
     #[test]
@@ -244,5 +250,46 @@ mod tests {
                 ..
             })
         ));
+    }
+
+    #[test]
+    fn a_range_takes_its_last_value_and_not_the_next() {
+        let ms = Duration::from_millis;
+        let base = ReplicationConfig {
+            fetch_max_wait: ms(1),
+            ..ReplicationConfig::default()
+        };
+        macro_rules! edge {
+            ($field:ident, $inside:expr, $outside:expr) => {
+                let mut config = base.clone();
+                config.$field = $inside;
+                assert_eq!(config.validate(), Ok(()));
+                config.$field = $outside;
+                assert_eq!(refused_field(&config), Some(stringify!($field)));
+            };
+        }
+        let batch = MAX_RECORD_BATCH_BYTES;
+        let most = MAX_BULK_FRAME_BYTES - 4 * batch;
+        edge!(min_isr, 1, 0);
+        edge!(replica_lag_max_time, ms(100), ms(99));
+        edge!(fetch_max_wait, ms(1), ms(0));
+        edge!(fetch_max_wait, ms(9_999), ms(10_000));
+        edge!(fetch_max_bytes, most, most + 1);
+        edge!(fetch_partition_max_bytes, 1, 0);
+        edge!(shard_queue_bytes, batch, batch - 1);
+        edge!(max_pending_acks, 1, 0);
+        edge!(max_waiting_fetches, 1, 0);
+        edge!(max_producers, 1, 0);
+        edge!(log_checkpoint_bytes, 1, 0);
+        edge!(scrub_bytes_per_second, 1024, 1023);
+        edge!(leader_throttled_bytes_per_second, Some(1024), Some(1023));
+        edge!(follower_throttled_bytes_per_second, Some(1024), Some(1023));
+    }
+
+    fn refused_field(config: &ReplicationConfig) -> Option<&'static str> {
+        let Err(ReplicationError::InvalidConfig { field, .. }) = config.validate() else {
+            return None;
+        };
+        Some(field)
     }
 }

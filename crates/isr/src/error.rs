@@ -233,10 +233,7 @@ impl ReplicationError {
                 Self::InvalidRequest("the batch's leader epoch is lower than the log's last")
             }
             LogError::NoDescriptor(_) => Self::NoDescriptor,
-            LogError::Corrupt { .. } | LogError::Io(_) => Self::LogUnavailable {
-                reason: error.to_string(),
-            },
-            // The enum is non-exhaustive: what is not known is not safe to go on with.
+            // Wrong bytes, a failed disk, and whatever is not known: none is safe to go on with.
             other => Self::LogUnavailable {
                 reason: other.to_string(),
             },

@@ -83,9 +83,7 @@ impl PartitionReplica {
             FetchReply::Fetched(ReplicaFetched::Diverging { epoch, end }) => {
                 self.truncate(epoch, end, log)
             }
-            FetchReply::OutOfRange { log_start, log_end } => {
-                self.on_out_of_range(now, log_start, log_end, log)
-            }
+            FetchReply::OutOfRange { log_start, .. } => self.on_out_of_range(now, log_start, log),
             FetchReply::Refused => {
                 self.back_off(now);
                 Ok(())
@@ -197,11 +195,11 @@ impl PartitionReplica {
         &mut self,
         now: MonoTime,
         leader_start: Offset,
-        leader_end: Offset,
         log: &mut dyn ReplicaLog,
     ) -> Result<(), LogError> {
+        // An empty log has nothing to lose, whether its end or its last epoch is beyond the leader's.
         let empty = log.log_start() == log.log_end();
-        if leader_start > log.log_end() || (empty && log.log_end() > leader_end) {
+        if leader_start > log.log_end() || empty {
             // KAFKA-9491: the high watermark goes with the log start.
             log.reset_to(leader_start)?;
             return self.after_cut(log);

@@ -447,4 +447,18 @@ mod tests {
             Ok(SequenceCheck::Fresh)
         );
     }
+
+    #[test]
+    fn a_checkpoint_keeps_that_nobody_was_forgotten() {
+        let again = ProducerTable::decode(2, &ProducerTable::new(2).encode()).unwrap();
+        assert!(again.check(batch(1, 0, 5, 1).header(), true).is_err());
+    }
+
+    #[test]
+    fn a_producer_needs_both_an_epoch_and_a_sequence() {
+        for (epoch, first) in [(-1, 0), (0, -1)] {
+            let checked = ProducerTable::new(2).check(batch(1, epoch, first, 1).header(), false);
+            assert!(matches!(checked, Err(ReplicationError::InvalidRequest(_))));
+        }
+    }
 }

@@ -80,3 +80,19 @@ fn a_follower_that_shares_no_epoch_with_its_leader_starts_again() {
     assert_eq!(c.log.contents(), a.log.contents());
     assert_eq!(c.end(), at(2));
 }
+
+#[test]
+fn a_deletion_too_many_is_refused_and_deletes_nothing() {
+    let [mut a, ..] = trio(Durability::Fsync, 2);
+    a.out.clear();
+    for _ in 0..settings().max_pending_acks {
+        let _id = a.delete(Some(at(1)));
+    }
+    assert!(a.acks().is_empty(), "all wait for the followers");
+    let id = a.delete(Some(at(2)));
+    assert!(matches!(
+        a.acks()[&id],
+        Err(ReplicationError::Overloaded { .. })
+    ));
+    assert_eq!(a.log.log_start(), at(1));
+}

@@ -38,6 +38,11 @@ fn kip_320_a_client_learns_where_an_epoch_ended_and_so_what_was_cut() {
         ask(&a, 0, None),
         Err(ReplicationError::NotLeader { .. })
     ));
+    // A follower names no leader to a client that knows a newer one.
+    assert!(matches!(
+        ask(&a, 0, Some(epoch(2))),
+        Err(ReplicationError::UnknownLeaderEpoch { .. })
+    ));
 }
 
 #[test]

@@ -191,4 +191,5 @@ fn a_leader_without_controller_never_says_that_there_is_no_such_offset() {
     let alone = a.read_as(&read(9, false));
     assert_eq!(alone, Err(ReplicationError::ControllerContactLost));
     assert!(a.read_as(&read(0, false)).is_ok());
+    assert!(a.read_as(&read(2, false)).is_ok(), "the end is in range");
 }

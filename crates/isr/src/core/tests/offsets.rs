@@ -4,6 +4,7 @@ use rivven_core_types::{BatchBuilder, Durability};
 
 use super::support::*;
 use crate::core::types::{Acks, OffsetSpec, Output};
+use crate::error::ReplicationError;
 
 /// KIP-734: of the committed records the one with the greatest time, wherever it is.
 #[test]
@@ -61,4 +62,24 @@ fn who_follows_with_an_unflushed_tail_asks_for_its_flush() {
     a.out.clear();
     a.apply(&next);
     assert!(a.out.iter().any(|o| matches!(o, Output::Flush)));
+}
+
+#[test]
+fn kip_207_only_a_leader_that_knows_the_end_says_that_nothing_follows() {
+    let [_a, b, mut c] = trio(Durability::Fsync, 2);
+    let mut b = b.crash(at(0));
+    let next = led_by(&record(Durability::Fsync), 2, &[2, 3]);
+    b.apply(&next);
+    c.apply(&next);
+    let list = |n: &mut Node, spec| n.core.list_offset(spec, None, true, &n.log, &mut n.out);
+    let late = OffsetSpec::Timestamp(1_000);
+    assert_eq!(
+        list(&mut b, late),
+        Err(ReplicationError::OffsetNotAvailable)
+    );
+    sync(&mut b, &mut c);
+    assert_eq!(list(&mut b, late), Ok(None));
+    assert!(b.read(2, &[]).unwrap().bytes.is_empty());
+    let end = list(&mut b, OffsetSpec::Latest).unwrap().unwrap();
+    assert_eq!((end.offset, end.timestamp), (at(2), -1), "it has no time");
 }

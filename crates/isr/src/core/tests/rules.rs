@@ -13,14 +13,6 @@ use crate::error::ReplicationError;
 
 const BOTH: [Durability; 2] = [Durability::Fsync, Durability::Replicated];
 
-fn with_isr(base: &PartitionState, isr: &[i32]) -> PartitionState {
-    PartitionState {
-        isr: isr.iter().copied().map(broker).collect(),
-        partition_epoch: base.partition_epoch.next().unwrap(),
-        ..base.clone()
-    }
-}
-
 fn members(proposal: &rivven_core_types::AlterPartitionProposal) -> Vec<BrokerId> {
     proposal.new_isr.iter().map(|m| m.broker).collect()
 }
@@ -157,16 +149,6 @@ fn kip_497_a_proposed_shrink_does_not_move_the_high_watermark_until_it_is_commit
         "committed: it is re-evaluated at once"
     );
     assert!(a.acks()[&id].is_ok());
-}
-
-/// A leader with in-sync set {1, 2} and a third replica that is about to join.
-fn joining() -> ([Node; 3], PartitionState) {
-    let [mut a, mut b, mut c] = trio(Durability::Fsync, 2);
-    let small = with_isr(&record(Durability::Fsync), &[1, 2]);
-    for node in [&mut a, &mut b, &mut c] {
-        node.apply(&small);
-    }
-    ([a, b, c], small)
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::core::deletion::DeleteIn;
 use crate::core::partition::PartitionReplica;
 use crate::core::types::{
     Acked, Acks, ClusterView, FetchReply, Flushed, Output, ProduceIn, ReplicaFetch, ReplicaFetched,
-    Settings,
+    ReplicaRole, Settings,
 };
 use crate::error::ReplicationError;
 use crate::mem_log::{MemLog, MemLogStore};
@@ -129,6 +129,11 @@ impl Node {
     pub(super) fn apply(&mut self, record: &PartitionState) {
         self.core
             .apply(self.now, record, &self.view, &mut self.log, &mut self.out);
+    }
+
+    pub(super) fn stand_alone(&mut self) {
+        self.core
+            .apply_standalone(self.now, 1, &self.view, &mut self.log, &mut self.out);
     }
 
     pub(super) fn produce(&mut self, batch: &RecordBatch, acks: Acks) -> u64 {
@@ -258,6 +263,15 @@ impl Node {
             .tick(self.now, &self.view, &self.log, &mut self.out);
     }
 
+    pub(super) fn role(&self) -> ReplicaRole {
+        self.core.status(&self.log).role
+    }
+
+    /// Whether it has asked for `output`; forgets all that it has asked for.
+    pub(super) fn asked_for(&mut self, output: &Output) -> bool {
+        std::mem::take(&mut self.out).contains(output)
+    }
+
     pub(super) fn end(&self) -> Offset {
         self.log.log_end()
     }
@@ -320,4 +334,22 @@ pub(super) fn led_by(record: &PartitionState, leader: i32, isr: &[i32]) -> Parti
         partition_epoch: record.partition_epoch.next().unwrap(),
         ..record.clone()
     }
+}
+
+pub(super) fn with_isr(base: &PartitionState, isr: &[i32]) -> PartitionState {
+    PartitionState {
+        isr: isr.iter().copied().map(broker).collect(),
+        partition_epoch: base.partition_epoch.next().unwrap(),
+        ..base.clone()
+    }
+}
+
+/// A leader with in-sync set {1, 2} and a third replica that is about to join.
+pub(super) fn joining() -> ([Node; 3], PartitionState) {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 2);
+    let small = with_isr(&record(Durability::Fsync), &[1, 2]);
+    for node in [&mut a, &mut b, &mut c] {
+        node.apply(&small);
+    }
+    ([a, b, c], small)
 }

@@ -1,0 +1,117 @@
+//! Which role a record gives a replica, and when a role ends.
+
+use rivven_core_types::Durability::Fsync;
+use rivven_core_types::{PartitionState, RecoveryState};
+
+use super::support::*;
+use crate::core::types::{Acks, Output, PartitionStatus, ReplicaRole};
+use crate::error::ReplicationError;
+
+#[test]
+fn a_partition_of_the_cluster_is_not_made_standalone() {
+    let [_a, mut b, _c] = trio(Fsync, 0);
+    b.stand_alone();
+    assert_eq!(*b.core.record(), record(Fsync));
+}
+
+#[test]
+fn a_standalone_log_follows_only_if_it_is_empty() {
+    for (writes, role) in [(0, ReplicaRole::Follower), (1, ReplicaRole::Offline)] {
+        let mut b = Node::new(2);
+        b.stand_alone();
+        for _ in 0..writes {
+            let _id = b.produce(&plain("x"), Acks::Leader);
+        }
+        b.apply(&record(Fsync));
+        assert_eq!(b.role(), role);
+    }
+}
+
+#[test]
+fn a_record_of_an_older_leader_epoch_changes_nothing() {
+    let [mut a, ..] = trio(Fsync, 0);
+    let next = led_by(&record(Fsync), 2, &[2, 3]);
+    a.apply(&next);
+    a.apply(&with_isr(&record(Fsync), &[1, 2]));
+    assert_eq!(*a.core.record(), next);
+}
+
+#[test]
+fn a_follower_begins_anew_with_a_new_epoch_and_not_with_a_new_in_sync_set() {
+    let [_a, mut b, _c] = trio(Fsync, 0);
+    b.out.clear();
+    let small = with_isr(&record(Fsync), &[1, 2]);
+    b.apply(&small);
+    assert!(!b.asked_for(&Output::RoleChanged));
+    b.apply(&led_by(&small, 1, &[1, 2]));
+    assert!(b.asked_for(&Output::RoleChanged));
+}
+
+#[test]
+fn a_replica_that_is_not_assigned_any_more_follows_nobody() {
+    let first = record(Fsync);
+    for mut next in [with_isr(&first, &[1, 2]), led_by(&first, 2, &[1, 2])] {
+        let [.., mut c] = trio(Fsync, 0);
+        next.replicas = vec![broker(1), broker(2)];
+        c.apply(&next);
+        assert_eq!(c.role(), ReplicaRole::Idle);
+    }
+}
+
+#[test]
+fn the_only_replica_leads_its_last_epoch_again_but_no_earlier_one() {
+    let first = PartitionState {
+        replicas: vec![broker(1)],
+        ..with_isr(&record(Fsync), &[1])
+    };
+    let second = led_by(&first, 1, &[1]);
+    let mut a = Node::new(1);
+    a.apply(&second);
+    let mut a = a.crash(at(0));
+    a.apply(&first);
+    assert_eq!(a.role(), ReplicaRole::Idle);
+    a.apply(&second);
+    assert_eq!(a.role(), ReplicaRole::Leader);
+}
+
+#[test]
+fn an_uncleanly_elected_leader_says_that_it_has_recovered() {
+    let [_a, mut b, _c] = trio(Fsync, 1);
+    b.apply(&PartitionState {
+        recovery: RecoveryState::Recovering,
+        ..led_by(&record(Fsync), 2, &[2])
+    });
+    let said: Vec<_> = b.proposals().iter().map(|p| p.recovery).collect();
+    assert_eq!(said, [RecoveryState::Recovered]);
+}
+
+#[test]
+fn retiring_answers_what_waits_and_leaves_a_failed_log_offline() {
+    let [mut a, mut b, _c] = trio(Fsync, 0);
+    let id = a.produce(&plain("x"), Acks::All);
+    a.core.retire(&mut a.out);
+    assert_eq!(
+        a.acks()[&id],
+        Err(ReplicationError::NotLeader { leader_hint: None })
+    );
+    assert_eq!(a.role(), ReplicaRole::Idle);
+    b.core.go_offline("EIO".to_owned(), &mut b.out);
+    b.core.retire(&mut b.out);
+    assert_eq!(b.role(), ReplicaRole::Offline);
+}
+
+#[test]
+fn the_status_says_when_too_few_are_in_sync() {
+    let ([mut a, ..], small) = joining();
+    assert!(!a.core.status(&a.log).under_min_isr);
+    a.apply(&with_isr(&small, &[1]));
+    assert!(a.core.status(&a.log).under_min_isr);
+}
+
+#[test]
+fn a_log_that_did_not_open_looks_like_one_that_failed_before_its_first_record() {
+    let mut a = Node::new(1);
+    a.core.go_offline("EIO".to_owned(), &mut a.out);
+    let failed = PartitionStatus::failed(partition(), "EIO", false);
+    assert_eq!(a.core.status(&a.log), failed);
+}

@@ -1,0 +1,122 @@
+//! What a replica asks of its log, and what it makes of the log's failures.
+
+use rivven_core_types::Durability::{Fsync, Replicated};
+use rivven_core_types::{LeaderEpoch, LogError, ReplicaLog};
+
+use super::support::*;
+use crate::core::consumer::ReadIn;
+use crate::core::types::{Acks, Output, ReplicaRole};
+use crate::error::ReplicationError;
+
+#[test]
+fn an_unflushed_tail_is_flushed_when_fsync_or_a_new_epoch_begins() {
+    let changed_to = |durability| with_isr(&record(durability), &[1, 2, 3]);
+    for (before, next, flushes) in [
+        (Replicated, changed_to(Fsync), true),
+        (Replicated, changed_to(Replicated), false),
+        (Fsync, changed_to(Fsync), false),
+        (Replicated, led_by(&record(Replicated), 1, &[1, 2]), true),
+    ] {
+        for has_tail in [false, true] {
+            let [mut a, ..] = trio(before, 1);
+            if has_tail {
+                let _id = a.produce(&plain("tail"), Acks::All);
+            }
+            a.out.clear();
+            a.apply(&next);
+            let asked = a.asked_for(&Output::Flush);
+            assert_eq!(asked, flushes && has_tail, "{before:?} to {next:?}");
+        }
+    }
+}
+
+#[test]
+fn a_follower_tells_of_its_flush_only_where_that_counts() {
+    for durability in [Fsync, Replicated] {
+        let [mut a, mut b, _c] = trio(durability, 0);
+        let _id = a.produce(&plain("x"), Acks::All);
+        sync(&mut a, &mut b);
+        b.flush();
+        assert_eq!(b.asked_for(&Output::Progress), durability == Fsync);
+    }
+}
+
+#[test]
+fn a_checkpoint_takes_enough_bytes_and_a_sound_log() {
+    let [mut a, mut b, _c] = trio(Fsync, 1);
+    let written = a.log.size_bytes();
+    a.core.checkpoint(written + 1, &mut a.log);
+    assert_eq!(a.log.bytes_since_checkpoint(), written);
+    a.core.checkpoint(written, &mut a.log);
+    assert_eq!(a.log.bytes_since_checkpoint(), 0);
+    b.core.go_offline("EIO".to_owned(), &mut b.out);
+    b.core.checkpoint(written, &mut b.log);
+    assert_eq!(b.log.bytes_since_checkpoint(), written);
+}
+
+#[test]
+fn a_read_that_can_bring_nothing_leaves_the_disk_alone() {
+    let [mut a, ..] = trio(Fsync, 1);
+    let _id = a.produce(&plain("uncommitted"), Acks::All);
+    a.log.drop_caches();
+    for (offset, max_bytes) in [(at(0), 0), (at(1), 1000)] {
+        let read = ReadIn {
+            offset,
+            epoch: None,
+            max_bytes,
+            rack_brokers: &[],
+            contact: true,
+        };
+        assert!(a.read_as(&read).unwrap().bytes.is_empty());
+    }
+    assert_eq!(a.log.cold_reads(), 0);
+}
+
+#[test]
+fn what_the_scrubber_finds_takes_the_log_offline() {
+    let damage = LogError::Corrupt {
+        at: at(0),
+        what: "checksum".to_owned(),
+    };
+    let failure = LogError::Io(std::io::Error::other("EIO"));
+    for (found, corrupt) in [(damage, true), (failure, false)] {
+        let [mut a, ..] = trio(Fsync, 1);
+        a.core.scrubbed(0, Err(found), &mut a.log, &mut a.out);
+        assert_eq!(a.role(), ReplicaRole::Offline);
+        assert_eq!(a.core.is_corrupt(), corrupt);
+    }
+}
+
+#[test]
+fn a_log_that_refuses_without_effect_is_not_called_unavailable() {
+    let told = |error| ReplicationError::from_log(&error);
+    let [requested, start, end] = [9, 1, 5].map(at);
+    assert_eq!(
+        told(LogError::OutOfRange {
+            requested,
+            start,
+            end
+        }),
+        ReplicationError::OffsetOutOfRange {
+            requested,
+            log_start: start,
+            log_end: end
+        }
+    );
+    assert_eq!(
+        told(LogError::OffsetsExhausted { end }),
+        ReplicationError::OffsetsExhausted
+    );
+    assert_eq!(
+        told(LogError::NoDescriptor(std::io::Error::other("EMFILE"))),
+        ReplicationError::NoDescriptor
+    );
+    let gap = LogError::NotContiguous {
+        expected: end,
+        found: requested,
+    };
+    let [last, found] = [2, 1].map(LeaderEpoch::new);
+    for error in [gap, LogError::EpochRegression { last, found }] {
+        assert!(matches!(told(error), ReplicationError::InvalidRequest(_)));
+    }
+}

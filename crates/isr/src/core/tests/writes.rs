@@ -1,0 +1,61 @@
+//! When writes are answered, and in which order.
+
+use std::time::Duration;
+
+use rivven_core_types::Durability;
+
+use super::support::*;
+use crate::core::types::{Acks, Output};
+use crate::error::ReplicationError;
+
+#[test]
+fn writes_are_answered_by_offset_and_a_retry_after_its_original() {
+    let [mut a, ..] = trio(Durability::Fsync, 0);
+    let [first, second, retry] =
+        [0, 1, 0].map(|sequence| a.produce(&idempotent(5, sequence), Acks::Leader));
+    a.flush();
+    let answered = a.out.iter().filter_map(|output| match output {
+        Output::Ack { id, result: Ok(_) } => Some(*id),
+        _ => None,
+    });
+    assert_eq!(answered.collect::<Vec<_>>(), [first, retry, second]);
+}
+
+#[test]
+fn each_write_times_out_at_its_own_deadline() {
+    let [mut a, ..] = trio(Durability::Fsync, 0);
+    let waited = Duration::from_secs(30);
+    let timed_out = Err(ReplicationError::RequestTimedOut { waited });
+    let first = a.produce(&plain("x"), Acks::All);
+    a.advance(waited / 2);
+    let second = a.produce(&plain("y"), Acks::All);
+    for id in [first, second] {
+        assert_eq!(a.acks().get(&id), None);
+        a.advance(waited / 2);
+        assert_eq!(a.acks()[&id], timed_out);
+    }
+}
+
+#[test]
+fn an_unknown_producer_may_begin_anywhere_once_records_were_deleted() {
+    let [mut a, ..] = trio(Durability::Replicated, 1);
+    let early = a.produce(&idempotent(5, 7), Acks::Leader);
+    assert!(matches!(
+        a.acks()[&early],
+        Err(ReplicationError::OutOfOrderSequence { expected: 0, .. })
+    ));
+    let _id = a.delete(None);
+    let late = a.produce(&idempotent(5, 7), Acks::Leader);
+    assert!(a.acks()[&late].is_ok());
+}
+
+#[test]
+fn a_write_that_waits_for_nothing_still_hears_that_it_was_not_stored() {
+    let [mut a, ..] = trio(Durability::Fsync, 0);
+    a.log.poison("EIO");
+    let id = a.produce(&plain("x"), Acks::None);
+    assert!(matches!(
+        a.acks()[&id],
+        Err(ReplicationError::LogUnavailable { .. })
+    ));
+}
