@@ -92,6 +92,7 @@ mod tests {
         assert_eq!(feed.after(at(1)).unwrap().first(), Some(&(at(2), id(1))));
         feed.note(at(3), id(7));
         assert_eq!(feed.after(at(0)), None, "the first half has gone");
+        assert!(feed.after(at(1)).is_some(), "and no more than that");
         assert_eq!(feed.after(at(2)), Some(vec![(at(3), id(7))]));
         assert_eq!(feed.after(at(9)), Some(Vec::new()));
         for n in 0..=half * 2 {

@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use rivven_core_types::{CommittedEntry, LogIndex, StateMachine, Term};
+use rivven_core_types::{
+    CommittedEntry, FrozenState, LogIndex, NodeName, PartitionId, RaftNodeId, RestoreError,
+    StateMachine, Term,
+};
 
-use super::support::{Cluster, machine, registration};
+use super::levels::range;
+use super::support::{Cluster, b, ids, machine, registration, topic_id};
 use crate::image;
-use crate::{Command, CommandResult, LevelRange};
+use crate::{ClusterState, Command, CommandResult, LevelRange, MetadataLevel, Reassignment};
 
 fn busy_cluster() -> Cluster {
     let mut c = Cluster::with_brokers(3);
@@ -19,7 +23,7 @@ fn busy_cluster() -> Cluster {
     c.register(3, 2, &[]);
     let node_epoch = c.epoch(1);
     c.ok(&Command::AllocateProducerIds {
-        broker: super::support::b(1),
+        broker: b(1),
         node_epoch,
     });
     c
@@ -71,7 +75,7 @@ fn an_image_gives_back_the_state_and_its_behaviour() {
     assert_eq!(state.applied(), c.state().applied());
     assert!(state.changed_since(c.state()).is_empty());
     // It has not seen the changes, only when each partition changed last.
-    let blank = crate::ClusterState::default();
+    let blank = ClusterState::default();
     let changed = c.state().changed_since(&blank);
     assert_eq!(changed.len(), c.state().partition_count());
     assert_eq!(state.changed_since(&blank), changed);
@@ -116,6 +120,105 @@ fn a_cut_or_flipped_image_is_never_taken_for_a_whole_one() {
             usize::from(image::read(&mut flipped.as_slice(), LevelRange::SUPPORTED).is_err());
     }
     assert!(refused + 4 >= bytes.len(), "{refused} of {}", bytes.len());
+}
+
+#[test]
+fn a_restored_state_tells_a_reader_from_before_the_image_only_what_is_new() {
+    let mut c = Cluster::with_brokers(1);
+    c.topic(1, &[1], 1);
+    let earlier = c.state().clone();
+    let new = c.topic(2, &[1], 1);
+    let restored = image::read(&mut image_of(&c).as_slice(), LevelRange::SUPPORTED).unwrap();
+    assert_eq!(restored.changed_since(&earlier), [new]);
+}
+
+#[track_caller]
+fn assert_malformed(mut bytes: &[u8], why: &str) {
+    let error = image::read(&mut bytes, LevelRange::SUPPORTED).unwrap_err();
+    assert!(
+        matches!(&error, RestoreError::Malformed(what) if what.contains(why)),
+        "{error}"
+    );
+}
+
+/// The image of a state that no commands lead to. Its counts and its hash are right.
+fn forged(change: impl FnOnce(&mut ClusterState)) -> Vec<u8> {
+    let mut state = busy_cluster().state().clone();
+    change(&mut state);
+    let mut bytes = Vec::new();
+    image::FrozenMetadata::new(state)
+        .write_to(&mut bytes)
+        .unwrap();
+    bytes
+}
+
+#[test]
+fn an_image_that_refers_to_what_it_does_not_hold_is_refused() {
+    let beyond = PartitionId::new(topic_id(1), 1);
+    let bytes = forged(|state| {
+        let mut partition = state.partitions().next().unwrap().clone();
+        partition.id = beyond;
+        state.put_partition(partition, state.applied());
+    });
+    assert_malformed(&bytes, "of no topic");
+    let moving = Reassignment {
+        target: ids(&[2]),
+        original: ids(&[1]),
+    };
+    let bytes = forged(|state| state.set_reassignment(beyond, Some(moving)));
+    assert_malformed(&bytes, "a reassignment");
+    let bytes = forged(|state| state.set_draining(b(9), true));
+    assert_malformed(&bytes, "drained but unknown");
+    let bytes = forged(|state| state.set_levels(b(9), range(1, 2)));
+    assert_malformed(&bytes, "of broker");
+}
+
+#[test]
+fn an_image_with_senseless_levels_is_refused() {
+    let bytes = forged(|state| state.set_level(MetadataLevel::new(0)));
+    assert_malformed(&bytes, "level 0");
+    for levels in [range(0, 2), range(2, 1)] {
+        assert_malformed(&forged(|state| state.set_levels(b(1), levels)), "levels");
+    }
+}
+
+#[test]
+fn an_image_in_which_two_brokers_share_a_name_or_a_raft_id_is_refused() {
+    for shares_name in [true, false] {
+        let bytes = forged(|state| {
+            let mut twin = state.broker(b(1)).unwrap().clone();
+            twin.id = b(4);
+            let other = NodeName::new("other").unwrap();
+            if shares_name {
+                twin.raft_id = RaftNodeId::derive(&other, &twin.incarnation);
+            } else {
+                twin.info.name = other;
+            }
+            state.put_broker(twin);
+        });
+        assert_malformed(&bytes, "twice");
+    }
+}
+
+#[test]
+fn an_image_in_which_two_topics_share_a_name_is_refused() {
+    let mut bytes = image_of(&busy_cluster());
+    let name = bytes.windows(7).position(|w| w == b"topic-2").unwrap();
+    bytes[name..name + 7].copy_from_slice(b"topic-1");
+    assert_malformed(&bytes, "topic-1 twice");
+}
+
+/// A damaged length must not decide how much memory is taken.
+#[test]
+fn a_record_beyond_the_limit_is_refused_before_it_is_read() {
+    let limit = 64 * 1024u32;
+    for length in [limit, limit + 1] {
+        let mut bytes = length.to_le_bytes().to_vec();
+        bytes.resize(4 + usize::try_from(length).unwrap(), 0);
+        let mut rest = bytes.as_slice();
+        assert!(image::read(&mut rest, LevelRange::SUPPORTED).is_err());
+        assert_eq!(rest.is_empty(), length == limit);
+    }
 }
 
 /// Applies bytes as a command; whether they changed nothing.

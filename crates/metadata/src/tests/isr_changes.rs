@@ -225,11 +225,13 @@ fn too_many_proposals_in_one_request_are_refused() {
     let p = c.topic(1, &[1], 1);
     let proposal = c.proposal(p, &[1]);
     let node_epoch = c.epoch(1);
-    let rejection = c.refused(&Command::AlterPartitions {
+    let request = |count| Command::AlterPartitions {
         broker: b(1),
         node_epoch,
-        proposals: vec![proposal; 10_001],
-    });
+        proposals: vec![proposal.clone(); count],
+    };
+    c.ok(&request(10_000));
+    let rejection = c.refused(&request(10_001));
     assert!(matches!(rejection, Rejection::TooManyItems { .. }));
 }
 
@@ -246,6 +248,8 @@ fn a_recovering_leader_stays_alone_until_it_has_recovered() {
     c.alter(p, &[1]);
     c.fence(1);
     c.ok(&Command::ElectUnclean { partition: p });
+    let alone = c.alter(p, &[2]);
+    assert_eq!(alone.recovery, RecoveryState::Recovering);
     let crowd = c.proposal(p, &[2]);
     c.unfence(1);
     let mut crowd = crowd;

@@ -8,7 +8,7 @@ use crate::{
     TopicAction, TopicChange,
 };
 
-fn range(min: u16, max: u16) -> LevelRange {
+pub(super) fn range(min: u16, max: u16) -> LevelRange {
     let (min, max) = (MetadataLevel::new(min), MetadataLevel::new(max));
     LevelRange { min, max }
 }
@@ -132,6 +132,8 @@ fn a_build_that_does_not_understand_the_active_level_is_not_registered() {
         upgrade(1, 1, 5, 9),
         upgrade(1, 1, 9, 1),
         upgrade(7, 1, 0, 3),
+        // There is no level 0.
+        upgrade(7, 1, 0, 9),
         registration(1, 1, &[]),
     ] {
         let refused = c.refused(&refused);
@@ -221,6 +223,7 @@ fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
     let stop: ApplyStop = older.apply(&[entry(c.index, &raise(1, 2))]).unwrap_err();
     assert_eq!(stop.index.get(), c.index);
     assert!(stop.reason.contains("level 2 is active"), "{stop}");
+    assert!(stop.reason.contains("understands 1 to 1"), "{stop}");
 
     let image = image(&c);
     let older = machine().0.supporting(LevelRange::UNSAID);
@@ -287,6 +290,34 @@ fn brokers(n: i32, level: u16) -> Cluster {
         c.ok(&raise(1, level));
     }
     c
+}
+
+#[test]
+fn a_topic_is_addressed_by_name_at_the_first_level_and_by_id_from_the_second_on() {
+    let (name, id) = (topic_name("a"), topic_id(1));
+    let change = TopicChange {
+        min_isr: Some(2),
+        ..TopicChange::default()
+    };
+    let delete = Command::DeleteTopic { name: name.clone() };
+    let alter = Command::AlterTopic {
+        name: name.clone(),
+        change,
+    };
+    for (action, by_name) in [
+        (TopicAction::Delete, delete),
+        (TopicAction::Alter(change), alter),
+    ] {
+        let at = |n| Command::for_topic(MetadataLevel::new(n), name.clone(), id, action.clone());
+        let by_id = Command::Topic {
+            name: name.clone(),
+            id,
+            action: action.clone(),
+        };
+        assert_eq!(at(1), by_name);
+        assert_eq!(at(2), by_id);
+        assert_eq!(at(3), by_id);
+    }
 }
 
 /// A deletion whose answer was lost is proposed once more: it took the records of whoever had made the topic anew.

@@ -14,14 +14,18 @@ fn place(command: PlacementCommand) -> Command {
     Command::Place(command)
 }
 
+fn targets(c: &Cluster, partitions: &[PartitionId], target: Option<&[i32]>) -> Command {
+    let change = |partition| ReplicaTarget {
+        partition,
+        partition_epoch: c.partition(partition).partition_epoch,
+        target: target.map(ids),
+    };
+    let changes = partitions.iter().copied().map(change).collect();
+    place(PlacementCommand::Reassign { changes })
+}
+
 fn target(c: &Cluster, partition: PartitionId, target: Option<&[i32]>) -> Command {
-    place(PlacementCommand::Reassign {
-        changes: vec![ReplicaTarget {
-            partition,
-            partition_epoch: c.partition(partition).partition_epoch,
-            target: target.map(ids),
-        }],
-    })
+    targets(c, &[partition], target)
 }
 
 fn reassign(c: &mut Cluster, partition: PartitionId, to: &[i32]) {
@@ -135,6 +139,53 @@ fn invalid_targets_are_refused_whole() {
         c.refused(&stale),
         Rejection::StalePartitionEpoch { .. }
     ));
+}
+
+#[test]
+fn one_command_moves_several_partitions_but_none_twice() {
+    let mut c = Cluster::with_brokers(2);
+    let (p, q) = (c.topic(1, &[1], 1), c.topic(2, &[1], 1));
+    let twice = targets(&c, &[q, p, q], Some(&[2]));
+    assert_eq!(c.refused(&twice), Rejection::InvalidTarget { partition: q });
+    c.ok(&targets(&c, &[q, p], Some(&[2])));
+    assert_eq!(c.state().reassignments().count(), 2);
+}
+
+#[test]
+fn too_many_partitions_in_one_request_are_refused() {
+    let mut c = Cluster::with_brokers(1);
+    let p = c.topic(1, &[1], 1);
+    let elect = |partitions| place(PlacementCommand::ElectPreferred { partitions });
+    c.ok(&elect(vec![p; 10_000]));
+    let partitions = vec![p; 10_001];
+    let too_many = Rejection::TooManyItems {
+        found: 10_001,
+        max: 10_000,
+    };
+    assert_eq!(c.refused(&targets(&c, &partitions, None)), too_many);
+    assert_eq!(c.refused(&elect(partitions)), too_many);
+}
+
+#[test]
+fn replicas_that_go_and_those_that_come_count_together_against_the_most() {
+    let mut c = Cluster::with_brokers(16);
+    let p = c.topic(1, &[1], 1);
+    let others: Vec<i32> = (2..=16).collect();
+    let refused = c.refused(&target(&c, p, Some(&others)));
+    assert_eq!(refused, Rejection::InvalidTarget { partition: p });
+    reassign(&mut c, p, &others[1..]);
+    assert_eq!(c.partition(p).replicas.len(), 15);
+}
+
+/// That step changes the partition twice: its ISR, then its replicas.
+#[test]
+fn the_step_that_ends_a_reassignment_is_in_the_change_feed_once() {
+    let mut c = Cluster::with_brokers(2);
+    let p = c.topic(1, &[1], 1);
+    reassign(&mut c, p, &[2]);
+    let earlier = c.state().clone();
+    assert_eq!(c.alter(p, &[1, 2]).replicas, ids(&[2]));
+    assert_eq!(c.state().changed_since(&earlier), [p]);
 }
 
 /// More replicas: those that come are replicas at once, and it is done when all of them are in sync.
@@ -407,6 +458,29 @@ fn partitions_are_added_once() {
     ));
 }
 
+#[test]
+fn the_partitions_that_a_topic_has_count_against_the_most() {
+    let mut c = Cluster::with_brokers(1);
+    c.topic(1, &[1], 1);
+    let add = |count| {
+        place(PlacementCommand::AddPartitions {
+            topic: topic_name("topic-1"),
+            partitions_now: 1,
+            replicas: vec![Vec::new(); count],
+        })
+    };
+    let too_many = Rejection::InvalidPartitionCount {
+        found: 100_000,
+        max: 99_999,
+    };
+    assert_eq!(c.refused(&add(100_000)), too_many);
+    // Making that many takes long: it is enough that the check goes on to their replicas.
+    assert!(matches!(
+        c.refused(&add(99_999)),
+        Rejection::InvalidReplicationFactor { .. }
+    ));
+}
+
 fn restored(c: &Cluster) -> u64 {
     let mut image = Vec::new();
     c.machine.freeze().write_to(&mut image).unwrap();
@@ -429,6 +503,7 @@ fn an_image_holds_everything_that_is_under_way() {
         rebalancing: true,
     }));
     assert!(c.state().is_draining(b(1)) && c.state().is_rebalancing());
+    assert!(!c.state().is_draining(b(2)));
     assert_ne!(c.state().hash(), plain);
     assert_eq!(restored(&c), c.state().hash());
     c.ok(&place(PlacementCommand::SetDraining {

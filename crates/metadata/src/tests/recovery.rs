@@ -6,7 +6,7 @@ use super::support::{Cluster, b};
 use crate::{Command, CommandResult, Rejection, ReplicaClaim};
 
 /// All three lose power while each was in the ISR, and come back having lost records.
-fn after_power_loss() -> (Cluster, PartitionId) {
+pub(super) fn after_power_loss() -> (Cluster, PartitionId) {
     let mut c = Cluster::with_brokers(3);
     let p = c.topic(1, &[1, 2, 3], 2);
     for n in 1..=3 {
@@ -258,4 +258,19 @@ fn an_unclean_election_needs_somebody_and_prefers_who_was_in_sync() {
         c.refused(&Command::ElectUnclean { partition: unknown }),
         Rejection::UnknownPartition { partition: unknown }
     );
+}
+
+#[test]
+fn a_partition_with_the_most_replicas_recovers_by_the_claims_of_all() {
+    let mut c = Cluster::with_brokers(15);
+    let all: Vec<i32> = (1..=15).collect();
+    let p = c.topic(1, &all, 15);
+    for n in 1..=15 {
+        c.register(n, 1, &[p]);
+        c.unfence(n);
+    }
+    c.expect(p, None, &[], &[], &all);
+    let claims = (1..=15).map(|n| claim(&c, n, 0, i64::from(n))).collect();
+    c.ok(&recover(&c, p, claims));
+    c.expect(p, Some(15), &[15], &[], &all);
 }

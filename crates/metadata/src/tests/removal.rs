@@ -2,6 +2,7 @@
 
 use rivven_core_types::FencedState;
 
+use super::recovery::after_power_loss;
 use super::support::{Cluster, b, registration};
 use crate::{Command, CommandResult, Rejection};
 
@@ -105,4 +106,18 @@ fn a_removal_meant_for_an_earlier_life_is_refused() {
         c.refused(&stale),
         Rejection::StaleNodeEpoch { .. }
     ));
+}
+
+/// Without its claim the partition could only go on by an unclean election.
+#[test]
+fn a_replica_that_a_recovery_waits_for_goes_only_if_the_loss_is_accepted() {
+    let (mut c, p) = after_power_loss();
+    // Number 1 was not in the last ISR.
+    c.ok(&removal(&c, 1, false));
+    let awaited = Rejection::LastElectableReplica {
+        broker: b(2),
+        partition: p,
+    };
+    assert_eq!(c.refused(&removal(&c, 2, false)), awaited);
+    c.ok(&removal(&c, 2, true));
 }

@@ -132,6 +132,14 @@ fn too_many_partitions_are_refused() {
     ));
 }
 
+/// Making that many takes long: it is enough that the check goes on to their replicas.
+#[test]
+fn the_most_partitions_of_a_topic_are_not_too_many() {
+    let mut c = Cluster::with_brokers(1);
+    let command = create("a", 1, &vec![&[][..]; 100_000], 1);
+    assert_eq!(c.refused(&command), rf(0, 0, 0));
+}
+
 #[test]
 fn names_and_ids_are_unique_and_free_again_after_deletion() {
     let mut c = Cluster::with_brokers(1);
@@ -201,6 +209,7 @@ fn one_state_is_published_for_each_batch_and_at_installation() {
     let batch = [create("a", 1, &[&[1]], 1), create("b", 2, &[&[1]], 1)];
     let entries: Vec<_> = (100..).zip(&batch).map(|(i, cmd)| entry(i, cmd)).collect();
     assert_eq!(c.machine.apply(&entries).unwrap().len(), 2);
+    assert_eq!(c.published.lock().unwrap().len(), 1);
     assert!(c.machine.apply(&[]).unwrap().is_empty());
     c.machine.installed();
     let published = c.published.lock().unwrap();
