@@ -38,10 +38,13 @@ impl<'a> Assignment<'a> {
     pub fn changes(&self) -> Vec<(usize, Vec<PartitionId>)> {
         // Also whoever has something that is not there any more, or that it does not want, or that another one
         // has a better claim to.
-        self.lists_of(|member, has_moves| {
+        let mut lists = self.lists_of(|member, has_moves| {
             let valid = self.before.counts[member] as usize;
             has_moves || self.spec.members[member].owned.len() != valid
-        })
+        });
+        // Who lost a claim may have been given that partition all the same.
+        lists.retain(|(member, list)| self.spec.members[*member].owned.as_slice() != list);
+        lists
     }
 
     /// For each member how many partitions it is to have, and whether any come or go.

@@ -17,7 +17,9 @@ impl GroupSpec {
         let mut counts = Vec::with_capacity(self.members.len());
         let mut contested = Vec::new();
         for (member, spec) in (0u32..).zip(&self.members) {
-            let wants_all = spec.topics.len() == self.topics.len();
+            let is_known = |topic: &u32| (*topic as usize) < self.topics.len();
+            let wants_all =
+                spec.topics.len() == self.topics.len() && spec.topics.last().is_some_and(is_known);
             let mut count = 0;
             for run in spec.owned.as_slice().chunk_by(|a, b| a.topic == b.topic) {
                 let Some(position) = run.first().and_then(|p| self.position(p.topic)) else {

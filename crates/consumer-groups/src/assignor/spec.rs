@@ -70,7 +70,7 @@ pub struct GroupSpec {
 pub(super) const NOBODY: u32 = u32::MAX;
 
 impl GroupSpec {
-    /// Checks and orders members and topics.
+    /// Checks and orders the members. The topics are to be in the order of their ids, each once.
     ///
     /// # Errors
     /// Members or instances given twice, and more members or partitions than allowed.
@@ -176,11 +176,8 @@ fn check_unique(members: &[MemberSpec]) -> Result<(), AssignError> {
     }
     let twice = dynamic.windows(2).find(|pair| pair[0].id == pair[1].id);
     let twice = twice.map(|pair| &pair[0]).or_else(|| {
-        ids.extend(fixed.iter().map(|m| &m.id));
-        if ids.len() < fixed.len() {
-            return fixed.first();
-        }
-        dynamic.iter().find(|m| ids.contains(&m.id))
+        let twice = fixed.iter().find(|m| !ids.insert(&m.id));
+        twice.or_else(|| dynamic.iter().find(|m| ids.contains(&m.id)))
     });
     match twice {
         Some(member) => Err(AssignError::DuplicateMember {

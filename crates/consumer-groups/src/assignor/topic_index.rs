@@ -60,3 +60,18 @@ impl TopicIndex {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_half_of_an_id_is_mixed_as_by_splitmix64() {
+        // Its first state from seed 0, of which the reference makes 0xe220_a839_7b1d_cdaf.
+        let state = 0x9e37_79b9_7f4a_7c15_u64;
+        for id in [u128::from(state), u128::from(state.rotate_right(32)) << 64] {
+            let id = TopicId::from_bytes(id.to_be_bytes());
+            assert_eq!(home(id, 0xffff_ffff), 0x7b1d_cdaf);
+        }
+    }
+}

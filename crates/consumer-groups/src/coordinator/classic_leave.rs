@@ -113,7 +113,7 @@ impl GroupCoordinator {
 
     pub(super) fn rejoin_rest(&mut self, view: View<'_>, group: &GroupId) {
         let classic = view.state.group(group).and_then(Group::classic);
-        let rest = classic.is_some_and(|c| c.member_count() > 0 && c.rejoin);
+        let rest = classic.is_some_and(|c| c.rejoin);
         match &mut self.local(group).barrier {
             // It may have begun while the removal was on its way.
             Some(barrier) => {

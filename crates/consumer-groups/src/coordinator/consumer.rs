@@ -52,7 +52,7 @@ impl GroupCoordinator {
                 self.starts_change(view, &beat);
                 self.push(Op::Heartbeat(beat.clone()), Waiter::Heartbeat(ticket, beat));
             }
-            Err(GroupError::UnreleasedInstance) if self.is_full() => self.defer(ticket),
+            Err(GroupError::UnreleasedInstance) => self.defer(ticket),
             Err(error) => self.replies.push((ticket, Response::Heartbeat(Err(error)))),
             Ok(true) if self.is_full() => {
                 self.touch(view, &beat.group, &beat.member);
@@ -356,9 +356,14 @@ pub(super) fn compile(pattern: &str) -> Result<Option<regex_lite::Regex>, GroupE
         let text = format!("it has {} bytes of {MAX_PATTERN_BYTES}", pattern.len());
         return Err(GroupError::InvalidRegex(text));
     }
-    regex_lite::RegexBuilder::new(&format!("^(?:{})$", without_quotes(pattern)))
-        .size_limit(MAX_COMPILED_PATTERN_BYTES)
-        .build()
-        .map(Some)
-        .map_err(|e| GroupError::InvalidRegex(e.to_string()))
+    let build = |pattern: &str| {
+        regex_lite::RegexBuilder::new(pattern)
+            .size_limit(MAX_COMPILED_PATTERN_BYTES)
+            .build()
+            .map_err(|e| GroupError::InvalidRegex(e.to_string()))
+    };
+    let pattern = without_quotes(pattern);
+    // By itself first: `a)|(b` parses within the brackets, and escapes the anchors.
+    build(&pattern)?;
+    build(&format!("^(?:{pattern})$")).map(Some)
 }

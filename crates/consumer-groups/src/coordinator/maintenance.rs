@@ -180,10 +180,7 @@ impl GroupCoordinator {
             let Some(partitions) = self.expired(view.topics, group, before) else {
                 continue;
             };
-            let done = group.member_count() == 0
-                && group.offset_count() == partitions.len()
-                && group.empty_since <= before;
-            if !partitions.is_empty() || done {
+            if !partitions.is_empty() {
                 ops.push(Op::Expire {
                     group: group.id().clone(),
                     epoch: group.epoch,
@@ -215,9 +212,6 @@ impl GroupCoordinator {
         };
         match self.phase(group) {
             // Nobody reads: kept for the whole retention after the last member left.
-            GroupPhase::Empty if group.classic().is_none() && group.consumer().is_none() => {
-                Some(group.offsets().filter_map(old).collect())
-            }
             GroupPhase::Empty if group.empty_since > before => Some(Vec::new()),
             GroupPhase::Empty => Some(group.offsets().filter_map(old).collect()),
             // Somebody reads: only of topics that nobody subscribes to any more.

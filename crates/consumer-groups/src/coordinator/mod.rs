@@ -196,12 +196,10 @@ impl GroupCoordinator {
             }
             let local = self.local(group.id());
             let (joins, syncs) = (local.barrier.is_some(), local.sync_deadline.is_some());
-            let open = classic.member_count() > 0 && !joins;
-            if open && !classic.settled && !syncs {
+            if !joins && !classic.settled && !syncs {
                 self.arm_sync(view, group);
             }
-            let orphaned = !classic.settled && classic.leader.is_none();
-            if open && (classic.rejoin || orphaned) {
+            if !joins && classic.rejoin {
                 self.start_barrier(view, group.id(), false);
             }
         }

@@ -204,7 +204,6 @@ impl Group {
         }
         let member = by.member.as_ref().ok_or(GroupError::UnknownMember)?;
         match &self.kind {
-            Kind::Simple if none => Ok(()),
             Kind::Simple => Err(GroupError::UnknownMember),
             Kind::Classic(classic) => {
                 classic.check(member, by.instance.as_ref())?;

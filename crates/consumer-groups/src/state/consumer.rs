@@ -223,14 +223,14 @@ impl ConsumerGroup {
 
     /// The next step of a member towards its target (KIP-848, "Member epoch and reconciliation").
     /// `owned` is what the client says it owns, if it says so.
-    fn reconcile(&mut self, member: &mut ConsumerMember, owned: Option<&Partitions>) -> bool {
+    fn reconcile(&mut self, member: &mut ConsumerMember, owned: Option<&Partitions>) {
         match member.state {
-            MemberState::Stable if member.epoch == self.target_epoch => false,
+            MemberState::Stable if member.epoch == self.target_epoch => {}
             MemberState::Stable => self.advance(member, member.epoch, owned),
             MemberState::Unrevoked => {
                 let still = |p: &PartitionId| member.revoking.contains(p);
                 if owned.is_none_or(|owned| owned.iter().any(still)) {
-                    return false;
+                    return;
                 }
                 let revoked = std::mem::take(&mut member.revoking);
                 self.set_owner(revoked.as_slice(), 0);
@@ -238,19 +238,12 @@ impl ConsumerGroup {
                 let next = member.epoch.next().unwrap_or(member.epoch);
                 member.state = MemberState::Stable;
                 self.advance(member, next.min(self.target_epoch), owned);
-                true
             }
             MemberState::Unreleased => self.advance(member, member.epoch, owned),
         }
     }
 
-    fn advance(
-        &mut self,
-        member: &mut ConsumerMember,
-        epoch: Epoch,
-        owned: Option<&Partitions>,
-    ) -> bool {
-        let before = (member.epoch, member.state, member.assigned.clone());
+    fn advance(&mut self, member: &mut ConsumerMember, epoch: Epoch, owned: Option<&Partitions>) {
         let target = member.target.clone();
         let (keep, revoke): (Vec<_>, Vec<_>) = member
             .assigned
@@ -283,7 +276,6 @@ impl ConsumerGroup {
             };
             member.set_epoch(self.target_epoch);
         }
-        before != (member.epoch, member.state, member.assigned.clone())
     }
 }
 

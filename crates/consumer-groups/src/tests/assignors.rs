@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC;
 use rivven_core_types::{PartitionId, RackId, Rng, TopicId};
 
 use super::world::member;
-use crate::{AssignorKind, GroupSpec, MemberSpec, Partitions, TopicSpec, assign_cooperatively};
+use crate::{
+    AssignError, AssignorKind, GroupSpec, InstanceId, MAX_GROUP_MEMBERS, MemberSpec, Partitions,
+    TopicSpec, assign_cooperatively,
+};
 
 const KINDS: [AssignorKind; 3] = [
     AssignorKind::Uniform,
@@ -381,4 +385,129 @@ fn duplicates_are_refused() {
         spec_member(1, vec![], vec![]),
     ];
     assert!(GroupSpec::new(twice, Vec::new()).is_err());
+}
+
+fn partitions(of: u8, indexes: impl IntoIterator<Item = u32>) -> Vec<PartitionId> {
+    let id = topic(of, 0).id;
+    indexes
+        .into_iter()
+        .map(|i| PartitionId::new(id, i))
+        .collect()
+}
+
+#[test]
+fn the_static_member_that_is_given_twice_is_the_one_that_is_named() {
+    let members = [(0, "i"), (1, "j"), (1, "k")].map(|(n, instance)| MemberSpec {
+        instance: Some(InstanceId::new(instance).unwrap()),
+        ..spec_member(n, [], vec![])
+    });
+    let member = members[1].id.clone();
+    let refused = GroupSpec::new(members.to_vec(), vec![]).unwrap_err();
+    assert_eq!(refused, AssignError::DuplicateMember { member });
+}
+
+#[test]
+fn to_want_a_topic_that_is_not_there_is_no_claim_to_another() {
+    let members = vec![spec_member(0, [0, 2], partitions(2, 0..2))];
+    let spec = GroupSpec::new(members, vec![topic(1, 2), topic(2, 2)]).unwrap();
+    for kind in KINDS {
+        assert_eq!(kind.assign(&spec).lists(), [partitions(1, 0..2)]);
+    }
+}
+
+#[test]
+fn the_changes_are_the_lists_that_differ_whatever_members_claim() {
+    let mut rng = Rng::new(6);
+    for round in 0..60 {
+        let spec = random(&mut rng, round % 2 == 0);
+        let mut members = spec.members().to_vec();
+        for member in &mut members {
+            // Its own, another's, or none that exists.
+            let more = partitions(0, [below(&mut rng, 20)]);
+            member.owned = member.owned.iter().copied().chain(more).collect();
+            member.generation = i32::from(rng.below(2) == 0);
+        }
+        // The second time most have what they are to have.
+        for kind in KINDS.into_iter().flat_map(|kind| [kind; 2]) {
+            let spec = GroupSpec::new(members.clone(), spec.topics().to_vec()).unwrap();
+            let assignment = kind.assign(&spec);
+            let lists = assignment.lists();
+            check_complete(&spec, &lists);
+            assert!(lists.iter().all(|l| l.capacity() == l.len()), "miscounted");
+            let mut differ: Vec<_> = lists.into_iter().enumerate().collect();
+            differ.retain(|(at, list)| members[*at].owned.as_slice() != list);
+            assert_eq!(assignment.changes(), differ);
+            for (at, list) in differ {
+                members[at].owned = Partitions::new(list);
+            }
+        }
+    }
+}
+
+#[test]
+fn among_different_subscriptions_free_and_surplus_partitions_go_to_who_has_least() {
+    for owned in [[0..2, 2..5, 5..9], [0..8, 8..12, 0..0]] {
+        let members = (0..)
+            .zip(owned)
+            .map(|(n, owned)| spec_member(n, [0], partitions(1, owned)));
+        let members = members.chain([spec_member(3, [], vec![])]).collect();
+        let spec = GroupSpec::new(members, vec![topic(1, 12)]).unwrap();
+        let lists = AssignorKind::Uniform.assign(&spec).lists();
+        for (member, list) in spec.members().iter().zip(&lists[..3]) {
+            let kept = list.iter().filter(|p| member.owned.contains(p)).count();
+            assert_eq!((list.len(), kept), (4, member.owned.len().min(4)));
+        }
+    }
+}
+
+#[test]
+fn round_robin_goes_on_from_topic_to_topic_and_passes_over_who_does_not_want_one() {
+    let members = vec![
+        spec_member(0, [0, 1, 2], vec![]),
+        spec_member(1, [0, 1], vec![]),
+        spec_member(2, [0, 1, 2], vec![]),
+    ];
+    let spec = GroupSpec::new(members, vec![topic(1, 5), topic(2, 2), topic(3, 3)]).unwrap();
+    let lists = AssignorKind::RoundRobin.assign(&spec).lists();
+    let all = [
+        partitions(1, 0..5),
+        partitions(2, 0..2),
+        partitions(3, 0..3),
+    ]
+    .concat();
+    let owner = |p| lists.iter().position(|list| list.contains(p)).unwrap();
+    let owners: Vec<usize> = all.iter().map(owner).collect();
+    assert_eq!(owners, [0, 1, 2, 0, 1, 2, 0, 2, 0, 2]);
+}
+
+#[test]
+fn assignors_are_found_by_their_names() {
+    for kind in KINDS {
+        assert_eq!(AssignorKind::by_name(kind.name()), Some(kind));
+    }
+    for alias in ["sticky", "cooperative-sticky"] {
+        assert_eq!(AssignorKind::by_name(alias), Some(AssignorKind::Uniform));
+    }
+}
+
+#[test]
+fn a_group_of_nobody_is_assigned_nothing() {
+    let spec = GroupSpec::new(vec![], vec![topic(1, 3)]).unwrap();
+    assert_eq!(spec.topics(), [topic(1, 3)]);
+    assert!(
+        KINDS
+            .iter()
+            .all(|kind| kind.assign(&spec).lists().is_empty())
+    );
+}
+
+#[test]
+fn members_and_partitions_are_assigned_up_to_their_limits() {
+    for (more, fits) in [(0, true), (1, false)] {
+        let topics = vec![topic(1, MAX_PARTITIONS_PER_TOPIC + more)];
+        assert_eq!(GroupSpec::new(vec![], topics).is_ok(), fits);
+        let members = (0..).map(|n| spec_member(n, [], vec![]));
+        let members = members.take(MAX_GROUP_MEMBERS + more as usize).collect();
+        assert_eq!(GroupSpec::new(members, vec![]).is_ok(), fits);
+    }
 }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// A member of a client that is called as it is.
-fn of_client(id: Option<&str>, name: &str) -> JoinRequest {
+pub(super) fn of_client(id: Option<&str>, name: &str) -> JoinRequest {
     JoinRequest {
         client: ClientInfo {
             id: name.to_owned(),
@@ -23,7 +23,7 @@ fn of_client(id: Option<&str>, name: &str) -> JoinRequest {
 }
 
 /// A round of these members, of which the first assigns.
-fn round(world: &mut World, joins: &[Ticket]) -> Vec<Joined> {
+pub(super) fn round(world: &mut World, joins: &[Ticket]) -> Vec<Joined> {
     world.pass(Duration::from_millis(400));
     let all: Vec<Joined> = joins.iter().map(|join| joined(world, *join)).collect();
     let leads = |j: &&Joined| j.leader == j.member.as_str();
@@ -149,25 +149,28 @@ fn a_static_member_that_dies_while_it_revokes_comes_back_to_a_round() {
     const KEEPS_0: &[u8] = b"\0\x01\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\xff\xff\xff\xff";
     const KEEPS_BOTH: &[u8] =
         b"\0\x01\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x01\xff\xff\xff\xff";
-    let life = |id, subscription| {
+    let life = |id, version, subscription: &[u8]| {
+        let mut subscription = subscription.to_vec();
+        subscription[1] = version;
         Request::Join(JoinRequest {
             instance: Some(InstanceId::new("i").unwrap()),
-            protocols: vec![("range".to_owned(), Bytes::from_static(subscription))],
+            protocols: vec![("range".to_owned(), subscription.into())],
             ..join(None, id)
         })
     };
-    for (assignment, told) in [
-        (KEEPS_BOTH, Ok(())),
-        (KEEPS_0, Err(GroupError::RebalanceInProgress)),
+    for (version, assignment, told) in [
+        (1, KEEPS_BOTH, Ok(())),
+        (1, KEEPS_0, Err(GroupError::RebalanceInProgress)),
+        (3, KEEPS_0, Err(GroupError::RebalanceInProgress)),
     ] {
         let mut world = World::new();
         let a = world.ask(Request::Join(join(None, "a")));
-        let s = world.ask(life("s", OWNS_0_AND_1));
+        let s = world.ask(life("s", version, OWNS_0_AND_1));
         world.pass(Duration::from_secs(1));
         let (a, s) = (joined(&mut world, a), joined(&mut world, s));
         synced(world.call(sync(&a, &[("s", assignment)])));
         synced(world.call(sync(&s, &[])));
-        world.call(life("s2", OWNS_NOTHING));
+        world.call(life("s2", version, OWNS_NOTHING));
         assert_eq!(world.call(beat(&a)), Some(Response::Done(told)));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use rivven_core_types::{PartitionId, TopicName, UnixMillis};
 
+use super::heartbeats::ask;
 use super::rules::{beat, call};
 use super::world::{World, group, member};
 use crate::{
@@ -358,4 +359,33 @@ fn the_offsets_of_a_deleted_topic_go_with_it_whoever_coordinates_then() {
         let left = [gone, stays].map(|partition| has(&world, "g", partition));
         assert_eq!(left, [false, true], "fails over: {fails_over}");
     }
+}
+
+#[test]
+fn the_retention_ends_on_the_millisecond() {
+    for (early_ms, groups) in [(1, 1), (0, 0)] {
+        let mut world = World::new();
+        let partition = PartitionId::new(world.topics.put("t", 1), 0);
+        let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+        commit(&mut world, "g", Some(("a", a.epoch)), partition);
+        ask(&mut world, beat("a", Epoch::LEAVE, &[]));
+        world.settle();
+        world.now = world.now + (7 * DAY - Duration::from_millis(early_ms));
+        // Sets the state's clock.
+        world.apply_ops(Vec::new());
+        world.jump(Duration::ZERO);
+        world.settle();
+        assert_eq!(world.state().group_count(), groups);
+    }
+}
+
+#[test]
+fn each_look_at_the_offsets_moves_the_clock_unless_there_is_no_group() {
+    let mut world = World::new();
+    let partition = PartitionId::new(world.topics.put("t", 1), 0);
+    hours(&mut world, 1, |_| {});
+    assert_eq!(world.proposals, 0);
+    commit(&mut world, "g", None, partition);
+    hours(&mut world, 1, |_| {});
+    assert_eq!(world.proposals, 1 + 6);
 }

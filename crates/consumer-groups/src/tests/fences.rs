@@ -32,13 +32,13 @@ fn commit(world: &mut World, id: &str, epoch: Epoch, partition: PartitionId) -> 
     }
 }
 
-fn is_member(world: &World, id: &str) -> bool {
+pub(super) fn is_member(world: &World, id: &str) -> bool {
     let state = world.state();
     let found = state.group(&group("g")).and_then(|g| g.consumer());
     found.is_some_and(|c| c.member(&member(id)).is_some())
 }
 
-fn fixed(id: &str, epoch: Epoch) -> Heartbeat {
+pub(super) fn fixed(id: &str, epoch: Epoch) -> Heartbeat {
     Heartbeat {
         instance: Some(InstanceId::new("i").unwrap()),
         ..beat(id, epoch, &[])

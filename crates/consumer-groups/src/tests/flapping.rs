@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use rivven_core_types::TopicName;
 
+use super::heartbeats::ask;
 use super::rules::{beat, call, owned};
 use super::world::{World, group, member};
-use crate::{ClientInfo, Epoch, GroupError, GroupPhase, Heartbeat, InstanceId, Request};
+use crate::{ClientInfo, Epoch, GroupError, GroupPhase, Heartbeat, InstanceId, Op, Request};
 
 /// How often the client has left.
 const LIVES: u32 = 6;
@@ -282,4 +283,74 @@ fn a_client_that_dies_again_and_again_waits_too() {
     settle(&mut world, &["a", "b"]);
     assert!(owned(&joined).is_empty());
     assert_eq!([known(&world, "a").1, known(&world, "b").1], [3, 3]);
+}
+
+#[test]
+fn a_client_that_flaps_waits_only_if_its_pattern_is_anothers_too() {
+    for (pattern, waits) in [("u.*", true), ("v.*", false)] {
+        let mut world = World::new();
+        flapped(&mut world);
+        let with = |pattern: &str, beat| Heartbeat {
+            pattern: Some(pattern.to_owned()),
+            ..beat
+        };
+        call(&mut world, with("u.*", beat("c", Epoch::JOIN, &[]))).unwrap();
+        call(&mut world, with(pattern, flapping(0, Epoch::JOIN))).unwrap();
+        assert_eq!(world.consumer("f0").target.is_empty(), waits, "{pattern}");
+    }
+}
+
+#[test]
+fn no_plan_is_written_for_the_join_of_a_client_that_waits() {
+    let mut world = World::new();
+    flapped(&mut world);
+    ask(&mut world, flapping(0, Epoch::JOIN));
+    for _ in 0..3 {
+        let batch = world.take_batch();
+        assert!(batch.iter().all(|p| matches!(p.op, Op::Heartbeat(_))));
+        world.commit(batch);
+    }
+}
+
+#[test]
+fn a_second_member_of_a_client_that_waits_does_not_wait() {
+    let mut world = World::new();
+    world.topics.put("t", 6);
+    call(&mut world, of_client("other", 0, Epoch::JOIN)).unwrap();
+    for epoch in [Epoch::JOIN, Epoch::LEAVE].repeat(3) {
+        call(&mut world, beat("a", epoch, &[])).unwrap();
+    }
+    for (id, share) in [("a", 0), ("b", 3)] {
+        call(&mut world, beat(id, Epoch::JOIN, &[])).unwrap();
+        assert_eq!(world.consumer(id).target.len(), share);
+    }
+}
+
+#[test]
+fn a_client_that_waits_does_so_no_longer_once_it_is_alone_even_if_it_wants_nothing() {
+    let mut world = World::new();
+    flapped(&mut world);
+    let idle = Heartbeat {
+        topics: Some(Vec::new()),
+        ..flapping(0, Epoch::JOIN)
+    };
+    call(&mut world, idle).unwrap();
+    for id in ["a", "b"] {
+        assert_eq!(world.group().phase(), GroupPhase::Assigning);
+        call(&mut world, beat(id, Epoch::LEAVE, &[])).unwrap();
+    }
+    settle(&mut world, &["f0"]);
+    assert_eq!(world.group().phase(), GroupPhase::Stable);
+}
+
+#[test]
+fn a_leave_is_remembered_for_five_minutes() {
+    let mut world = World::new();
+    call(&mut world, flapping(0, Epoch::JOIN)).unwrap();
+    ask(&mut world, flapping(0, Epoch::LEAVE));
+    world.settle();
+    world.jump(Duration::from_secs(290));
+    assert_eq!(world.coordinator.tracked_groups(), 1);
+    world.jump(Duration::from_secs(10));
+    assert_eq!(world.coordinator.tracked_groups(), 0);
 }

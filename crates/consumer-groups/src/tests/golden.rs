@@ -43,7 +43,7 @@ const fn name(op: &Op) -> &'static str {
 
 const OPERATIONS: usize = 13;
 
-fn topic(n: u8) -> TopicId {
+pub(super) fn topic(n: u8) -> TopicId {
     TopicId::from_bytes([n; 16])
 }
 
@@ -77,7 +77,7 @@ fn target(epoch: i32, of: &str, indexes: Vec<u32>) -> Op {
     }))
 }
 
-fn classic(id: &str, instance: Option<&str>) -> ClassicMember {
+pub(super) fn classic(id: &str, instance: Option<&str>) -> ClassicMember {
     ClassicMember {
         id: member(id),
         instance: instance.map(|i| InstanceId::new(i).unwrap()),
@@ -188,7 +188,7 @@ fn history() -> Vec<Op> {
     ]
 }
 
-fn blank() -> GroupsStateMachine {
+pub(super) fn blank() -> GroupsStateMachine {
     GroupsStateMachine::new(Arc::new(|_| {}))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::PartitionId;
 
+use super::fences::fixed;
 use super::rules::{beat, call};
 use super::world::{World, group, member};
 use crate::{
@@ -29,7 +30,7 @@ fn join(id: &str) -> JoinRequest {
     }
 }
 
-fn refused(world: &mut World, request: JoinRequest) -> GroupError {
+pub(super) fn refused(world: &mut World, request: JoinRequest) -> GroupError {
     match world.call(Request::Join(request)) {
         Some(Response::Joined(Err(error))) => error,
         other => panic!("{other:?}"),
@@ -142,7 +143,12 @@ fn subscriptions_have_a_known_assignor_and_a_pattern_that_parses() {
         call(&mut world, unknown),
         Err(GroupError::UnsupportedAssignor("best".to_owned()))
     );
-    for pattern in ["[".to_owned(), "(a{99}){99}".to_owned(), "x".repeat(1_025)] {
+    for pattern in [
+        "[".to_owned(),
+        "a)|(b".to_owned(),
+        "(a{99}){99}".to_owned(),
+        "x".repeat(1_025),
+    ] {
         let bad = Heartbeat {
             pattern: Some(pattern),
             ..beat("a", Epoch::JOIN, &[])
@@ -280,7 +286,7 @@ fn a_change_that_is_too_long_for_the_log_is_refused_before_it_gets_there() {
 fn members_stay_while_too_much_waits_for_the_log() {
     let mut world = World::new();
     let partition = PartitionId::new(world.topics.put("t", 1), 0);
-    let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
+    let a = call(&mut world, fixed("a", Epoch::JOIN)).unwrap();
     let commit = || {
         Request::Propose(Op::Commit {
             group: group("g"),
@@ -320,7 +326,19 @@ fn members_stay_while_too_much_waits_for_the_log() {
     })));
     assert_eq!(
         world.replies.remove(&changes),
-        Some(Response::Heartbeat(Err(loading)))
+        Some(Response::Heartbeat(Err(loading.clone())))
+    );
+    // Whether an instance is free may depend on what waits.
+    let next = world.ask(Request::Heartbeat(Box::new(fixed("b", Epoch::JOIN))));
+    assert_eq!(world.replies[&next], Response::Heartbeat(Err(loading)));
+    for _ in 0..3 {
+        world.jump(Duration::from_secs(30));
+        world.ask(commit());
+    }
+    assert_eq!(
+        world.coordinator.queued(),
+        MAX_QUEUED_OPS,
+        "nobody is fenced"
     );
 }
 
@@ -338,6 +356,10 @@ fn an_id_that_was_handed_out_is_no_place_in_a_group_that_is_full_since() {
     for n in 0..MAX_GROUP_MEMBERS {
         world.ask(Request::Join(join(&format!("m{n}"))));
     }
+    assert_eq!(
+        refused(&mut world, join("new")),
+        GroupError::GroupMaxSize(MAX_GROUP_MEMBERS)
+    );
     let comes = JoinRequest {
         member: Some(member("late")),
         ..join("x")
@@ -379,4 +401,55 @@ fn the_member_that_makes_a_round_too_long_is_refused_and_the_others_go_on() {
             }))
         });
     }
+}
+
+#[test]
+fn sessions_subscriptions_and_rounds_may_reach_their_limits() {
+    let mut world = World::new();
+    let most = 1024 * 1024 - "range".len();
+    let of = |id, bytes| JoinRequest {
+        session_timeout_ms: 6_000,
+        protocols: vec![("range".to_owned(), Bytes::from(vec![0; bytes]))],
+        ..join(id)
+    };
+    for id in ["a", "b", "c"] {
+        assert_eq!(world.call(Request::Join(of(id, most))), None);
+    }
+    let GroupError::TooLarge { length, max } = refused(&mut world, of("d", most)) else {
+        panic!("another error")
+    };
+    assert_eq!(
+        world.call(Request::Join(of("d", most - (length - max)))),
+        None
+    );
+}
+
+#[test]
+fn no_more_joins_wait_behind_a_round_than_a_group_has_members() {
+    let mut world = World::new();
+    world.ask(Request::Join(join("a")));
+    world.jump(Duration::from_secs(1));
+    for _ in 0..MAX_GROUP_MEMBERS {
+        world.ask(Request::Join(join("b")));
+    }
+    assert!(world.replies.is_empty());
+    let last = world.ask(Request::Join(join("b")));
+    let full = GroupError::GroupMaxSize(MAX_GROUP_MEMBERS);
+    assert_eq!(world.replies[&last], Response::Joined(Err(full)));
+}
+
+#[test]
+fn only_so_many_ids_are_handed_out_that_nobody_uses() {
+    let mut world = World::new();
+    let refusal = |n| {
+        let asks = JoinRequest {
+            knows_member_id_required: true,
+            ..join(&format!("m{n}"))
+        };
+        refused(&mut world, asks)
+    };
+    let first = (0..=20_000)
+        .map(refusal)
+        .position(|e| e == GroupError::GroupMaxSize(20_000));
+    assert_eq!(first, Some(20_000));
 }

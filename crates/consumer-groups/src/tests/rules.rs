@@ -374,7 +374,12 @@ fn a_pattern_follows_new_topics_and_a_bad_one_is_refused() {
     assert_eq!(owned(&more).len(), 3);
 }
 
-fn commit(epoch: Epoch, by: Option<&str>, metadata: &str, partition: PartitionId) -> Request {
+pub(super) fn commit(
+    epoch: Epoch,
+    by: Option<&str>,
+    metadata: &str,
+    partition: PartitionId,
+) -> Request {
     Request::Propose(Op::Commit {
         group: group("g"),
         by: Committer {

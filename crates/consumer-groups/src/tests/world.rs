@@ -10,9 +10,9 @@ use rivven_core_types::{
 };
 
 use crate::{
-    Batch, GroupConfig, GroupCoordinator, GroupError, GroupId, GroupsState, GroupsStateMachine,
-    GroupsWatch, MAX_OPS, MemberId, Op, Proposal, Request, Response, Ticket, TopicCatalog,
-    TopicShape, View, decode_results,
+    Batch, ConsumerMember, Group, GroupConfig, GroupCoordinator, GroupError, GroupId, GroupsState,
+    GroupsStateMachine, GroupsWatch, MAX_OPS, MemberId, Op, Proposal, Request, Response, Ticket,
+    TopicCatalog, TopicShape, View, decode_results,
 };
 
 /// Most proposals under way.
@@ -233,6 +233,28 @@ impl World {
             self.commit(batch);
         }
         panic!("it never settles");
+    }
+
+    /// Lets time pass at once, and commits nothing.
+    pub(super) fn jump(&mut self, time: Duration) {
+        self.now = self.now + time;
+        self.step(|c, view| c.tick(view));
+    }
+
+    /// The group `g`, which most tests are about.
+    pub(super) fn group(&self) -> Group {
+        self.state().group(&group("g")).unwrap().clone()
+    }
+
+    /// A member of `g` that speaks the consumer protocol.
+    pub(super) fn consumer(&self, id: &str) -> Arc<ConsumerMember> {
+        Arc::clone(
+            self.group()
+                .consumer()
+                .unwrap()
+                .member(&member(id))
+                .unwrap(),
+        )
     }
 
     /// Lets time pass, in steps.
