@@ -105,9 +105,12 @@ fn only_a_newer_record_settles_a_proposal() {
     let ([mut a, _b, mut c], small) = joining();
     sync(&mut a, &mut c);
     a.apply(&small);
-    assert!(a.core.has_deadlines(), "it may have to be repeated");
+    assert!(
+        a.core.next_deadline().is_some(),
+        "it may have to be repeated"
+    );
     a.apply(&with_isr(&small, &[1, 2, 3]));
-    assert!(!a.core.has_deadlines());
+    assert!(a.core.next_deadline().is_none());
 }
 
 #[test]

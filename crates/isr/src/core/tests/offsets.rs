@@ -41,13 +41,13 @@ fn kip_734_the_greatest_time_is_that_of_a_committed_record() {
 #[test]
 fn only_a_leader_with_something_that_waits_looks_at_the_clock() {
     let [mut a, b, _c] = trio(Durability::Fsync, 0);
-    assert!(!a.core.has_deadlines() && !b.core.has_deadlines());
+    assert!(a.core.next_deadline().is_none() && b.core.next_deadline().is_none());
     let _id = a.produce(&plain("x"), Acks::Leader);
-    assert!(a.core.has_deadlines(), "for the disk");
+    assert!(a.core.next_deadline().is_some(), "for the disk");
     a.flush();
-    assert!(!a.core.has_deadlines());
+    assert!(a.core.next_deadline().is_none());
     let _id = a.produce(&plain("y"), Acks::All);
-    assert!(a.core.has_deadlines(), "for the others");
+    assert!(a.core.next_deadline().is_some(), "for the others");
 }
 
 /// What it wrote as the leader counts for its new leader only once it is on disk.
