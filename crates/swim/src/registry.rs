@@ -133,3 +133,37 @@ impl Registry {
         Ok(profile)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::hash::BuildHasher;
+
+    use bytes::Bytes;
+    use rivven_core_types::{Address, NodeInfo, NodeName};
+
+    use super::*;
+    use crate::keyring::KeyIds;
+
+    #[test]
+    fn a_slot_is_free_for_another_member_once_its_last_holder_lets_go() {
+        let [first, second] = ["a", "b"].map(|name| {
+            let address = Address::new(name, 1).unwrap();
+            let info = NodeInfo::new(NodeName::new(name).unwrap(), address.clone(), address);
+            Arc::new(Profile::new(info, 1, 0, KeyIds::default(), Bytes::new()).unwrap())
+        });
+        let registry = Registry::default();
+        let slot = registry.acquire(&first);
+        assert_eq!(registry.acquire(&first), slot);
+        for left in [Some(slot), None] {
+            registry.release(slot);
+            assert_eq!(registry.find(first.id()), left);
+        }
+        assert_eq!(registry.acquire(&second), slot);
+    }
+
+    #[test]
+    fn an_id_is_its_own_hash() {
+        let hasher = BuildHasherDefault::<IdHasher>::default();
+        assert_eq!(hasher.hash_one(MemberId(77)), 77);
+    }
+}

@@ -240,4 +240,26 @@ mod tests {
         }
         assert_eq!(windows.strangers.len(), 2);
     }
+
+    #[test]
+    fn the_lives_of_forgotten_members_are_kept_only_while_there_is_room() {
+        let mut windows = Windows::new(1);
+        for (id, kept) in [(MemberId(1), Some(5)), (MemberId(2), None)] {
+            let (sender, mut number) = (Endpoint { id, boot_id: 5 }, NO_WINDOW);
+            windows
+                .accept_member(Micros(0), &mut number, sender, 1)
+                .unwrap();
+            windows.dismiss(number, id);
+            assert_eq!(windows.stranger_boot(id), kept);
+        }
+    }
+
+    #[test]
+    fn spare_room_for_windows_stays_near_an_eighth() {
+        let mut windows = Windows::new(1);
+        for members in 1..300 {
+            windows.allocate();
+            assert!(windows.members.capacity() <= members + members / 8 + 16);
+        }
+    }
 }

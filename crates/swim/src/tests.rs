@@ -1,9 +1,18 @@
+mod anti_entropy;
 mod attacks;
+mod coming_and_going;
+mod evidence;
+mod keys;
 mod lattice;
 mod peer;
+mod post;
+mod probes;
 mod rotation;
 mod rules;
 mod scenarios;
+mod settings;
 mod swarm;
+mod telling;
 #[cfg(feature = "tokio")]
 mod udp;
+mod wire;

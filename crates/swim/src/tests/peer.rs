@@ -296,3 +296,21 @@ pub(super) fn held(detector: &Detector, node: u16) -> Option<(u64, u64, MemberSt
     let member = view.get(&name(node))?;
     Some((member.boot_id, member.incarnation, member.state))
 }
+
+/// Node 0, which ticks first at time zero and has heard of nodes 1 to `others` from node 1; and node 1.
+pub(super) fn among(others: u16, config: SwimConfig) -> (Detector, Peer) {
+    let mut detector = Detector::new(info(0), config, 1, at(0)).unwrap();
+    detector.next_tick = at(0).into();
+    let mut peer = Peer::new(1, 1);
+    for node in 1..=others {
+        let claim = says(node, 1, 0, MemberState::Alive);
+        gossip(&mut detector, at(0), &mut peer, &[claim]);
+    }
+    (detector, peer)
+}
+
+/// When the suspicion of a node runs out.
+pub(super) fn suspected_until(detector: &Detector, node: u16) -> MonoTime {
+    let slot = detector.table.find(MemberId::of(&name(node))).unwrap();
+    detector.table.suspicion(slot).unwrap().deadline().as_mono()
+}

@@ -1,0 +1,164 @@
+//! Which news and events go with a datagram, how often, and to whom.
+
+use super::peer::{Peer, addr, at, dropped, endpoint, give, gossip, says};
+use super::post::{Sent, among, handle, zeros};
+use crate::letter::{Mail, put_update, update_of};
+use crate::message::{Message, News, put_event};
+use crate::outbox::{Class, Outbox, Written};
+use crate::registry::Slot;
+use crate::{Detector, DropReason, Event, Input, MAX_EVENT_BYTES, MemberState, Output};
+
+fn slot(detector: &Detector, node: u16) -> Slot {
+    detector.table.find(endpoint(node, 1).id).unwrap()
+}
+
+fn next_datagram(detector: &mut Detector) -> Sent {
+    let (to, mut out) = (slot(detector, 1), Vec::new());
+    detector.send_to_member(at(0).into(), to, Message::Gossip { digest: 0 }, &mut out);
+    Sent::open(&out[0]).unwrap()
+}
+
+/// The numbers of the events in the next datagram.
+fn next_events(detector: &mut Detector) -> Vec<u32> {
+    let number = |news: &News<'_>| match news {
+        News::Event { seq, .. } => Some(*seq),
+        News::Member(_) => None,
+    };
+    next_datagram(detector)
+        .news()
+        .iter()
+        .filter_map(number)
+        .collect()
+}
+
+fn broadcast(detector: &mut Detector, length: usize) -> Option<DropReason> {
+    dropped(&handle(detector, at(0), Input::Broadcast(zeros(length))))
+}
+
+#[test]
+fn an_event_is_told_twice_per_binary_digit_of_the_cluster_size_and_once_more() {
+    for (members, times) in [(3, 5), (4, 7), (8, 9)] {
+        let mut detector = among(members - 1);
+        broadcast(&mut detector, 1);
+        let told = (0..12).flat_map(|_| next_events(&mut detector));
+        assert_eq!(told.count(), times);
+        assert!(!detector.events.has_pending());
+    }
+}
+
+#[test]
+fn the_longest_event_travels_and_a_longer_one_is_refused() {
+    let mut detector = among(1);
+    assert_eq!(broadcast(&mut detector, MAX_EVENT_BYTES), None);
+    assert_eq!(
+        broadcast(&mut detector, MAX_EVENT_BYTES + 1),
+        Some(DropReason::Overloaded)
+    );
+    assert_eq!(next_events(&mut detector), [1]);
+}
+
+#[test]
+fn the_sixty_fifth_event_pushes_out_the_oldest() {
+    let mut detector = among(1);
+    for _ in 0..65 {
+        broadcast(&mut detector, 0);
+    }
+    assert_eq!(next_events(&mut detector), (2..=65).collect::<Vec<_>>());
+}
+
+#[test]
+fn events_are_numbered_anew_in_a_new_life_and_once_their_origin_is_forgotten() {
+    let (mut detector, mut peer) = (among(2), Peer::new(1, 1));
+    let mut is_new = |detector: &mut Detector, life| {
+        let out = give(detector, at(0), 1, &peer.event(endpoint(2, life), 1, b"x"));
+        out.iter()
+            .any(|output| matches!(output, Output::Event(Event::User { .. })))
+    };
+    for (life, new) in [(1, true), (1, false), (2, true), (2, false), (1, false)] {
+        assert_eq!(is_new(&mut detector, life), new);
+    }
+    detector.events.forget(endpoint(2, 2).id);
+    assert!(is_new(&mut detector, 2));
+}
+
+#[test]
+fn news_and_events_may_fill_the_room_to_the_last_byte() {
+    let mut detector = among(1);
+    broadcast(&mut detector, 3);
+    let (mut event, mut update) = (Vec::new(), Vec::new());
+    put_event(&mut event, endpoint(0, 7), 1, &zeros(3));
+    detector.me.update(true).put(&mut update);
+    for (missing, fits) in [(1, false), (0, true)] {
+        let mut bytes = Vec::new();
+        detector.events.pick(5, &mut bytes, event.len() - missing);
+        assert_eq!(bytes == event, fits);
+        let me = detector.me.update(true);
+        assert_eq!(
+            put_update(&mut Vec::new(), update.len() - missing, &me),
+            fits
+        );
+    }
+}
+
+#[test]
+fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
+    let mut detector = among(120);
+    for node in 1..=120 {
+        detector.outbox.push(slot(&detector, node), Class::Refuted);
+    }
+    // 1,161 bytes are left for news, and each piece takes 12.
+    assert_eq!(next_datagram(&mut detector).news().len(), 96);
+    broadcast(&mut detector, 150);
+    assert_eq!(next_datagram(&mut detector).news().len(), 80 + 1);
+    assert_eq!(next_events(&mut detector), [1]);
+}
+
+#[test]
+fn urgent_news_goes_to_three_different_members_four_times_a_period() {
+    let mut detector = among(3);
+    // How long news is urgent is settled with the first datagram that carries any.
+    detector.outbox.push(Slot::ME, Class::Me);
+    next_datagram(&mut detector);
+    for millis in 0..=100 {
+        detector.outbox.push(Slot::ME, Class::Me);
+        let mut out = Vec::new();
+        detector.spread_urgent(at(millis).into(), &mut out);
+        let mut told: Vec<u16> = Sent::all(&out).iter().map(|sent| sent.to).collect();
+        told.sort_unstable();
+        let expected: &[u16] = if millis % 25 == 0 { &[1, 2, 3] } else { &[] };
+        assert_eq!(told, expected, "{millis}");
+    }
+}
+
+#[test]
+fn news_is_urgent_until_it_was_told_often_enough() {
+    let mut outbox = Outbox::default();
+    outbox.set_urgent_until(2);
+    outbox.push(Slot(1), Class::Gone);
+    for expected in [(0, true), (1, true), (2, false)] {
+        assert_eq!((outbox.most_told(), outbox.has_urgent()), expected);
+        outbox.pick(5, |_, _| Written::Yes);
+    }
+}
+
+#[test]
+fn a_tombstone_travels_with_its_age_rounded_up() {
+    let mut detector = among(1);
+    let dead = [says(2, 1, 0, MemberState::Dead)];
+    gossip(&mut detector, at(1_000), &mut Peer::new(1, 1), &dead);
+    let (slot, ttl) = (slot(&detector, 2), detector.timing.tombstone_ttl);
+    let update = update_of(&detector.table, slot, at(5_001).into(), ttl, false);
+    assert_eq!(update.unwrap().age_secs, 5);
+}
+
+#[test]
+fn an_answer_is_about_its_receiver_although_another_member_has_taken_its_slot() {
+    let detector = among(2);
+    let mail = Mail {
+        from: addr(1),
+        sender: endpoint(1, 1),
+        key: 0,
+        slot: Some(slot(&detector, 2)),
+    };
+    assert_eq!(detector.answer(&mail).about, Some(slot(&detector, 1)));
+}
