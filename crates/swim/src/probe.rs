@@ -396,7 +396,7 @@ impl Detector {
             return Err(DropReason::Overloaded);
         }
         let seq = self.take_probe_seq();
-        // Told before the origin gives up, at four fifths of a timeout (as in Lifeguard).
+        // Told before the origin gives up (as in Lifeguard), at two fifths of a timeout.
         let patience = Micros(self.timing.timeout.0 / 10 * 4);
         let mut origin = self.answer(mail);
         origin.about = Some(slot);
