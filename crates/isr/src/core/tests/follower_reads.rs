@@ -68,9 +68,9 @@ fn kip_392_a_leader_names_only_an_in_sync_follower_that_holds_the_offset() {
     a.view.ineligible.insert(broker(2));
     assert_eq!(named(&mut a, 0), None, "fenced");
     a.view.ineligible.clear();
-    a.core.settings.follower_reads = false;
+    a.settings().follower_reads = false;
     assert_eq!(named(&mut a, 0), None, "switched off");
-    a.core.settings.follower_reads = true;
+    a.settings().follower_reads = true;
     let mut shrunk = record(Durability::Fsync);
     shrunk.isr = vec![broker(1), broker(3)];
     shrunk.partition_epoch = shrunk.partition_epoch.next().unwrap();

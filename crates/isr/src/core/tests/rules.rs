@@ -513,7 +513,7 @@ fn a_write_that_waits_too_long_is_answered_and_forgotten() {
 #[test]
 fn the_purgatory_is_bounded_before_the_append() {
     let [mut a, _b, _c] = trio(Durability::Fsync, 0);
-    a.core.settings.max_pending_acks = 2;
+    a.settings().max_pending_acks = 2;
     let ids: Vec<u64> = (0..3).map(|_| a.produce(&plain("x"), Acks::All)).collect();
     assert!(matches!(
         a.acks()[&ids[2]],

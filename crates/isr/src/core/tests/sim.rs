@@ -87,7 +87,7 @@ fn index(id: BrokerId) -> usize {
 /// Half of the runs have little patience with followers, so that sets change all the time.
 fn patient(seed: u64, mut node: Node) -> Box<Node> {
     if seed % 4 >= 2 {
-        node.core.settings.lag_max_time = Duration::from_millis(500);
+        node.settings().lag_max_time = Duration::from_millis(500);
     }
     Box::new(node)
 }

@@ -1,6 +1,7 @@
 //! A core with its log, driven by hand.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{
@@ -99,6 +100,10 @@ pub(super) struct Node {
 }
 
 impl Node {
+    pub(super) fn settings(&mut self) -> &mut Settings {
+        Arc::make_mut(&mut self.core.settings)
+    }
+
     pub(super) fn new(id: i32) -> Self {
         let store = MemLogStore::default();
         let _opened = store.open(partition()).unwrap();
