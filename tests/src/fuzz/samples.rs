@@ -558,7 +558,8 @@ fn golden_of_groups(chooses: fn(&str) -> bool) -> Samples {
     let golden = include_str!("../../../crates/consumer-groups/src/tests/golden.txt");
     let chosen = golden.lines().filter_map(|line| {
         let mut words = line.split(' ');
-        words.next().filter(|name| chooses(name)).and(words.next())
+        let (name, hex) = (words.next()?, words.next()?);
+        chooses(name).then_some(hex)
     });
     let bytes = |hex| unhex(hex).ok_or_else(|| Failure::new(format!("{hex} is not hexadecimal")));
     chosen.map(bytes).collect()
