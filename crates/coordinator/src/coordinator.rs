@@ -14,7 +14,7 @@ use rivven_core_types::{
     BrokerId, ClusterId, FencedState, Incarnation, MonoTime, ProducerId, planted,
 };
 use rivven_core_types::{Clock, Entropy, LogStore, SharedIoExecutor, TopicId, Vfs};
-use rivven_isr::{LocalBroker, ReplicaRole, ReplicationManager, ReplicationPorts, TokioExecutor};
+use rivven_isr::{LocalBroker, ReplicationManager, ReplicationPorts, TokioExecutor};
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{Identity, RaftHandle, RaftNode, RaftStatus, RuntimeHooks};
 use rivven_swim::{ClusterTag, Membership, SwimPorts};
@@ -554,11 +554,7 @@ impl ClusterCoordinator {
 
     /// How the cluster is doing.
     pub fn health(&self) -> ClusterHealth {
-        let statuses = self.replication().map(|r| r.statuses()).unwrap_or_default();
-        let failed = statuses
-            .iter()
-            .filter(|p| p.role == ReplicaRole::Offline)
-            .count();
+        let failed = self.replication().map_or(0, |r| r.failed_logs().len());
         ClusterHealth::new(
             &self.cluster_state(),
             &self.raft_status(),

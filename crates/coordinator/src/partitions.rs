@@ -128,7 +128,8 @@ fn everything(
     on_disk: &[PartitionId],
     earlier: Option<&ClusterState>,
 ) -> MetadataUpdate {
-    let changed = state.partitions_of(local.id).cloned().collect();
+    let mine = state.partitions_of(local.id);
+    let changed = mine.filter_map(|p| state.shared_partition(&p.id)).collect();
     // Topics deleted while this node was down; topic ids are never reused (KIP-516).
     let gone = |id: &PartitionId| state.partition(id).is_none_or(|p| !p.is_replica(local.id));
     let held = earlier.into_iter().flat_map(|s| s.partitions_of(local.id));
@@ -138,14 +139,14 @@ fn everything(
 }
 
 fn changes(local: LocalBroker, earlier: &ClusterState, state: &ClusterState) -> MetadataUpdate {
-    let mut changed: Vec<PartitionState> = Vec::new();
+    let mut changed = Vec::new();
     let mut removed = Vec::new();
     for id in state.changed_since(earlier) {
-        match state.partition(&id) {
-            Some(partition) if partition.is_replica(local.id) => changed.push(partition.clone()),
+        match state.shared_partition(&id) {
+            Some(partition) if partition.is_replica(local.id) => changed.push(partition),
             // Reassigned elsewhere: replication gives the copy up on the word of the record.
             Some(partition) if is_replica(earlier, &id, local.id) => {
-                changed.push(partition.clone());
+                changed.push(partition);
             }
             Some(_) => {}
             None => removed.push(id),
@@ -161,7 +162,7 @@ fn is_replica(state: &ClusterState, id: &PartitionId, broker: BrokerId) -> bool 
 fn update(
     local: LocalBroker,
     state: &ClusterState,
-    changed: Vec<PartitionState>,
+    changed: Vec<Arc<PartitionState>>,
     removed: Vec<PartitionId>,
 ) -> MetadataUpdate {
     let brokers: BTreeMap<BrokerId, (NodeName, NodeEpoch)> = state

@@ -1,35 +1,58 @@
 //! The clock port. Protocol cores take `now` as an argument; only drivers read a clock.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A point on one process's monotonic clock. Never sent to another node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct MonoTime(Duration);
+/// A point on one process's monotonic clock, up to 584 years after its origin. Never sent to another node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MonoTime {
+    /// Counted from 1, so that an optional one takes no more room: each partition has several.
+    nanos: NonZeroU64,
+}
 
 impl MonoTime {
-    /// The point `since_origin` after the clock's arbitrary origin.
+    /// The point `since_origin` after the clock's arbitrary origin, or the last that there is.
     pub const fn from_origin(since_origin: Duration) -> Self {
-        Self(since_origin)
+        let nanos = NonZeroU64::MIN.saturating_add(nanos_of(since_origin));
+        Self { nanos }
     }
 
     /// Time since the clock's arbitrary origin.
     pub const fn since_origin(self) -> Duration {
-        self.0
+        Duration::from_nanos(self.nanos.get() - 1)
     }
 
     /// Time passed since `earlier`; zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
-        self.0.saturating_sub(earlier.0)
+        Duration::from_nanos(self.nanos.get().saturating_sub(earlier.nanos.get()))
+    }
+}
+
+const fn nanos_of(duration: Duration) -> u64 {
+    let whole = duration.as_secs().saturating_mul(1_000_000_000);
+    whole.saturating_add(duration.subsec_nanos() as u64)
+}
+
+impl Default for MonoTime {
+    fn default() -> Self {
+        Self::from_origin(Duration::ZERO)
+    }
+}
+
+impl fmt::Debug for MonoTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MonoTime({:?})", self.since_origin())
     }
 }
 
 impl std::ops::Add<Duration> for MonoTime {
     type Output = Self;
     fn add(self, rhs: Duration) -> Self {
-        Self(self.0.saturating_add(rhs))
+        let nanos = self.nanos.saturating_add(nanos_of(rhs));
+        Self { nanos }
     }
 }
 
@@ -70,7 +93,7 @@ impl Default for SystemClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> MonoTime {
-        MonoTime(self.origin.elapsed())
+        MonoTime::from_origin(self.origin.elapsed())
     }
 
     fn wall(&self) -> UnixMillis {

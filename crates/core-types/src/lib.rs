@@ -27,6 +27,7 @@ mod entropy;
 mod epochs;
 mod ids;
 mod node;
+mod partition_map;
 mod planted;
 mod replica_log;
 mod rpc;
@@ -52,6 +53,7 @@ pub use ids::{
     ProducerEpoch, ProducerId, RackId, RaftGroupId, RaftNodeId, TopicId, TopicName,
 };
 pub use node::{Address, NodeInfo};
+pub use partition_map::{PartitionGroup, PartitionMap};
 pub use planted::{PLANTED_BUGS, PlantedBug, planted};
 #[cfg(feature = "planted")]
 pub use planted::{PlantError, PlantedBugGuard, plant};

@@ -93,6 +93,10 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "a restarted leader writes a second history under its old epoch",
     ),
     bug(
+        "isr.new-leader-takes-all-for-in-sync",
+        "a new leader begins with all replicas as its in-sync set",
+    ),
+    bug(
         "isr.proposed-shrink-counts",
         "KIP-497: the high watermark moves over a smaller ISR that is not committed",
     ),

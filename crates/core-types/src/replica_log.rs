@@ -14,6 +14,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::batch::{BatchHeader, RecordBatch};
 use crate::clock::UnixMillis;
@@ -161,7 +162,7 @@ impl Debug for FlushTicket {
 }
 
 /// Where a piece of verification ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubbedTo {
     /// Base offset of the segment.
     pub segment: Offset,
@@ -333,6 +334,15 @@ pub trait ReplicaLog: Debug + Send {
     /// The newest table of producers that still fits the log, and the offset up to which it has its records.
     fn producers(&self) -> Option<(Offset, Vec<u8>)> {
         None
+    }
+
+    /// Gives back the descriptors and the memory that only work needs, if no record was appended or read since
+    /// the last call. The log answers as before, and takes again what it needs.
+    fn rest(&mut self) {}
+
+    /// Whether the next append has to open files, for which it may wait for the disk.
+    fn is_resting(&self) -> bool {
+        false
     }
 
     /// Begins a flush; `None` when all is durable already.

@@ -8,7 +8,8 @@
 
 use std::fmt::Debug;
 use std::fs;
-use std::io;
+use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -117,6 +118,16 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
     /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
 
+    /// As [`VfsFile::write_at`], of buffers that are written one behind the other.
+    fn write_vectored_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        let first = buffers.iter().find(|buffer| !buffer.is_empty());
+        first.map_or(Ok(0), |buffer| self.write_at(buffer, offset))
+    }
+
+    /// Says that nobody is expected to read these bytes, so that the page cache may use their memory for others.
+    /// It changes nothing about the content, nor about what is durable.
+    fn evict(&self, _bytes: Range<u64>) {}
+
     /// Whether the byte at `offset` can be read without waiting for the disk; `true` also if nobody knows.
     fn is_at_hand(&self, _offset: u64) -> bool {
         true
@@ -150,12 +161,27 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
     }
 
     /// Writes all of `buffer` at `offset`. On an error an unknown prefix has been written.
-    fn write_all_at(&self, mut buffer: &[u8], mut offset: u64) -> io::Result<()> {
-        while !buffer.is_empty() {
-            match self.write_at(buffer, offset) {
+    fn write_all_at(&self, buffer: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_vectored_at(&mut [IoSlice::new(buffer)], offset)
+    }
+
+    /// The same of buffers that are written one behind the other.
+    fn write_all_vectored_at(
+        &self,
+        mut buffers: &mut [IoSlice<'_>],
+        mut offset: u64,
+    ) -> io::Result<()> {
+        // Over those that are empty.
+        IoSlice::advance_slices(&mut buffers, 0);
+        while !buffers.is_empty() {
+            let written = match buffers {
+                [only] => self.write_at(only, offset),
+                _ => self.write_vectored_at(buffers, offset),
+            };
+            match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(n) => {
-                    buffer = buffer.get(n..).unwrap_or_default();
+                    IoSlice::advance_slices(&mut buffers, n);
                     offset += n as u64;
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -264,6 +290,21 @@ impl VfsFile for OsFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_vectored_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        Ok(rustix::io::pwritev(&self.0, buffers, offset)?)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn evict(&self, bytes: Range<u64>) {
+        let length = std::num::NonZeroU64::new(bytes.end.saturating_sub(bytes.start));
+        // Without a length it would be all that follows.
+        if length.is_some() {
+            let _advised =
+                rustix::fs::fadvise(&self.0, bytes.start, length, rustix::fs::Advice::DontNeed);
+        }
     }
 
     #[cfg(target_os = "linux")]

@@ -643,10 +643,16 @@ fn topic_info(topic: &TopicRecord, state: &ClusterState) -> TopicInfo {
             .filter(|id| !state.is_active(*id))
             .collect(),
     };
+    // Thousands of partitions on a few brokers differ in few ways.
+    let mut alike = BTreeMap::new();
+    let partitions = state.partitions_of_topic(topic.id).map(|p| {
+        let known = alike.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));
+        Arc::clone(known.or_insert_with(|| Arc::new(partition(p))))
+    });
     TopicInfo {
         name: topic.name.clone(),
         id: topic.id,
-        partitions: state.partitions_of_topic(topic.id).map(partition).collect(),
+        partitions: partitions.collect(),
         settings: TopicSettings {
             min_isr: topic.min_isr,
             durability: topic.durability,

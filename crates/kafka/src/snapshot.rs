@@ -26,8 +26,8 @@ pub struct TopicInfo {
     pub name: TopicName,
     /// Its id.
     pub id: TopicId,
-    /// Its partitions, by index.
-    pub partitions: Vec<PartitionInfo>,
+    /// Its partitions, by index. Those that are alike may be one.
+    pub partitions: Vec<Arc<PartitionInfo>>,
     /// Its configuration.
     pub settings: TopicSettings,
 }

@@ -44,6 +44,7 @@ mod feed;
 mod image;
 mod levels;
 mod machine;
+mod partition_table;
 mod placement;
 mod records;
 mod rejection;

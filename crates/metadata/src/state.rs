@@ -1,6 +1,6 @@
 //! The cluster's metadata at one log index: an immutable value that is cheap to clone.
 
-use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use crate::command::Command;
 use crate::digest::{Kind, record_hash};
 use crate::feed::ChangeFeed;
 use crate::levels::{self, LevelRange, MetadataLevel};
+use crate::partition_table::PartitionTable;
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::rejection::Rejection;
@@ -24,7 +25,7 @@ pub const MAX_PARTITIONS: u32 = 1_000_000;
 /// A partition's record and the log index of its last change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PartitionEntry {
-    pub(crate) state: PartitionState,
+    pub(crate) state: Arc<PartitionState>,
     pub(crate) changed: LogIndex,
     /// Members of the last known ISR whose disk was exchanged after they held its records, until they
     /// are in sync again or the partition goes on without them. Their logs, whatever those hold by now,
@@ -43,9 +44,9 @@ pub struct ClusterState {
     raft_ids: RedBlackTreeMapSync<RaftNodeId, BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, TopicRecord>,
     topic_names: RedBlackTreeMapSync<TopicName, TopicId>,
-    partitions: RedBlackTreeMapSync<PartitionId, PartitionEntry>,
+    partitions: PartitionTable<PartitionEntry>,
     /// Which partitions a broker holds a replica of.
-    assignments: RedBlackTreeSetSync<(BrokerId, PartitionId)>,
+    assignments: Assignments,
     /// The partitions that changed lately.
     changes: ChangeFeed,
     /// The partitions without a leader.
@@ -74,8 +75,8 @@ impl Default for ClusterState {
             raft_ids: RedBlackTreeMapSync::new_sync(),
             topics: RedBlackTreeMapSync::new_sync(),
             topic_names: RedBlackTreeMapSync::new_sync(),
-            partitions: RedBlackTreeMapSync::new_sync(),
-            assignments: RedBlackTreeSetSync::new_sync(),
+            partitions: PartitionTable::new(),
+            assignments: Assignments(RedBlackTreeMapSync::new_sync()),
             changes: ChangeFeed::default(),
             leaderless: RedBlackTreeSetSync::new_sync(),
             reassignments: RedBlackTreeMapSync::new_sync(),
@@ -88,8 +89,34 @@ impl Default for ClusterState {
     }
 }
 
-const FIRST_PARTITION: PartitionId = PartitionId::new(TopicId::from_bytes([0; 16]), 0);
-const LAST_PARTITION: PartitionId = PartitionId::new(TopicId::from_bytes([0xff; 16]), u32::MAX);
+/// Partitions by the brokers that hold their replicas.
+#[derive(Debug, Clone)]
+struct Assignments(RedBlackTreeMapSync<BrokerId, PartitionTable<()>>);
+
+impl Assignments {
+    fn of(&self, broker: BrokerId) -> impl Iterator<Item = PartitionId> {
+        self.0
+            .get(&broker)
+            .into_iter()
+            .flat_map(PartitionTable::keys)
+    }
+
+    fn replace(&mut self, id: PartitionId, before: &[BrokerId], after: &[BrokerId]) {
+        for broker in before.iter().filter(|broker| !after.contains(broker)) {
+            if let Some(held) = self.0.get_mut(broker) {
+                held.remove(&id);
+            }
+        }
+        for broker in after.iter().filter(|broker| !before.contains(broker)) {
+            if !self.0.contains_key(broker) {
+                self.0.insert_mut(*broker, PartitionTable::new());
+            }
+            if let Some(held) = self.0.get_mut(broker) {
+                held.insert(id, ());
+            }
+        }
+    }
+}
 
 impl ClusterState {
     /// The cluster's id; `None` before [`crate::Command::FormCluster`].
@@ -158,7 +185,14 @@ impl ClusterState {
 
     /// A partition's record.
     pub fn partition(&self, id: &PartitionId) -> Option<&PartitionState> {
-        self.partitions.get(id).map(|entry| &entry.state)
+        self.partitions.get(id).map(|entry| &*entry.state)
+    }
+
+    /// The same for whoever keeps it: no copy is made.
+    pub fn shared_partition(&self, id: &PartitionId) -> Option<Arc<PartitionState>> {
+        self.partitions
+            .get(id)
+            .map(|entry| Arc::clone(&entry.state))
     }
 
     /// The log index at which the partition's record last changed.
@@ -168,27 +202,24 @@ impl ClusterState {
 
     /// All partitions, by id.
     pub fn partitions(&self) -> impl Iterator<Item = &PartitionState> {
-        self.partitions.values().map(|entry| &entry.state)
+        self.partitions.values().map(|entry| &*entry.state)
     }
 
     /// The partitions of a topic, by index.
     pub fn partitions_of_topic(&self, topic: TopicId) -> impl Iterator<Item = &PartitionState> {
-        let range = PartitionId::new(topic, 0)..=PartitionId::new(topic, u32::MAX);
-        self.partitions.range(range).map(|(_, entry)| &entry.state)
+        self.partitions.values_of(topic).map(|entry| &*entry.state)
     }
 
     /// How many partitions there are.
     pub fn partition_count(&self) -> usize {
-        self.partitions.size()
+        self.partitions.len()
     }
 
     /// The partitions of which the broker has a replica, by id. Costs as much as there are.
     pub fn partitions_of(&self, broker: BrokerId) -> impl Iterator<Item = &PartitionState> {
-        let range: RangeInclusive<(BrokerId, PartitionId)> =
-            (broker, FIRST_PARTITION)..=(broker, LAST_PARTITION);
         self.assignments
-            .range(range)
-            .filter_map(|(_, id)| self.partition(id))
+            .of(broker)
+            .filter_map(|id| self.partition(&id))
     }
 
     /// How many partitions the broker leads.
@@ -226,8 +257,8 @@ impl ClusterState {
     /// fact not earlier, only partitions that are gone are returned.
     pub fn changed_since(&self, earlier: &Self) -> Vec<PartitionId> {
         let mut changes = self.changes.after(earlier.applied).unwrap_or_else(|| {
-            let all = self.partitions.iter();
-            let mut all: Vec<_> = all.map(|(id, entry)| (entry.changed, *id)).collect();
+            let all = self.partitions.values();
+            let mut all: Vec<_> = all.map(|entry| (entry.changed, entry.state.id)).collect();
             all.sort_unstable();
             all
         });
@@ -437,7 +468,7 @@ impl ClusterState {
 
     /// Inserts or replaces a partition's record.
     pub(crate) fn put_partition(&mut self, state: PartitionState, changed: LogIndex) {
-        self.put(state, changed, None);
+        self.put(Arc::new(state), changed, None);
     }
 
     /// Marks a member of the last known ISR as one that lost its disk. Not a change of the partition for
@@ -452,7 +483,7 @@ impl ClusterState {
         let mut new = old.clone();
         new.lost.push(broker);
         self.rehash(Kind::Partition, Some(&old), Some(&new));
-        self.partitions.insert_mut(id, new);
+        self.partitions.insert(id, new);
     }
 
     /// Inserts or replaces all that is known of a partition, its last change among it, which is not
@@ -463,7 +494,7 @@ impl ClusterState {
 
     /// Those who lost their disk are `lost`, or else follow from what was known. A fence does this for each
     /// replica that the broker holds: nothing is copied, and no index is touched that stays as it is.
-    fn put(&mut self, state: PartitionState, changed: LogIndex, lost: Option<Vec<BrokerId>>) {
+    fn put(&mut self, state: Arc<PartitionState>, changed: LogIndex, lost: Option<Vec<BrokerId>>) {
         let id = state.id;
         let old = self.partitions.get(&id);
         let is_news = lost.is_none() && old.is_none_or(|old| old.changed != changed);
@@ -479,14 +510,7 @@ impl ClusterState {
         };
         let state = &entry.state;
         let before = old.map_or(&[][..], |old| old.state.replicas.as_slice());
-        if before != state.replicas.as_slice() {
-            for broker in before {
-                self.assignments.remove_mut(&(*broker, id));
-            }
-            for broker in &state.replicas {
-                self.assignments.insert_mut((*broker, id));
-            }
-        }
+        self.assignments.replace(id, before, &state.replicas);
         let was_leaderless = old.is_some_and(|old| old.state.leader.is_none());
         match (was_leaderless, state.leader.is_none()) {
             (true, false) => drop(self.leaderless.remove_mut(&id)),
@@ -497,21 +521,18 @@ impl ClusterState {
         if is_news {
             self.changes.note(changed, id);
         }
-        self.partitions.insert_mut(id, entry);
+        self.partitions.insert(id, entry);
     }
 
     pub(crate) fn remove_topic(&mut self, topic: &TopicRecord) {
         for id in topic.partition_ids() {
-            let Some(entry) = self.partitions.get(&id).cloned() else {
+            let Some(entry) = self.partitions.remove(&id) else {
                 continue;
             };
             self.rehash(Kind::Partition, Some(&entry), None);
-            for broker in &entry.state.replicas {
-                self.assignments.remove_mut(&(*broker, id));
-            }
+            self.assignments.replace(id, &entry.state.replicas, &[]);
             self.leaderless.remove_mut(&id);
             self.set_reassignment(id, None);
-            self.partitions.remove_mut(&id);
         }
         self.rehash(Kind::Topic, Some(topic), None);
         self.topic_names.remove_mut(&topic.name);

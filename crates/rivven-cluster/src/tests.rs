@@ -196,7 +196,7 @@ fn assignment(id: PartitionId, replicas: &[i32], isr: &[i32]) -> rivven_isr::Met
             .collect(),
         ineligible: std::collections::BTreeSet::new(),
         log_configs: std::collections::BTreeMap::new(),
-        changed: vec![PartitionState {
+        changed: vec![std::sync::Arc::new(PartitionState {
             id,
             replicas: brokers(replicas),
             isr: brokers(isr),
@@ -208,7 +208,7 @@ fn assignment(id: PartitionId, replicas: &[i32], isr: &[i32]) -> rivven_isr::Met
             recovery: RecoveryState::Recovered,
             min_isr: 2,
             durability: Durability::Fsync,
-        }],
+        })],
         removed: Vec::new(),
     }
 }

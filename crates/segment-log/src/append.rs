@@ -1,7 +1,8 @@
 //! The way of batches to the end of the log.
 
-use std::io;
+use std::io::{self, IoSlice};
 
+use bytes::Bytes;
 use rivven_core_types::{
     BatchHeader, LeaderEpoch, LogError, Offset, RecordBatch, ReplicaLog, VfsFile,
 };
@@ -10,16 +11,33 @@ use crate::log::SegmentLog;
 use crate::open_files::lacks_descriptor;
 use crate::segment::Segment;
 
-/// Batches up to this length are copied one behind the other and written with one call; a longer one is
-/// not copied. In bytes.
+/// Batches up to this length are copied one behind the other; a longer one is written from where it is.
+/// In bytes.
 const COALESCE_BYTES: usize = 16 << 10;
-/// Most that is gathered for one write, in bytes.
+/// Most that is copied for one write, in bytes.
 const GATHER_BYTES: usize = 64 << 10;
 
 /// Batches to be written together at the end of the active segment.
 struct Gathered {
     bytes: Vec<u8>,
+    /// What is not copied, each with the place in `bytes` where it belongs.
+    long: Vec<(usize, Bytes)>,
+    /// Bytes of both.
+    length: usize,
     headers: Vec<BatchHeader>,
+}
+
+impl Gathered {
+    fn slices(&self) -> Vec<IoSlice<'_>> {
+        let mut slices = Vec::with_capacity(2 * self.long.len() + 1);
+        let mut from = 0;
+        for (at, long) in &self.long {
+            slices.extend([IoSlice::new(&self.bytes[from..*at]), IoSlice::new(long)]);
+            from = *at;
+        }
+        slices.push(IoSlice::new(&self.bytes[from..]));
+        slices
+    }
 }
 
 impl SegmentLog {
@@ -51,6 +69,8 @@ impl SegmentLog {
         let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
         let mut gathered = Gathered {
             bytes: Vec::with_capacity(length.min(GATHER_BYTES)),
+            long: Vec::new(),
+            length: 0,
             headers: Vec::with_capacity(batches.len()),
         };
         for batch in batches {
@@ -60,9 +80,9 @@ impl SegmentLog {
                 ..*batch.header()
             };
             let total = header.total_bytes;
-            let ahead = gathered.bytes.len();
-            let is_full = self.is_full(ahead, total);
-            if is_full || total > COALESCE_BYTES || ahead + total > GATHER_BYTES {
+            let is_long = total > COALESCE_BYTES;
+            let is_full = self.is_full(gathered.length, total);
+            if is_full || !is_long && gathered.bytes.len() + total > GATHER_BYTES {
                 self.write_gathered(&mut gathered)?;
             }
             if is_full {
@@ -70,13 +90,14 @@ impl SegmentLog {
                 self.begin_segment(next);
             }
             let (head, rest) = batch.stamped(base, epoch);
-            if total > COALESCE_BYTES {
-                self.write_long(&header, &head, &rest)?;
+            gathered.bytes.extend_from_slice(&head);
+            if is_long {
+                gathered.long.push((gathered.bytes.len(), rest));
             } else {
-                gathered.bytes.extend_from_slice(&head);
                 gathered.bytes.extend_from_slice(&rest);
-                gathered.headers.push(header);
             }
+            gathered.length += total;
+            gathered.headers.push(header);
             base = header.end_offset().ok_or(io::ErrorKind::InvalidInput)?;
         }
         self.write_gathered(&mut gathered)
@@ -96,20 +117,15 @@ impl SegmentLog {
             return Ok(());
         }
         let segment = self.segments.last_mut().ok_or(io::ErrorKind::NotFound)?;
-        segment.file.write_all_at(&gathered.bytes, segment.length)?;
+        segment
+            .file
+            .write_all_vectored_at(&mut gathered.slices(), segment.length)?;
         for header in gathered.headers.drain(..) {
             segment.note(&header, self.config.index_interval_bytes);
         }
         gathered.bytes.clear();
-        Ok(())
-    }
-
-    fn write_long(&mut self, header: &BatchHeader, head: &[u8], rest: &[u8]) -> io::Result<()> {
-        let segment = self.segments.last_mut().ok_or(io::ErrorKind::NotFound)?;
-        segment.file.write_all_at(head, segment.length)?;
-        let behind = segment.length + head.len() as u64;
-        segment.file.write_all_at(rest, behind)?;
-        segment.note(header, self.config.index_interval_bytes);
+        gathered.long.clear();
+        gathered.length = 0;
         Ok(())
     }
 

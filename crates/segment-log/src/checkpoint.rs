@@ -76,16 +76,18 @@ impl SegmentLog {
         Some((newest.end, newest.table))
     }
 
-    /// Leaves the indexes of the first `closed` segments to their files.
-    pub(crate) fn let_rest(&mut self, closed: usize) {
+    /// Leaves the indexes of the first `count` segments to their files.
+    pub(crate) fn file_indexes(&mut self, count: usize) {
         let mut stored = Ok(());
-        let awake = self.segments.iter_mut().take(closed);
-        for segment in awake.filter(|s| !s.rests() && s.length > 0) {
-            let Some(last_epoch) = self.epochs.before(segment.end) else {
-                continue;
-            };
+        let first = self.segments.iter_mut().take(count);
+        for segment in first.filter(|s| s.length > 0) {
+            // Records that are all deleted have no epoch any more; no opening takes their index.
+            let last_epoch = self
+                .epochs
+                .before(segment.end)
+                .unwrap_or(LeaderEpoch::new(-1));
             match segment.store_index(&self.open_files, last_epoch) {
-                Ok(()) => segment.rest(),
+                Ok(()) => segment.thin_index(),
                 Err(error) => stored = Err(error),
             }
         }
@@ -94,7 +96,7 @@ impl SegmentLog {
 
     /// After an opening: a log that ends at its checkpoint needs no other.
     pub(crate) fn resume_checkpoint(&mut self) {
-        self.let_rest(self.segments.len().saturating_sub(1));
+        self.file_indexes(self.segments.len().saturating_sub(1));
         if self
             .stored_producers()
             .is_some_and(|(end, _)| end == self.end())

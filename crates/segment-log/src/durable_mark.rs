@@ -47,6 +47,15 @@ impl DurableMark {
         })
     }
 
+    /// The mark that had this value when its log was put to rest.
+    pub(crate) fn known(files: &OpenFiles, dir: &Path, value: Option<Offset>) -> Self {
+        Self {
+            file: files.closed(dir.join(DURABLE_MARK)),
+            value,
+            is_cut: false,
+        }
+    }
+
     /// The mark, if it can be read; nothing is created.
     pub(crate) fn peek(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<Offset>> {
         let bytes = match vfs.read_file(&dir.join(DURABLE_MARK), files::MAX_SMALL_FILE_BYTES) {

@@ -56,6 +56,7 @@ impl EpochTable {
     /// `LeaderEpochFileCache.assign`).
     pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         self.entries.retain(|(e, s)| *e < epoch && *s < start);
+        self.entries.reserve_exact(1);
         self.entries.push((epoch, start));
     }
 

@@ -4,6 +4,7 @@ use std::io;
 
 use rivven_core_types::{FlushJob, Offset, PartitionId};
 
+use crate::eviction::Eviction;
 use crate::journal::{Journal, Unsettled, put_records};
 use crate::log::SegmentLog;
 
@@ -20,6 +21,7 @@ struct Flush {
     unsettled: io::Result<Unsettled>,
     /// What is not durable yet of each of these files.
     pieces: Vec<Piece>,
+    eviction: Eviction,
 }
 
 struct Piece {
@@ -48,13 +50,16 @@ impl FlushJob for Flush {
                 return false;
             }
         }
+        self.eviction.run();
         let unsettled = unsettled.clone();
         let journal = &self.journal;
         journal.stage(self.partition, self.departures, entry, unsettled)
     }
 
-    fn run(self: Box<Self>) -> io::Result<()> {
-        self.unsettled?.sync(self.journal.open_files())
+    fn run(mut self: Box<Self>) -> io::Result<()> {
+        self.unsettled?.sync(self.journal.open_files())?;
+        self.eviction.run();
+        Ok(())
     }
 }
 
@@ -92,6 +97,7 @@ impl SegmentLog {
             departures: self.journal.departures(),
             unsettled,
             pieces,
+            eviction: self.begin_eviction(),
         })
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -97,7 +97,7 @@ struct Half {
 /// The files of a log that are to be synced.
 #[derive(Debug, Clone)]
 pub(crate) struct Unsettled {
-    pub(crate) dir: PathBuf,
+    pub(crate) dir: Arc<Path>,
     pub(crate) files: Vec<Unsynced>,
     /// As many names must be durable, of all that the log has given.
     pub(crate) names: u64,
@@ -158,6 +158,12 @@ impl Half {
 }
 
 impl State {
+    /// Flushes that began before so many departures are synced by themselves from now on.
+    fn forget_who_left(&mut self, departures: u64) {
+        self.left.clear();
+        self.left_before = departures;
+    }
+
     /// Whether so many files wait already, and none of this log.
     fn has_no_place(&self, most_files: usize, partition: PartitionId) -> bool {
         self.current.files + self.staged.len() >= most_files
@@ -320,8 +326,7 @@ impl Journal {
         }
         let departure = self.0.departures.fetch_add(1, Ordering::AcqRel) + 1;
         if state.left.len() >= MOST_LEFT {
-            state.left.clear();
-            state.left_before = departure;
+            state.forget_who_left(departure);
         }
         let _before = state.left.insert(partition, departure);
         let here = state.unsettled(partition);
@@ -357,6 +362,9 @@ impl Journal {
     /// has room left.
     pub(crate) fn job(&self, early: bool) -> Option<JournalJob> {
         let mut state = self.state();
+        if early {
+            state.forget_who_left(self.departures());
+        }
         let is_due = early || state.current.files >= self.0.most_files;
         if state.previous.is_none()
             && is_due

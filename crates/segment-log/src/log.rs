@@ -15,9 +15,10 @@ use crate::epoch_table::EpochTable;
 use crate::journal::Journal;
 use crate::meta::{Meta, Pending};
 use crate::open_files::OpenFiles;
-use crate::recovery::{self, Recovered};
+use crate::recovery;
 use crate::segment::{Boundary, Segment};
 use crate::segment_index;
+use crate::store::{Store, partition_dir};
 use crate::sync_gate::SyncGate;
 
 /// How many ends of earlier reads are remembered: a few followers and consumers at different places.
@@ -31,7 +32,7 @@ const READ_HINTS: usize = 4;
 pub struct SegmentLog {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) open_files: OpenFiles,
-    pub(crate) dir: PathBuf,
+    pub(crate) dir: Arc<Path>,
     pub(crate) config: SegmentLogConfig,
     pub(crate) meta: Meta,
     pub(crate) epochs: EpochTable,
@@ -46,7 +47,9 @@ pub struct SegmentLog {
     pub(crate) flushed: u64,
     /// Where the log ended when the last flush began, in both measures.
     pub(crate) flushing: (Offset, u64),
-    mark: DurableMark,
+    /// From here on it is a copy that nobody has read, and still in the page cache; counted as `flushed` is.
+    pub(crate) unread_from: Cell<u64>,
+    pub(crate) mark: DurableMark,
     poison: Option<Poison>,
     /// How long records are kept.
     pub(crate) keeping: LogConfig,
@@ -86,16 +89,14 @@ impl std::fmt::Debug for SegmentLog {
 }
 
 impl SegmentLog {
-    /// Opens the log of `partition` in its directory `dir`, creating it as `beginning` says if there is
-    /// none. Returns the log and the number of bytes that recovery cut off.
+    /// Opens the log of `partition`, creating it as `beginning` says if there is none. Returns the log and the
+    /// number of bytes that recovery cut off.
     pub(crate) fn open(
-        (vfs, open_files): (Arc<dyn Vfs>, OpenFiles),
-        dir: PathBuf,
+        store: &Store,
         partition: PartitionId,
-        config: SegmentLogConfig,
-        journal: Journal,
         beginning: &Beginning,
     ) -> Result<(Self, u64), LogError> {
+        let (vfs, dir) = (&store.vfs, partition_dir(&store.dir, partition));
         let meta = match Meta::load(vfs.as_ref(), &dir, partition)? {
             Some(meta) => {
                 if Segment::list(vfs.as_ref(), &dir)?.is_empty() {
@@ -106,27 +107,55 @@ impl SegmentLog {
             }
             None => create_directory(vfs.as_ref(), &dir, partition, beginning)?,
         };
-        let Recovered {
-            meta,
-            epochs,
-            mark,
-            segments,
-            cut_bytes,
-        } = recovery::recover(vfs.as_ref(), &open_files, &dir, meta, &config)?;
-        let mut log = Self {
-            vfs,
-            open_files,
+        let mut found =
+            recovery::recover(vfs.as_ref(), &store.open_files, &dir, meta, &store.config)?;
+        let mut before = 0;
+        for segment in &mut found.segments {
+            segment.before = before;
+            before += segment.length;
+        }
+        let mut log = Self::durable(
+            store,
             dir,
-            config,
+            found.meta,
+            found.epochs,
+            found.segments,
+            found.mark,
+        );
+        if log.segments.last().is_some_and(|active| active.length == 0) {
+            // It may have been made just now.
+            log.gate.add_name();
+        }
+        log.resume_checkpoint();
+        Ok((log, found.cut_bytes))
+    }
+
+    /// A log of which all records are durable.
+    pub(crate) fn durable(
+        store: &Store,
+        dir: PathBuf,
+        meta: Meta,
+        epochs: EpochTable,
+        mut segments: Vec<Segment>,
+        mark: DurableMark,
+    ) -> Self {
+        // Most logs have one.
+        segments.shrink_to_fit();
+        let mut log = Self {
+            vfs: Arc::clone(&store.vfs),
+            open_files: store.open_files.clone(),
+            dir: dir.into(),
+            config: store.config.clone(),
             meta,
             epochs,
             segments,
             durable_end: meta.log_start,
             generation: 0,
             gate: SyncGate::default(),
-            journal,
+            journal: store.journal.clone(),
             flushed: 0,
             flushing: (Offset::ZERO, 0),
+            unread_from: Cell::new(0),
             mark,
             poison: None,
             keeping: LogConfig::default(),
@@ -136,20 +165,9 @@ impl SegmentLog {
             next_hint: Cell::new(0),
         };
         log.durable_end = log.end();
-        let mut before = 0;
-        // Most logs rest with one segment.
-        log.segments.shrink_to_fit();
-        for segment in &mut log.segments {
-            segment.before = before;
-            before += segment.length;
-        }
         log.flushed = log.written();
-        if log.segments.last().is_some_and(|active| active.length == 0) {
-            // It may have been made just now.
-            log.gate.add_name();
-        }
-        log.resume_checkpoint();
-        Ok((log, cut_bytes))
+        log.keep_cached();
+        log
     }
 
     /// The partition.
@@ -175,7 +193,7 @@ impl SegmentLog {
     pub(crate) fn begin_segment(&mut self, mut segment: Segment) {
         segment.before = self.written();
         self.gate.add_name();
-        self.let_rest(self.segments.len());
+        self.file_indexes(self.segments.len());
         self.segments.push(segment);
     }
 
@@ -265,7 +283,8 @@ impl SegmentLog {
         self.durable_end = self.durable_end.min(end);
         self.forget_hints();
         if let Some(segment) = self.segments.get_mut(i) {
-            segment.wake(&self.open_files);
+            // Its file goes. Without the entries reads are slower until the next opening.
+            let _complete = segment.complete_index(&self.open_files);
         }
         let cut = self.cut_files(i, boundary);
         let readable = self.durable_end;
@@ -276,6 +295,7 @@ impl SegmentLog {
         }
         self.checkpoint = self.checkpoint.min(self.written());
         self.flushed = self.flushed.min(self.written());
+        self.keep_cached();
         Ok(())
     }
 
@@ -311,6 +331,7 @@ impl SegmentLog {
         self.segments = vec![segment];
         self.checkpoint = 0;
         self.flushed = 0;
+        self.keep_cached();
         self.epochs = EpochTable::default();
         self.durable_end = start;
         Ok(())

@@ -115,18 +115,31 @@ impl OpenFiles {
     /// Opens a file as `mode` says; later it is opened for reading and writing.
     pub(crate) fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<PooledFile>> {
         let file = self.open_file(path, mode)?;
-        let pooled = Arc::new_cyclic(|this| PooledFile {
+        let pooled = self.closed(path.to_owned());
+        *pooled.slot() = Some(file);
+        self.admit(&pooled);
+        Ok(pooled)
+    }
+
+    /// A file that exists, and is opened when it is used.
+    pub(crate) fn closed(&self, path: PathBuf) -> Arc<PooledFile> {
+        Arc::new_cyclic(|this| PooledFile {
             files: self.clone(),
-            path: path.to_owned(),
-            open: Mutex::new(Some(file)),
+            path,
+            open: Mutex::default(),
             used: AtomicBool::new(true),
             queued: AtomicBool::new(false),
             written: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             this: this.clone(),
-        });
-        self.admit(&pooled);
-        Ok(pooled)
+        })
+    }
+
+    /// Forgets the files that were dropped while they were open: their memory is taken until then.
+    pub(crate) fn sweep(&self) {
+        let mut queue = self.queue();
+        queue.retain(|file| file.strong_count() > 0);
+        queue.shrink_to_fit();
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>> {
@@ -222,6 +235,16 @@ impl PooledFile {
         Ok(file)
     }
 
+    fn opened_to_write(&self) -> io::Result<Arc<dyn VfsFile>> {
+        // Before the write, so that it cannot be closed in between; a failed one stays open for ever,
+        // or rather as long as its log, which stops.
+        let _before = self.written.fetch_add(1, Ordering::SeqCst);
+        self.opened().inspect_err(|_| {
+            // Nothing was written. Only its owner writes to a file, or begins a sync of it.
+            let _before = self.written.fetch_sub(1, Ordering::SeqCst);
+        })
+    }
+
     /// The file with what it has to be synced for.
     pub(crate) fn unsynced(&self) -> io::Result<Unsynced> {
         let gone = || io::Error::other("the file is being dropped");
@@ -237,7 +260,7 @@ impl PooledFile {
         self.opened()?.write_all_at(bytes, offset)
     }
 
-    fn is_unsynced(&self) -> bool {
+    pub(crate) fn is_unsynced(&self) -> bool {
         self.written.load(Ordering::SeqCst) != self.synced.load(Ordering::SeqCst)
     }
 
@@ -269,14 +292,11 @@ impl VfsFile for PooledFile {
     }
 
     fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize> {
-        // Before the write, so that it cannot be closed in between; a failed one stays open for ever,
-        // or rather as long as its log, which stops.
-        let _before = self.written.fetch_add(1, Ordering::SeqCst);
-        let file = self.opened().inspect_err(|_| {
-            // Nothing was written. Only its owner writes to a file, or begins a sync of it.
-            let _before = self.written.fetch_sub(1, Ordering::SeqCst);
-        })?;
-        file.write_at(buffer, offset)
+        self.opened_to_write()?.write_at(buffer, offset)
+    }
+
+    fn write_vectored_at(&self, buffers: &[io::IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        self.opened_to_write()?.write_vectored_at(buffers, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -44,7 +44,7 @@ impl SegmentLog {
 
     /// Where the batch with `from` begins, or one not far before it, if that takes no look at an index file.
     fn known_start(&self, segment: &Segment, from: Offset) -> Option<u64> {
-        if segment.rests() && !self.continues_a_read(segment, from) {
+        if segment.needs_index_file(from) && !self.continues_a_read(segment, from) {
             return None;
         }
         self.start_of_walk(segment, from)

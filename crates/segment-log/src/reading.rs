@@ -9,6 +9,7 @@ use rivven_core_types::{
 };
 
 use crate::batch_reader::{self, BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
+use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
 use crate::recovery::corrupt;
 use crate::segment::{Boundary, Segment};
@@ -56,20 +57,30 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// Checks offset and epoch of a stored batch; returns the offset after it.
-fn check(log: &SegmentLog, header: &BatchHeader, expected: Offset) -> Result<Offset, LogError> {
+/// Checks offset and epoch of a stored batch, which its checksum does not cover; returns the offset after it.
+pub(crate) fn follows(
+    header: &BatchHeader,
+    expected: Offset,
+    epochs: &EpochTable,
+    log_start: Offset,
+) -> Result<Offset, String> {
     if header.base() != Some(expected) {
         let found = header.base_offset;
-        let what = format!("a batch with base offset {found} where {expected} belongs");
-        return Err(corrupt(expected, &what));
+        return Err(format!(
+            "a batch with base offset {found} where {expected} belongs"
+        ));
     }
-    if !log.epochs.agrees_with(header, log.log_start()) {
+    if !epochs.agrees_with(header, log_start) {
         let epoch = header.leader_epoch;
-        let what = format!("leader epoch {epoch} contradicts the epoch table");
-        return Err(corrupt(expected, &what));
+        return Err(format!("leader epoch {epoch} contradicts the epoch table"));
     }
-    let end = header.end_offset();
-    end.ok_or_else(|| corrupt(expected, "the batch has no end"))
+    header
+        .end_offset()
+        .ok_or_else(|| "the batch has no end".to_owned())
+}
+
+fn check(log: &SegmentLog, header: &BatchHeader, expected: Offset) -> Result<Offset, LogError> {
+    follows(header, expected, &log.epochs, log.log_start()).map_err(|what| corrupt(expected, &what))
 }
 
 impl SegmentLog {
@@ -120,10 +131,10 @@ impl SegmentLog {
     }
 
     /// Where the batch begins that contains `offset`, which is in the segment; `None` if nobody can tell.
-    pub(crate) fn position_of(&self, segment: &Segment, offset: Offset) -> Option<u64> {
+    pub(crate) fn boundary_of(&self, segment: &Segment, offset: Offset) -> Option<Boundary> {
         let from = segment.before_offset(&self.open_files, offset);
         let (boundary, _) = self.locate(segment, from, offset).ok()?;
-        Some(boundary.position)
+        Some(boundary)
     }
 
     /// Where to cut so that nothing reaches to or beyond `end`, which lies below the log end: the
@@ -191,6 +202,7 @@ impl SegmentLog {
             // Whoever bounds what waits for slow clients counts the length.
             bytes.shrink_to_fit();
         }
+        self.keep_cached();
         self.remember(segment, next, start.position + length as u64);
         Ok(LogSlice {
             bytes: Bytes::from(bytes),

@@ -111,10 +111,6 @@ pub(crate) fn recover(
     }
     let epochs = settle_epochs(vfs, dir, walk.epochs, walk.rebuilt, log_start, end)?;
     let mut segments = walk.segments;
-    if let Some(active) = segments.last_mut().filter(|segment| segment.rests()) {
-        // It was closed before those behind it were lost.
-        active.wake(open_files);
-    }
     if segments.is_empty() {
         // Its name is durable with the first flush, before which nothing counts.
         segments.push(Segment::create(open_files, dir, log_start)?);
@@ -212,16 +208,13 @@ impl Walk<'_> {
     /// Walks the last opened segment, which is file `i`; returns the first bad batch.
     fn walk_segment(&mut self, i: usize) -> Result<Option<(u64, String)>, LogError> {
         let next = self.files.get(i + 1);
-        let is_closed = next.is_some();
         // What lies wholly below the mark was verified when it was written.
         let crc = next.is_none_or(|(next, _)| *next > self.mark)
             && !planted("segment-log.torn-batch-is-served");
         let Some(mut segment) = self.segments.pop() else {
             return Ok(None);
         };
-        let known = self.known_of(&segment)?;
-        let known_length = known.as_ref().map(|known| known.length);
-        if let Some(known) = known {
+        if let Some(known) = self.known_of(&segment)? {
             segment.resume(known);
             self.expected = segment.end;
         }
@@ -250,8 +243,8 @@ impl Walk<'_> {
                 Err(what) => break Some((segment.length, what)),
             }
         };
-        if is_closed && known_length == Some(segment.length) {
-            segment.rest();
+        if segment.is_filed() {
+            segment.thin_index();
         }
         self.segments.push(segment);
         Ok(bad)

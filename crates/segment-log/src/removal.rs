@@ -70,8 +70,8 @@ impl Removals {
 impl SegmentLogStore {
     /// Notes durably that a log is gone.
     pub(crate) fn begin_removal(&self, partition: PartitionId) -> Result<(), LogError> {
-        let dir = partition_dir(&self.dir, partition);
-        if self.removals.contains(partition) || !self.vfs.exists(&dir)? {
+        let dir = partition_dir(&self.0.dir, partition);
+        if self.0.removals.contains(partition) || !self.0.vfs.exists(&dir)? {
             return Ok(());
         }
         let meta = Meta {
@@ -80,26 +80,27 @@ impl SegmentLogStore {
             pending: Pending::Remove,
             lazy: false,
         };
-        self.open_files
+        self.0
+            .open_files
             .with_descriptors(|vfs| meta.save(vfs, &dir))?;
-        self.journal.leave(partition, true)?;
-        let _new = self.removals.logs().insert(partition, false);
+        self.0.journal.leave(partition, true)?;
+        let _new = self.0.removals.logs().insert(partition, false);
         self.note_stored(Entry::Removed, partition)
     }
 
     /// See [`rivven_core_types::LogStore::removal_job`].
     pub(crate) fn next_removals(&self) -> Option<RemovalJob> {
-        if self.removals.logs().is_empty() {
+        if self.0.removals.logs().is_empty() {
             return None;
         }
-        if self.removals.0.has_job.swap(true, Ordering::AcqRel) {
+        if self.0.removals.0.has_job.swap(true, Ordering::AcqRel) {
             return None;
         }
-        let job = Job(self.removals.clone());
+        let job = Job(self.0.removals.clone());
         let store = self.clone();
         Some(Box::new(move || {
             let _over = job;
-            let removed: Vec<PartitionId> = store.removals.logs().keys().copied().collect();
+            let removed: Vec<PartitionId> = store.0.removals.logs().keys().copied().collect();
             let mut outcome = Ok(());
             for partition in removed {
                 if let Err(error) = store.finish_removal(partition) {
@@ -112,11 +113,11 @@ impl SegmentLogStore {
 
     /// Deletes the files of a log that this process has removed, if that has not been done yet.
     pub(crate) fn finish_removal(&self, partition: PartitionId) -> Result<(), LogError> {
-        if !self.removals.begin(partition) {
+        if !self.0.removals.begin(partition) {
             return Ok(());
         }
-        let finished = delete_if_removed(self.vfs.as_ref(), &self.dir, partition);
-        self.removals.end(partition, finished.is_ok());
+        let finished = delete_if_removed(self.0.vfs.as_ref(), &self.0.dir, partition);
+        self.0.removals.end(partition, finished.is_ok());
         finished
     }
 }

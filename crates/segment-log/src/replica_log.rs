@@ -63,7 +63,9 @@ impl ReplicaLog for SegmentLog {
         if base.checked_add(records).is_none() {
             return Err(LogError::OffsetsExhausted { end: base });
         }
-        self.write(base, epoch, batches)
+        let written = self.write(base, epoch, batches);
+        self.keep_cached();
+        written
     }
 
     fn append_replicated_batch(&mut self, batch: &RecordBatch) -> Result<Appended, LogError> {

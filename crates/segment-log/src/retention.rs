@@ -50,6 +50,24 @@ impl SegmentLog {
         Ok(())
     }
 
+    /// Up to when retention has nothing to do, as long as the log stays as it is.
+    pub(crate) fn kept_until(&self) -> UnixMillis {
+        let (always, end) = (UnixMillis(i64::MIN), self.end());
+        let rolls = self
+            .segments
+            .last()
+            .is_some_and(|active| self.is_due(active, always, end));
+        if rolls || self.first_kept(always, end) > self.meta.log_start {
+            return always;
+        }
+        let newest = self.segments.iter().map(|segment| segment.max_timestamp);
+        let first = newest
+            .filter(|at| *at >= 0)
+            .min()
+            .zip(self.keeping.retention_ms);
+        UnixMillis(first.map_or(i64::MAX, |(at, keep)| at.saturating_add_unsigned(keep)))
+    }
+
     /// Whether the active segment should be closed: its records span a long time, or all of it may go. Their age
     /// alone says nothing: a topic may be filled with old ones.
     fn is_due(&self, active: &Segment, now: UnixMillis, limit: Offset) -> bool {

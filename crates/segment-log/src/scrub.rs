@@ -5,7 +5,9 @@ use std::sync::Arc;
 use rivven_core_types::{LogError, Offset, ScrubOutcome, ScrubTicket, ScrubbedTo, VfsFile};
 
 use crate::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
+use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
+use crate::reading::follows;
 use crate::recovery::corrupt;
 
 /// A piece of one segment.
@@ -15,32 +17,32 @@ struct Piece {
     /// Bytes of the segment.
     length: u64,
     position: u64,
-    /// What begins there, or the log start if that lies within the first batch.
+    /// The base offset of the batch there.
     first: Offset,
     max_bytes: u64,
+    epochs: EpochTable,
+    log_start: Offset,
 }
 
 impl Piece {
     fn verify(&self) -> ScrubOutcome {
         let mut reader = BatchReader::new(self.file.as_ref(), self.length, BODY_WINDOW_BYTES);
         let mut position = self.position;
-        let mut expected: Option<Offset> = None;
+        let mut at = self.first;
         while position < self.length && position - self.position < self.max_bytes {
-            let at = expected.unwrap_or(self.first);
+            // A batch in which the log starts is not a deleted one.
             let found = reader.batch(position, true)?;
-            let Some(header) = found.map_err(|what| corrupt(at, &what))? else {
+            let damaged = |what: String| corrupt(at.max(self.log_start), &what);
+            let Some(header) = found.map_err(damaged)? else {
                 break;
             };
-            if expected.is_some_and(|expected| header.base() != Some(expected)) {
-                return Err(corrupt(at, "a batch does not continue the log"));
-            }
-            expected = header.end_offset();
+            at = follows(&header, at, &self.epochs, self.log_start).map_err(damaged)?;
             position += header.total_bytes as u64;
         }
         Ok(ScrubbedTo {
             segment: self.segment,
             position,
-            next: expected.unwrap_or(self.first),
+            next: at,
         })
     }
 }
@@ -68,13 +70,14 @@ impl SegmentLog {
             Some(to) if to.segment == next.base && to.position < next.length => {
                 (to.position, to.next)
             }
-            _ => (0, next.base),
+            _ => (0, next.first()?.offset),
         };
         let log_start = self.meta.log_start;
-        if first < log_start {
-            // What is deleted need not be sound.
-            position = self.position_of(next, log_start).unwrap_or(position);
-            first = log_start;
+        // What is deleted need not be sound.
+        if first < log_start
+            && let Some(kept) = self.boundary_of(next, log_start)
+        {
+            (position, first) = (kept.position, kept.offset);
         }
         let file = match next.file.opened() {
             Ok(file) => file,
@@ -92,6 +95,8 @@ impl SegmentLog {
             position,
             first,
             max_bytes: max_bytes as u64,
+            epochs: self.epochs.clone(),
+            log_start,
         };
         Some(ScrubTicket {
             generation: self.generation,

@@ -1,8 +1,8 @@
 //! One segment: a file of whole batches, with its sparse index.
 //!
-//! The index of the active segment is in memory. That of a closed one is in its file
-//! ([`crate::segment_index`]) and is read when a read starts somewhere new, so that a node with millions of
-//! segments has memory left.
+//! The index of a segment that is closed, or whose log rests, is in its file ([`crate::segment_index`]) and is read when
+//! a read starts somewhere new, so that a node with millions of segments has memory left. Its first and last entry
+//! stay, so that neither appends nor reads at the end need the file.
 
 use std::borrow::Cow;
 use std::io;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, OpenMode, Vfs};
+use serde::{Deserialize, Serialize};
 
 use crate::open_files::{OpenFiles, PooledFile};
 use crate::segment_index::{IndexEntry, SegmentIndex};
@@ -25,12 +26,13 @@ pub(crate) struct Boundary {
     pub(crate) max_before: i64,
 }
 
-#[derive(Debug)]
-pub(crate) struct Segment {
+/// Of a log that rests it is without its file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Segment<F = Arc<PooledFile>> {
     /// The offset in its name. Its first batch starts there, or contains it after a reset into the
     /// middle of a batch.
     pub(crate) base: Offset,
-    pub(crate) file: Arc<PooledFile>,
+    pub(crate) file: F,
     /// Bytes of whole batches.
     pub(crate) length: u64,
     /// Bytes of the segments before it, counted from one that may be gone.
@@ -40,10 +42,28 @@ pub(crate) struct Segment {
     pub(crate) max_timestamp: i64,
     /// The greatest timestamp of its first batch; `i64::MIN` while it is empty.
     pub(crate) first_timestamp: i64,
-    /// Of a segment that rests only the first entry.
     index: Vec<IndexEntry>,
-    /// Whether its index is complete in its file.
-    rests: bool,
+    /// Whether there are entries between the first two, which only the file has.
+    is_thinned: bool,
+    /// Length and end of what the index file tells of.
+    filed: Option<(u64, Offset)>,
+}
+
+impl<F> Segment<F> {
+    pub(crate) fn with_file<G>(&self, file: G) -> Segment<G> {
+        Segment {
+            base: self.base,
+            file,
+            length: self.length,
+            before: self.before,
+            end: self.end,
+            max_timestamp: self.max_timestamp,
+            first_timestamp: self.first_timestamp,
+            index: self.index.clone(),
+            is_thinned: self.is_thinned,
+            filed: self.filed,
+        }
+    }
 }
 
 impl Segment {
@@ -57,7 +77,8 @@ impl Segment {
             max_timestamp: i64::MIN,
             first_timestamp: i64::MIN,
             index: Vec::new(),
-            rests: false,
+            is_thinned: false,
+            filed: None,
         }
     }
 
@@ -68,6 +89,7 @@ impl Segment {
         self.first_timestamp = known.first_timestamp;
         self.max_timestamp = known.max_timestamp;
         self.index = known.entries;
+        self.filed = Some((known.length, known.end));
     }
 
     /// Writes down what is known of it; `last_epoch` is that of its last batch.
@@ -76,6 +98,10 @@ impl Segment {
         files: &OpenFiles,
         last_epoch: LeaderEpoch,
     ) -> io::Result<()> {
+        // An index with a gap is not written: without one the next opening makes it anew.
+        if self.is_filed() || !self.complete_index(files)? {
+            return Ok(());
+        }
         let index = SegmentIndex {
             length: self.length,
             end: self.end,
@@ -86,41 +112,64 @@ impl Segment {
         };
         let stored = files.with_descriptors(|vfs| index.store(vfs, self.file.path()));
         self.index = index.entries;
+        self.filed = stored.is_ok().then_some((self.length, self.end));
         stored
     }
 
+    /// Whether the index file tells of all of it.
+    pub(crate) fn is_filed(&self) -> bool {
+        self.filed == Some((self.length, self.end))
+    }
+
+    /// Whether [`Segment::thin_index`] would give memory back.
+    pub(crate) const fn has_long_index(&self) -> bool {
+        self.index.len() > 2
+    }
+
     /// Leaves the index to its file, which has just been written or read.
-    pub(crate) fn rest(&mut self) {
-        self.index.truncate(1);
-        self.index.shrink_to_fit();
-        self.rests = true;
+    pub(crate) fn thin_index(&mut self) {
+        if let [first, _, .., last] = self.index[..] {
+            self.index = vec![first, last];
+            self.is_thinned = true;
+        }
     }
 
-    pub(crate) const fn rests(&self) -> bool {
-        self.rests
+    /// Takes back what only the file has; `false` if that is missing or damaged.
+    pub(crate) fn complete_index(&mut self, files: &OpenFiles) -> io::Result<bool> {
+        if self.is_thinned
+            && let Some(entries) = self.load_index(files)?
+        {
+            self.index = entries;
+            self.is_thinned = false;
+        }
+        Ok(!self.is_thinned)
     }
 
-    /// Takes the index back from its file, to be appended to.
-    pub(crate) fn wake(&mut self, files: &OpenFiles) {
-        self.index = self.entries(files).into_owned();
-        self.rests = false;
+    /// The entries of the file, and those made since.
+    fn load_index(&self, files: &OpenFiles) -> io::Result<Option<Vec<IndexEntry>>> {
+        let stored = files.with_descriptors(|vfs| SegmentIndex::load(vfs, self.file.path()))?;
+        let stored = stored.filter(|stored| Some((stored.length, stored.end)) == self.filed);
+        Ok(stored.map(|mut stored| {
+            let since = self.index.iter().filter(|e| e.position >= stored.length);
+            stored.entries.extend(since);
+            stored.entries
+        }))
     }
 
-    /// The sparse index. If its file cannot be read any more, the first entry is all there is: every walk
-    /// starts there, slowly.
+    /// The sparse index. If its file cannot be read any more, walks start at the first entry, slowly.
     fn entries(&self, files: &OpenFiles) -> Cow<'_, [IndexEntry]> {
-        if !self.rests {
-            return Cow::Borrowed(&self.index);
-        }
-        let load = |vfs: &dyn Vfs| SegmentIndex::load(vfs, self.file.path());
-        let stored = files.with_descriptors(load).ok().flatten();
-        match stored.filter(|stored| (stored.length, stored.end) == (self.length, self.end)) {
-            Some(stored) => Cow::Owned(stored.entries),
-            None => {
-                tracing::warn!(path = %self.file.path().display(), "the index of a segment cannot be read");
-                Cow::Borrowed(&self.index)
+        if self.is_thinned {
+            if let Ok(Some(entries)) = self.load_index(files) {
+                return Cow::Owned(entries);
             }
+            tracing::warn!(path = %self.file.path().display(), "the index of a segment cannot be read");
         }
+        Cow::Borrowed(&self.index)
+    }
+
+    /// Whether only the index file knows the way to `offset`.
+    pub(crate) fn needs_index_file(&self, offset: Offset) -> bool {
+        self.is_thinned && self.index.get(1).is_none_or(|e| offset < e.offset)
     }
 
     /// The file of the segment that starts at `base`.
@@ -178,6 +227,8 @@ impl Segment {
     /// Forgets everything from `position` on, which is where `end` begins.
     pub(crate) fn cut(&mut self, position: u64, end: Offset, max_timestamp: i64) {
         self.index.retain(|entry| entry.position < position);
+        self.is_thinned &= position > 0;
+        self.filed = None;
         self.length = position;
         self.end = end;
         self.max_timestamp = max_timestamp;
@@ -196,7 +247,11 @@ impl Segment {
         if self.first().is_none_or(|first| offset <= first.offset) {
             return self.first();
         }
-        let entries = self.entries(files);
+        let entries = if self.needs_index_file(offset) {
+            self.entries(files)
+        } else {
+            Cow::from(&self.index)
+        };
         let after = entries.partition_point(|e| e.offset <= offset);
         entries.get(after.saturating_sub(1)).map(boundary)
     }

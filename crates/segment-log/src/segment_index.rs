@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rivven_core_types::{LeaderEpoch, Offset, Vfs};
+use serde::{Deserialize, Serialize};
 
 use crate::files::{self, Fields, FileKind};
 
@@ -16,7 +17,7 @@ const SUFFIX: &str = "index";
 const ENTRY_BYTES: usize = 24;
 
 /// Where a batch begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IndexEntry {
     /// Its base offset.
     pub(crate) offset: Offset,

@@ -10,12 +10,12 @@ use rivven_core_types::{
     DiskRoom, JournalJob, LogError, LogStore, Offset, OpenedLog, PartitionId, RemovalJob, Vfs,
 };
 
-use crate::blank::LogOnDemand;
 use crate::config::{SegmentLogConfig, SegmentLogError};
 use crate::cut_record;
 use crate::files::{self, Fields, FileKind};
 use crate::journal::Journal;
 use crate::log::{Beginning, SegmentLog};
+use crate::on_demand::LogOnDemand;
 use crate::open_files::OpenFiles;
 use crate::removal::{self, Removals};
 use crate::shutdown;
@@ -26,19 +26,23 @@ const CHECKPOINT: &str = "high-watermarks";
 /// The logs of one directory: `<topic uuid>-<index>/` per partition, and the high-watermark
 /// checkpoint. One process at a time may use a directory.
 #[derive(Debug, Clone)]
-pub struct SegmentLogStore {
+pub struct SegmentLogStore(pub(crate) Arc<Store>);
+
+/// What the clones of a store, and its logs, share.
+#[derive(Debug)]
+pub(crate) struct Store {
     pub(crate) dir: Arc<Path>,
     pub(crate) vfs: Arc<dyn Vfs>,
-    config: SegmentLogConfig,
+    pub(crate) config: SegmentLogConfig,
     /// The last user stopped without order under an operating system that no longer runs, and not
     /// every log has been opened since: what was only in the page cache is gone. Until
     /// [`LogStore::mark_running`].
-    after_unclean_stop: Arc<AtomicBool>,
+    after_unclean_stop: AtomicBool,
     pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
     pub(crate) removals: Removals,
     /// From [`LogStore::remember_stored`] on.
-    stored_logs: Arc<Mutex<Option<StoredLogs>>>,
+    stored_logs: Mutex<Option<StoredLogs>>,
 }
 
 impl SegmentLogStore {
@@ -58,16 +62,16 @@ impl SegmentLogStore {
         let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files);
         // After the removals: what is gone does not come back.
         let journal = Journal::open(vfs.as_ref(), open_files.clone(), Arc::clone(&dir), &config)?;
-        Ok(Self {
+        Ok(Self(Arc::new(Store {
             dir,
             vfs,
             config,
-            after_unclean_stop: Arc::new(AtomicBool::new(unclean)),
+            after_unclean_stop: AtomicBool::new(unclean),
             journal,
             open_files,
             removals: Removals::default(),
-            stored_logs: Arc::default(),
-        })
+            stored_logs: Mutex::default(),
+        })))
     }
 
     /// Opens a partition's log as its own type, creating it if it does not exist; also returns how
@@ -83,24 +87,15 @@ impl SegmentLogStore {
     ) -> Result<(SegmentLog, u64), LogError> {
         self.finish_removal(partition)?;
         // One whose removal failed half way, before it was known.
-        removal::delete_if_removed(self.vfs.as_ref(), &self.dir, partition)?;
+        removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.dir, partition)?;
         // One that this process has had open before.
-        self.journal.leave(partition, false)?;
-        let dir = partition_dir(&self.dir, partition);
-        let vfs = Arc::clone(&self.vfs);
-        let (log, mut cut_bytes) = SegmentLog::open(
-            (vfs, self.open_files.clone()),
-            dir.clone(),
-            partition,
-            self.config.clone(),
-            self.journal.clone(),
-            beginning,
-        )?;
+        self.0.journal.leave(partition, false)?;
+        let (log, mut cut_bytes) = SegmentLog::open(&self.0, partition, beginning)?;
         // One that begins now has nothing to lose.
-        let unclean = self.after_unclean_stop.load(Ordering::Acquire) && !beginning.lazy;
+        let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !beginning.lazy;
         if unclean && log.meta.lazy && cut_bytes == 0 {
             tracing::warn!(%partition, "an unclean stop may have lost records of the page cache");
-            cut_bytes = cut_record::add(self.vfs.as_ref(), &dir, 1)?;
+            cut_bytes = cut_record::add(self.0.vfs.as_ref(), &log.dir, 1)?;
         }
         Ok((log, cut_bytes))
     }
@@ -111,74 +106,78 @@ impl SegmentLogStore {
         let Some(list) = list.as_mut() else {
             return Ok(());
         };
-        list.compact(self.vfs.as_ref(), &self.stored_logs_path())?;
+        list.compact(self.0.vfs.as_ref(), &self.stored_logs_path())?;
         Ok(list.add(entry, partition)?)
     }
 
     fn stored_logs_path(&self) -> PathBuf {
-        self.dir.with_file_name(STORED_LOGS)
+        self.0.dir.with_file_name(STORED_LOGS)
     }
 
     fn stored_logs(&self) -> MutexGuard<'_, Option<StoredLogs>> {
-        self.stored_logs
+        self.0
+            .stored_logs
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The partition directories, also those whose removal an earlier process has not finished.
     fn directories(&self) -> io::Result<Vec<PartitionId>> {
-        let mut found = partitions(self.vfs.as_ref(), &self.dir)?;
-        found.retain(|partition| !self.removals.contains(*partition));
+        let mut found = partitions(self.0.vfs.as_ref(), &self.0.dir)?;
+        found.retain(|partition| !self.0.removals.contains(*partition));
         Ok(found)
     }
 }
 
 impl LogStore for SegmentLogStore {
     fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError> {
-        let is_gone = self.removals.contains(partition);
-        if is_gone || !self.vfs.exists(&partition_dir(&self.dir, partition))? {
+        let is_gone = self.0.removals.contains(partition);
+        if is_gone || !self.0.vfs.exists(&partition_dir(&self.0.dir, partition))? {
             return Ok(OpenedLog {
-                log: Box::new(LogOnDemand::new(self.clone(), partition)),
+                log: Box::new(LogOnDemand::blank(self.clone(), partition)),
                 cut_bytes: 0,
             });
         }
         let (log, cut_bytes) = self.open_log(partition)?;
         Ok(OpenedLog {
-            log: Box::new(log),
+            log: Box::new(LogOnDemand::opened(self.clone(), log)),
             cut_bytes,
         })
     }
 
     fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError> {
-        let dir = partition_dir(&self.dir, partition);
-        Ok(cut_record::clear(self.vfs.as_ref(), &dir)?)
+        let dir = partition_dir(&self.0.dir, partition);
+        Ok(cut_record::clear(self.0.vfs.as_ref(), &dir)?)
     }
 
     fn mark_running(&self) -> Result<(), LogError> {
-        shutdown::mark_running(self.vfs.as_ref(), &self.dir)?;
-        self.after_unclean_stop.store(false, Ordering::Release);
+        shutdown::mark_running(self.0.vfs.as_ref(), &self.0.dir)?;
+        self.0.after_unclean_stop.store(false, Ordering::Release);
         Ok(())
     }
 
     fn mark_stopped(&self) -> Result<(), LogError> {
-        self.journal.settle()?;
-        Ok(shutdown::mark_stopped(self.vfs.as_ref(), &self.dir)?)
+        self.0.journal.settle()?;
+        Ok(shutdown::mark_stopped(self.0.vfs.as_ref(), &self.0.dir)?)
     }
 
     fn commit_journal(&self) -> bool {
-        self.journal.commit()
+        self.0.journal.commit()
     }
 
     fn journal_job(&self, early: bool) -> Option<JournalJob> {
-        self.journal.job(early)
+        if early {
+            self.0.open_files.sweep();
+        }
+        self.0.journal.job(early)
     }
 
     fn write_back(&self) {
-        self.journal.write_back();
+        self.0.journal.write_back();
     }
 
     fn room(&self) -> Result<Option<DiskRoom>, LogError> {
-        Ok(self.vfs.room(&self.dir)?)
+        Ok(self.0.vfs.room(&self.0.dir)?)
     }
 
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
@@ -194,13 +193,13 @@ impl LogStore for SegmentLogStore {
     }
 
     fn remembered(&self) -> Result<Option<BTreeSet<PartitionId>>, LogError> {
-        StoredLogs::load(self.vfs.as_ref(), &self.stored_logs_path())
+        StoredLogs::load(self.0.vfs.as_ref(), &self.stored_logs_path())
     }
 
     fn remember_stored(&self) -> Result<(), LogError> {
         let mut list = self.stored_logs();
         *list = Some(StoredLogs::begin(
-            self.vfs.as_ref(),
+            self.0.vfs.as_ref(),
             &self.stored_logs_path(),
             &self.directories()?,
         )?);
@@ -208,8 +207,8 @@ impl LogStore for SegmentLogStore {
     }
 
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-        let path = self.dir.join(CHECKPOINT);
-        let bytes = match self.vfs.read_file(&path, files::MAX_CHECKPOINT_BYTES) {
+        let path = self.0.dir.join(CHECKPOINT);
+        let bytes = match self.0.vfs.read_file(&path, files::MAX_CHECKPOINT_BYTES) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(e) if e.kind() == io::ErrorKind::InvalidData => Vec::new(),
@@ -237,8 +236,8 @@ impl LogStore for SegmentLogStore {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
         let bytes = files::seal(FileKind::Checkpoint, &body);
-        let path = self.dir.join(CHECKPOINT);
-        Ok(self.vfs.write_file_atomically(&path, &bytes)?)
+        let path = self.0.dir.join(CHECKPOINT);
+        Ok(self.0.vfs.write_file_atomically(&path, &bytes)?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a log's syncs have said about lost writes.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::open_files::lacks_descriptor;
@@ -56,6 +56,19 @@ impl SyncGate {
             let _before = self.0.durable_names.fetch_max(names, Ordering::AcqRel);
         }
         Ok(())
+    }
+
+    /// Whether the log alone holds it: no flush is under way, and nothing of the log stands in the journal.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_idle = Arc::strong_count(&self.0) == 1;
+        // With the release by which the last other holder let go.
+        fence(Ordering::Acquire);
+        is_idle
+    }
+
+    /// Whether a name is not durable yet.
+    pub(crate) fn owes_a_name(&self) -> bool {
+        self.0.durable_names.load(Ordering::Acquire) < self.names()
     }
 
     /// Whether the log has lost a write.

@@ -15,6 +15,7 @@ mod checkpoint;
 mod damage;
 mod epochs;
 mod everyday;
+mod eviction;
 mod faults;
 mod journal;
 mod journal_faults;
@@ -25,6 +26,7 @@ mod planted;
 mod power_loss;
 mod read_ahead;
 mod removal;
+mod resting;
 mod rows;
 mod stored_logs;
 
@@ -78,7 +80,7 @@ fn at(base: i64, epoch: i32, records: usize) -> RecordBatch {
 }
 
 /// Appends `count` batches of two records in `epoch`, which is assigned first.
-fn fill(log: &mut SegmentLog, epoch: i32, count: usize) {
+fn fill(log: &mut dyn ReplicaLog, epoch: i32, count: usize) {
     log.assign_epoch(e(epoch), log.log_end()).unwrap();
     for _ in 0..count {
         let timestamp = log.log_end().get().wrapping_mul(10);
@@ -87,7 +89,7 @@ fn fill(log: &mut SegmentLog, epoch: i32, count: usize) {
     }
 }
 
-fn flush(log: &mut SegmentLog) {
+fn flush(log: &mut dyn ReplicaLog) {
     if let Some(ticket) = log.begin_flush() {
         let result = ticket.job.run();
         log.finish_flush(ticket.end, ticket.generation, result)
@@ -110,7 +112,7 @@ fn contents(log: &dyn ReplicaLog, limit: Offset) -> Result<Vec<u8>, LogError> {
     Ok(bytes)
 }
 
-fn everything(log: &SegmentLog) -> Vec<u8> {
+fn everything(log: &dyn ReplicaLog) -> Vec<u8> {
     contents(log, log.log_end()).unwrap()
 }
 

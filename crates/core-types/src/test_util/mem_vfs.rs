@@ -208,6 +208,11 @@ impl MemVfs {
         disk.sync_fuse = None;
     }
 
+    /// How many files are open.
+    pub fn descriptors(&self) -> usize {
+        lock(&self.disk).open_files
+    }
+
     /// Lets opening a file fail with `EMFILE` while `most` are open.
     pub fn limit_descriptors(&self, most: Option<usize>) {
         lock(&self.disk).descriptors = most;
@@ -581,6 +586,14 @@ impl VfsFile for MemFile {
             inode.cold = false;
             Ok(n)
         })
+    }
+
+    /// Of the whole file, as [`MemVfs::drop_caches`].
+    fn evict(&self, _bytes: std::ops::Range<u64>) {
+        let _gone = self.with(&[], |inode| {
+            inode.cold = true;
+            Ok(())
+        });
     }
 
     fn is_at_hand(&self, _offset: u64) -> bool {

@@ -137,7 +137,7 @@ impl PartitionReplica {
                 && to > before
                 && to <= end
             {
-                self.producers.record(header, from, to);
+                self.producers.record(header, from);
             }
         }
         // What was stored before a failure counts too.

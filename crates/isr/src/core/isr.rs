@@ -1,6 +1,7 @@
 //! The in-sync set: who joins, who leaves, and the proposal on its way to the controller (KIP-497).
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionProposal, BrokerId, IsrMember, MonoTime, PartitionState,
@@ -303,8 +304,8 @@ impl PartitionReplica {
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) {
-        if let Some(Ok(record)) = &answer {
-            self.apply(now, record, view, log, out);
+        if let Some(Ok(record)) = answer {
+            self.apply(now, &Arc::new(record), view, log, out);
             return;
         }
         let retry_at = now + self.settings.alter_retry;

@@ -10,6 +10,8 @@ mod produce;
 mod producers;
 mod purgatory;
 mod remote;
+mod sorted_deque;
+mod status;
 mod types;
 
 pub use consumer::{ConsumerRead, ReadIn};
@@ -17,9 +19,10 @@ pub use deletion::DeleteIn;
 pub use isr::AlterResult;
 pub use partition::PartitionReplica;
 pub use purgatory::AckId;
+pub use status::{CompactStatus, PartitionStatus, ReplicaRole, ReplicaStatus};
 pub use types::{
-    Acked, Acks, ClusterView, FetchPosition, FetchReply, Flushed, OffsetSpec, Output,
-    PartitionStatus, ProduceIn, ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus, Settings,
+    Acked, Acks, ClusterView, FetchPosition, FetchReply, Flushed, OffsetSpec, Output, ProduceIn,
+    ReplicaFetch, ReplicaFetched, Settings,
 };
 
 #[cfg(test)]

@@ -12,9 +12,7 @@ use super::isr::PendingIsr;
 use super::producers::ProducerTable;
 use super::purgatory::Purgatory;
 use super::remote::{Remote, Remotes};
-use super::types::{
-    ClusterView, Flushed, Output, PartitionStatus, ReplicaRole, ReplicaStatus, Settings,
-};
+use super::types::{ClusterView, Flushed, Output, Settings};
 use crate::error::ReplicationError;
 
 /// What a leader knows, in one leader epoch.
@@ -86,7 +84,7 @@ pub(crate) enum Role {
 pub struct PartitionReplica {
     pub(crate) me: BrokerId,
     pub(crate) settings: Arc<Settings>,
-    pub(crate) state: PartitionState,
+    pub(crate) state: Arc<PartitionState>,
     pub(crate) role: Role,
     pub(crate) high_watermark: Offset,
     pub(crate) producers: ProducerTable,
@@ -115,7 +113,7 @@ impl PartitionReplica {
         Ok(Self {
             me,
             settings,
-            state: blank_record(partition),
+            state: Arc::new(blank_record(partition)),
             role: Role::Idle,
             high_watermark,
             producers,
@@ -159,7 +157,7 @@ impl PartitionReplica {
             min_isr,
             ..blank_record(self.state.id)
         };
-        self.apply(now, &record, view, log, out);
+        self.apply(now, &Arc::new(record), view, log, out);
         self.standalone = true;
     }
 
@@ -168,7 +166,7 @@ impl PartitionReplica {
     pub fn apply(
         &mut self,
         now: MonoTime,
-        record: &PartitionState,
+        record: &Arc<PartitionState>,
         view: &ClusterView,
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
@@ -185,7 +183,7 @@ impl PartitionReplica {
         let goes_on =
             self.state.leader_epoch.next() == Some(record.leader_epoch) && !was_standalone;
         let lazy = self.state.durability == Durability::Replicated;
-        self.state = record.clone();
+        self.state = Arc::clone(record);
         if matches!(self.role, Role::Offline(_)) {
             return;
         }
@@ -266,6 +264,9 @@ impl PartitionReplica {
             waiting.fail(&error, out);
             return;
         }
+        if planted("isr.new-leader-takes-all-for-in-sync") {
+            Arc::make_mut(&mut self.state).isr = self.state.replicas.clone();
+        }
         let remote = |broker: &BrokerId| {
             let in_sync = self.state.isr.contains(broker);
             (*broker, Remote::new(in_sync.then_some(now)))
@@ -339,7 +340,7 @@ impl PartitionReplica {
     }
 
     /// How soon what was appended should become durable.
-    pub(crate) const fn flush_wish(&self) -> Output {
+    pub(crate) fn flush_wish(&self) -> Output {
         match self.state.durability {
             Durability::Fsync => Output::Flush,
             Durability::Replicated => Output::FlushLater,
@@ -458,7 +459,7 @@ impl PartitionReplica {
     }
 
     /// The committed record in force; its epochs are -1 before the first.
-    pub const fn record(&self) -> &PartitionState {
+    pub fn record(&self) -> &PartitionState {
         &self.state
     }
 
@@ -478,60 +479,12 @@ impl PartitionReplica {
     }
 
     /// When a record counts as stored.
-    pub const fn durability(&self) -> Durability {
+    pub fn durability(&self) -> Durability {
         self.state.durability
-    }
-
-    /// The state as it is published.
-    pub fn status(&self, log: &dyn ReplicaLog) -> PartitionStatus {
-        let mut status = PartitionStatus::blank(self.state.id);
-        self.refresh_status(log, &mut status);
-        status
-    }
-
-    /// As [`PartitionReplica::status`], in the memory of an earlier one: each write changes it several times.
-    pub fn refresh_status(&self, log: &dyn ReplicaLog, status: &mut PartitionStatus) {
-        status.isr.clone_from(&self.state.isr);
-        status.replicas.clone_from(&self.state.replicas);
-        let mut followers = take(&mut status.followers);
-        followers.clear();
-        let (role, offline_reason) = match &self.role {
-            Role::Idle => (ReplicaRole::Idle, None),
-            Role::Follower(_) => (ReplicaRole::Follower, None),
-            Role::Offline(reason) => (ReplicaRole::Offline, Some(reason.clone())),
-            Role::Leader(leader) => {
-                followers.reserve_exact(leader.remotes.iter().count());
-                followers.extend(leader.remotes.iter().map(|(broker, r)| ReplicaStatus {
-                    broker,
-                    log_end: r.progress.map(|p| p.log_end),
-                    durable_end: r.progress.map(|p| p.durable_end),
-                }));
-                (ReplicaRole::Leader, None)
-            }
-        };
-        *status = PartitionStatus {
-            partition: self.state.id,
-            role,
-            leader: self.state.leader,
-            leader_epoch: self.state.leader_epoch,
-            partition_epoch: self.state.partition_epoch,
-            high_watermark: self.high_watermark,
-            log_start: log.log_start(),
-            log_end: log.log_end(),
-            durable_end: log.durable_end(),
-            size_bytes: log.size_bytes(),
-            last_epoch: log.last_epoch(),
-            isr: take(&mut status.isr),
-            under_min_isr: self.has_record() && self.state.is_under_min_isr(),
-            replicas: take(&mut status.replicas),
-            followers,
-            offline_reason,
-            corrupt: self.corrupt,
-        };
     }
 }
 
-fn blank_record(id: PartitionId) -> PartitionState {
+pub(super) fn blank_record(id: PartitionId) -> PartitionState {
     PartitionState {
         id,
         replicas: Vec::new(),

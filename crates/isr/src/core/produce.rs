@@ -88,8 +88,7 @@ impl PartitionReplica {
                     });
                     continue;
                 }
-                self.producers
-                    .record(write.batch.header(), one.base, one.end);
+                self.producers.record(write.batch.header(), one.base);
             }
             let waiting = Waiting {
                 id: write.id,

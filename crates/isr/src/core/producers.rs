@@ -6,7 +6,6 @@
 //!
 //! Who has not written for a day is forgotten: each start of a client takes a new producer id.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use rivven_core_types::{
     BatchHeader, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, ReplicaLog,
 };
 
+use super::sorted_deque::SortedDeque;
 use crate::error::ReplicationError;
 
 /// Batches remembered per producer: as many as a client may have in flight (KIP-98).
@@ -48,19 +48,28 @@ struct Seen {
     first: i32,
     last: i32,
     base: Offset,
-    end: Offset,
+}
+
+impl Seen {
+    /// The offset after its last record: offsets and sequences advance together.
+    fn end(&self) -> Offset {
+        let delta = (self.last.wrapping_sub(self.first) & i32::MAX).unsigned_abs();
+        self.base
+            .checked_add(u64::from(delta) + 1)
+            .unwrap_or(Offset::MAX)
+    }
 }
 
 #[derive(Debug, Clone)]
 struct Producer {
     epoch: ProducerEpoch,
     /// Never empty; newest last.
-    batches: VecDeque<Seen>,
+    batches: Vec<Seen>,
 }
 
 impl Producer {
     fn newest(&self) -> Option<&Seen> {
-        self.batches.back()
+        self.batches.last()
     }
 }
 
@@ -68,9 +77,9 @@ impl Producer {
 #[derive(Debug, Clone)]
 pub(crate) struct ProducerTable {
     max: usize,
-    producers: BTreeMap<ProducerId, Producer>,
+    producers: SortedDeque<ProducerId, Producer>,
     /// End of each producer's newest batch, to find the one that has been silent longest.
-    by_age: BTreeMap<Offset, ProducerId>,
+    by_age: SortedDeque<Offset, ProducerId>,
     /// The greatest id that was forgotten. Ids are given out in ascending blocks: a greater one was not.
     forgot: Option<ProducerId>,
     /// When the silent were looked for last, and where the log ended then.
@@ -87,8 +96,8 @@ impl ProducerTable {
     pub(crate) const fn new(max: usize) -> Self {
         Self {
             max,
-            producers: BTreeMap::new(),
-            by_age: BTreeMap::new(),
+            producers: SortedDeque::new(),
+            by_age: SortedDeque::new(),
             forgot: None,
             looked: None,
         }
@@ -101,8 +110,8 @@ impl ProducerTable {
             .and_then(|(end, table)| Some((end, Self::decode(max, &table)?)));
         let (from, mut table) = kept.unwrap_or_else(|| (log.log_start(), Self::new(max)));
         log.scan(from, &mut |header| {
-            if let (Some(base), Some(end)) = (header.base(), header.end_offset()) {
-                table.record(header, base, end);
+            if let Some(base) = header.base() {
+                table.record(header, base);
             }
             ControlFlow::Continue(())
         })?;
@@ -119,7 +128,7 @@ impl ProducerTable {
                 out.extend_from_slice(&forgot.get().to_be_bytes());
             }
         }
-        for (id, producer) in &self.producers {
+        for (id, producer) in self.producers.iter() {
             out.extend_from_slice(&id.get().to_be_bytes());
             out.extend_from_slice(&producer.epoch.get().to_be_bytes());
             out.push(u8::try_from(producer.batches.len()).unwrap_or(u8::MAX));
@@ -127,7 +136,7 @@ impl ProducerTable {
                 out.extend_from_slice(&seen.first.to_be_bytes());
                 out.extend_from_slice(&seen.last.to_be_bytes());
                 out.extend_from_slice(&seen.base.get().to_be_bytes());
-                out.extend_from_slice(&seen.end.get().to_be_bytes());
+                out.extend_from_slice(&seen.end().get().to_be_bytes());
             }
         }
         out
@@ -143,21 +152,29 @@ impl ProducerTable {
             FORGOT_UP_TO => Some(ProducerId::new(i64::from_be_bytes(take(&mut bytes)?))),
             _ => return None,
         };
+        let mut by_age = Vec::new();
         while !bytes.is_empty() {
             let id = ProducerId::new(i64::from_be_bytes(take(&mut bytes)?));
             let epoch = ProducerEpoch::new(i16::from_be_bytes(take(&mut bytes)?));
             let [count] = take(&mut bytes)?;
-            let mut batches = VecDeque::with_capacity(usize::from(count));
+            let mut batches = Vec::with_capacity(usize::from(count));
             for _ in 0..count {
-                batches.push_back(Seen {
+                batches.push(Seen {
                     first: i32::from_be_bytes(take(&mut bytes)?),
                     last: i32::from_be_bytes(take(&mut bytes)?),
                     base: Offset::new(i64::from_be_bytes(take(&mut bytes)?)).ok()?,
-                    end: Offset::new(i64::from_be_bytes(take(&mut bytes)?)).ok()?,
                 });
+                if i64::from_be_bytes(take(&mut bytes)?) != batches.last()?.end().get() {
+                    return None;
+                }
             }
-            let _previous = table.by_age.insert(batches.back()?.end, id);
-            let _previous = table.producers.insert(id, Producer { epoch, batches });
+            by_age.push((batches.last()?.end(), id));
+            table.producers.insert(id, Producer { epoch, batches });
+        }
+        // In this order nothing has to be moved.
+        by_age.sort_unstable();
+        for (end, id) in by_age {
+            table.by_age.insert(end, id);
         }
         table.keep_within_bound();
         Some(table)
@@ -221,7 +238,7 @@ impl ProducerTable {
         if let Some(seen) = seen {
             return Ok(SequenceCheck::Duplicate {
                 base: seen.base,
-                end: seen.end,
+                end: seen.end(),
             });
         }
         fresh_if(
@@ -231,32 +248,30 @@ impl ProducerTable {
         )
     }
 
-    /// Takes note of a batch that is in the log at `base..end`.
-    pub(crate) fn record(&mut self, header: &BatchHeader, base: Offset, end: Offset) {
+    /// Takes note of a batch that is in the log from `base` on.
+    pub(crate) fn record(&mut self, header: &BatchHeader, base: Offset) {
         let Some((id, epoch, first)) = header.producer() else {
             return;
         };
-        let producer = self.producers.entry(id).or_insert_with(|| Producer {
+        let producer = self.producers.get_or_insert_with(id, || Producer {
             epoch,
-            batches: VecDeque::with_capacity(1),
+            batches: Vec::new(),
         });
         if let Some(newest) = producer.newest() {
-            let _previous = self.by_age.remove(&newest.end);
+            let _previous = self.by_age.remove(&newest.end());
         }
         if producer.epoch != epoch {
             producer.epoch = epoch;
             producer.batches.clear();
         }
         if producer.batches.len() == BATCHES_PER_PRODUCER {
-            let _oldest = producer.batches.pop_front();
+            let _oldest = producer.batches.remove(0);
         }
-        producer.batches.push_back(Seen {
-            first,
-            last: advance(first, header.last_offset_delta),
-            base,
-            end,
-        });
-        let _previous = self.by_age.insert(end, id);
+        producer.batches.reserve_exact(1);
+        let last = advance(first, header.last_offset_delta);
+        let seen = Seen { first, last, base };
+        producer.batches.push(seen);
+        self.by_age.insert(seen.end(), id);
         self.keep_within_bound();
     }
 
@@ -273,11 +288,7 @@ impl ProducerTable {
         if now.since(since) < SILENCE {
             return;
         }
-        while self
-            .by_age
-            .first_key_value()
-            .is_some_and(|(at, _)| *at <= end)
-        {
+        while self.by_age.iter().next().is_some_and(|(at, _)| *at <= end) {
             self.forget_oldest();
         }
         self.looked = Some((now, log_end));
@@ -316,8 +327,7 @@ mod tests {
     }
 
     fn write(table: &mut ProducerTable, b: &RecordBatch, base: i64) {
-        let end = base + i64::try_from(b.record_count()).unwrap();
-        table.record(b.header(), at(base), at(end));
+        table.record(b.header(), at(base));
     }
 
     #[test]

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    AlterPartitionProposal, BrokerId, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionEpoch,
-    PartitionId, RecordBatch,
+    AlterPartitionProposal, BrokerId, LeaderEpoch, MonoTime, NodeEpoch, Offset, RecordBatch,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,104 +34,6 @@ pub enum OffsetSpec {
     Timestamp(i64),
     /// The record with the greatest timestamp (KIP-734).
     MaxTimestamp,
-}
-
-/// What this node does for a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplicaRole {
-    /// Leads it.
-    Leader,
-    /// Follows a leader.
-    Follower,
-    /// Holds a log, but there is no leader, or this replica may not lead the epoch it was given.
-    Idle,
-    /// The log has failed; everything is refused.
-    Offline,
-}
-
-/// A follower as its leader sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReplicaStatus {
-    /// The broker.
-    pub broker: BrokerId,
-    /// The end of its log, if it has fetched in this leader epoch.
-    pub log_end: Option<Offset>,
-    /// The end of what it has on stable storage.
-    pub durable_end: Option<Offset>,
-}
-
-/// A snapshot of a partition's state, published by its owner.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionStatus {
-    /// The partition.
-    pub partition: PartitionId,
-    /// What this node does for it.
-    pub role: ReplicaRole,
-    /// The leader, if there is one.
-    pub leader: Option<BrokerId>,
-    /// The leader epoch.
-    pub leader_epoch: LeaderEpoch,
-    /// The version of the partition's record.
-    pub partition_epoch: PartitionEpoch,
-    /// The high watermark.
-    pub high_watermark: Offset,
-    /// The log's first offset.
-    pub log_start: Offset,
-    /// The log end offset.
-    pub log_end: Offset,
-    /// The end of what is on stable storage here.
-    pub durable_end: Offset,
-    /// Bytes of the batches that the log holds here.
-    pub size_bytes: u64,
-    /// The last entry of the log's epoch table.
-    pub last_epoch: Option<LeaderEpoch>,
-    /// The committed in-sync set.
-    pub isr: Vec<BrokerId>,
-    /// Whether the committed in-sync set is under `min.insync.replicas`.
-    pub under_min_isr: bool,
-    /// The assigned replicas.
-    pub replicas: Vec<BrokerId>,
-    /// The followers, if this node leads.
-    pub followers: Vec<ReplicaStatus>,
-    /// Why the log is offline.
-    pub offline_reason: Option<String>,
-    /// The log is offline because stored bytes are wrong, not because the disk failed: once another
-    /// replica leads and nobody counts on this one, it is made anew from there.
-    pub corrupt: bool,
-}
-
-impl PartitionStatus {
-    /// The status of a log that could not be opened.
-    pub fn failed(partition: PartitionId, reason: &str, corrupt: bool) -> Self {
-        Self {
-            role: ReplicaRole::Offline,
-            offline_reason: Some(reason.to_owned()),
-            corrupt,
-            ..Self::blank(partition)
-        }
-    }
-
-    pub(super) const fn blank(partition: PartitionId) -> Self {
-        Self {
-            partition,
-            role: ReplicaRole::Idle,
-            leader: None,
-            leader_epoch: LeaderEpoch::new(-1),
-            partition_epoch: PartitionEpoch::new(-1),
-            high_watermark: Offset::ZERO,
-            log_start: Offset::ZERO,
-            log_end: Offset::ZERO,
-            durable_end: Offset::ZERO,
-            size_bytes: 0,
-            last_epoch: None,
-            isr: Vec::new(),
-            under_min_isr: false,
-            replicas: Vec::new(),
-            followers: Vec::new(),
-            offline_reason: None,
-            corrupt: false,
-        }
-    }
 }
 
 /// Bounds and times of the core.

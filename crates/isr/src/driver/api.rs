@@ -82,7 +82,7 @@ pub struct MetadataUpdate {
     pub ineligible: BTreeSet<BrokerId>,
     /// The partitions whose records changed. A record without this broker among its replicas removes
     /// the local replica and its log.
-    pub changed: Vec<PartitionState>,
+    pub changed: Vec<Arc<PartitionState>>,
     /// How the records of the topics of `changed` are kept; the defaults for a topic that is missing.
     pub log_configs: BTreeMap<TopicId, LogConfig>,
     /// The partitions that are deleted: their logs are removed.

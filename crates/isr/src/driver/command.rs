@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, EpochEnd, LeaderEpoch, LogConfig, MonoTime, NodeEpoch,
     Offset, PartitionId, PartitionState, RecordBatch, ScrubOutcome, ScrubTicket, TimestampedOffset,
@@ -57,7 +58,7 @@ pub(super) struct ReplicaRead {
     pub(super) partition_max_bytes: usize,
     /// Told when one of the logs grows; `None` for a fetch outside of any session.
     pub(super) session: Option<Arc<Session>>,
-    pub(super) reply: oneshot::Sender<Vec<(FetchEntry, ReplicaAnswer)>>,
+    pub(super) reply: oneshot::Sender<Vec<ReplicaAnswer>>,
 }
 
 /// Where a follower stands with a partition, and the number of the fetch that said so.
@@ -67,7 +68,21 @@ pub(super) struct Stand {
     pub(super) session_epoch: u64,
 }
 
-pub(super) type ReplicaAnswer = Result<ReplicaFetched, ReplicationError>;
+/// What a shard says to one entry of a follower's fetch.
+#[derive(Debug)]
+pub(super) struct ReplicaAnswer {
+    pub(super) entry: FetchEntry,
+    /// Without its bytes.
+    pub(super) result: Result<ReplicaFetched, ReplicationError>,
+    /// Whole batches, in pieces of which none is empty.
+    pub(super) records: Vec<Bytes>,
+}
+
+impl ReplicaAnswer {
+    pub(super) fn record_bytes(&self) -> usize {
+        self.records.iter().map(Bytes::len).sum()
+    }
+}
 
 /// A consumer's fetch, as far as one shard has to answer it.
 #[derive(Debug)]
@@ -115,7 +130,7 @@ pub(super) enum Wanted {
 #[derive(Debug)]
 pub(super) struct ShardUpdate {
     pub(super) view: Arc<ClusterView>,
-    pub(super) changed: Vec<PartitionState>,
+    pub(super) changed: Vec<Arc<PartitionState>>,
     pub(super) log_configs: Arc<BTreeMap<TopicId, LogConfig>>,
     pub(super) removed: Vec<PartitionId>,
 }
@@ -190,7 +205,6 @@ pub(super) enum Command {
         leader: BrokerId,
         /// What the fetch had said if it was outside of any session, and the answer.
         replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
-        reply: oneshot::Sender<()>,
     },
     AlterAnswered(Vec<(AlterPartitionProposal, Option<AlterResult>)>),
     Flushed(Vec<FlushDone>),

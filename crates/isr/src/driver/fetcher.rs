@@ -53,7 +53,7 @@ pub(super) struct BrokerTable {
 }
 
 /// What a fetcher works with.
-pub(super) struct Fetcher {
+pub(super) struct FollowerFetcher {
     pub(super) leader: BrokerId,
     pub(super) config: ReplicationConfig,
     pub(super) shards: Vec<mpsc::Sender<Command>>,
@@ -95,7 +95,7 @@ enum RoundEnd {
     Stopped,
 }
 
-impl Fetcher {
+impl FollowerFetcher {
     /// Runs until its task is aborted or the shards are gone.
     pub(super) async fn run(self) {
         let mut failures = 0u64;
@@ -305,8 +305,8 @@ impl Fetcher {
         })
     }
 
-    /// Hands an answer to the shards and waits until they have stored it. `report` is what the fetch
-    /// said if it was outside of the session.
+    /// Hands an answer to the shards. They store it before they say where the next fetch begins, since that
+    /// is asked through the same queues. `report` is what the fetch said if it was outside of the session.
     async fn take(
         &self,
         report: Option<&[FetchEntry]>,
@@ -358,13 +358,11 @@ impl Fetcher {
             if replies.is_empty() {
                 continue;
             }
-            let (reply, stored) = oneshot::channel();
             let command = Command::Fetched {
                 leader: self.leader,
                 replies,
-                reply,
             };
-            if shard.send(command).await.is_err() || stored.await.is_err() {
+            if shard.send(command).await.is_err() {
                 return RoundEnd::Stopped;
             }
         }

@@ -2,21 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use rivven_core_types::BrokerId;
+use rivven_core_types::{BrokerId, PartitionMap};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::api::ReplicationPorts;
 use super::command::Command;
-use super::fetcher::{BrokerTable, Fetcher, SignalTable, Signals};
+use super::fetcher::{BrokerTable, FollowerFetcher, SignalTable, Signals};
 use super::flusher::FlushWork;
 use super::room::Room;
 use super::session::Sessions;
 use super::shard::{Mailbox, StatusTable};
 use crate::config::ReplicationConfig;
+use crate::core::CompactStatus;
 
 /// How often shards look at their deadlines.
 const TICK: Duration = Duration::from_millis(10);
@@ -64,13 +65,18 @@ impl Drop for Inner {
 }
 
 impl Inner {
+    /// What the shards have published.
+    pub(super) fn statuses(&self) -> RwLockReadGuard<'_, PartitionMap<CompactStatus>> {
+        self.statuses.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The checkpoint that is to be saved; `None` while it would replace a better one.
     pub(super) fn checkpoint(&self, done: Option<oneshot::Sender<()>>) -> Option<FlushWork> {
         if !self.applied.load(Ordering::Acquire) {
             return None;
         }
-        let table = self.statuses.read().unwrap_or_else(PoisonError::into_inner);
-        let known = table.values().map(|s| (s.partition, s.high_watermark));
+        let table = self.statuses();
+        let known = table.iter().map(|(id, s)| (id, s.high_watermark()));
         Some(FlushWork::Checkpoint {
             high_watermarks: known.collect(),
             done,
@@ -124,7 +130,7 @@ impl Inner {
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(leader, Arc::clone(&signals));
-        let fetcher = Fetcher {
+        let fetcher = FollowerFetcher {
             leader,
             config: self.config.clone(),
             shards: self.shards.clone(),

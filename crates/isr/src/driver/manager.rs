@@ -25,7 +25,7 @@ use super::shard::{Mailbox, Shard, ShardParts, StatusTable, rounds, signal};
 use super::throttle::Throttles;
 use super::{alter, flusher, scrubber, serve};
 use crate::config::ReplicationConfig;
-use crate::core::{ClusterView, OffsetSpec, PartitionStatus, ReplicaRole};
+use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
 
@@ -492,33 +492,23 @@ impl ReplicationManager {
 
     /// The latest published state of a partition.
     pub fn status(&self, partition: PartitionId) -> Option<PartitionStatus> {
-        let table = self
-            .inner
-            .statuses
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        table.get(&partition).map(|status| (**status).clone())
+        let table = self.inner.statuses();
+        table.get(&partition).map(CompactStatus::expand)
     }
 
     /// The latest published states of all partitions, by id.
     pub fn statuses(&self) -> Vec<PartitionStatus> {
-        let table = self
-            .inner
-            .statuses
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        table.values().map(|status| (**status).clone()).collect()
+        let table = self.inner.statuses();
+        table.values().map(CompactStatus::expand).collect()
     }
 
     /// The partitions that this node leads, with the bytes of their logs, as published last.
     pub fn led_sizes(&self) -> Vec<(PartitionId, u64)> {
-        let table = self
-            .inner
-            .statuses
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        let led = table.values().filter(|s| s.role == ReplicaRole::Leader);
-        led.map(|s| (s.partition, s.size_bytes)).collect()
+        let table = self.inner.statuses();
+        let led = table
+            .iter()
+            .filter_map(|(id, s)| Some((id, s.led_bytes()?)));
+        led.collect()
     }
 
     /// Whether the disk has room for records. If not, leaders refuse them with [`ReplicationError::DiskFull`].
@@ -529,13 +519,9 @@ impl ReplicationManager {
     /// The partition logs that have failed, and whether damaged bytes are the reason (and not the
     /// disk).
     pub fn failed_logs(&self) -> Vec<(PartitionId, bool)> {
-        let table = self
-            .inner
-            .statuses
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        let failed = table.values().filter(|s| s.role == ReplicaRole::Offline);
-        failed.map(|s| (s.partition, s.corrupt)).collect()
+        let table = self.inner.statuses();
+        let failed = table.iter().filter_map(|(id, s)| Some((id, s.failure()?)));
+        failed.collect()
     }
 
     /// Answers all waiting calls with [`ReplicationError::Shutdown`], makes every log durable, saves

@@ -152,7 +152,7 @@ async fn read_replicas(
     header: &FetchHeader,
     stands: Vec<Stand>,
     max_bytes: usize,
-) -> Result<Vec<(FetchEntry, ReplicaAnswer)>, RpcError> {
+) -> Result<Vec<ReplicaAnswer>, RpcError> {
     let per_partition = bytes_limit(header.partition_max_bytes, inner.config.fetch_max_bytes);
     let who = (session.broker, header.node_epoch);
     let limits = [max_bytes, per_partition.min(max_bytes)];
@@ -166,7 +166,7 @@ async fn read_by_shard(
     session: Option<&Arc<Session>>,
     stands: Vec<Stand>,
     [max_bytes, partition_max_bytes]: [usize; 2],
-) -> Result<Vec<(FetchEntry, ReplicaAnswer)>, RpcError> {
+) -> Result<Vec<ReplicaAnswer>, RpcError> {
     let mut left = max_bytes;
     let mut answers = Vec::with_capacity(stands.len());
     let groups = group(stands.into_iter().enumerate(), inner.shards.len(), |s| {
@@ -186,9 +186,7 @@ async fn read_by_shard(
         let shard = inner.shards.get(shard).ok_or(RpcError::Shutdown)?;
         shard.send(command).await.map_err(|_| RpcError::Shutdown)?;
         for answer in answer.await.map_err(|_| RpcError::Shutdown)? {
-            if let Ok(ReplicaFetched::Data { bytes, .. }) = &answer.1 {
-                left = left.saturating_sub(bytes.len());
-            }
+            left = left.saturating_sub(answer.record_bytes());
             answers.push(answer);
         }
     }
@@ -219,27 +217,28 @@ enum NewsOf<'a> {
 
 /// The answers that tell the follower something: records, a moved log start, or that something is
 /// wrong; and the partitions of which only the high watermark has moved, if that is to wait.
-fn news(answers: Vec<(FetchEntry, ReplicaAnswer)>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>) {
+fn news(answers: Vec<ReplicaAnswer>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>) {
     let mut told = Told::default();
     let mut quiet = Vec::new();
-    for (entry, answer) in answers {
+    for answer in answers {
+        let (entry, length) = (answer.entry, answer.record_bytes());
         let partition = entry.partition;
         let asked = match of {
             NewsOf::Session(session) => session.take_asked(partition),
             NewsOf::HighWatermark => false,
         };
-        let answer = match answer {
+        let answer = match answer.result {
             Ok(ReplicaFetched::Data {
                 high_watermark,
                 log_start,
-                bytes,
+                bytes: _,
             }) => {
                 // What the follower makes of it: bounded by its own log.
                 let position = &entry.position;
                 let theirs = high_watermark
                     .min(position.fetch_offset)
                     .max(position.log_start);
-                if bytes.is_empty() && log_start <= position.log_start && !asked {
+                if length == 0 && log_start <= position.log_start && !asked {
                     if theirs == entry.high_watermark {
                         continue;
                     }
@@ -248,8 +247,8 @@ fn news(answers: Vec<(FetchEntry, ReplicaAnswer)>, of: &NewsOf<'_>) -> (Told, Ve
                         continue;
                     }
                 }
-                let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-                told.records.push(bytes);
+                let length = u32::try_from(length).unwrap_or(u32::MAX);
+                told.records.extend(answer.records);
                 Answer::Data {
                     high_watermark,
                     log_start,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId};
+use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap};
 use tokio::sync::Notify;
 
 use super::command::Stand;
@@ -62,7 +62,7 @@ impl Ready {
 /// What the follower has told.
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    slots: BTreeMap<PartitionId, Slot>,
+    slots: PartitionMap<Slot>,
     /// The last fetch that was answered, and what with.
     last_answered: u64,
     unheard: Vec<PartitionId>,
@@ -413,6 +413,7 @@ pub(super) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
             .upgrade()
             .is_some_and(|other| other.broker != session.broker)
     });
+    watchers.reserve_exact(1);
     watchers.push(this);
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, Clock, LogStore, MonoTime, NodeEpoch, Offset, PartitionId,
-    ReplicaLog, SharedIoExecutor,
+    PartitionMap, ReplicaLog, SharedIoExecutor,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -20,12 +20,13 @@ use super::session::{Session, tell};
 use super::throttle::Throttles;
 use crate::config::ReplicationConfig;
 use crate::core::{
-    AckId, ClusterView, FetchPosition, Flushed, Output, PartitionReplica, PartitionStatus, Settings,
+    AckId, ClusterView, CompactStatus, FetchPosition, Flushed, Output, PartitionReplica, Settings,
 };
 use crate::error::ReplicationError;
 use follower_readers::FollowerReaders;
 use put_off::PutOff;
 use read_ahead::ReadAhead;
+use tails::Tails;
 use write::QueuedWrite;
 
 mod apply;
@@ -37,13 +38,14 @@ mod quota;
 mod read_ahead;
 pub(super) mod rounds;
 mod serve;
+mod tails;
 mod write;
 
 /// A log that took less since its last checkpoint is read faster than the checkpoint is written.
 const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
 
 /// The published states, by partition.
-pub(super) type StatusTable = Arc<RwLock<BTreeMap<PartitionId, Box<PartitionStatus>>>>;
+pub(super) type StatusTable = Arc<RwLock<PartitionMap<CompactStatus>>>;
 
 /// What a shard shares with the manager.
 #[derive(Debug, Default)]
@@ -93,15 +95,14 @@ struct Entry {
     session_told: Option<FetchPosition>,
     /// The followers' sessions that wait for news of this log.
     watchers: Vec<Weak<Session>>,
-    consumers: Vec<Weak<Notify>>,
-    readers: FollowerReaders,
 }
 
 /// The partitions that may stand elsewhere than their leader knows.
 #[derive(Debug, Default)]
 struct Moved {
-    for_session: BTreeSet<PartitionId>,
-    for_report: BTreeSet<PartitionId>,
+    for_session: PartitionMap<()>,
+    /// Where nothing is synced there are no reports, and all are here.
+    for_report: PartitionMap<()>,
     /// Those that the follower's quota holds back; the session hears of them once it grants something.
     held: BTreeSet<PartitionId>,
 }
@@ -117,8 +118,7 @@ struct OpenFailure {
 pub(super) struct Shard {
     parts: ShardParts,
     settings: Arc<Settings>,
-    /// In boxes, since a map keeps room for about as many entries again.
-    partitions: BTreeMap<PartitionId, Box<Entry>>,
+    partitions: PartitionMap<Box<Entry>>,
     /// Logs that could not be opened, and why.
     failed: BTreeMap<PartitionId, OpenFailure>,
     /// Open logs in which damage was found, and in which life of the broker.
@@ -155,6 +155,10 @@ pub(super) struct Shard {
     /// Reads for followers that catch up, which wait for the quota.
     put_off: PutOff,
     read_ahead: ReadAhead,
+    tails: Tails,
+    /// The consumers' fetches that wait for a high watermark.
+    consumers: BTreeMap<PartitionId, Vec<Weak<Notify>>>,
+    readers: FollowerReaders,
 }
 
 impl Shard {
@@ -172,7 +176,7 @@ impl Shard {
         Self {
             settings: Arc::new(settings),
             parts,
-            partitions: BTreeMap::new(),
+            partitions: PartitionMap::default(),
             failed: BTreeMap::new(),
             damaged: BTreeMap::new(),
             healed: 0,
@@ -196,6 +200,9 @@ impl Shard {
             hints: None,
             put_off: PutOff::default(),
             read_ahead: ReadAhead::default(),
+            tails: Tails::default(),
+            consumers: BTreeMap::new(),
+            readers: FollowerReaders::default(),
         }
     }
 
@@ -256,14 +263,7 @@ impl Shard {
                 let positions = self.positions(leader, &wanted, limit);
                 let _gone = reply.send(positions);
             }
-            Command::Fetched {
-                leader,
-                replies,
-                reply,
-            } => {
-                self.fetched(leader, replies);
-                let _gone = reply.send(());
-            }
+            Command::Fetched { leader, replies } => self.fetched(leader, replies),
             Command::AlterAnswered(answers) => {
                 for (proposal, answer) in answers {
                     let partition = proposal.partition;
@@ -320,7 +320,6 @@ impl Shard {
         );
         self.carry_out(partition, now, &mut outputs);
         self.outputs = outputs;
-        let _new = self.touched.insert(partition);
         Ok(result)
     }
 
@@ -328,6 +327,7 @@ impl Shard {
         let Some(entry) = self.partitions.get_mut(&partition) else {
             return;
         };
+        let _new = self.touched.insert(partition);
         for output in outputs.drain(..) {
             match output {
                 Output::Ack { id, result } => {
@@ -353,10 +353,11 @@ impl Shard {
                 }
                 Output::Appended => tell(&mut entry.watchers, |s| s.push(partition)),
                 Output::HighWatermark => {
-                    wake(&mut entry.consumers);
-                    let readers = &entry.readers;
+                    self.tails
+                        .drop_below(partition, entry.core.high_watermark());
+                    wake(self.consumers.remove(&partition));
                     tell(&mut entry.watchers, |s| {
-                        if readers.are_at(s.broker, now) {
+                        if self.readers.are_at(partition, s.broker, now) {
                             s.push(partition);
                         } else {
                             s.push_quiet(partition);
@@ -365,8 +366,9 @@ impl Shard {
                 }
                 Output::Restate => tell(&mut entry.watchers, |s| s.ask(partition)),
                 Output::RoleChanged => {
+                    self.tails.drop_below(partition, Offset::MAX);
                     tell(&mut entry.watchers, |s| s.push(partition));
-                    wake(&mut entry.consumers);
+                    wake(self.consumers.remove(&partition));
                 }
                 Output::Progress => {
                     if let Some(leader) = entry.core.follows() {
@@ -386,8 +388,8 @@ impl Shard {
         }
         if let Some(leader) = entry.core.follows() {
             let moved = self.moved.entry(leader).or_default();
-            let _new = moved.for_session.insert(partition);
-            let _new = moved.for_report.insert(partition);
+            moved.for_session.insert(partition, ());
+            moved.for_report.insert(partition, ());
         }
         if entry.core.is_corrupt() {
             self.note_damage(partition);
@@ -420,17 +422,12 @@ impl Shard {
 
     fn tick(&mut self) {
         let now = self.now();
-        let sweep = now >= self.next_sweep;
-        let due: Vec<PartitionId> = if sweep {
+        if now >= self.next_sweep {
             self.next_sweep = now + self.settings.lag_max_time / 4;
-            // Time alone changes nothing for a follower.
-            let all = self.partitions.iter();
-            let leading = all.filter(|(_, entry)| entry.core.follows().is_none());
-            leading.map(|(partition, _)| *partition).collect()
-        } else {
-            let due = self.hot.iter().filter(|(_, deadline)| now >= **deadline);
-            due.map(|(partition, _)| *partition).collect()
-        };
+            self.sweep(now);
+        }
+        let due = self.hot.iter().filter(|(_, deadline)| now >= **deadline);
+        let due: Vec<PartitionId> = due.map(|(partition, _)| *partition).collect();
         for partition in due {
             // It comes back with its next deadline.
             let _known = self.hot.remove(&partition);
@@ -438,23 +435,34 @@ impl Shard {
                 core.tick(now, view, log, out);
             });
         }
-        if sweep {
-            self.sweep();
-        }
         self.put_off.resume(&self.parts.throttles.leader, now);
+        self.tails.expire(now);
         self.flush_lazily(now);
         self.retain_some(now);
     }
 
-    /// Drops waiters that are gone, and reports lag.
-    fn sweep(&mut self) {
+    /// Has every leader look for followers that lag, and drops waiters that are gone.
+    fn sweep(&mut self, now: MonoTime) {
         self.read_ahead.sweep();
+        self.readers.sweep(now);
+        self.consumers.retain(|_, waiters| {
+            waiters.retain(|w| w.strong_count() > 0);
+            !waiters.is_empty()
+        });
         let max = self.parts.config.replica_lag_max_messages;
         let mut lagging = 0usize;
-        for entry in self.partitions.values_mut() {
+        let mut stirred = Vec::new();
+        for (partition, entry) in self.partitions.iter_mut() {
+            let mut outputs = Vec::new();
+            entry.core.tick(now, &self.view, &*entry.log, &mut outputs);
+            if !outputs.is_empty() {
+                stirred.push((partition, outputs));
+            }
             entry.watchers.retain(|w| w.strong_count() > 0);
-            entry.consumers.retain(|w| w.strong_count() > 0);
             lagging += entry.core.lagging_followers(max, &*entry.log).len();
+        }
+        for (partition, mut outputs) in stirred {
+            self.carry_out(partition, now, &mut outputs);
         }
         let shard = self.parts.index.to_string();
         let lagging = u32::try_from(lagging).unwrap_or(u32::MAX);
@@ -505,20 +513,15 @@ impl Shard {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         for partition in std::mem::take(&mut self.touched) {
-            let entry = self.partitions.get(&partition);
-            if let (Some(entry), Some(status)) = (entry, table.get_mut(&partition)) {
-                entry.core.refresh_status(&*entry.log, status);
-                continue;
-            }
-            let status = match entry {
-                Some(entry) => Some(entry.core.status(&*entry.log)),
+            let status = match self.partitions.get(&partition) {
+                Some(entry) => Some(entry.core.compact_status(&*entry.log)),
                 None => self
                     .failed
                     .get(&partition)
-                    .map(|f| PartitionStatus::failed(partition, &f.reason, f.corrupt)),
+                    .map(|f| CompactStatus::failed(partition, &f.reason, f.corrupt)),
             };
             let _previous = match status {
-                Some(status) => table.insert(partition, Box::new(status)),
+                Some(status) => table.insert(partition, status),
                 None => table.remove(&partition),
             };
         }
@@ -526,7 +529,7 @@ impl Shard {
 
     /// Answers everyone, and makes every log durable.
     fn shut_down(&mut self) {
-        let all: Vec<PartitionId> = self.partitions.keys().copied().collect();
+        let all: Vec<PartitionId> = self.partitions.keys().collect();
         for partition in all {
             let _known = self.drive(partition, |core, log, view, now, out| {
                 core.fail_waiting(&ReplicationError::Shutdown, out);
@@ -548,8 +551,8 @@ impl Shard {
     }
 }
 
-fn wake(waiters: &mut Vec<Weak<Notify>>) {
-    for waiter in waiters.drain(..) {
+fn wake(waiters: Option<Vec<Weak<Notify>>>) {
+    for waiter in waiters.into_iter().flatten() {
         if let Some(waiter) = waiter.upgrade() {
             waiter.notify_one();
         }

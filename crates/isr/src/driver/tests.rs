@@ -2,6 +2,7 @@
 
 mod cluster;
 mod damage;
+mod failures;
 mod follower_reads;
 mod read_ahead;
 mod room;

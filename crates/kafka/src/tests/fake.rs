@@ -78,7 +78,7 @@ pub(crate) fn topic(name: &str, id: [u8; 16], leader: Option<i32>) -> Arc<TopicI
     Arc::new(TopicInfo {
         name: TopicName::new(name).unwrap(),
         id: TopicId::from_bytes(id),
-        partitions: vec![partition.clone(), partition],
+        partitions: vec![Arc::new(partition.clone()), Arc::new(partition)],
         settings: crate::TopicSettings::default(),
     })
 }

@@ -7,7 +7,7 @@ use super::*;
 use crate::inspect;
 
 /// Flushes through the journal, if that takes the log; says whether it did.
-fn flush_through(store: &SegmentLogStore, log: &mut SegmentLog) -> bool {
+pub(super) fn flush_through(store: &SegmentLogStore, log: &mut dyn ReplicaLog) -> bool {
     let mut ticket = log.begin_flush().unwrap();
     let is_durable = ticket.job.join_journal() && store.commit_journal();
     let result = if is_durable { Ok(()) } else { ticket.job.run() };

@@ -291,3 +291,20 @@ fn looking_at_a_log_tells_damage_from_a_torn_tail_and_changes_nothing() {
     let [damaged] = look(true).try_into().unwrap();
     assert!(damaged.problem.unwrap().contains("CRC"));
 }
+
+#[test]
+fn verification_finds_a_flipped_bit_that_no_checksum_covers() {
+    // Base offset, length, leader epoch and magic byte.
+    for byte in 0..17 {
+        let vfs = MemVfs::new();
+        let (mut log, _) = open(&vfs);
+        fill(&mut log, 0, 12);
+        flush(&mut log);
+        vfs.flip_bit(&segment_files(&vfs)[1], byte, 0).unwrap();
+        let found = scrub_all(&mut log);
+        assert!(
+            matches!(found, Err(LogError::Corrupt { .. })),
+            "{byte}: {found:?}"
+        );
+    }
+}

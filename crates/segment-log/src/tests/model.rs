@@ -1,4 +1,4 @@
-use rivven_core_types::{EpochEnd, Rng};
+use rivven_core_types::{EpochEnd, LogStore, Rng};
 
 use super::*;
 
@@ -121,11 +121,9 @@ fn between(rng: &mut Rng, low: i64, high: i64) -> i64 {
     low + i64::try_from(rng.below(width)).unwrap()
 }
 
-fn compare(log: &SegmentLog, model: &Model, rng: &mut Rng) {
+fn compare(log: &dyn ReplicaLog, model: &Model, rng: &mut Rng) {
     assert_eq!(log.log_start().get(), model.start);
     assert_eq!(log.log_end().get(), model.end);
-    let stored: u64 = log.segments.iter().map(|s| s.length).sum();
-    assert_eq!(log.size_bytes(), stored);
     assert!(log.log_start() <= log.durable_end() && log.durable_end() <= log.log_end());
     let last = model.epochs.last().map(|(epoch, _)| e(*epoch));
     assert_eq!(log.last_epoch(), last);
@@ -151,7 +149,7 @@ fn compare(log: &SegmentLog, model: &Model, rng: &mut Rng) {
     assert!(slice.next.get() <= next);
 }
 
-fn step(log: &mut SegmentLog, model: &mut Model, rng: &mut Rng) {
+fn step(log: &mut dyn ReplicaLog, model: &mut Model, rng: &mut Rng) {
     let last = model.epochs.last().map_or(-1, |(epoch, _)| *epoch);
     match rng.below(100) {
         0..60 if last >= 0 => {
@@ -212,6 +210,11 @@ fn step(log: &mut SegmentLog, model: &mut Model, rng: &mut Rng) {
             let committed = between(rng, model.start, model.end);
             log.checkpoint(o(committed), &model.last_below(model.end));
         }
+        86..90 => {
+            if let Some(piece) = log.begin_scrub(200) {
+                log.finish_scrub(piece.generation, (piece.job)()).unwrap();
+            }
+        }
         _ => flush(log),
     }
 }
@@ -227,6 +230,8 @@ fn the_log_does_what_a_simple_model_does() {
         for _ in 0..400 {
             step(&mut log, &mut model, rng);
             compare(&log, &model, rng);
+            let stored: u64 = log.segments.iter().map(|s| s.length).sum();
+            assert_eq!(log.size_bytes(), stored);
             if rng.below(50) == 0 {
                 vfs = vfs.restart_process();
                 let (again, cut) = open(&vfs);
@@ -239,4 +244,53 @@ fn the_log_does_what_a_simple_model_does() {
         }
     }
     assert!(reopened > 200);
+}
+
+#[test]
+fn so_does_a_log_that_rests_whenever_it_may_and_it_loses_nothing_with_the_power() {
+    let config = SegmentLogConfig {
+        segment_bytes: 1_500,
+        ..config()
+    };
+    let open = |vfs: &MemVfs| {
+        let store = SegmentLogStore::open(DIR, Arc::new(vfs.clone()), config.clone());
+        let opened = store.unwrap().open(partition()).unwrap();
+        assert_eq!(opened.cut_bytes, 0);
+        opened.log
+    };
+    let mut rested = 0;
+    for seed in 0..60 {
+        let rng = &mut Rng::new(seed);
+        let mut vfs = MemVfs::new();
+        // A blank log would forget its epochs.
+        drop(super::open(&vfs));
+        let (mut log, mut model) = (open(&vfs), Model::default());
+        for _ in 0..400 {
+            step(&mut *log, &mut model, rng);
+            let figures = |log: &dyn ReplicaLog| {
+                (
+                    log.durable_end(),
+                    log.size_bytes(),
+                    log.bytes_since_checkpoint(),
+                )
+            };
+            let before = figures(&*log);
+            log.rest();
+            log.rest();
+            assert_eq!(figures(&*log), before);
+            if log.durable_end() == log.log_end() {
+                assert_eq!(vfs.descriptors(), 0, "seed {seed}");
+                rested += 1;
+                if rng.below(10) == 0 {
+                    vfs = vfs.lose_power(rng);
+                    log = open(&vfs);
+                }
+            }
+            // It wakes the log.
+            if rng.below(2) == 0 {
+                compare(&*log, &model, rng);
+            }
+        }
+    }
+    assert!(rested > 3_000, "{rested}");
 }

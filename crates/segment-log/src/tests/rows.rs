@@ -104,3 +104,17 @@ fn after_a_write_that_failed_half_way_the_log_ends_with_what_is_stored() {
     );
     assert!(log.append_as_leader(e(0), &batches[0]).is_err(), "it stops");
 }
+
+#[test]
+fn more_long_and_short_batches_than_one_system_call_takes_reach_a_real_file_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let vfs = Arc::new(rivven_core_types::OsVfs);
+    let store = SegmentLogStore::open(dir.path(), vfs, SegmentLogConfig::default()).unwrap();
+    let (mut log, _) = store.open_log(partition()).unwrap();
+    log.assign_epoch(e(0), o(0)).unwrap();
+    let one = |n| batch(1, &vec![7; if n % 5 == 0 { 9 } else { 17_000 }], n).restamped(o(n), e(0));
+    let batches: Vec<RecordBatch> = (0..700).map(one).collect();
+    log.append_batches_as_leader(e(0), &batches).unwrap();
+    let expected: Vec<&[u8]> = batches.iter().map(|batch| &batch.bytes()[..]).collect();
+    assert!(everything(&log) == expected.concat());
+}

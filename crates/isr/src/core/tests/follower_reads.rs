@@ -83,7 +83,7 @@ fn kip_392_partitions_take_turns_among_the_followers_of_a_rack() {
     let [mut a, ..] = trio(Durability::Fsync, 1);
     let mut named = Vec::new();
     for index in 0..4 {
-        a.core.state.id = PartitionId::new(partition().topic, index);
+        std::sync::Arc::make_mut(&mut a.core.state).id = PartitionId::new(partition().topic, index);
         named.push(a.read(0, &[2, 3]).unwrap().preferred_read_replica.unwrap());
     }
     assert_ne!(named[0], named[1]);

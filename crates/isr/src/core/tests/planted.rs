@@ -7,7 +7,7 @@ use super::rules;
 use super::sim::{SEEDS, run};
 
 /// What the faults of this simulation find. Two more are found by whole nodes (`cargo xtask sim --planted`).
-const FINDS: [&str; 13] = [
+const FINDS: [&str; 14] = [
     "isr.acks-one-record-early",
     "isr.commits-under-min-isr",
     "isr.counts-what-is-not-synced",
@@ -16,6 +16,7 @@ const FINDS: [&str; 13] = [
     "isr.expands-by-message-lag",
     "isr.joiner-does-not-count",
     "isr.joins-without-the-epochs-records",
+    "isr.new-leader-takes-all-for-in-sync",
     "isr.proposed-shrink-counts",
     "isr.refused-proposal-is-forgotten",
     "isr.remembers-producers-of-a-cut-log",

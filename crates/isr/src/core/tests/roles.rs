@@ -4,7 +4,7 @@ use rivven_core_types::Durability::Fsync;
 use rivven_core_types::{PartitionState, RecoveryState};
 
 use super::support::*;
-use crate::core::types::{Acks, Output, PartitionStatus, ReplicaRole};
+use crate::core::{Acks, CompactStatus, Output, ReplicaRole};
 use crate::error::ReplicationError;
 
 #[test]
@@ -112,6 +112,6 @@ fn the_status_says_when_too_few_are_in_sync() {
 fn a_log_that_did_not_open_looks_like_one_that_failed_before_its_first_record() {
     let mut a = Node::new(1);
     a.core.go_offline("EIO".to_owned(), &mut a.out);
-    let failed = PartitionStatus::failed(partition(), "EIO", false);
+    let failed = CompactStatus::failed(partition(), "EIO", false).expand();
     assert_eq!(a.core.status(&a.log), failed);
 }

@@ -8,7 +8,7 @@ use rivven_core_types::{
 };
 
 use super::support::*;
-use crate::core::types::{Acks, FetchReply, OffsetSpec, Output, ReplicaFetched, ReplicaRole};
+use crate::core::{Acks, FetchReply, OffsetSpec, Output, ReplicaFetched, ReplicaRole};
 use crate::error::ReplicationError;
 
 const BOTH: [Durability; 2] = [Durability::Fsync, Durability::Replicated];
@@ -651,7 +651,7 @@ fn an_older_record_changes_nothing_and_an_equal_one_is_harmless() {
     let newer = with_isr(&record(Durability::Fsync), &[1, 2]);
     a.apply(&newer);
     a.apply(&record(Durability::Fsync));
-    assert_eq!(a.core.state, newer);
+    assert_eq!(*a.core.state, newer);
     let id = a.produce(&plain("x"), Acks::All);
     a.apply(&newer);
     assert!(!a.acks().contains_key(&id), "the role goes on");

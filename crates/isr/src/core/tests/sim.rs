@@ -7,7 +7,8 @@
 //!   controller's in-sync set and ELR that has not lost its disk holds it;
 //! - an acknowledged acks=all write is below it;
 //! - every replica's own high watermark covers only such bytes;
-//! - the end that the current leader shows never goes back.
+//! - the end that the current leader shows never goes back;
+//! - no log begins behind what an operator has asked to delete.
 //!
 //! In the end the faults stop, and all replicas converge to the same bytes with a full in-sync set
 //! and no idempotent write in the log twice.
@@ -23,7 +24,7 @@ use rivven_core_types::{
 use super::controller::Controller;
 use super::support::*;
 use crate::core::isr::AlterResult;
-use crate::core::types::{Acks, OffsetSpec, Output, ReplicaFetch, ReplicaFetched, ReplicaRole};
+use crate::core::{Acks, OffsetSpec, Output, ReplicaFetch, ReplicaFetched, ReplicaRole};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLog;
 
@@ -66,7 +67,13 @@ pub(super) struct Sim {
     lossy: BTreeSet<BrokerId>,
     /// Every byte that was ever below a high watermark.
     committed: Vec<u8>,
+    /// Where each record begins in them, and where the last one ends.
+    positions: Vec<usize>,
     committed_end: Offset,
+    /// The greatest log start that was asked for.
+    deleted: Offset,
+    /// The client's last acknowledged record. With it a restarted replica would forget the client.
+    last_acked: Offset,
     shown_end: Offset,
     /// The idempotent client: its next sequence, and the write that it waits for.
     sequence: i32,
@@ -112,7 +119,10 @@ impl Sim {
             controller: Controller::new(record(durability), view()),
             lossy: BTreeSet::new(),
             committed: Vec::new(),
+            positions: vec![0],
             committed_end: Offset::ZERO,
+            deleted: Offset::ZERO,
+            last_acked: Offset::ZERO,
             shown_end: Offset::ZERO,
             sequence: 0,
             waiting: None,
@@ -141,6 +151,7 @@ impl Sim {
         match self.below(100) {
             0 if self.restless => self.lose_session(i),
             1 | 2 if self.restless => self.regain_session(i),
+            3..=5 if self.seed.is_multiple_of(3) => self.delete(i),
             _ => self.usual(i),
         }
         for i in 0..NODES {
@@ -292,6 +303,14 @@ impl Sim {
         }
     }
 
+    fn delete(&mut self, i: usize) {
+        let before = self.last_acked;
+        self.deleted = self.deleted.max(before);
+        if let Some(node) = self.node(i) {
+            let _id = node.delete(Some(before));
+        }
+    }
+
     fn metadata(&mut self, i: usize) {
         let (record, view) = (self.controller.record.clone(), self.controller.view.clone());
         if let Some(node) = self.node(i) {
@@ -422,6 +441,7 @@ impl Sim {
                     "seed {}: acknowledged above",
                     self.seed
                 );
+                self.last_acked = *base;
                 self.sequence += 1;
                 self.acked += 1;
             }
@@ -442,7 +462,10 @@ impl Sim {
             let end = node.high_watermark();
             if leads && end > self.committed_end {
                 let slice = node.log.read(self.committed_end, end, usize::MAX).unwrap();
-                self.committed.extend_from_slice(&slice.bytes);
+                for batch in split_batches(slice.bytes).unwrap() {
+                    self.committed.extend_from_slice(batch.bytes());
+                    self.positions.push(self.committed.len());
+                }
                 self.committed_end = end;
             }
         }
@@ -457,6 +480,13 @@ impl Sim {
                 Slot::Down(log) => log,
             };
             let broker = id(i);
+            let start = log.log_start();
+            assert!(
+                start <= self.deleted,
+                "seed {seed}: {broker} has deleted too much"
+            );
+            let committed =
+                &self.committed[self.positions[usize::try_from(start.get()).unwrap()]..];
             let holder = self.controller.counts_on(broker);
             if holder && !self.lossy.contains(&broker) {
                 let kept = match self.durability {
@@ -468,16 +498,14 @@ impl Sim {
                     "seed {seed}: {broker} lacks committed records"
                 );
                 assert!(
-                    log.contents().starts_with(&self.committed),
+                    log.contents().starts_with(committed),
                     "seed {seed}: {broker} has other records below the high watermark"
                 );
             }
             if let Slot::Up(node) = slot {
-                let mine = log
-                    .read(Offset::ZERO, node.high_watermark(), usize::MAX)
-                    .unwrap();
+                let mine = log.read(start, node.high_watermark(), usize::MAX).unwrap();
                 assert!(
-                    self.committed.starts_with(&mine.bytes),
+                    committed.starts_with(&mine.bytes),
                     "seed {seed}: {broker} high watermark"
                 );
             }
@@ -590,14 +618,16 @@ pub(super) fn run(seed: u64) -> Sim {
 fn no_committed_record_is_lost_or_changed_under_any_faults() {
     let asked = std::env::var("RIVVEN_ISR_SEEDS").ok();
     let seeds = asked.map_or(SEEDS, |seeds| seeds.parse().unwrap());
-    let (mut acked, mut elections) = (0, 0);
+    let (mut acked, mut elections, mut trimmed) = (0, 0, 0);
     for seed in 0..seeds {
-        let sim = run(seed);
+        let mut sim = run(seed);
+        trimmed += u64::from(sim.node(0).unwrap().log.log_start() > Offset::ZERO);
         acked += sim.acked;
         elections += sim.controller.elections;
     }
     println!("{acked} idempotent writes acknowledged, {elections} elections");
     // A simulation in which nothing happens proves nothing.
     assert!(acked > seeds * 2, "only {acked} writes were acknowledged");
+    assert!(trimmed > seeds / 10, "only {trimmed} logs were trimmed");
     assert!(elections > seeds * 3, "only {elections} elections");
 }

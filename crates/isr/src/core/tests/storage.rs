@@ -5,7 +5,7 @@ use rivven_core_types::{LeaderEpoch, LogError, ReplicaLog};
 
 use super::support::*;
 use crate::core::consumer::ReadIn;
-use crate::core::types::{Acks, Output, ReplicaRole};
+use crate::core::{Acks, Output, ReplicaRole};
 use crate::error::ReplicationError;
 
 #[test]

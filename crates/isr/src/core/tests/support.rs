@@ -13,7 +13,7 @@ use rivven_core_types::{
 use crate::core::consumer::{ConsumerRead, ReadIn};
 use crate::core::deletion::DeleteIn;
 use crate::core::partition::PartitionReplica;
-use crate::core::types::{
+use crate::core::{
     Acked, Acks, ClusterView, FetchReply, Flushed, Output, ProduceIn, ReplicaFetch, ReplicaFetched,
     ReplicaRole, Settings,
 };
@@ -132,8 +132,13 @@ impl Node {
     }
 
     pub(super) fn apply(&mut self, record: &PartitionState) {
-        self.core
-            .apply(self.now, record, &self.view, &mut self.log, &mut self.out);
+        self.core.apply(
+            self.now,
+            &record.clone().into(),
+            &self.view,
+            &mut self.log,
+            &mut self.out,
+        );
     }
 
     pub(super) fn stand_alone(&mut self) {

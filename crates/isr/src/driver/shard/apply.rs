@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 
 use rivven_core_types::{BrokerId, LeaderEpoch, LogError, Offset, PartitionId};
 
-use super::{Entry, FollowerReaders, OpenFailure, Shard};
+use super::{Entry, OpenFailure, Shard};
 use crate::core::{Output, PartitionReplica};
 use crate::driver::api::LocalLog;
 use crate::driver::command::{ShardUpdate, ShardUpdated};
@@ -55,20 +55,19 @@ impl Shard {
             told: None,
             session_told: None,
             watchers: Vec::new(),
-            consumers: Vec::new(),
-            readers: FollowerReaders::default(),
         })
     }
 
     /// The checkpointed high watermark of a partition: where to start from, nothing more.
     fn hint(&mut self, partition: PartitionId) -> Offset {
-        let logs = &self.parts.logs;
+        let (logs, index, count) = (&self.parts.logs, self.parts.index, self.parts.count);
         let hints = self.hints.get_or_insert_with(|| {
             let loaded = logs.load_checkpoint().unwrap_or_else(|error| {
                 tracing::warn!(%error, "the high-watermark checkpoint cannot be read");
                 Vec::new()
             });
-            loaded.into_iter().collect()
+            let is_mine = |(partition, _): &(_, _)| shard_of(*partition, count) == index;
+            loaded.into_iter().filter(is_mine).collect()
         });
         hints.remove(&partition).unwrap_or(Offset::ZERO)
     }
@@ -159,7 +158,7 @@ impl Shard {
             self.settle_cut(partition);
             let applied = self.drive(partition, |core, log, view, now, out| {
                 core.apply(now, record, view, log, out);
-                *core.record() == *record
+                *core.record() == **record
             });
             let after = self.following(partition);
             if before != after {
@@ -220,7 +219,7 @@ impl Shard {
 
     /// Node epochs and eligibility bear on every partition that this node leads.
     fn on_view_changed(&mut self) {
-        let all: Vec<PartitionId> = self.partitions.keys().copied().collect();
+        let all: Vec<PartitionId> = self.partitions.keys().collect();
         for partition in all {
             let _opened = self.drive(partition, |core, log, view, now, out: &mut Vec<Output>| {
                 core.on_isr_committed(now, view, log, out);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MonoTime};
+use rivven_core_types::{BrokerId, MonoTime, PartitionId};
 
 /// How long a consumer may read where it was sent. Clients ask the leader again after their
 /// `metadata.max.age.ms`, or after five minutes.
@@ -12,14 +12,20 @@ const LEASE: Duration = Duration::from_secs(360);
 /// The followers to which consumers were sent, and until when these may read there. They hear of a moved
 /// high watermark at once. To tell all followers would double their fetches for nothing (KAFKA-9731).
 #[derive(Debug, Default)]
-pub(super) struct FollowerReaders(BTreeMap<BrokerId, MonoTime>);
+pub(super) struct FollowerReaders(BTreeMap<(PartitionId, BrokerId), MonoTime>);
 
 impl FollowerReaders {
-    pub(super) fn send_to(&mut self, broker: BrokerId, now: MonoTime) {
-        let _before = self.0.insert(broker, now + LEASE);
+    pub(super) fn send_to(&mut self, partition: PartitionId, broker: BrokerId, now: MonoTime) {
+        let _before = self.0.insert((partition, broker), now + LEASE);
     }
 
-    pub(super) fn are_at(&self, broker: BrokerId, now: MonoTime) -> bool {
-        self.0.get(&broker).is_some_and(|until| now < *until)
+    pub(super) fn sweep(&mut self, now: MonoTime) {
+        self.0.retain(|_, until| now < *until);
+    }
+
+    pub(super) fn are_at(&self, partition: PartitionId, broker: BrokerId, now: MonoTime) -> bool {
+        self.0
+            .get(&(partition, broker))
+            .is_some_and(|until| now < *until)
     }
 }

@@ -1,7 +1,5 @@
 //! How long records are kept, when lazy ones become durable, and whether old ones are still sound.
 
-use std::ops::Bound;
-
 use rivven_core_types::{LogConfig, MonoTime, PartitionId, PartitionState};
 
 use super::Shard;
@@ -38,24 +36,25 @@ impl Shard {
         self.retention.is_some() || now >= self.next_retention
     }
 
-    /// Goes on with the round of retention, a bounded piece per tick.
+    /// Goes on with the round of retention, a bounded piece per tick. Logs that nobody has used since the
+    /// last round are put to rest.
     pub(super) fn retain_some(&mut self, now: MonoTime) {
-        let from = match self.retention {
-            Some(last) => Bound::Excluded(last),
-            None if now >= self.next_retention => {
-                self.next_retention = now + self.parts.config.retention_interval;
-                Bound::Unbounded
-            }
-            None => return,
-        };
-        let range = self.partitions.range((from, Bound::Unbounded));
-        let some: Vec<PartitionId> = range.map(|(p, _)| *p).take(RETENTION_PER_TICK).collect();
+        if !self.is_retention_due(now) {
+            return;
+        }
+        if self.retention.is_none() {
+            self.next_retention = now + self.parts.config.retention_interval;
+        }
+        let behind = self.partitions.iter_mut_after(self.retention);
+        let some: Vec<PartitionId> = behind.map(|(p, _)| p).take(RETENTION_PER_TICK).collect();
         let wall = self.parts.clock.wall();
         let mut trimmed = 0;
         self.retention = None;
         for (index, partition) in some.iter().enumerate() {
             let moved = self.drive(*partition, |core, log, _view, now, out| {
-                core.apply_retention(now, wall, log, out)
+                let moved = core.apply_retention(now, wall, log, out);
+                log.rest();
+                moved
             });
             trimmed += usize::from(moved == Ok(true));
             if trimmed >= TRIMS_PER_TICK || index + 1 == RETENTION_PER_TICK {
@@ -67,26 +66,20 @@ impl Shard {
 
     /// The next piece of a log to verify, the partitions in turn.
     pub(super) fn next_scrub(&mut self) -> Option<ScrubJob> {
-        let after = self.scrubbed.map_or(Bound::Unbounded, Bound::Excluded);
-        let behind = self.partitions.range((after, Bound::Unbounded));
-        let order: Vec<PartitionId> = behind
-            .chain(self.partitions.range(..))
-            .map(|(p, _)| *p)
-            .collect();
-        for partition in order {
-            let Some(entry) = self.partitions.get_mut(&partition) else {
-                continue;
-            };
-            if let Some(ticket) = entry.log.begin_scrub(SCRUB_PIECE_BYTES) {
-                self.scrubbed = Some(partition);
-                return Some(ScrubJob {
-                    partition,
-                    instance: entry.instance,
-                    ticket,
-                });
-            }
-        }
-        None
+        let mut first_after = |last| {
+            self.partitions
+                .iter_mut_after(last)
+                .find_map(|(partition, entry)| {
+                    Some(ScrubJob {
+                        partition,
+                        instance: entry.instance,
+                        ticket: entry.log.begin_scrub(SCRUB_PIECE_BYTES)?,
+                    })
+                })
+        };
+        let job = first_after(self.scrubbed).or_else(|| first_after(None))?;
+        self.scrubbed = Some(job.partition);
+        Some(job)
     }
 
     pub(super) fn scrubbed(&mut self, done: ScrubDone) {

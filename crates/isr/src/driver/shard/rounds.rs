@@ -101,10 +101,12 @@ impl Shard {
             | Command::DeleteRecords { .. }
             | Command::Shutdown { .. } => true,
             Command::Tick => self.is_retention_due(self.now()),
-            // The first batch of a log syncs its new files.
+            // The first batch of a log syncs its new files, the first after a rest opens them.
             Command::Produce { partition, .. } => {
                 let entry = self.partitions.get(partition);
-                entry.is_some_and(|entry| entry.log.log_end() == Offset::ZERO)
+                entry.is_some_and(|entry| {
+                    entry.log.is_resting() || entry.log.log_end() == Offset::ZERO
+                })
             }
             Command::Fetched { replies, .. } => replies
                 .iter()
@@ -122,7 +124,7 @@ impl Shard {
         })
     }
 
-    /// Whether a leader's answer brings more than records to append: a new epoch, which is stored durably
+    /// Whether a leader's answer brings more than records for open files: a new epoch, which is stored durably
     /// before its first record, a new log start, or a cut.
     fn reply_may_wait(&self, partition: PartitionId, reply: &FetchReply) -> bool {
         let Some(entry) = self.partitions.get(&partition) else {
@@ -135,7 +137,8 @@ impl Shard {
             }) => {
                 let epoch = Some(entry.core.record().leader_epoch);
                 *log_start > entry.log.log_start()
-                    || !bytes.is_empty() && entry.log.last_epoch() != epoch
+                    || !bytes.is_empty()
+                        && (entry.log.is_resting() || entry.log.last_epoch() != epoch)
             }
             FetchReply::Fetched(ReplicaFetched::Diverging { .. })
             | FetchReply::OutOfRange { .. } => true,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId, TimestampedOffset,
 };
@@ -12,7 +13,9 @@ use crate::core::{
     DeleteIn, FetchPosition, FetchReply, OffsetSpec, ReadIn, ReplicaFetch, ReplicaFetched,
 };
 use crate::driver::api::{Fetched, FetchedPartition, Produced};
-use crate::driver::command::{Answer, ConsumerFetch, Positions, ReplicaRead, Wanted, earlier};
+use crate::driver::command::{
+    Answer, ConsumerFetch, Positions, ReplicaAnswer, ReplicaRead, Wanted, earlier,
+};
 use crate::driver::protocol::FetchEntry;
 use crate::driver::session::{self, tell};
 use crate::error::ReplicationError;
@@ -50,8 +53,9 @@ impl Shard {
                 }
             }
             let max_waiting = self.parts.config.max_waiting_fetches;
-            if let Some(entry) = self.partitions.get_mut(&wanted.partition) {
-                park(&mut entry.consumers, &fetch.wake, max_waiting);
+            if self.partitions.contains_key(&wanted.partition) {
+                let waiters = self.consumers.entry(wanted.partition).or_default();
+                park(waiters, &fetch.wake, max_waiting);
             }
             let partition = wanted.partition;
             answers.push((index, FetchedPartition { partition, result }));
@@ -67,7 +71,7 @@ impl Shard {
             return;
         };
         if let Some(broker) = fetched.preferred_read_replica {
-            entry.readers.send_to(broker, now);
+            self.readers.send_to(partition, broker, now);
             tell(&mut entry.watchers, |session| {
                 if session.broker == broker {
                     session.push(partition);
@@ -151,40 +155,36 @@ impl Shard {
             if throttled {
                 fetch.max_bytes = fetch.max_bytes.min(throttle.available(now));
             }
+            let offset = entry.position.fetch_offset;
+            let kept = self.tails.read(entry.partition, offset, fetch.max_bytes);
             let is_cold = fetch.max_bytes > 0
+                && kept.is_empty()
                 && read.session.as_ref().is_some_and(|session| {
-                    let offset = entry.position.fetch_offset;
                     self.is_cold_for(session, entry.partition, offset, fetch.max_bytes)
                 });
-            if is_cold {
+            if is_cold || !kept.is_empty() {
                 // What it says about itself counts all the same.
                 fetch.max_bytes = 0;
             }
-            let answer = self
-                .drive(entry.partition, |core, log, view, now, out| {
-                    core.replica_fetch(now, &fetch, view, log, out)
-                })
-                .and_then(|answer| answer);
+            let answer = self.answer_replica(entry, &fetch, kept);
             let mut more = false;
             let mut reached = entry.high_watermark;
-            if let Ok(ReplicaFetched::Data {
-                high_watermark,
-                bytes,
-                ..
-            }) = &answer
-            {
+            if let Ok(ReplicaFetched::Data { high_watermark, .. }) = &answer.result {
+                let bytes = answer.record_bytes();
                 reached = entry.position.fetch_offset.min(*high_watermark);
-                left = left.saturating_sub(bytes.len());
-                more = bytes.is_empty() && !is_cold;
+                left = left.saturating_sub(bytes);
+                more = bytes == 0 && !is_cold;
                 if throttled {
-                    self.parts.throttles.leader.spend(now, bytes.len());
+                    self.parts.throttles.leader.spend(now, bytes);
                 }
             }
             if let Some(session) = &read.session
                 && let Some(partition) = self.partitions.get_mut(&entry.partition)
             {
                 session::watch(&mut partition.watchers, session);
-                if reached > entry.high_watermark && partition.readers.are_at(read.broker, now) {
+                if reached > entry.high_watermark
+                    && self.readers.are_at(entry.partition, read.broker, now)
+                {
                     session.answer_next(entry.partition);
                 }
                 if more && entry.position.fetch_offset < partition.log.log_end() {
@@ -198,15 +198,38 @@ impl Shard {
                     }
                 }
             }
-            if is_paused && answer.is_ok() {
+            if is_paused && answer.result.is_ok() {
                 let _gone = self.drive(entry.partition, |core, log, view, now, out| {
                     core.follower_is_paused(now, read.broker, view, log, out);
                 });
             }
             self.release(entry.partition, read.broker, now);
-            answers.push((entry, answer));
+            answers.push(answer);
         }
         let _gone = read.reply.send(answers);
+    }
+
+    /// The core's answer. If it finds that the logs agree and reads nothing, the records are `kept`.
+    fn answer_replica(
+        &mut self,
+        entry: FetchEntry,
+        fetch: &ReplicaFetch,
+        kept: Vec<Bytes>,
+    ) -> ReplicaAnswer {
+        let result = self.drive(entry.partition, |core, log, view, now, out| {
+            core.replica_fetch(now, fetch, view, log, out)
+        });
+        let mut result = result.flatten();
+        let records = match &mut result {
+            Ok(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty() => kept,
+            Ok(ReplicaFetched::Data { bytes, .. }) => vec![std::mem::take(bytes)],
+            Ok(ReplicaFetched::Diverging { .. }) | Err(_) => Vec::new(),
+        };
+        ReplicaAnswer {
+            entry,
+            result,
+            records,
+        }
     }
 
     pub(super) fn local_fetch(
@@ -273,7 +296,7 @@ impl Shard {
                     followers.filter(|(_, e)| e.core.follows() == Some(leader))
                 {
                     entry.session_told = None;
-                    let _new = moved.for_session.insert(*partition);
+                    moved.for_session.insert(partition, ());
                 }
             }
             Wanted::Session(again) => {
@@ -282,7 +305,7 @@ impl Shard {
                     let entry = self.partitions.get_mut(partition);
                     if let Some(entry) = entry.filter(|e| e.core.follows() == Some(leader)) {
                         entry.session_told = None;
-                        let _new = moved.for_session.insert(*partition);
+                        moved.for_session.insert(*partition, ());
                     }
                 }
             }
@@ -300,11 +323,13 @@ impl Shard {
             &mut moved.for_report
         } else {
             if held_until.is_none() {
-                moved.for_session.append(&mut moved.held);
+                for partition in std::mem::take(&mut moved.held) {
+                    moved.for_session.insert(partition, ());
+                }
             }
             &mut moved.for_session
         };
-        for partition in std::mem::take(later) {
+        for partition in std::mem::take(later).keys() {
             let Some(entry) = self.partitions.get_mut(&partition) else {
                 continue;
             };
@@ -322,7 +347,7 @@ impl Shard {
             }
             if let Some(at) = entry.core.fetch_not_before(now) {
                 positions.retry_at = earlier(positions.retry_at, Some(at));
-                let _new = later.insert(partition);
+                later.insert(partition, ());
                 continue;
             }
             let position = entry.core.fetch_position(&*entry.log);
@@ -336,7 +361,7 @@ impl Shard {
             }
             if positions.entries.len() >= limit {
                 positions.is_cut_short = true;
-                let _new = later.insert(partition);
+                later.insert(partition, ());
                 continue;
             }
             entry.told = Some(position);

@@ -18,6 +18,7 @@ use crate::driver::tests::support::{batch, epoch_of};
 use crate::driver::throttle::Throttles;
 use crate::mem_log::MemLogStore;
 
+mod tails;
 mod throttle;
 
 const ME: BrokerId = BrokerId::new(3);
@@ -110,7 +111,7 @@ fn lead_with(
     };
     let _updated = shard.apply(&ShardUpdate {
         view: Arc::new(view),
-        changed: vec![record],
+        changed: vec![Arc::new(record)],
         log_configs: Arc::new(BTreeMap::new()),
         removed: Vec::new(),
     });
@@ -138,7 +139,13 @@ fn records(base: i64, epoch: i32) -> FetchReply {
 }
 
 fn log_end(shard: &Shard, partition: PartitionId) -> i64 {
-    shard.partitions[&partition].log.log_end().get()
+    shard
+        .partitions
+        .get(&partition)
+        .unwrap()
+        .log
+        .log_end()
+        .get()
 }
 
 #[test]
@@ -217,5 +224,5 @@ fn a_partition_that_backs_off_is_reported_later() {
     let now = shard.positions(FIRST, &Wanted::Moved, ALL);
     assert!(now.entries.is_empty() && now.retry_at.is_some());
     assert!(!now.is_cut_short, "nothing would come of asking again");
-    assert!(shard.moved[&FIRST].for_report.contains(&p));
+    assert!(shard.moved[&FIRST].for_report.contains_key(&p));
 }

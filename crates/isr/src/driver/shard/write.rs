@@ -78,11 +78,22 @@ impl Shard {
                 contact,
             });
             let writes: Vec<_> = writes.collect();
+            let base = log.log_end();
             core.produce(now, &writes, view, log, out);
+            // If one was refused, or a duplicate, only the log knows where the others are.
+            let records = row.iter().map(|write| write.batch.record_count()).sum();
+            let is_whole = base.checked_add(records) == Some(log.log_end()) && !core.is_offline();
+            let is_awaited = core.high_watermark() < log.log_end();
+            (is_whole && is_awaited).then(|| (now, (base, core.record().leader_epoch)))
         });
-        if let Err(error) = done {
-            for write in row {
-                if let Some(reply) = self.acks.remove(&write.id) {
+        match done {
+            Ok(Some((now, place))) => {
+                let batches = row.iter().map(|write| &write.batch);
+                self.tails.keep(now, partition, place, batches);
+            }
+            Ok(None) => {}
+            Err(error) => {
+                for reply in row.iter().filter_map(|write| self.acks.remove(&write.id)) {
                     let _gone = reply.send(Err(error.clone()));
                 }
             }

@@ -389,7 +389,7 @@ pub(super) fn update(id: BrokerId, changed: Vec<PartitionState>) -> MetadataUpda
             .collect(),
         ineligible: BTreeSet::new(),
         log_configs: BTreeMap::new(),
-        changed,
+        changed: changed.into_iter().map(Arc::new).collect(),
         removed: Vec::new(),
     }
 }

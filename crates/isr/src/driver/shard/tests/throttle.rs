@@ -16,7 +16,7 @@ const RATE: u64 = 1_024;
 /// So much overdrawn that nothing is granted while a test runs.
 const TOO_MUCH: usize = 1 << 20;
 
-fn now() -> MonoTime {
+pub(super) fn now() -> MonoTime {
     StoppedClock.now()
 }
 
@@ -37,7 +37,7 @@ fn overdrawn() -> Shard {
     shard
 }
 
-fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Session> {
+pub(super) fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Session> {
     let header = FetchHeader {
         node_epoch: epoch_of(broker),
         session_id: id,
@@ -52,7 +52,12 @@ fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Session> {
 }
 
 /// Where a follower that has synced up to `durable_end` stands.
-fn stand(partition: PartitionId, end: i64, durable_end: i64, session_epoch: u64) -> Stand {
+pub(super) fn stand(
+    partition: PartitionId,
+    end: i64,
+    durable_end: i64,
+    session_epoch: u64,
+) -> Stand {
     let offset = |offset| Offset::new(offset).unwrap();
     Stand {
         entry: FetchEntry {
@@ -71,7 +76,7 @@ fn stand(partition: PartitionId, end: i64, durable_end: i64, session_epoch: u64)
 }
 
 /// A fetch of `broker`: in a session for records, outside of any to report.
-fn fetch(
+pub(super) fn fetch(
     shard: &mut Shard,
     broker: BrokerId,
     stand: Stand,
@@ -88,18 +93,18 @@ fn fetch(
         session: session.cloned(),
         reply,
     });
-    answer.try_recv().unwrap().pop().unwrap().1
+    answer.try_recv().unwrap().pop().unwrap()
 }
 
 fn bytes_of(answer: &ReplicaAnswer) -> usize {
-    match answer {
-        Ok(ReplicaFetched::Data { bytes, .. }) => bytes.len(),
+    match &answer.result {
+        Ok(ReplicaFetched::Data { .. }) => answer.record_bytes(),
         other => panic!("{other:?}"),
     }
 }
 
 /// Appends one record and makes it durable here.
-fn write(shard: &mut Shard, partition: PartitionId) {
+pub(super) fn write(shard: &mut Shard, partition: PartitionId) {
     let (reply, _waits) = oneshot::channel();
     let deadline = now() + Duration::from_secs(60);
     shard.queue_write(partition, batch("x"), Acks::All, deadline, reply);

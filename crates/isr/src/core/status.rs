@@ -1,0 +1,198 @@
+//! What others see of a replica.
+
+use std::sync::Arc;
+
+use rivven_core_types::{
+    BrokerId, LeaderEpoch, Offset, PartitionEpoch, PartitionId, PartitionState, ReplicaLog,
+};
+
+use super::partition::{PartitionReplica, Role, blank_record};
+
+/// What this node does for a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplicaRole {
+    /// Leads it.
+    Leader,
+    /// Follows a leader.
+    Follower,
+    /// Holds a log, but there is no leader, or this replica may not lead the epoch it was given.
+    Idle,
+    /// The log has failed; everything is refused.
+    Offline,
+}
+
+/// A follower as its leader sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    /// The broker.
+    pub broker: BrokerId,
+    /// The end of its log, if it has fetched in this leader epoch.
+    pub log_end: Option<Offset>,
+    /// The end of what it has on stable storage.
+    pub durable_end: Option<Offset>,
+}
+
+/// A snapshot of a partition's state, published by its owner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionStatus {
+    /// The partition.
+    pub partition: PartitionId,
+    /// What this node does for it.
+    pub role: ReplicaRole,
+    /// The leader, if there is one.
+    pub leader: Option<BrokerId>,
+    /// The leader epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// The version of the partition's record.
+    pub partition_epoch: PartitionEpoch,
+    /// The high watermark.
+    pub high_watermark: Offset,
+    /// The log's first offset.
+    pub log_start: Offset,
+    /// The log end offset.
+    pub log_end: Offset,
+    /// The end of what is on stable storage here.
+    pub durable_end: Offset,
+    /// Bytes of the batches that the log holds here.
+    pub size_bytes: u64,
+    /// The last entry of the log's epoch table.
+    pub last_epoch: Option<LeaderEpoch>,
+    /// The committed in-sync set.
+    pub isr: Vec<BrokerId>,
+    /// Whether the committed in-sync set is under `min.insync.replicas`.
+    pub under_min_isr: bool,
+    /// The assigned replicas.
+    pub replicas: Vec<BrokerId>,
+    /// The followers, if this node leads.
+    pub followers: Vec<ReplicaStatus>,
+    /// Why the log is offline.
+    pub offline_reason: Option<String>,
+    /// The log is offline because stored bytes are wrong, not because the disk failed: once another
+    /// replica leads and nobody counts on this one, it is made anew from there.
+    pub corrupt: bool,
+}
+
+/// A [`PartitionStatus`] as it is kept for every partition: it shares the record.
+#[derive(Debug, Clone)]
+pub struct CompactStatus {
+    record: Arc<PartitionState>,
+    role: CompactRole,
+    high_watermark: Offset,
+    log_start: Offset,
+    log_end: Offset,
+    durable_end: Offset,
+    size_bytes: u64,
+    last_epoch: Option<LeaderEpoch>,
+}
+
+#[derive(Debug, Clone)]
+enum CompactRole {
+    Leader(Box<[ReplicaStatus]>),
+    Follower,
+    Idle,
+    Offline { reason: Box<str>, corrupt: bool },
+}
+
+impl CompactStatus {
+    /// The status of a log that could not be opened.
+    pub fn failed(partition: PartitionId, reason: &str, corrupt: bool) -> Self {
+        let reason = reason.into();
+        Self {
+            record: Arc::new(blank_record(partition)),
+            role: CompactRole::Offline { reason, corrupt },
+            high_watermark: Offset::ZERO,
+            log_start: Offset::ZERO,
+            log_end: Offset::ZERO,
+            durable_end: Offset::ZERO,
+            size_bytes: 0,
+            last_epoch: None,
+        }
+    }
+
+    /// The high watermark.
+    pub const fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    /// Bytes of the log, if this node leads.
+    pub fn led_bytes(&self) -> Option<u64> {
+        matches!(self.role, CompactRole::Leader(_)).then_some(self.size_bytes)
+    }
+
+    /// If the log has failed, whether stored bytes are wrong.
+    pub const fn failure(&self) -> Option<bool> {
+        match self.role {
+            CompactRole::Offline { corrupt, .. } => Some(corrupt),
+            CompactRole::Leader(_) | CompactRole::Follower | CompactRole::Idle => None,
+        }
+    }
+
+    /// All of it.
+    pub fn expand(&self) -> PartitionStatus {
+        let record = &self.record;
+        let (role, followers, offline_reason) = match &self.role {
+            CompactRole::Leader(followers) => (ReplicaRole::Leader, followers.to_vec(), None),
+            CompactRole::Follower => (ReplicaRole::Follower, Vec::new(), None),
+            CompactRole::Idle => (ReplicaRole::Idle, Vec::new(), None),
+            CompactRole::Offline { reason, .. } => {
+                (ReplicaRole::Offline, Vec::new(), Some(reason.to_string()))
+            }
+        };
+        PartitionStatus {
+            partition: record.id,
+            role,
+            leader: record.leader,
+            leader_epoch: record.leader_epoch,
+            partition_epoch: record.partition_epoch,
+            high_watermark: self.high_watermark,
+            log_start: self.log_start,
+            log_end: self.log_end,
+            durable_end: self.durable_end,
+            size_bytes: self.size_bytes,
+            last_epoch: self.last_epoch,
+            isr: record.isr.clone(),
+            under_min_isr: !record.replicas.is_empty() && record.is_under_min_isr(),
+            replicas: record.replicas.clone(),
+            followers,
+            offline_reason,
+            corrupt: self.failure() == Some(true),
+        }
+    }
+}
+
+impl PartitionReplica {
+    /// The state as it is published.
+    pub fn status(&self, log: &dyn ReplicaLog) -> PartitionStatus {
+        self.compact_status(log).expand()
+    }
+
+    /// The same for whoever keeps it.
+    pub fn compact_status(&self, log: &dyn ReplicaLog) -> CompactStatus {
+        let role = match &self.role {
+            Role::Idle => CompactRole::Idle,
+            Role::Follower(_) => CompactRole::Follower,
+            Role::Offline(reason) => CompactRole::Offline {
+                reason: reason.as_str().into(),
+                corrupt: self.is_corrupt(),
+            },
+            Role::Leader(leader) => {
+                let followers = leader.remotes.iter().map(|(broker, r)| ReplicaStatus {
+                    broker,
+                    log_end: r.progress.map(|p| p.log_end),
+                    durable_end: r.progress.map(|p| p.durable_end),
+                });
+                CompactRole::Leader(followers.collect())
+            }
+        };
+        CompactStatus {
+            record: Arc::clone(&self.state),
+            role,
+            high_watermark: self.high_watermark,
+            log_start: log.log_start(),
+            log_end: log.log_end(),
+            durable_end: log.durable_end(),
+            size_bytes: log.size_bytes(),
+            last_epoch: log.last_epoch(),
+        }
+    }
+}

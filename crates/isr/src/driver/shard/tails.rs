@@ -1,0 +1,177 @@
+//! What leaders have just appended, kept until it is committed: followers that keep up are sent the bytes as they came
+//! from the producer, without a read of the log and a second check of each.
+//!
+//! # Invariants
+//! - A kept batch is what the log holds at its offset. A leader never cuts its log, and its tail goes with its role.
+//! - Nothing relies on a batch being kept: the log has it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::{LeaderEpoch, MonoTime, Offset, PartitionId, RecordBatch};
+
+/// Most bytes of batches that one shard keeps.
+const MAX_BYTES: usize = 16 << 20;
+/// A batch goes after up to twice this time, committed or not: it holds the memory of its whole request.
+const MAX_AGE: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(super) struct Tails {
+    /// In the order of their offsets, with gaps where there was no room. None is empty.
+    tails: BTreeMap<PartitionId, VecDeque<Kept>>,
+    bytes: usize,
+    next_expiry: MonoTime,
+}
+
+#[derive(Debug)]
+struct Kept {
+    base: Offset,
+    end: Offset,
+    since: MonoTime,
+    /// The stamped head, and the rest.
+    pieces: [Bytes; 2],
+}
+
+impl Kept {
+    const fn len(&self) -> usize {
+        self.pieces[0].len() + self.pieces[1].len()
+    }
+}
+
+impl Tails {
+    /// Keeps batches that were appended one behind the other from `base` on, as far as there is room.
+    pub(super) fn keep<'a>(
+        &mut self,
+        now: MonoTime,
+        partition: PartitionId,
+        (mut base, epoch): (Offset, LeaderEpoch),
+        batches: impl IntoIterator<Item = &'a RecordBatch>,
+    ) {
+        self.expire(now);
+        for batch in batches {
+            let bytes = self.bytes + batch.bytes().len();
+            let end = base.checked_add(batch.record_count());
+            let Some(end) = end.filter(|_| bytes <= MAX_BYTES) else {
+                return;
+            };
+            let (head, rest) = batch.stamped(base, epoch);
+            self.tails.entry(partition).or_default().push_back(Kept {
+                base,
+                end,
+                since: now,
+                pieces: [Bytes::from_owner(head), rest],
+            });
+            (self.bytes, base) = (bytes, end);
+        }
+    }
+
+    /// The pieces of whole batches from the one that begins at `from`, up to `max_bytes`; the first batch even if it is
+    /// longer, unless nothing is asked for.
+    pub(super) fn read(
+        &self,
+        partition: PartitionId,
+        mut from: Offset,
+        max_bytes: usize,
+    ) -> Vec<Bytes> {
+        let mut pieces = Vec::new();
+        let Some(tail) = self.tails.get(&partition).filter(|_| max_bytes > 0) else {
+            return pieces;
+        };
+        let mut bytes = 0;
+        for kept in tail.range(tail.partition_point(|kept| kept.base < from)..) {
+            bytes += kept.len();
+            if kept.base != from || bytes > max_bytes && !pieces.is_empty() {
+                break;
+            }
+            pieces.extend_from_slice(&kept.pieces);
+            from = kept.end;
+        }
+        pieces
+    }
+
+    /// Drops the batches below `end`.
+    pub(super) fn drop_below(&mut self, partition: PartitionId, end: Offset) {
+        if let Some(tail) = self.tails.get_mut(&partition) {
+            self.bytes -= drop_first(tail, |kept| kept.end <= end);
+            if tail.is_empty() {
+                self.tails.remove(&partition);
+            }
+        }
+    }
+
+    /// Drops the batches that have been kept for too long.
+    pub(super) fn expire(&mut self, now: MonoTime) {
+        if now < self.next_expiry {
+            return;
+        }
+        self.next_expiry = now + MAX_AGE;
+        self.tails.retain(|_, tail| {
+            self.bytes -= drop_first(tail, |kept| kept.since + MAX_AGE <= now);
+            !tail.is_empty()
+        });
+    }
+}
+
+/// Returns the bytes that have gone.
+fn drop_first(tail: &mut VecDeque<Kept>, goes: impl Fn(&Kept) -> bool) -> usize {
+    let gone = tail.drain(..tail.partition_point(goes));
+    gone.map(|kept| kept.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::{BatchBuilder, TopicId};
+
+    use super::*;
+
+    const ID: PartitionId = PartitionId::new(TopicId::from_bytes([1; 16]), 0);
+    const EPOCH: LeaderEpoch = LeaderEpoch::new(3);
+
+    fn o(offset: i64) -> Offset {
+        Offset::new(offset).unwrap()
+    }
+
+    fn two_records(bytes: usize) -> RecordBatch {
+        let batch = BatchBuilder::new(0).record(0, None, None);
+        batch
+            .record(0, None, Some(&vec![7; bytes]))
+            .build()
+            .unwrap()
+    }
+
+    #[test]
+    fn a_read_is_of_whole_stamped_batches_in_a_row() {
+        let (mut tails, now, batch) = (Tails::default(), MonoTime::default(), two_records(9));
+        tails.keep(now, ID, (o(10), EPOCH), [&batch; 3]);
+        tails.keep(now, ID, (o(18), EPOCH), [&batch]);
+        let one = batch.bytes().len();
+        let check = |tails: &Tails, from, max_bytes, bases: &[i64]| {
+            let stored = |base: &i64| batch.restamped(o(*base), EPOCH).bytes().to_vec();
+            let stored: Vec<u8> = bases.iter().flat_map(stored).collect();
+            assert_eq!(tails.read(ID, o(from), max_bytes).concat(), stored);
+        };
+        check(&tails, 10, usize::MAX, &[10, 12, 14]);
+        check(&tails, 10, 2 * one, &[10, 12]);
+        check(&tails, 12, 1, &[12]);
+        check(&tails, 12, 0, &[]);
+        for elsewhere in [8, 11, 16, 20] {
+            check(&tails, elsewhere, one, &[]);
+        }
+        tails.drop_below(ID, o(12));
+        check(&tails, 10, one, &[]);
+        check(&tails, 12, one, &[12]);
+        tails.drop_below(ID, Offset::MAX);
+        assert_eq!((tails.bytes, tails.tails.len()), (0, 0));
+    }
+
+    #[test]
+    fn what_is_never_committed_is_bounded_in_bytes_and_in_time() {
+        let (mut tails, now) = (Tails::default(), MonoTime::default());
+        tails.keep(now, ID, (o(0), EPOCH), [&two_records(512 << 10); 40]);
+        tails.expire(now);
+        assert_eq!(tails.tails[&ID].len(), 31);
+        tails.expire(now + MAX_AGE);
+        assert_eq!((tails.bytes, tails.tails.len()), (0, 0));
+    }
+}

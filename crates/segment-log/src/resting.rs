@@ -1,0 +1,130 @@
+//! A log that nobody uses, packed into a few bytes of memory.
+//!
+//! Neither packing nor unpacking touches the disk, so that a log comes back exactly as it was, and nothing is
+//! recovered or judged anew.
+//!
+//! # Invariants
+//! - A log rests only while it is sound and its own files have all of its records durably: no descriptor is closed
+//!   through which a lost write would have been reported.
+//! - Nobody else holds its gate, so that no sync fails without the log hearing of it.
+
+use std::io;
+
+use rivven_core_types::{LogConfig, LogError, Offset, PartitionId, ScrubbedTo, UnixMillis, wire};
+use serde::{Deserialize, Serialize};
+
+use crate::durable_mark::DurableMark;
+use crate::epoch_table::EpochTable;
+use crate::log::SegmentLog;
+use crate::meta::{Meta, Pending};
+use crate::segment::Segment;
+use crate::store::{Store, partition_dir};
+
+/// The packed form never leaves the process.
+const VERSION: u8 = 0;
+
+/// What is asked of a log all the time is at hand, all else is packed.
+#[derive(Debug)]
+pub(crate) struct RestingLog {
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
+    pub(crate) size_bytes: u64,
+    pub(crate) has_closed_segments: bool,
+    /// Retention has nothing to do up to here.
+    pub(crate) kept_until: UnixMillis,
+    packed: Box<[u8]>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Packed {
+    segments: Vec<Segment<()>>,
+    lazy: bool,
+    mark: Option<Offset>,
+    owes_a_name: bool,
+    generation: u64,
+    segment_bytes: u64,
+    keeping: LogConfig,
+    scrubbed: Option<ScrubbedTo>,
+    checkpoint: u64,
+    unread_from: u64,
+}
+
+impl RestingLog {
+    /// All of a log but its epochs; `None` if it may not rest, or has an index that should go to its file first.
+    pub(crate) fn pack(log: &SegmentLog) -> Option<Self> {
+        if !log.is_settled() || log.segments.iter().any(Segment::has_long_index) {
+            return None;
+        }
+        let packed = Packed {
+            segments: log.segments.iter().map(|s| s.with_file(())).collect(),
+            lazy: log.meta.lazy,
+            mark: log.mark.value(),
+            owes_a_name: log.gate.owes_a_name(),
+            generation: log.generation,
+            segment_bytes: log.config.segment_bytes,
+            keeping: log.keeping,
+            scrubbed: log.scrubbed,
+            checkpoint: log.checkpoint,
+            unread_from: log.unread_from.get(),
+        };
+        Some(Self {
+            start: log.meta.log_start,
+            end: log.end(),
+            size_bytes: log.size(),
+            has_closed_segments: log.segments.len() > 1,
+            kept_until: log.kept_until(),
+            packed: wire::encode(VERSION, &packed, usize::MAX).ok()?[..].into(),
+        })
+    }
+
+    /// The log again; its files are opened when they are used.
+    pub(crate) fn unpack(
+        &self,
+        store: &Store,
+        partition: PartitionId,
+        epochs: EpochTable,
+    ) -> Result<SegmentLog, LogError> {
+        let packed: Packed =
+            wire::decode(VERSION, &self.packed, usize::MAX).map_err(io::Error::other)?;
+        let (files, dir) = (&store.open_files, partition_dir(&store.dir, partition));
+        let meta = Meta {
+            partition,
+            log_start: self.start,
+            pending: Pending::Nothing,
+            lazy: packed.lazy,
+        };
+        let with_file = |s: &Segment<()>| s.with_file(files.closed(Segment::path(&dir, s.base)));
+        let segments = packed.segments.iter().map(with_file).collect();
+        let mark = DurableMark::known(files, &dir, packed.mark);
+        let mut log = SegmentLog::durable(store, dir, meta, epochs, segments, mark);
+        if packed.owes_a_name {
+            log.gate.add_name();
+        }
+        log.generation = packed.generation;
+        log.config.segment_bytes = packed.segment_bytes;
+        log.keeping = packed.keeping;
+        log.scrubbed = packed.scrubbed;
+        log.checkpoint = packed.checkpoint;
+        log.unread_from.set(packed.unread_from);
+        Ok(log)
+    }
+}
+
+impl SegmentLog {
+    /// Whether it may rest.
+    fn is_settled(&self) -> bool {
+        // The gate first: whoever held it has said by now what that sync came to.
+        self.gate.is_idle()
+            && self.alive().is_ok()
+            && self.durable_end == self.end()
+            && !self.mark.is_cut()
+            && !self.segments.iter().any(|s| s.file.is_unsynced())
+    }
+
+    /// Leaves long indexes to their files, if nothing else keeps the log from resting.
+    pub(crate) fn prepare_to_rest(&mut self) {
+        if self.is_settled() && self.segments.iter().any(Segment::has_long_index) {
+            self.file_indexes(self.segments.len());
+        }
+    }
+}
