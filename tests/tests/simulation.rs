@@ -6,6 +6,9 @@
     reason = "a test says by panicking what it found"
 )]
 
+#[path = "simulation/jepsen.rs"]
+mod jepsen;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,8 +32,8 @@ fn all_active(cluster: &SimCluster) -> bool {
     })
 }
 
-/// Writes one idempotent record, trying every living node until one has acknowledged it.
-async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, value: &str) {
+/// Writes one idempotent record, trying every living node until one has acknowledged it; returns its offset.
+async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, value: &str) -> Offset {
     let batch = BatchBuilder::new(0)
         .producer(ProducerId::new(7_000), ProducerEpoch::new(0), sequence)
         .record(0, None, Some(value.as_bytes()))
@@ -48,8 +51,8 @@ async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, valu
                 acks: Acks::All,
                 timeout,
             };
-            if replication.produce(produce).await.is_ok() {
-                return;
+            if let Ok(produced) = replication.produce(produce).await {
+                return produced.base_offset;
             }
         }
         tokio::task::yield_now().await;

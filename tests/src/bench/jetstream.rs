@@ -63,7 +63,7 @@ impl JetStream {
             let store = dir.path().join(format!("store-{index}"));
             let config = dir.path().join(format!("{index}.conf"));
             let text = format!(
-                "server_name: s{index}\nlisten: \"{client}\"\njetstream {{ store_dir: \"{}\" }}\n\
+                "server_name: s{index}\nping_max: 1000\nlisten: \"{client}\"\njetstream {{ store_dir: \"{}\" }}\n\
                  cluster {{ name: bench, listen: \"{route}\", routes: [{}] }}\n",
                 store.display(),
                 routes.join(", ")
@@ -181,13 +181,11 @@ fn line(reading: &mut BufReader<TcpStream>) -> Result<String, LoadError> {
     Ok(text.trim_end().to_owned())
 }
 
-/// The payload of the next message; what else the server says is passed over.
+/// The payload of the next message; what else the server says is passed over. So are its pings: an answer
+/// might land in the midst of a long message that the other thread writes.
 fn next_message(reading: &mut BufReader<TcpStream>) -> Result<Vec<u8>, LoadError> {
     loop {
         let head = line(reading)?;
-        if head == "PING" {
-            reading.get_mut().write_all(b"PONG\r\n")?;
-        }
         if head.starts_with("-ERR") {
             return Err(LoadError::Broken("the server reports an error"));
         }

@@ -145,7 +145,8 @@ impl Producer {
     }
 
     fn batch(&self, stage: &Stage, rng: &mut Rng, first: i32, records: i32) -> Option<RecordBatch> {
-        let mut batch = BatchBuilder::new(0);
+        let now = i64::try_from(stage.millis()).ok()?;
+        let mut batch = BatchBuilder::new(now);
         if self.acks == Acks::All {
             batch = batch.producer(ProducerId::new(self.id), ProducerEpoch::new(0), first);
         }
@@ -156,7 +157,7 @@ impl Producer {
             };
             stage.history().seen(self.partition).sent.insert(value);
             let padding = usize::try_from(rng.below(200)).unwrap_or(0);
-            batch = batch.record(0, None, Some(value.encode(padding).as_bytes()));
+            batch = batch.record(now, None, Some(value.encode(padding).as_bytes()));
         }
         batch.build().ok()
     }

@@ -28,6 +28,8 @@ pub(super) struct Plan {
     pub(super) settings: Settings,
     /// Nodes join and leave.
     pub(super) members_change: bool,
+    /// `segment.ms` of the topics: from many segments in a run to one.
+    pub(super) segment_ms: u64,
 }
 
 /// What the nodes are configured with.
@@ -36,6 +38,8 @@ pub(super) struct Settings {
     pub(super) snapshot_threshold: u64,
     pub(super) raft_limits: RaftLimits,
     pub(super) lag_max: Duration,
+    /// Whether logs note their producers after a few batches already.
+    pub(super) checkpoints_often: bool,
 }
 
 impl Default for Settings {
@@ -44,6 +48,7 @@ impl Default for Settings {
             snapshot_threshold: 10_000,
             raft_limits: RaftLimits::default(),
             lag_max: Duration::from_secs(10),
+            checkpoints_often: false,
         }
     }
 }
@@ -71,6 +76,8 @@ impl Plan {
         let bound = MAX_DRIFT_PPM * 2 + 1;
         let mut drift = || i32::try_from(rng.below(bound)).unwrap_or(0) - 10_000;
         let drift_ppm = (0..nodes).map(|_| drift()).collect();
+        // A start reads nothing below a checkpoint, and damage there may not be met before the run ends.
+        let checkpoints_often = !kinds.contains(&Fault::BitFlip);
         Self {
             kinds,
             mean_pause_millis: 200 << rng.below(5),
@@ -79,8 +86,9 @@ impl Plan {
             lull_millis: 2_000 + rng.below(6_000),
             durability,
             drift_ppm,
-            settings: Settings::draw(&mut rng),
+            settings: Settings::draw(&mut rng, checkpoints_often),
             members_change: rng.below(3) == 0,
+            segment_ms: 4_000 << rng.below(7),
         }
     }
 }
@@ -91,7 +99,7 @@ impl Settings {
         (self.lag_max / 4).min(Duration::from_millis(500))
     }
 
-    fn draw(rng: &mut Rng) -> Self {
+    fn draw(rng: &mut Rng, checkpoints_often: bool) -> Self {
         const THRESHOLDS: [u64; 3] = [10, 60, 10_000];
         const KEPT: [u64; 4] = [0, 3, 20, 100_000];
         const LAG_MILLIS: [u64; 3] = [500, 2_000, 10_000];
@@ -115,6 +123,7 @@ impl Settings {
                 ..RaftLimits::default()
             },
             lag_max: Duration::from_millis(one_of(rng, &LAG_MILLIS)),
+            checkpoints_often,
         }
     }
 }

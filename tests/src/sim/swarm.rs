@@ -278,6 +278,7 @@ async fn form(stage: &Arc<Stage>, plan: &Plan) -> Option<Vec<PartitionId>> {
         let count = 1 + u32::try_from(rng.below(2)).unwrap_or(0);
         let mut topic = SimCluster::topic(&format!("topic-{n}"), count).ok()?;
         topic.durability = plan.durability;
+        topic.log.segment_ms = plan.segment_ms;
         let id = create(stage, &topic).await?;
         partitions.extend((0..count).map(|index| PartitionId::new(id, index)));
     }

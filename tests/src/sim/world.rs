@@ -350,6 +350,13 @@ impl SimCluster {
             replication: ReplicationConfig {
                 replica_lag_max_time: self.settings.lag_max,
                 fetch_max_wait: self.settings.fetch_wait(),
+                // Often, so that logs rest between their writes.
+                retention_interval: Duration::from_millis(500),
+                log_checkpoint_bytes: if self.settings.checkpoints_often {
+                    8 << 10
+                } else {
+                    u64::MAX
+                },
                 ..ReplicationConfig::default()
             },
             groups: GroupConfig {

@@ -1,7 +1,10 @@
-//! `rivven-node raft` on the data directories of real nodes, and the way back from a lost majority.
+//! `rivven-node raft` and `log` on the data directories of real nodes, and the way back from a lost majority.
 
 use std::process::Command;
+use std::sync::Arc;
 
+use rivven_core_types::{BatchBuilder, LeaderEpoch, OsVfs, PartitionId, ReplicaLog, TopicId};
+use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 use rivven_tests::kafka::KafkaClient;
 use rivven_tests::process::{ClusterOptions, ProcessCluster, node_binary};
 use serde_json::{Value, json};
@@ -64,4 +67,42 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
     pass(&cluster, client.create_topic("after", 1, 1, 1, LIMIT).await);
     pass(&cluster, client.led_topic("before", LIMIT).await);
     pass(&cluster, client.group_coordinator(LIMIT).await);
+}
+
+#[tokio::test]
+async fn log_verify_fails_for_a_flipped_bit_that_log_inspect_does_not_look_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let logs = dir.path().join("logs");
+    let store = SegmentLogStore::open(&logs, Arc::new(OsVfs), SegmentLogConfig::default());
+    let partition = PartitionId::new(TopicId::from_bytes([7; 16]), 0);
+    let (mut log, _) = store.unwrap().open_log(partition).unwrap();
+    let batch = BatchBuilder::new(0).record(0, None, Some(b"value"));
+    let batch = batch
+        .build()
+        .unwrap()
+        .restamped(log.log_end(), LeaderEpoch::new(4));
+    log.append_replicated_batch(&batch).unwrap();
+    let flush = log.begin_flush().unwrap();
+    log.finish_flush(flush.end, flush.generation, flush.job.run())
+        .unwrap();
+
+    let binary = node_binary().await.unwrap();
+    let says = |verb, status, words| {
+        let output = Command::new(&binary)
+            .args(["log", verb])
+            .arg(dir.path())
+            .output()
+            .unwrap();
+        let is_said = String::from_utf8_lossy(&output.stdout).contains(words);
+        assert!(
+            output.status.code() == Some(status) && is_said,
+            "{output:?}"
+        );
+    };
+    says("verify", 0, "offsets 0..1, durable to 1");
+    let mut bytes = batch.bytes().to_vec();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(logs.join(format!("{partition}/{:020}.log", 0)), bytes).unwrap();
+    says("inspect", 0, "epoch 4 from 0");
+    says("verify", 1, "DAMAGED");
 }

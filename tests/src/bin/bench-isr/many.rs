@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::{Figure, Target};
+use rivven_isr::ReplicationConfig;
 use rivven_tests::Failure;
 use rivven_tests::bench::{Footprint, Load, footprint, percentile, run_spread_load};
 use rivven_tests::kafka::TopicInfo;
@@ -106,7 +107,18 @@ fn growth(before: &[Footprint], after: &[Footprint], of: impl Fn(&Footprint) -> 
 /// What ten thousand partitions cost while nobody uses them, before and after each was written once,
 /// and how long a node with a replica of each takes to stop in order and be in sync again.
 pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
+    let empty = footprints(cluster)?;
+    rest(time).await;
     let before = footprints(cluster)?;
+    let percent = growth(&empty, &before, |f| f.ticks) / time.as_secs_f64();
+    Figure::new(
+        "no partitions",
+        "processor time of a node",
+        percent,
+        "%",
+        None,
+    )
+    .print();
     let topic = make_topic(cluster, "idle", IDLE, "fsync").await?;
     rest(time).await;
     let case = format!("{IDLE} partitions that nobody has written, 3 replicas");
@@ -116,7 +128,10 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     let case = format!("{IDLE} partitions of one record, 3 replicas");
     let took = started.elapsed().as_secs_f64();
     Figure::new(&case, "first writes", took, "s", None).print();
-    rest(time).await;
+    // A log rests at the second round of retention after its last record.
+    let until_rest = ReplicationConfig::default().retention_interval * 2 + time;
+    eprintln!("{} s until the logs rest", until_rest.as_secs());
+    rest(until_rest).await;
     at_rest(cluster, &case, &before, time).await?;
     let started = Instant::now();
     cluster.stop(2, MANY_LIMIT).await?;
@@ -143,8 +158,8 @@ async fn at_rest(
     let most = Some(Target::AtMost(1024.0));
     Figure::new(case, "memory per partition and node", bytes, "B", most).print();
     let descriptors = growth(before, &now, |f| f.descriptors as u64);
-    // The limit of the logs' open files, which hold none once others want theirs.
-    let most = Some(Target::AtMost(512.0));
+    // The journal and the connections of replication.
+    let most = Some(Target::AtMost(8.0));
     Figure::new(case, "descriptors of a node", descriptors, "1", most).print();
     let threads = growth(before, &now, |f| f.threads as u64);
     Figure::new(case, "threads of a node", threads, "1", None).print();
