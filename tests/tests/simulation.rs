@@ -8,6 +8,8 @@
 
 #[path = "simulation/jepsen.rs"]
 mod jepsen;
+#[path = "simulation/topics.rs"]
+mod topics;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -90,9 +90,12 @@ impl MetadataProposer {
     ) -> Result<Committed, CoordinatorError> {
         let result = CommandResult::decode(&proposed.result)
             .map_err(|e| CoordinatorError::UnexpectedAnswer(e.to_string()))?;
-        // A refusal changed nothing that one could wait for.
-        let result = result.into_result()?;
-        self.raft.wait_applied(proposed.index, deadline).await?;
+        let result = result.into_result();
+        // Other refusals changed nothing that one could wait for.
+        if result.as_ref().err().is_none_or(may_follow_own_attempt) {
+            self.raft.wait_applied(proposed.index, deadline).await?;
+        }
+        let result = result?;
         Ok(Committed {
             index: proposed.index,
             result,
@@ -188,6 +191,17 @@ impl MetadataProposer {
             }
         }))
     }
+}
+
+/// Whether it is what a command gets that is repeated after it was executed. Its proposer tells that by the state of this
+/// node, which must have got so far.
+const fn may_follow_own_attempt(refusal: &Rejection) -> bool {
+    matches!(
+        refusal,
+        Rejection::TopicExists { .. }
+            | Rejection::InvalidPartitionCount { .. }
+            | Rejection::NoReassignment { .. }
+    )
 }
 
 /// The bytes of a command that may be proposed: every way to propose one begins here, or at [`admit`].
