@@ -256,7 +256,8 @@ pub trait ReplicaLog: Debug + Send {
 
     /// Removes every batch that reaches to or beyond `end`, durably, together with its epochs;
     /// returns the new log end (which is lower than `end` if that lay inside a batch). The epoch
-    /// table is cut even if `end` is not below the log end (KAFKA-10706).
+    /// table is cut even if `end` is not below the log end (KAFKA-10706). An `end` below the log start is
+    /// [`LogError::OutOfRange`]: that takes [`ReplicaLog::reset_to`].
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, LogError>;
 
     /// Removes everything, durably, and starts again at `start`.
@@ -270,7 +271,7 @@ pub trait ReplicaLog: Debug + Send {
     /// settings do not keep; returns the log start, which moves only over durable records.
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError>;
 
-    /// Begins to verify the next piece, of about `max_bytes`, of what is closed and durable; `None`
+    /// Begins to verify the next piece, of about `max_bytes`, of what is durable; `None`
     /// when there is nothing to verify. After the last piece it starts again.
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket>;
 
@@ -323,6 +324,12 @@ pub trait ReplicaLog: Debug + Send {
     /// Bytes appended since the last [`ReplicaLog::checkpoint`]: about what an opening has to read.
     fn bytes_since_checkpoint(&self) -> u64 {
         0
+    }
+
+    /// Whether a segment has begun since the last [`ReplicaLog::checkpoint`]. Retention removes whole segments, and
+    /// with them all that tells of their producers but for a checkpoint.
+    fn has_rolled_since_checkpoint(&self) -> bool {
+        false
     }
 
     /// Notes where the log stands, together with `producers`, a table of the idempotent producers of all

@@ -128,6 +128,13 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
     /// It changes nothing about the content, nor about what is durable.
     fn evict(&self, _bytes: Range<u64>) {}
 
+    /// Sets blocks aside for bytes that are about to be appended, so that neither the writes nor their syncs have to find
+    /// any. It changes neither length nor content; where it cannot be done, writes find their blocks as ever.
+    fn preallocate(&self, _bytes: Range<u64>) {}
+
+    /// Gives back what was set aside beyond the end. Nobody may write meanwhile.
+    fn release_preallocated(&self) {}
+
     /// Whether the byte at `offset` can be read without waiting for the disk; `true` also if nobody knows.
     fn is_at_hand(&self, _offset: u64) -> bool {
         true
@@ -305,6 +312,19 @@ impl VfsFile for OsFile {
             let _advised =
                 rustix::fs::fadvise(&self.0, bytes.start, length, rustix::fs::Advice::DontNeed);
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn preallocate(&self, bytes: Range<u64>) {
+        let length = bytes.end.saturating_sub(bytes.start);
+        let beyond_the_end = rustix::fs::FallocateFlags::KEEP_SIZE;
+        let _only_faster = rustix::fs::fallocate(&self.0, beyond_the_end, bytes.start, length);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn release_preallocated(&self) {
+        // Where it fails the blocks go with the file.
+        let _released = self.len().and_then(|length| self.set_len(length));
     }
 
     #[cfg(target_os = "linux")]

@@ -62,7 +62,7 @@ fn median(space: Space, dir: &Path, batch: usize, count: usize) -> io::Result<Du
 
 fn main() -> io::Result<()> {
     let dir = std::env::args().nth(1).unwrap_or_else(|| ".".to_owned());
-    for (batch, count) in [(4 << 10, 2_000), (64 << 10, 1_000)] {
+    for (batch, count) in [(4 << 10, 2_000), (64 << 10, 1_000), (1 << 20, 200)] {
         for round in 1..=ROUNDS {
             for space in [Space::Extended, Space::Reserved, Space::Written] {
                 let median = median(space, Path::new(&dir), batch, count)?;

@@ -116,6 +116,7 @@ impl SegmentLog {
         if gathered.headers.is_empty() {
             return Ok(());
         }
+        self.preallocate(gathered.length);
         let segment = self.segments.last_mut().ok_or(io::ErrorKind::NotFound)?;
         segment
             .file

@@ -14,6 +14,30 @@ const SCAN_CHUNK_BYTES: usize = 1 << 20;
 /// Where the magic byte lies in a batch.
 const MAGIC_AT: usize = 16;
 
+/// Whether a sound batch follows the bad one at `position`, where `expected` belongs.
+pub(crate) fn is_followed(
+    reader: &mut BatchReader<'_>,
+    position: u64,
+    expected: Offset,
+) -> io::Result<bool> {
+    let rest = reader.bytes(position, MAX_RECORD_BATCH_BYTES)?;
+    let cut_short = batch_reader::parse(rest)
+        .ok()
+        .filter(|header| header.base() == Some(expected) && header.total_bytes > rest.len());
+    let Some(header) = cut_short else {
+        return sound_batch_from(reader, position + 1, expected);
+    };
+    // All that follows is inside it, where a record may carry a batch, unless its length is wrong: then its checksum is
+    // right up to the next one.
+    let (mut crc, mut covered) = (0, CRC_COVERS_FROM);
+    let mut next_ones = (HEADER_BYTES..rest.len()).filter(|at| plausible(&rest[*at..], expected));
+    Ok(next_ones.any(|at| {
+        crc = crc32c::crc32c_append(crc, &rest[covered..at]);
+        covered = at;
+        crc == header.crc
+    }))
+}
+
 /// Whether any sound batch begins at or after `position`: magic, length, counts, an offset that could
 /// follow `expected`, and a correct CRC.
 pub(crate) fn sound_batch_from(
@@ -28,7 +52,6 @@ pub(crate) fn sound_batch_from(
         }
         let starts = chunk.len() - HEADER_BYTES + 1;
         let candidates: Vec<u64> = (0..starts)
-            .filter(|at| chunk.get(at + MAGIC_AT) == Some(&2))
             .filter(|at| plausible(chunk.get(*at..).unwrap_or_default(), expected))
             .map(|at| position + at as u64)
             .collect();
@@ -42,6 +65,9 @@ pub(crate) fn sound_batch_from(
 }
 
 fn plausible(bytes: &[u8], expected: Offset) -> bool {
+    if bytes.get(MAGIC_AT) != Some(&2) {
+        return false;
+    }
     let Ok(header) = batch_reader::parse(bytes) else {
         return false;
     };

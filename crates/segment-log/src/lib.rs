@@ -72,6 +72,7 @@ mod log;
 mod meta;
 mod on_demand;
 mod open_files;
+mod preallocation;
 mod read_ahead;
 mod reading;
 mod recovery;

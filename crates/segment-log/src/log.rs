@@ -49,6 +49,8 @@ pub struct SegmentLog {
     pub(crate) flushing: (Offset, u64),
     /// From here on it is a copy that nobody has read, and still in the page cache; counted as `flushed` is.
     pub(crate) unread_from: Cell<u64>,
+    /// Up to where blocks of the active segment are set aside, in its bytes.
+    pub(crate) preallocated: u64,
     pub(crate) mark: DurableMark,
     poison: Option<Poison>,
     /// How long records are kept.
@@ -156,6 +158,7 @@ impl SegmentLog {
             flushed: 0,
             flushing: (Offset::ZERO, 0),
             unread_from: Cell::new(0),
+            preallocated: 0,
             mark,
             poison: None,
             keeping: LogConfig::default(),
@@ -191,6 +194,7 @@ impl SegmentLog {
 
     /// Takes on the segment that is appended to from now on.
     pub(crate) fn begin_segment(&mut self, mut segment: Segment) {
+        self.release_preallocated();
         segment.before = self.written();
         self.gate.add_name();
         self.file_indexes(self.segments.len());
@@ -280,6 +284,7 @@ impl SegmentLog {
             self.generation += 1;
         }
         self.scrubbed = None;
+        self.preallocated = 0;
         self.durable_end = self.durable_end.min(end);
         self.forget_hints();
         if let Some(segment) = self.segments.get_mut(i) {
@@ -323,6 +328,7 @@ impl SegmentLog {
     pub(crate) fn start_afresh(&mut self, start: Offset) -> Result<(), LogError> {
         self.generation += 1;
         self.scrubbed = None;
+        self.preallocated = 0;
         self.forget_hints();
         let before = self.meta.log_start;
         let done = self.start_files_afresh(start);

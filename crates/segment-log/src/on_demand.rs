@@ -39,7 +39,7 @@ pub(crate) struct LogOnDemand {
 
 #[derive(Debug)]
 enum Idle {
-    Blank(Option<Box<(LogConfig, Durability)>>),
+    Blank(Option<(LogConfig, Durability)>),
     Resting(RestingLog),
 }
 
@@ -90,7 +90,7 @@ impl LogOnDemand {
     fn load(&self) -> Result<Box<SegmentLog>, LogError> {
         let log = match &self.idle {
             // What is half made is finished by the next write.
-            Idle::Blank(settings) => self.make(settings.as_deref()).map_err(nothing_changed),
+            Idle::Blank(settings) => self.make(settings.as_ref()).map_err(nothing_changed),
             Idle::Resting(log) => log.unpack(&self.store.0, self.partition, self.epochs.clone()),
         };
         log.map(Box::new)
@@ -262,7 +262,7 @@ impl ReplicaLog for LogOnDemand {
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
         if self.is_blank() {
-            self.idle = Idle::Blank(Some(Box::new((*config, durability))));
+            self.idle = Idle::Blank(Some((*config, durability)));
             return Ok(());
         }
         self.change(|log| log.configure(config, durability))
@@ -276,7 +276,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
-        if !self.figure(|_| true, |log| log.has_closed_segments, false) {
+        if self.size_bytes() == 0 {
             return None;
         }
         self.change(|log| Ok(log.begin_scrub(max_bytes))).ok()?
@@ -347,6 +347,11 @@ impl ReplicaLog for LogOnDemand {
         }
         self.ask(|log| Ok(log.bytes_since_checkpoint()))
             .unwrap_or(0)
+    }
+
+    fn has_rolled_since_checkpoint(&self) -> bool {
+        let awake = self.awake.get();
+        awake.is_some_and(|log| log.has_rolled_since_checkpoint())
     }
 
     fn checkpoint(&mut self, committed: Offset, producers: &[u8]) {

@@ -31,6 +31,9 @@ use crate::open_files::OpenFiles;
 use crate::segment::Segment;
 use crate::segment_index::{self, SegmentIndex};
 
+/// Most that is written once more of a log without a mark, in bytes: more than can stand in the journal alone.
+const REWRITTEN_WITHOUT_MARK_BYTES: u64 = 64 << 20;
+
 /// What recovery hands to the log.
 #[derive(Debug)]
 pub(crate) struct Recovered {
@@ -60,6 +63,8 @@ struct Walk<'a> {
     rebuilt: EpochTable,
     segments: Vec<Segment>,
     expected: Offset,
+    /// Bytes of the sound batches above the mark.
+    unmarked_bytes: u64,
 }
 
 /// Opens the directory of a log that exists. Everything that it returns is on stable storage.
@@ -88,6 +93,7 @@ pub(crate) fn recover(
         epochs: EpochTable::load(vfs, dir)?,
         rebuilt: EpochTable::default(),
         segments: Vec::new(),
+        unmarked_bytes: 0,
     };
     let cut = walk.run()?;
     if walk.expected < walk.mark.max(log_start) {
@@ -115,6 +121,11 @@ pub(crate) fn recover(
         // Its name is durable with the first flush, before which nothing counts.
         segments.push(Segment::create(open_files, dir, log_start)?);
     }
+    let doubtful = match mark.value() {
+        Some(_) => walk.unmarked_bytes,
+        None => walk.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
+    };
+    rewrite_end(&segments, doubtful)?;
     make_durable(vfs, dir, &segments, &mut mark, end)?;
     Ok(Recovered {
         meta,
@@ -239,6 +250,9 @@ impl Walk<'_> {
                     self.admit(&header, i == 0 && segment.length == 0)?;
                     segment.note(&header, self.config.index_interval_bytes);
                     self.expected = segment.end;
+                    if segment.end > self.mark {
+                        self.unmarked_bytes += header.total_bytes as u64;
+                    }
                 }
                 Err(what) => break Some((segment.length, what)),
             }
@@ -308,7 +322,7 @@ impl Walk<'_> {
         let length = segment.file.len()?;
         let file = segment.file.as_ref();
         let mut reader = BatchReader::new(file, length, BODY_WINDOW_BYTES);
-        let mut followed = damage::sound_batch_from(&mut reader, position + 1, self.expected)?;
+        let mut followed = damage::is_followed(&mut reader, position, self.expected)?;
         let unwritten = damage::looks_unwritten(&mut reader, position, self.expected, followed)?;
         let mut bytes = length - position;
         for (_, path) in self.files.get(i + 1..).unwrap_or_default() {
@@ -362,6 +376,23 @@ fn settle_epochs(
         epochs.save(vfs, dir)?;
     }
     Ok(epochs)
+}
+
+/// Writes the last so many bytes of the log once more. After a failed sync Linux keeps them in the page cache as if they
+/// were on the disk: they have just been read, and a sync alone would write nothing (Rebello et al., USENIX ATC 2020).
+fn rewrite_end(segments: &[Segment], mut bytes: u64) -> io::Result<()> {
+    let mut buffer = Vec::new();
+    for segment in segments.iter().rev() {
+        let from = segment.length.saturating_sub(bytes);
+        bytes -= segment.length - from;
+        for at in (from..segment.length).step_by(BODY_WINDOW_BYTES) {
+            let left = usize::try_from(segment.length - at).unwrap_or(usize::MAX);
+            buffer.resize(left.min(BODY_WINDOW_BYTES), 0);
+            segment.file.read_exact_at(&mut buffer, at)?;
+            segment.file.write_all_at(&buffer, at)?;
+        }
+    }
+    Ok(())
 }
 
 /// Syncs whatever is not known to be durable, and the mark itself.

@@ -255,6 +255,11 @@ impl ReplicaLog for SegmentLog {
         self.written_since_checkpoint()
     }
 
+    fn has_rolled_since_checkpoint(&self) -> bool {
+        let active = self.segments.last();
+        active.is_some_and(|active| active.before > self.checkpoint)
+    }
+
     fn checkpoint(&mut self, committed: Offset, producers: &[u8]) {
         self.write_checkpoint(committed, producers);
     }

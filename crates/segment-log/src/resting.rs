@@ -29,7 +29,6 @@ pub(crate) struct RestingLog {
     pub(crate) start: Offset,
     pub(crate) end: Offset,
     pub(crate) size_bytes: u64,
-    pub(crate) has_closed_segments: bool,
     /// Retention has nothing to do up to here.
     pub(crate) kept_until: UnixMillis,
     packed: Box<[u8]>,
@@ -71,7 +70,6 @@ impl RestingLog {
             start: log.meta.log_start,
             end: log.end(),
             size_bytes: log.size(),
-            has_closed_segments: log.segments.len() > 1,
             kept_until: log.kept_until(),
             packed: wire::encode(VERSION, &packed, usize::MAX).ok()?[..].into(),
         })
@@ -121,9 +119,13 @@ impl SegmentLog {
             && !self.segments.iter().any(|s| s.file.is_unsynced())
     }
 
-    /// Leaves long indexes to their files, if nothing else keeps the log from resting.
+    /// Gives blocks back and leaves long indexes to their files, if nothing else keeps the log from resting.
     pub(crate) fn prepare_to_rest(&mut self) {
-        if self.is_settled() && self.segments.iter().any(Segment::has_long_index) {
+        if !self.is_settled() {
+            return;
+        }
+        self.release_preallocated();
+        if self.segments.iter().any(Segment::has_long_index) {
             self.file_indexes(self.segments.len());
         }
     }

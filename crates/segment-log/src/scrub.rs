@@ -1,4 +1,4 @@
-//! Verification of what nobody reads: closed segments, piece by piece, for ever.
+//! Verification of what nobody reads: all that is durable, piece by piece, for ever.
 
 use std::sync::Arc;
 
@@ -9,17 +9,20 @@ use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
 use crate::reading::follows;
 use crate::recovery::corrupt;
+use crate::segment::Segment;
 
 /// A piece of one segment.
 struct Piece {
     segment: Offset,
     file: Arc<dyn VfsFile>,
-    /// Bytes of the segment.
+    /// Durable bytes of the segment.
     length: u64,
     position: u64,
     /// The base offset of the batch there.
     first: Offset,
     max_bytes: u64,
+    /// Whether the segment was the last one.
+    is_last: bool,
     epochs: EpochTable,
     log_start: Offset,
 }
@@ -39,6 +42,14 @@ impl Piece {
             at = follows(&header, at, &self.epochs, self.log_start).map_err(damaged)?;
             position += header.total_bytes as u64;
         }
+        if self.is_last && position >= self.length {
+            // The round is over: after each new record the turn of the old ones would never come again.
+            return Ok(ScrubbedTo {
+                segment: Offset::MAX,
+                position: 0,
+                next: at,
+            });
+        }
         Ok(ScrubbedTo {
             segment: self.segment,
             position,
@@ -53,23 +64,21 @@ impl SegmentLog {
         if self.poisoned().is_some() {
             return None;
         }
-        let durable = self.durable_end;
-        let closed = self.segments.len().saturating_sub(1);
-        let mut scrubbable =
-            (self.segments.iter().take(closed)).filter(|s| s.end <= durable && s.length > 0);
+        let durable = |s: &Segment| s.length.min(self.flushed.saturating_sub(s.before));
+        let mut scrubbable = self.segments.iter().filter(|s| durable(s) > 0);
         let from = self.scrubbed;
-        let unfinished = |s: &&crate::segment::Segment| match from {
-            Some(to) => s.base > to.segment || s.base == to.segment && s.length > to.position,
+        let unfinished = |s: &&Segment| match from {
+            Some(to) if s.base == to.segment => durable(s) > to.position,
+            Some(to) => s.base > to.segment,
             None => true,
         };
         let next = scrubbable
             .clone()
             .find(unfinished)
             .or_else(|| scrubbable.next())?;
+        let length = durable(next);
         let (mut position, mut first) = match from {
-            Some(to) if to.segment == next.base && to.position < next.length => {
-                (to.position, to.next)
-            }
+            Some(to) if to.segment == next.base && to.position < length => (to.position, to.next),
             _ => (0, next.first()?.offset),
         };
         let log_start = self.meta.log_start;
@@ -91,16 +100,17 @@ impl SegmentLog {
             segment: next.base,
             // Kept open: retention may remove it before it is read.
             file,
-            length: next.length,
+            length,
             position,
             first,
             max_bytes: max_bytes as u64,
+            is_last: next.end == self.end(),
             epochs: self.epochs.clone(),
             log_start,
         };
         Some(ScrubTicket {
             generation: self.generation,
-            bytes: (next.length - position).min(max_bytes as u64),
+            bytes: length.saturating_sub(position).min(max_bytes as u64),
             job: Box::new(move || piece.verify()),
         })
     }

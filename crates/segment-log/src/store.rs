@@ -1,6 +1,6 @@
 //! [`SegmentLogStore`]: all partition logs of one node, in one directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -225,10 +225,9 @@ impl LogStore for SegmentLogStore {
     }
 
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
-        let latest: BTreeMap<_, _> = high_watermarks.iter().copied().collect();
-        let mut body = Vec::with_capacity(latest.len() * 28);
-        for (partition, offset) in latest {
-            files::put_partition(&mut body, partition);
+        let mut body = Vec::with_capacity(high_watermarks.len() * 28);
+        for (partition, offset) in high_watermarks {
+            files::put_partition(&mut body, *partition);
             body.extend_from_slice(&offset.get().to_be_bytes());
         }
         if body.len() + 64 > files::MAX_CHECKPOINT_BYTES {

@@ -24,6 +24,7 @@ mod model;
 mod open_files;
 mod planted;
 mod power_loss;
+mod preallocation;
 mod read_ahead;
 mod removal;
 mod resting;

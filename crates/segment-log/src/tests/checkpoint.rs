@@ -43,6 +43,22 @@ fn an_opening_does_not_walk_what_a_checkpoint_tells() {
 }
 
 #[test]
+fn each_new_segment_calls_for_a_checkpoint() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    let mut checkpoints = 0;
+    for _ in 0..20 {
+        fill(&mut log, 0, 1);
+        if log.has_rolled_since_checkpoint() {
+            log.checkpoint(log.log_end(), b"producers");
+            checkpoints += 1;
+        }
+        assert_eq!(checkpoints + 1, segment_files(&vfs).len());
+    }
+    assert!(checkpoints > 2);
+}
+
+#[test]
 fn an_index_that_is_missing_or_damaged_costs_time_alone() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);

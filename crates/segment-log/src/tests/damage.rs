@@ -30,6 +30,22 @@ fn a_torn_tail_is_cut_reported_until_acknowledged_and_gone_for_good() {
     assert_eq!(open(&vfs.lose_power(&mut Rng::new(0))).1, 0);
 }
 
+/// As records do that mirror another log.
+#[test]
+fn a_batch_inside_a_torn_one_is_not_taken_for_one_behind_it() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    fill(&mut log, 0, 1);
+    flush(&mut log);
+    let outer = batch(2, at(1_000, 0, 1).bytes(), 0);
+    log.append_as_leader(e(0), &outer).unwrap();
+    let last = segment_files(&vfs).pop().unwrap();
+    let file = vfs.open(&last, OpenMode::ReadWrite).unwrap();
+    file.set_len(file.len().unwrap() - 9).unwrap();
+    let (log, cut) = open(&vfs.restart_process());
+    assert_eq!((log.log_end(), cut > 0), (o(2), true));
+}
+
 #[test]
 fn a_flipped_bit_anywhere_in_durable_data_is_corruption_and_nothing_is_cut() {
     let vfs = MemVfs::new();

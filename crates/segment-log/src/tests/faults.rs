@@ -237,3 +237,26 @@ fn without_a_descriptor_reads_writes_and_cuts_fail_for_now_and_the_log_stays_sou
     drop(log);
     assert_eq!(everything(&open(&vfs).0), sound);
 }
+
+/// Linux marks the pages of a failed write-back as clean: the next process reads them, and its sync has nothing to do
+/// (Rebello et al., USENIX ATC 2020).
+#[test]
+fn what_a_failed_sync_has_left_in_the_page_cache_is_durable_once_the_next_process_says_so() {
+    for flushed_before in [0, 3] {
+        let vfs = MemVfs::new();
+        let (mut log, _) = open(&vfs);
+        fill(&mut log, 0, flushed_before);
+        flush(&mut log);
+        fill(&mut log, 0, 9);
+        let all = everything(&log);
+        vfs.inject(".log", DiskFault::FailSync);
+        vfs.write_back(DIR.as_ref());
+        assert!(log.begin_flush().unwrap().job.run().is_err());
+        vfs.heal();
+        let vfs = vfs.restart_process();
+        let (log, cut) = open(&vfs);
+        assert_eq!((log.durable_end(), cut), (log.log_end(), 0));
+        let (log, cut) = open(&vfs.lose_power(&mut Rng::new(0)));
+        assert_eq!((everything(&log), cut), (all, 0));
+    }
+}

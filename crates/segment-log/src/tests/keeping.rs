@@ -164,6 +164,38 @@ fn verification_finds_a_flipped_bit_in_a_closed_segment() {
     assert!(matches!(found, Err(LogError::Corrupt { .. })), "{found:?}");
 }
 
+/// Of most partitions it is the only one.
+#[test]
+fn verification_finds_a_flipped_bit_in_what_is_durable_of_the_active_segment() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    fill(&mut log, 0, 2);
+    flush(&mut log);
+    let durable = usize::try_from(log.size_bytes()).unwrap();
+    fill(&mut log, 0, 1);
+    let [active] = segment_files(&vfs).try_into().unwrap();
+    vfs.flip_bit(&active, durable + 70, 3).unwrap();
+    assert_eq!(scrub_all(&mut log).unwrap(), 40);
+    flush(&mut log);
+    let found = scrub_all(&mut log);
+    assert!(matches!(found, Err(LogError::Corrupt { .. })), "{found:?}");
+}
+
+#[test]
+fn verification_comes_back_to_old_records_of_a_log_that_keeps_growing() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    let piece = |log: &mut SegmentLog| {
+        fill(log, 0, 1);
+        flush(log);
+        let ticket = log.begin_scrub(1_000).unwrap();
+        log.finish_scrub(ticket.generation, (ticket.job)())
+    };
+    piece(&mut log).unwrap();
+    vfs.flip_bit(&segment_files(&vfs)[0], 70, 3).unwrap();
+    assert!(matches!(piece(&mut log), Err(LogError::Corrupt { .. })));
+}
+
 /// Verification stopped at what was deleted, and never saw the rest.
 #[test]
 fn damage_below_the_log_start_hides_none_above_it() {
@@ -180,9 +212,9 @@ fn damage_below_the_log_start_hides_none_above_it() {
     for _ in 0..40 {
         let ticket = log.begin_scrub(100).unwrap();
         log.finish_scrub(ticket.generation, (ticket.job)()).unwrap();
-        furthest = furthest.max(log.scrubbed.map(|to| to.segment));
+        furthest = furthest.max(log.scrubbed.map(|to| to.next));
     }
-    assert!(furthest > Some(base));
+    assert_eq!(furthest, Some(log.log_end()));
     vfs.flip_bit(&files[1], half + 90, 3).unwrap();
     let found = scrub_all(&mut log);
     assert!(matches!(found, Err(LogError::Corrupt { .. })), "{found:?}");
