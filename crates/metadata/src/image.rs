@@ -202,6 +202,10 @@ pub(crate) fn read(
                 if found != (brokers, topics, partitions, hash) {
                     return Err(malformed("counts or hash do not match the records".into()));
                 }
+                let promised = state.topics().map(|topic| u64::from(topic.partitions));
+                if promised.sum::<u64>() != state.partition_count() as u64 {
+                    return Err(malformed("a topic lacks partitions".into()));
+                }
                 return Ok(state);
             }
         }
@@ -222,6 +226,10 @@ fn add_broker(state: &mut ClusterState, record: BrokerRecord) -> Result<(), Rest
 fn add_topic(state: &mut ClusterState, record: TopicRecord) -> Result<(), RestoreError> {
     if state.topic_by_id(&record.id).is_some() || state.topic(&record.name).is_some() {
         return Err(malformed(format!("topic {} twice", record.name)));
+    }
+    if record.partitions == 0 {
+        let name = record.name;
+        return Err(malformed(format!("topic {name} has no partitions")));
     }
     state.put_topic(record);
     Ok(())

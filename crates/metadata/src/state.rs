@@ -254,7 +254,8 @@ impl ClusterState {
     /// The change feed: the partitions that changed after `earlier`, by log index, then those of
     /// `earlier` that were deleted. Costs as much as changed, plus the number of topics; as much as there
     /// are partitions, once `earlier` lies further back than changes are remembered. If `earlier` is in
-    /// fact not earlier, only partitions that are gone are returned.
+    /// fact not earlier, only partitions that are gone are returned. It relies on the id of a topic never being given to
+    /// another one (KIP-516).
     pub fn changed_since(&self, earlier: &Self) -> Vec<PartitionId> {
         let mut changes = self.changes.after(earlier.applied).unwrap_or_else(|| {
             let all = self.partitions.values();

@@ -173,8 +173,8 @@ fn leaderless_at(
 }
 
 /// The replica with the greatest (last epoch, end offset), as in Raft's vote; among equals the first
-/// in replica order. Claims of more replicas than must report only help: by log matching, a greater
-/// last epoch means every record committed in the epochs before it.
+/// in replica order. Whoever proposes it answers for the claims of more replicas than must report: a greater last
+/// epoch of one that was not in sync may never have committed anything.
 fn longest_log(
     state: &ClusterState,
     partition: &PartitionState,

@@ -174,6 +174,19 @@ fn an_image_that_refers_to_what_it_does_not_hold_is_refused() {
 }
 
 #[test]
+fn an_image_in_which_a_topic_lacks_partitions_is_refused() {
+    for partitions in [0, 2, u32::MAX] {
+        let bytes = forged(|state| {
+            let mut topic = state.topics().next().unwrap().clone();
+            (topic.id, topic.name) = (topic_id(9), "other".parse().unwrap());
+            topic.partitions = partitions;
+            state.put_topic(topic);
+        });
+        assert_malformed(&bytes, "partitions");
+    }
+}
+
+#[test]
 fn an_image_with_senseless_levels_is_refused() {
     let bytes = forged(|state| state.set_level(MetadataLevel::new(0)));
     assert_malformed(&bytes, "level 0");
