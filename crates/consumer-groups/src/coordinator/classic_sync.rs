@@ -91,9 +91,6 @@ impl GroupCoordinator {
                     protocol: classic.protocol.clone(),
                     assignment: member.assignment.clone(),
                 }),
-                (Err(GroupError::TooLarge { length, max }), _) => Err(GroupError::InvalidRequest(
-                    format!("the assignment has {length} bytes; at most {max} can be stored"),
-                )),
                 _ => Err(GroupError::RebalanceInProgress),
             };
             self.replies.push((ticket, Response::Synced(answer)));
