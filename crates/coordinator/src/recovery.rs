@@ -6,6 +6,10 @@
 //! stays offline: one of the missing may hold a record that nobody else has. So may one whose log is
 //! damaged, and that log is removed as soon as another replica leads. To go on without them is an operator's
 //! decision: an unclean election, for which every active replica is asked.
+//!
+//! The other replicas are asked as well. When all have lost power, whoever registers first leaves a set that is large
+//! enough without it, and may have the longest log all the same. Such a log counts only where it continues the best
+//! member's: a later epoch in it may be one that never committed anything (Raft paper, figure 8).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -16,11 +20,12 @@ use futures_util::future::{self, join_all};
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
-    BrokerId, Lane, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError, RpcKind,
-    RpcRequest, RpcResponse, limits, planted,
+    BrokerId, FencedState, Lane, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
+    RpcKind, RpcRequest, RpcResponse, limits, planted,
 };
 use rivven_isr::{ReplicaRole, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim};
+use tokio::time::Instant;
 
 use crate::broker::SessionStatus;
 use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
@@ -35,6 +40,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(2);
 const MAX_PARTITIONS_PER_CALL: usize = 2_000;
 /// How long the proposal for one partition may take.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long replicas outside the last known ISR are waited for once all its members are back.
+const OTHERS_DEADLINE: Duration = Duration::from_secs(10);
 /// Most partitions that are proposed at once.
 const MAX_PROPOSALS: usize = 500;
 
@@ -55,6 +62,7 @@ impl Recovery {
     /// Looks for partitions to recover while this node is the controller. Runs until aborted.
     pub(crate) async fn run(&self, is_controller: impl Fn() -> bool) {
         let mut stuck = BTreeSet::new();
+        let mut ready_since = BTreeMap::new();
         loop {
             if is_controller() {
                 let state = self.state.current();
@@ -64,25 +72,32 @@ impl Recovery {
                     .take(limits::MAX_PARTITIONS_PER_REQUEST)
                     .cloned()
                     .collect();
-                let asked = members(&ready).into_iter().map(|broker| {
-                    let its = ready.iter().filter(|p| p.last_known_isr.contains(&broker));
+                let asked = replicas(&ready).into_iter().map(|broker| {
+                    let its = ready.iter().filter(|p| p.is_replica(broker));
                     self.claims_by(broker, its.collect(), &state)
                 });
                 let claims: Claims = join_all(asked).await.into_iter().flatten().collect();
-                stuck = report_offline_logs(&claims, &stuck);
-                stream::iter(ready)
+                stuck = report_offline_logs(&claims, &stuck, &state);
+                let now = Instant::now();
+                let since = |p: &PartitionState| ready_since.get(&p.id).copied().unwrap_or(now);
+                let ready: Vec<_> = ready.into_iter().map(|p| (since(&p), p)).collect();
+                ready_since = ready.iter().map(|(since, p)| (p.id, *since)).collect();
+                let due = ready.into_iter().filter_map(|(since, p)| {
+                    let waits = now - since < OTHERS_DEADLINE;
+                    let claims = claims_of(&p, &claims, waits, |b| state.is_active(b))?;
+                    Some((p, claims))
+                });
+                let due: Vec<_> = due.collect();
+                stream::iter(due)
                     .take_while(|_| future::ready(is_controller()))
-                    .for_each_concurrent(MAX_PROPOSALS, |p| self.recover(p, &claims))
+                    .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| self.recover(p, claims))
                     .await;
             }
             tokio::time::sleep(INTERVAL).await;
         }
     }
 
-    async fn recover(&self, partition: PartitionState, claims: &Claims) {
-        let Some(claims) = claims_of(&partition, claims) else {
-            return;
-        };
+    async fn recover(&self, partition: PartitionState, claims: Vec<ReplicaClaim>) {
         let (id, partition_epoch) = (partition.id, partition.partition_epoch);
         let command = Command::RecoverPartition {
             partition: id,
@@ -182,6 +197,7 @@ impl Recovery {
         let gone = || RpcError::Refused(format!("broker {broker} is not registered"));
         let name = state
             .broker(broker)
+            .filter(|b| b.state != FencedState::Removed)
             .map(|b| b.info.name.clone())
             .ok_or_else(gone)?;
         if name == self.own_name {
@@ -243,9 +259,15 @@ impl Recovery {
 fn report_offline_logs(
     claims: &Claims,
     told: &BTreeSet<(PartitionId, BrokerId)>,
+    state: &ClusterState,
 ) -> BTreeSet<(PartitionId, BrokerId)> {
     let offline = claims.iter().filter(|(_, claim)| claim.is_none());
-    let offline: BTreeSet<_> = offline.map(|(replica, _)| *replica).collect();
+    let is_awaited = |(id, broker): &(PartitionId, BrokerId)| {
+        let partition = state.partition(id);
+        partition.is_some_and(|p| p.last_known_isr.contains(broker))
+    };
+    let offline = offline.map(|(replica, _)| *replica).filter(is_awaited);
+    let offline: BTreeSet<_> = offline.collect();
     for (partition, broker) in offline.difference(told) {
         tracing::error!(
             %partition, %broker,
@@ -264,17 +286,41 @@ fn is_ready(partition: &PartitionState, state: &ClusterState) -> bool {
     !members.is_empty() && members.iter().all(active)
 }
 
-fn members(partitions: &[PartitionState]) -> BTreeSet<BrokerId> {
+fn replicas(partitions: &[PartitionState]) -> BTreeSet<BrokerId> {
     partitions
         .iter()
-        .flat_map(|p| p.last_known_isr.iter().copied())
+        .flat_map(|p| p.replicas.iter().copied())
         .collect()
 }
 
-/// The claims of all members, or `None` while one of them is missing.
-fn claims_of(partition: &PartitionState, claims: &Claims) -> Option<Vec<ReplicaClaim>> {
-    let claim = |broker: &BrokerId| claims.get(&(partition.id, *broker)).copied()?;
-    partition.last_known_isr.iter().map(claim).collect()
+/// The claims of all members of the last known ISR, and of the active replicas that have more of the same history. `None`
+/// while a member's is missing; as long as it `waits`, also while an active replica has not answered or a fenced one has
+/// more.
+fn claims_of(
+    partition: &PartitionState,
+    claims: &Claims,
+    waits: bool,
+    is_active: impl Fn(BrokerId) -> bool,
+) -> Option<Vec<ReplicaClaim>> {
+    let answer = |broker: &BrokerId| claims.get(&(partition.id, *broker)).copied();
+    let members = &partition.last_known_isr;
+    let mut counted: Vec<_> = members.iter().map(|b| answer(b)?).collect::<Option<_>>()?;
+    let (epoch, end) = counted.iter().map(|c| (c.last_epoch, c.log_end)).max()?;
+    let has_more = |other: &ReplicaClaim| match epoch {
+        Some(_) => other.last_epoch == epoch && other.log_end > end,
+        None => other.last_epoch.is_some(),
+    };
+    for broker in partition.replicas.iter().filter(|b| !members.contains(b)) {
+        match (
+            answer(broker).map(|c| c.filter(has_more)),
+            is_active(*broker),
+        ) {
+            (Some(Some(more)), true) => counted.push(more),
+            (Some(Some(_)), false) | (None, true) if waits => return None,
+            _ => {}
+        }
+    }
+    Some(counted)
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 use rivven_core_types::test_util::ManualClock;
 use rivven_core_types::{Durability, LeaderEpoch, LogConfig, Offset, TopicId, TopicName};
-use tokio::time::Instant;
 
 use super::*;
 use crate::builds::registration;
@@ -121,4 +120,38 @@ async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline
     let took = started.elapsed();
     assert!(took < CALL_DEADLINE + Duration::from_secs(1), "{took:?}");
     assert_eq!(node.state.current().needing_recovery().count(), 2_500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_outside_the_last_in_sync_set_counts_if_it_has_more_of_the_same_history() {
+    let node = LoneNode::controller().await;
+    let topic = TopicId::from_bytes([1; 16]);
+    let topics = [(topic, [2, 3]), (TopicId::from_bytes([2; 16]), [4, 5])];
+    after_power_loss(&node, topics, 1).await;
+    let (id, state) = (PartitionId::new(topic, 0), node.state.current());
+    let mut partition = state.partition(&id).unwrap().clone();
+    partition.replicas.push(b(4));
+    let claim = |n, (epoch, end)| ReplicaClaim {
+        broker: b(n),
+        node_epoch: state.broker(b(n)).unwrap().node_epoch,
+        last_epoch: Some(LeaderEpoch::new(epoch)),
+        log_end: Offset::new(end).unwrap(),
+    };
+    // Whether it is active, what it answers, and how many claims are proposed at first and in the end.
+    for (is_active, answer, proposed) in [
+        (true, Some(Some((4, 9))), [Some(3), Some(3)]),
+        (true, Some(Some((5, 9))), [Some(2), Some(2)]),
+        (true, Some(None), [Some(2), Some(2)]),
+        (true, None, [None, Some(2)]),
+        (false, Some(Some((4, 9))), [None, Some(2)]),
+        (false, Some(Some((4, 7))), [Some(2), Some(2)]),
+        (false, None, [Some(2), Some(2)]),
+    ] {
+        let of_members = [2, 3].map(|n| ((id, b(n)), Some(claim(n, (4, 7)))));
+        let mut claims = Claims::from(of_members);
+        claims.extend(answer.map(|log| ((id, b(4)), log.map(|log| claim(4, log)))));
+        let found = [true, false].map(|waits| claims_of(&partition, &claims, waits, |_| is_active));
+        let found = found.map(|claims| Some(claims?.len()));
+        assert_eq!(found, proposed, "{is_active} {answer:?}");
+    }
 }
