@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rivven_core_types::{PartitionId, PartitionState, TopicId, TopicName};
-use rivven_metadata::{Command, CommandResult, TopicAction, TopicChange};
+use rivven_metadata::{Command, Rejection, TopicAction, TopicChange};
 
 use crate::coordinator::ClusterCoordinator;
 use crate::error::CoordinatorError;
@@ -21,13 +21,10 @@ impl ClusterCoordinator {
         id: TopicId,
         deadline: Duration,
     ) -> Result<(), CoordinatorError> {
-        match self
-            .on_topic(name, id, TopicAction::Delete, deadline)
-            .await?
-        {
-            CommandResult::TopicDeleted { .. } => Ok(()),
-            other => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
-        }
+        let command = self.for_topic(name, id, TopicAction::Delete);
+        let is_gone = |refusal: &Rejection| matches!(refusal, Rejection::UnknownTopic { .. });
+        let proposer = self.proposer();
+        proposer.commit_once(&command, deadline, is_gone).await
     }
 
     /// Changes settings of a topic and waits until this node has applied them. Another topic that has got the
@@ -42,27 +39,16 @@ impl ClusterCoordinator {
         change: TopicChange,
         deadline: Duration,
     ) -> Result<(), CoordinatorError> {
-        let action = TopicAction::Alter(change);
-        match self.on_topic(name, id, action, deadline).await? {
-            CommandResult::TopicAltered { .. } => Ok(()),
-            other => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
-        }
+        let command = self.for_topic(name, id, TopicAction::Alter(change));
+        self.proposer().commit(&command, deadline).await.map(drop)
     }
 
-    async fn on_topic(
-        &self,
-        name: &TopicName,
-        id: TopicId,
-        action: TopicAction,
-        deadline: Duration,
-    ) -> Result<CommandResult, CoordinatorError> {
-        let level = self.cluster_state().level();
-        let command = Command::for_topic(level, name.clone(), id, action);
-        self.commit(&command, deadline).await
+    fn for_topic(&self, name: &TopicName, id: TopicId, action: TopicAction) -> Command {
+        Command::for_topic(self.cluster_state().level(), name.clone(), id, action)
     }
 
     /// Has the active replica with the longest sound log elected for a partition without leader, though it may
-    /// lack committed records: for an operator who has given the others up. Counted and logged.
+    /// lack committed records: for an operator who has given the others up. The node that is elected counts and logs it.
     ///
     /// # Errors
     /// [`CoordinatorError::Rejected`] changed nothing (there is a leader, or no active replica has a sound log),
@@ -77,25 +63,11 @@ impl ClusterCoordinator {
         let asked = tokio::time::timeout(deadline, recovery.unclean_election(partition));
         let command = asked.await.map_err(|_| CoordinatorError::NotYet)??;
         let left = deadline.saturating_sub(self.now().since(began));
-        match self.commit(&command, left).await? {
-            CommandResult::PartitionElected { partition: elected } => {
-                metrics::counter!("rivven_unclean_elections_total").increment(1);
-                tracing::warn!(
-                    %partition, leader = ?elected.leader, leader_epoch = %elected.leader_epoch,
-                    "unclean election: committed records that this leader lacks are lost"
-                );
-                Ok(elected)
-            }
-            other => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
-        }
-    }
-
-    async fn commit(
-        &self,
-        command: &Command,
-        deadline: Duration,
-    ) -> Result<CommandResult, CoordinatorError> {
-        let committed = self.proposer().commit(command, deadline).await?;
-        Ok(committed.result)
+        let has_leader =
+            |refusal: &Rejection| matches!(refusal, Rejection::ElectionNotNeeded { .. });
+        let proposer = self.proposer();
+        proposer.commit_once(&command, left, has_leader).await?;
+        let elected = self.cluster_state().partition(&partition).cloned();
+        Ok(elected.ok_or(Rejection::UnknownPartition { partition })?)
     }
 }

@@ -326,13 +326,14 @@ impl BrokerSession {
         }
     }
 
-    /// One log directory, one fate: a broker with a failed log asks to be fenced, so that its
+    /// One log directory, one fate: a broker with a failed log, or a disk that hangs, asks to be fenced, so that its
     /// leaderships move to replicas that work (KIP-112 takes a log directory off in the same way). A
     /// few damaged logs are no failed disk: they are made anew from their leaders.
     fn is_disk_healthy(&self, replication: &ReplicationManager) -> bool {
         let failed = replication.failed_logs();
         let disk_failed = failed.iter().any(|(_, corrupt)| !corrupt);
-        !disk_failed
+        !replication.is_disk_stalled()
+            && !disk_failed
             && failed.len() <= MAX_DAMAGED_LOGS
             && self.raft.status().state != RaftState::Failed
     }

@@ -56,9 +56,12 @@ impl ClusterHealth {
         let node_count = state.brokers().filter(|b| b.state != removed).count();
         let healthy_nodes = state.brokers().filter(|b| b.is_active()).count();
         let offline_partitions = state.leaderless().count();
-        let under = |p: &&rivven_core_types::PartitionState| p.isr.len() < p.replicas.len();
-        let under_replicated_partitions = state.partitions().filter(under).count();
-        let under_min_isr_partitions = state.partitions().filter(|p| p.is_under_min_isr()).count();
+        let (mut under_replicated_partitions, mut under_min_isr_partitions) = (0, 0);
+        for partition in state.partitions() {
+            under_replicated_partitions +=
+                usize::from(partition.isr.len() < partition.replicas.len());
+            under_min_isr_partitions += usize::from(partition.is_under_min_isr());
+        }
         let has_controller = raft.leader.is_some() && !session.is_lost;
         let verdict = if !has_controller || offline_partitions > 0 {
             HealthState::Unhealthy

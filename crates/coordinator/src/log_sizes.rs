@@ -5,12 +5,12 @@
 //! Sizes change with every record and decide nothing but the pace of moves, so that they are no part of
 //! the replicated metadata. A controller that has just been elected learns them within one interval.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{BrokerId, MonoTime, PartitionId, RpcError};
+use rivven_core_types::{BrokerId, MonoTime, PartitionId, PartitionMap, RpcError};
 use rivven_metadata::ClusterState;
 use rivven_placement::Limits;
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,7 @@ pub(crate) struct LogSizes(Mutex<Told>);
 /// What each broker told last.
 #[derive(Debug, Default)]
 struct Told {
-    sizes: BTreeMap<PartitionId, u64>,
+    sizes: PartitionMap<u64>,
     low_disks: BTreeSet<BrokerId>,
 }
 
@@ -109,7 +109,11 @@ impl LogSizes {
             }
         }
         if known.len() > state.partition_count() {
-            known.retain(|id, _| state.partition(id).is_some());
+            let gone = known.keys().filter(|id| state.partition(id).is_none());
+            let gone: Vec<_> = gone.collect();
+            for id in gone {
+                known.remove(&id);
+            }
         }
     }
 
@@ -121,7 +125,7 @@ impl LogSizes {
     /// A copy to plan with; `unknown` counts for logs that nobody has told of.
     pub(crate) fn snapshot(&self, state: &ClusterState, unknown: u64) -> Sizes {
         let low_disks = self.low_disks(state);
-        let known = self.lock().sizes.clone();
+        let known = self.lock().sizes.iter().map(|(id, n)| (id, *n)).collect();
         Sizes {
             known,
             unknown,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rivven_core_types::watch;
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId,
-    NodeEpoch, NodeName, PartitionId, PartitionState,
+    NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState,
 };
 use rivven_isr::{
     ControllerError, LocalBroker, MetadataUpdate, PartitionController, ReplicationManager,
@@ -94,6 +94,8 @@ pub(crate) async fn feed(
                     everything(local, &current, &on_disk, earlier)
                 }
             };
+            let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
+            report_unclean_elections(&update, earlier);
             match replication.apply(update).await {
                 Ok(()) => applied = Some((local, current)),
                 Err(error) => {
@@ -110,6 +112,24 @@ pub(crate) async fn feed(
         };
         if !changed {
             return;
+        }
+    }
+}
+
+/// Whoever asked for an unclean election may never hear of its outcome. The new leader always does: the partition is
+/// recovering until that has said otherwise.
+fn report_unclean_elections(update: &MetadataUpdate, earlier: Option<&ClusterState>) {
+    let recovers_here = |p: &PartitionState| {
+        p.recovery == RecoveryState::Recovering && p.leader == Some(update.local.id)
+    };
+    for record in update.changed.iter().filter(|p| recovers_here(p)) {
+        let before = earlier.and_then(|state| state.partition(&record.id));
+        if !before.is_some_and(recovers_here) {
+            metrics::counter!("rivven_unclean_elections_total").increment(1);
+            tracing::warn!(
+                partition = %record.id, leader_epoch = %record.leader_epoch,
+                "unclean election: committed records that this leader lacks are lost"
+            );
         }
     }
 }

@@ -29,6 +29,15 @@ pub(crate) struct Committed {
     pub(crate) result: CommandResult,
 }
 
+/// What the leader has answered.
+struct Answered {
+    proposed: Proposed,
+    /// Of the deadline.
+    left: Duration,
+    /// Whether an earlier attempt may have been executed.
+    is_repeated: bool,
+}
+
 /// Proposes metadata commands: here if this node leads the group, else at the leader.
 #[derive(Clone)]
 pub(crate) struct MetadataProposer {
@@ -65,12 +74,49 @@ impl MetadataProposer {
         command: &Command,
         deadline: Duration,
     ) -> Result<Committed, CoordinatorError> {
+        let answered = self.propose(command, deadline).await?;
+        self.applied_here(answered.proposed, answered.left).await
+    }
+
+    /// As [`Self::commit`], of a command whose second execution gets the refusal that `is_done` knows. After an attempt of
+    /// unknown outcome that is a success.
+    pub(crate) async fn commit_once(
+        &self,
+        command: &Command,
+        deadline: Duration,
+        is_done: impl FnOnce(&Rejection) -> bool,
+    ) -> Result<(), CoordinatorError> {
+        let answered = self.propose(command, deadline).await?;
+        let (index, left) = (answered.proposed.index, answered.left);
+        match self.applied_here(answered.proposed, left).await {
+            Err(CoordinatorError::Rejected(refusal))
+                if answered.is_repeated && is_done(&refusal) =>
+            {
+                self.raft.wait_applied(index, left).await?;
+                Ok(())
+            }
+            outcome => outcome.map(drop),
+        }
+    }
+
+    async fn propose(
+        &self,
+        command: &Command,
+        deadline: Duration,
+    ) -> Result<Answered, CoordinatorError> {
         let started = self.clock.now();
         let bytes = encode_when_active(command, &self.state, deadline).await?;
+        let mut is_repeated = false;
         loop {
             let left = deadline.saturating_sub(self.clock.now().since(started));
             let error = match self.propose_once(bytes.clone(), left).await {
-                Ok(proposed) => return self.applied_here(proposed, left).await,
+                Ok(proposed) => {
+                    return Ok(Answered {
+                        proposed,
+                        left,
+                        is_repeated,
+                    });
+                }
                 Err(
                     error @ (ProposeError::TooLarge { .. } | ProposeError::NotUnderstood { .. }),
                 ) => return Err(error.into()),
@@ -79,6 +125,7 @@ impl MetadataProposer {
             if self.clock.now().since(started) + RETRY_PAUSE >= deadline {
                 return Err(error.into());
             }
+            is_repeated |= matches!(error, ProposeError::Unknown { .. });
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }

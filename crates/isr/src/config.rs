@@ -46,8 +46,8 @@ pub struct ReplicationConfig {
     /// Most idempotent producers remembered per partition; beyond it the one that wrote longest ago
     /// is forgotten.
     pub max_producers: usize,
-    /// How many bytes a log takes before it notes where it stands. An opening after a crash, and a truncation,
-    /// read what came after; each time costs two small writes and no sync.
+    /// How many bytes a log takes before it notes where it stands, as it does with each new segment. An opening after a
+    /// crash, and a truncation, read what came after; each time costs two small writes and no sync.
     pub log_checkpoint_bytes: u64,
     /// How often the high-watermark checkpoint is saved.
     pub checkpoint_interval: Duration,
@@ -55,11 +55,14 @@ pub struct ReplicationConfig {
     pub retention_interval: Duration,
     /// How often what a topic with `durability=replicated` has written is flushed in the background.
     pub lazy_flush_interval: Duration,
-    /// How many bytes of closed segments are verified per second in the background.
+    /// How many bytes of the logs are verified per second in the background.
     pub scrub_bytes_per_second: u64,
     /// Records are refused while less than this is free on the disk of the logs, and followers pause below
     /// half of it: the rest is for the metadata and for what frees room. At most a twentieth of the disk.
     pub disk_reserve_bytes: u64,
+    /// A disk that has made no progress for so long counts as one that hangs
+    /// ([`crate::ReplicationManager::is_disk_stalled`]).
+    pub disk_stall_timeout: Duration,
     /// Pause before an in-sync-set proposal is sent again.
     pub alter_retry: Duration,
     /// `leader.replication.throttled.rate` (KIP-73): most record bytes per second that this node sends
@@ -96,6 +99,7 @@ impl Default for ReplicationConfig {
             lazy_flush_interval: Duration::from_secs(1),
             scrub_bytes_per_second: 8 * 1024 * 1024,
             disk_reserve_bytes: 4 * 1024 * 1024 * 1024,
+            disk_stall_timeout: Duration::from_secs(20),
             alter_retry: Duration::from_millis(100),
             leader_throttled_bytes_per_second: None,
             follower_throttled_bytes_per_second: None,
@@ -110,7 +114,7 @@ impl ReplicationConfig {
     /// [`ReplicationError::InvalidConfig`] names the first field that is out of range.
     pub fn validate(&self) -> Result<(), ReplicationError> {
         let rate_is_sound = |rate: Option<u64>| rate.is_none_or(|rate| rate >= 1024);
-        let checks: [(&'static str, bool, &'static str); 21] = [
+        let checks: [(&'static str, bool, &'static str); 22] = [
             ("min_isr", self.min_isr >= 1, "must be at least 1"),
             (
                 "replica_lag_max_time",
@@ -194,6 +198,11 @@ impl ReplicationConfig {
                 "scrub_bytes_per_second",
                 self.scrub_bytes_per_second >= 1024,
                 "must be at least 1024",
+            ),
+            (
+                "disk_stall_timeout",
+                self.disk_stall_timeout >= Duration::from_secs(1),
+                "must be at least 1 s",
             ),
             (
                 "alter_retry",
@@ -281,6 +290,7 @@ mod tests {
         edge!(max_waiting_fetches, 1, 0);
         edge!(max_producers, 1, 0);
         edge!(log_checkpoint_bytes, 1, 0);
+        edge!(disk_stall_timeout, ms(1_000), ms(999));
         edge!(scrub_bytes_per_second, 1024, 1023);
         edge!(leader_throttled_bytes_per_second, Some(1024), Some(1023));
         edge!(follower_throttled_bytes_per_second, Some(1024), Some(1023));

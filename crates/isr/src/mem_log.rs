@@ -290,8 +290,14 @@ impl ReplicaLog for MemLog {
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, LogError> {
         let mut data = self.lock();
         data.check()?;
-        let start = data.start;
-        let cut = data.cut_batches(end.max(start));
+        if end < data.start {
+            return Err(LogError::OutOfRange {
+                requested: end,
+                start: data.start,
+                end: data.end,
+            });
+        }
+        let cut = data.cut_batches(end);
         data.epochs.retain(|(_, start)| *start < end);
         data.durable = data.durable.min(cut);
         data.generation += 1;

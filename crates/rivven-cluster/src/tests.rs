@@ -6,9 +6,7 @@ mod groups;
 
 use std::time::Duration;
 
-use rivven_core_types::{
-    BatchBuilder, BrokerId, LeaderEpoch, NodeInfo, Offset, PartitionId, TopicId,
-};
+use rivven_core_types::{BatchBuilder, BrokerId, NodeInfo, Offset, PartitionId, TopicId};
 
 fn node(name: &str, port: u16, rack: &str) -> NodeInfo {
     let client = format!("127.0.0.1:{port}").parse().unwrap();
@@ -130,26 +128,12 @@ async fn isr_replication_as_in_the_seed() -> Result<(), Box<dyn std::error::Erro
     let manager = ReplicationManager::new(node_id, config);
     let partition = manager.get_or_create(partition_id, is_leader);
 
-    // A replica that is not assigned moves nothing, and the caller is told.
-    let refused = manager
-        .handle_replica_fetch(&partition_id, &replica_id, fetch_offset)
-        .await;
-    assert!(
-        matches!(refused, Err(ReplicationError::UnknownReplica { .. })),
-        "{refused:?}"
-    );
-
-    // The cluster assigns a second replica, which is not in sync yet.
-    manager
-        .apply(assignment(partition_id, &[1, 2], &[1]))
-        .await?;
-
     // acks=all with too few in-sync replicas is no acks=all: refused before the append.
     let batch = BatchBuilder::new(0)
         .record(0, None, Some(b"record"))
         .build()?;
     let timeout = Duration::from_secs(5);
-    let mut produce = Produce {
+    let produce = Produce {
         partition: partition_id,
         batch,
         acks: Acks::All,
@@ -160,57 +144,23 @@ async fn isr_replication_as_in_the_seed() -> Result<(), Box<dyn std::error::Erro
         matches!(alone, Err(ReplicationError::NotEnoughReplicas { .. })),
         "{alone:?}"
     );
-    produce.acks = Acks::Leader;
-    assert_eq!(manager.produce(produce).await?.base_offset, Offset::ZERO);
 
     // Handle follower fetch and update ISR
     manager
         .handle_replica_fetch(&partition_id, &replica_id, fetch_offset)
         .await?;
 
+    let written = manager.produce(produce);
+    let end = Offset::new(1)?;
+    manager
+        .handle_replica_fetch(&partition_id, &replica_id, end)
+        .await?;
+    assert_eq!(written.await?.base_offset, Offset::ZERO);
     let status = partition.status().expect("it exists");
-    assert_eq!(status.log_end, Offset::new(1)?);
-    assert_eq!(
-        status.high_watermark,
-        Offset::ZERO,
-        "one copy is not committed under min ISR 2"
-    );
+    assert_eq!(status.isr, [node_id, replica_id]);
+    assert_eq!(status.high_watermark, end);
     manager.shutdown().await;
     Ok(())
-}
-
-/// The cluster's record of a partition that broker 1 leads.
-fn assignment(id: PartitionId, replicas: &[i32], isr: &[i32]) -> rivven_isr::MetadataUpdate {
-    use rivven_core_types::{Durability, NodeEpoch, PartitionEpoch, PartitionState, RecoveryState};
-
-    let brokers = |ids: &[i32]| ids.iter().copied().map(BrokerId::new).collect::<Vec<_>>();
-    let name = |id: &BrokerId| format!("node-{id}").parse().expect("valid");
-    rivven_isr::MetadataUpdate {
-        local: rivven_isr::LocalBroker {
-            id: BrokerId::new(1),
-            node_epoch: NodeEpoch::new(1),
-        },
-        brokers: brokers(replicas)
-            .iter()
-            .map(|b| (*b, (name(b), NodeEpoch::new(1))))
-            .collect(),
-        ineligible: std::collections::BTreeSet::new(),
-        log_configs: std::collections::BTreeMap::new(),
-        changed: vec![std::sync::Arc::new(PartitionState {
-            id,
-            replicas: brokers(replicas),
-            isr: brokers(isr),
-            elr: Vec::new(),
-            last_known_isr: Vec::new(),
-            leader: Some(BrokerId::new(1)),
-            leader_epoch: LeaderEpoch::new(1),
-            partition_epoch: PartitionEpoch::new(1),
-            recovery: RecoveryState::Recovered,
-            min_isr: 2,
-            durability: Durability::Fsync,
-        })],
-        removed: Vec::new(),
-    }
 }
 
 #[test]

@@ -178,16 +178,27 @@ impl PartitionReplica {
             Some(EpochEnd { end, .. }) => end.min(log_end),
             // Every epoch here is above it, and the leader has none of them: nothing is shared. A cut
             // at the leader's end alone might cut nothing, for ever.
-            None if leader_epoch.get() >= 0 => log.log_start(),
-            None => leader_end.min(log_end),
+            None if leader_epoch.get() >= 0 => log.log_start().min(leader_end),
+            // The leader has deleted the epochs of this log. Nobody can tell whether what is below its start was
+            // ever committed, and the producers of that must not be remembered.
+            None => {
+                log.reset_to(leader_end.min(log_end))?;
+                return self.after_cut(log);
+            }
         };
         let target = if planted("isr.truncate-to-high-watermark") {
             self.high_watermark.min(log_end)
         } else {
             target
         };
-        // KAFKA-10706: also when nothing is above it, so that epochs without records go.
-        let _end = log.truncate_to(target)?;
+        if target <= log.log_start() {
+            // Nothing stays. After an unclean election the leader may never have had what is deleted here, and its
+            // batches may begin elsewhere.
+            log.reset_to(target)?;
+        } else {
+            // KAFKA-10706: also when nothing is above it, so that epochs without records go.
+            let _end = log.truncate_to(target)?;
+        }
         self.after_cut(log)
     }
 

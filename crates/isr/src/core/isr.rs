@@ -131,9 +131,7 @@ impl PartitionReplica {
         let holds_committed = self.high_watermark.since(end) <= tolerated && reaches_epoch;
         // Under min ISR the high watermark stands still, so reaching it proves little: without this a
         // slow replica flaps in and out (KAFKA-19996).
-        let keeps_up = !self.state.is_under_min_isr()
-            || self.is_caught_up(remote, now, log)
-            || planted("isr.joins-without-the-epochs-records");
+        let keeps_up = !self.is_under_min_isr() || self.is_caught_up(remote, now, log);
         if holds_committed && keeps_up && view.is_eligible(broker, progress.node_epoch) {
             let mut isr = self.state.isr.clone();
             isr.push(broker);
@@ -212,6 +210,9 @@ impl PartitionReplica {
         let keep: Vec<BrokerId> = self.state.isr.iter().copied().filter(in_sync).collect();
         if keep.len() < self.state.isr.len() {
             self.propose(&keep, None, view, out);
+            if self.standalone {
+                self.on_isr_committed(now, view, log, out);
+            }
         }
     }
 
@@ -252,6 +253,11 @@ impl PartitionReplica {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
+        if self.standalone {
+            // Nobody else could elect another leader from it.
+            Arc::make_mut(&mut self.state).isr = isr.to_vec();
+            return;
+        }
         // The epoch under which a member fetched; for one that has not fetched yet, or ourselves, the
         // one of the metadata.
         let member = |broker: &BrokerId| {
@@ -348,10 +354,10 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) {
-        let under = self.state.is_under_min_isr();
+        let under = self.is_under_min_isr();
         let error = ReplicationError::NotEnoughReplicasAfterAppend {
             in_sync: self.state.isr.len(),
-            required: self.state.effective_min_isr(),
+            required: self.min_isr(),
         };
         let Role::Leader(leader) = &mut self.role else {
             return;

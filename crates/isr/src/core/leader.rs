@@ -98,7 +98,8 @@ impl PartitionReplica {
         if position.fetch_offset < log.log_start() {
             return Err(out_of_range);
         }
-        if let Some(EpochEnd { epoch, end }) = divergence(fetch, log)
+        if let Some(EpochEnd { epoch, end }) =
+            divergence(fetch, log).or_else(|| self.begins_too_late(fetch, log))
             && !planted("isr.divergence-not-told")
         {
             return Ok(ReplicaFetched::Diverging { epoch, end });
@@ -119,6 +120,21 @@ impl PartitionReplica {
             high_watermark: self.high_watermark,
             log_start: log.log_start(),
             bytes,
+        })
+    }
+
+    /// Where an empty log has to begin anew that begins above this one. It has no epoch that would show an unclean election
+    /// since, after which it would lack records that nobody has deleted. Whoever may be elected has followed the present
+    /// history, and its end must not fall.
+    fn begins_too_late(&self, fetch: &ReplicaFetch, log: &dyn ReplicaLog) -> Option<EpochEnd> {
+        let (position, broker) = (&fetch.position, &fetch.broker);
+        let is_above =
+            position.last_fetched_epoch.is_none() && position.log_start > log.log_start();
+        let may_be_elected =
+            || self.maximal_isr().contains(broker) || self.state.elr.contains(broker);
+        (is_above && !may_be_elected()).then(|| EpochEnd {
+            epoch: LeaderEpoch::new(-1),
+            end: log.log_start(),
         })
     }
 
@@ -207,7 +223,7 @@ impl PartitionReplica {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        if self.state.is_under_min_isr() && !planted("isr.commits-under-min-isr") {
+        if self.is_under_min_isr() && !planted("isr.commits-under-min-isr") {
             return None;
         }
         let mut candidate = self.counted_end(log);

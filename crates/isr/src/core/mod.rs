@@ -11,6 +11,7 @@ mod producers;
 mod purgatory;
 mod remote;
 mod sorted_deque;
+mod standalone;
 mod status;
 mod types;
 

@@ -91,7 +91,7 @@ pub struct PartitionReplica {
     /// Stored bytes were found to be wrong.
     corrupt: bool,
     /// The record was made here ([`crate::ReplicationManager::get_or_create`]), not by a controller.
-    standalone: bool,
+    pub(crate) standalone: bool,
 }
 
 impl PartitionReplica {
@@ -127,40 +127,6 @@ impl PartitionReplica {
         self.state.partition_epoch.get() >= 0
     }
 
-    /// Makes a partition of this node alone, until a controller's record replaces it. Does nothing if
-    /// there is a record already.
-    pub fn apply_standalone(
-        &mut self,
-        now: MonoTime,
-        min_isr: u32,
-        view: &ClusterView,
-        log: &mut dyn ReplicaLog,
-        out: &mut Vec<Output>,
-    ) {
-        if self.has_record() {
-            return;
-        }
-        let epoch = log
-            .last_epoch()
-            .map_or(Some(LeaderEpoch::new(0)), LeaderEpoch::next);
-        let Some(leader_epoch) = epoch else {
-            self.go_offline("the leader epochs are used up".to_owned(), out);
-            return;
-        };
-        let record = PartitionState {
-            replicas: vec![self.me],
-            isr: vec![self.me],
-            last_known_isr: vec![self.me],
-            leader: Some(self.me),
-            leader_epoch,
-            partition_epoch: PartitionEpoch::new(0),
-            min_isr,
-            ..blank_record(self.state.id)
-        };
-        self.apply(now, &Arc::new(record), view, log, out);
-        self.standalone = true;
-    }
-
     /// Applies a committed record. An older one changes nothing; an equal one is allowed, since the
     /// answer to a proposal may have brought it first.
     pub fn apply(
@@ -191,12 +157,7 @@ impl PartitionReplica {
         if lazy && record.durability == Durability::Fsync && log.durable_end() < log.log_end() {
             out.push(Output::Flush);
         }
-        if was_standalone && !leads && log.log_end() > log.log_start() {
-            // These records carry an epoch that the controller gave to nobody: followed from here,
-            // the logs could part without anyone noticing.
-            let reason =
-                "it holds records written before the partition had a record in the cluster";
-            self.go_offline(reason.to_owned(), out);
+        if was_standalone && !(leads && same_epoch) && !self.leave_standalone(leads, log, out) {
             return;
         }
         match (&mut self.role, record.leader) {
@@ -335,6 +296,21 @@ impl PartitionReplica {
         }
     }
 
+    /// How many must be in sync for anything to commit. A standalone partition does not know its replicas yet, so that
+    /// their number is no limit.
+    pub(crate) fn min_isr(&self) -> usize {
+        if self.standalone {
+            usize::try_from(self.state.min_isr).unwrap_or(usize::MAX)
+        } else {
+            self.state.effective_min_isr()
+        }
+    }
+
+    /// Whether the committed in-sync set is too small for that.
+    pub(crate) fn is_under_min_isr(&self) -> bool {
+        self.state.isr.len() < self.min_isr()
+    }
+
     pub(crate) fn lag_check_interval(&self) -> std::time::Duration {
         self.settings.lag_max_time / 4
     }
@@ -388,12 +364,14 @@ impl PartitionReplica {
         self.checkpoint(self.settings.checkpoint_bytes, log);
     }
 
-    /// Lets the log note where it stands, if at least so many bytes were appended since the last time: the
-    /// next opening reads no more than what comes after.
+    /// Lets the log note where it stands, if at least so many bytes were appended since the last time or a segment has
+    /// begun: the next opening reads no more than what comes after.
     pub fn checkpoint(&self, least_bytes: u64, log: &mut dyn ReplicaLog) {
         // The producers of a log that has failed may be those of records that it has not.
         let is_sound = !self.is_offline();
-        if is_sound && log.bytes_since_checkpoint() >= least_bytes {
+        let is_due =
+            log.bytes_since_checkpoint() >= least_bytes || log.has_rolled_since_checkpoint();
+        if is_sound && is_due {
             log.checkpoint(self.high_watermark, &self.producers.encode());
         }
     }

@@ -118,10 +118,10 @@ impl PartitionReplica {
         if write.acks != Acks::All && !write.contact {
             return Err(ReplicationError::ControllerContactLost);
         }
-        if write.acks == Acks::All && self.state.is_under_min_isr() {
+        if write.acks == Acks::All && self.is_under_min_isr() {
             return Err(ReplicationError::NotEnoughReplicas {
                 in_sync: self.state.isr.len(),
-                required: self.state.effective_min_isr(),
+                required: self.min_isr(),
             });
         }
         let waiting = leader.waiting.durable.len() + leader.waiting.committed.len() + ahead;

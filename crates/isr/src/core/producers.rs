@@ -77,6 +77,12 @@ impl Producer {
 #[derive(Debug, Clone)]
 pub(crate) struct ProducerTable {
     max: usize,
+    /// `None` until there is one: many partitions never have any.
+    known: Option<Box<Known>>,
+}
+
+#[derive(Debug, Clone)]
+struct Known {
     producers: SortedDeque<ProducerId, Producer>,
     /// End of each producer's newest batch, to find the one that has been silent longest.
     by_age: SortedDeque<Offset, ProducerId>,
@@ -84,6 +90,29 @@ pub(crate) struct ProducerTable {
     forgot: Option<ProducerId>,
     /// When the silent were looked for last, and where the log ended then.
     looked: Option<(MonoTime, Offset)>,
+}
+
+static NOBODY: Known = Known {
+    producers: SortedDeque::new(),
+    by_age: SortedDeque::new(),
+    forgot: None,
+    looked: None,
+};
+
+impl Known {
+    /// Forgets those that have been silent longest, if there are more than `max`.
+    fn keep_within(&mut self, max: usize) {
+        while self.producers.len() > max {
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((_, silent)) = self.by_age.pop_first() {
+            let _gone = self.producers.remove(&silent);
+            self.forgot = self.forgot.max(Some(silent));
+        }
+    }
 }
 
 /// The sequence number `records` after `first`; numbers wrap from `i32::MAX` to 0.
@@ -94,13 +123,11 @@ fn advance(first: i32, records: i32) -> i32 {
 
 impl ProducerTable {
     pub(crate) const fn new(max: usize) -> Self {
-        Self {
-            max,
-            producers: SortedDeque::new(),
-            by_age: SortedDeque::new(),
-            forgot: None,
-            looked: None,
-        }
+        Self { max, known: None }
+    }
+
+    fn known(&self) -> &Known {
+        self.known.as_deref().unwrap_or(&NOBODY)
     }
 
     /// Builds the table from the log's checkpoint and the headers of the batches behind it.
@@ -121,14 +148,14 @@ impl ProducerTable {
     /// The table for [`ReplicaLog::checkpoint`]: docs/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        match self.forgot {
+        match self.known().forgot {
             None => out.push(FORGOT_NOBODY),
             Some(forgot) => {
                 out.push(FORGOT_UP_TO);
                 out.extend_from_slice(&forgot.get().to_be_bytes());
             }
         }
-        for (id, producer) in self.producers.iter() {
+        for (id, producer) in self.known().producers.iter() {
             out.extend_from_slice(&id.get().to_be_bytes());
             out.extend_from_slice(&producer.epoch.get().to_be_bytes());
             out.push(u8::try_from(producer.batches.len()).unwrap_or(u8::MAX));
@@ -144,7 +171,7 @@ impl ProducerTable {
 
     /// `None` if it is not a table that this build writes.
     fn decode(max: usize, mut bytes: &[u8]) -> Option<Self> {
-        let mut table = Self::new(max);
+        let mut table = NOBODY.clone();
         let [forgot] = take(&mut bytes)?;
         table.forgot = match forgot {
             FORGOT_NOBODY => None,
@@ -176,14 +203,16 @@ impl ProducerTable {
         for (end, id) in by_age {
             table.by_age.insert(end, id);
         }
-        table.keep_within_bound();
-        Some(table)
+        table.keep_within(max);
+        let knows_any = table.forgot.is_some() || table.producers.len() > 0;
+        let known = knows_any.then(|| Box::new(table));
+        Some(Self { max, known })
     }
 
     /// Number of producers remembered.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.producers.len()
+        self.known().producers.len()
     }
 
     /// Checks a client's batch against what its producer wrote before.
@@ -215,8 +244,9 @@ impl ProducerTable {
                 })
             }
         };
-        let Some(producer) = self.producers.get(&id) else {
-            if log_complete && self.forgot.is_none_or(|forgot| id > forgot) {
+        let known = self.known();
+        let Some(producer) = known.producers.get(&id) else {
+            if log_complete && known.forgot.is_none_or(|forgot| id > forgot) {
                 return fresh_if(0);
             }
             return Ok(SequenceCheck::Fresh);
@@ -253,12 +283,13 @@ impl ProducerTable {
         let Some((id, epoch, first)) = header.producer() else {
             return;
         };
-        let producer = self.producers.get_or_insert_with(id, || Producer {
+        let known = self.known.get_or_insert_with(|| Box::new(NOBODY.clone()));
+        let producer = known.producers.get_or_insert_with(id, || Producer {
             epoch,
             batches: Vec::new(),
         });
         if let Some(newest) = producer.newest() {
-            let _previous = self.by_age.remove(&newest.end());
+            let _previous = known.by_age.remove(&newest.end());
         }
         if producer.epoch != epoch {
             producer.epoch = epoch;
@@ -271,34 +302,23 @@ impl ProducerTable {
         let last = advance(first, header.last_offset_delta);
         let seen = Seen { first, last, base };
         producer.batches.push(seen);
-        self.by_age.insert(seen.end(), id);
-        self.keep_within_bound();
-    }
-
-    /// Forgets those that have been silent longest, if there are too many.
-    fn keep_within_bound(&mut self) {
-        while self.producers.len() > self.max {
-            self.forget_oldest();
-        }
+        known.by_age.insert(seen.end(), id);
+        known.keep_within(self.max);
     }
 
     /// Forgets those that have been silent for too long. Called from time to time.
     pub(crate) fn forget_silent(&mut self, now: MonoTime, log_end: Offset) {
-        let (since, end) = *self.looked.get_or_insert((now, log_end));
+        let Some(known) = &mut self.known else {
+            return;
+        };
+        let (since, end) = *known.looked.get_or_insert((now, log_end));
         if now.since(since) < SILENCE {
             return;
         }
-        while self.by_age.iter().next().is_some_and(|(at, _)| *at <= end) {
-            self.forget_oldest();
+        while known.by_age.iter().next().is_some_and(|(at, _)| *at <= end) {
+            known.forget_oldest();
         }
-        self.looked = Some((now, log_end));
-    }
-
-    fn forget_oldest(&mut self) {
-        if let Some((_, silent)) = self.by_age.pop_first() {
-            let _gone = self.producers.remove(&silent);
-            self.forgot = self.forgot.max(Some(silent));
-        }
+        known.looked = Some((now, log_end));
     }
 }
 
@@ -430,7 +450,7 @@ mod tests {
         assert!(table.check(batch(1, 0, 1, 1).header(), true).is_ok());
         assert!(table.check(batch(4, 0, 1, 1).header(), true).is_err());
         let kept = ProducerTable::decode(10, &table.encode()).unwrap();
-        assert_eq!(kept.forgot, Some(ProducerId::new(1)));
+        assert_eq!(kept.known().forgot, Some(ProducerId::new(1)));
         assert_eq!(kept.len(), 2);
         // As it was written before.
         let mut old = table.encode();

@@ -87,10 +87,16 @@ pub struct CompactStatus {
 
 #[derive(Debug, Clone)]
 enum CompactRole {
-    Leader(Box<[ReplicaStatus]>),
+    Leader {
+        followers: Box<[ReplicaStatus]>,
+        under_min_isr: bool,
+    },
     Follower,
     Idle,
-    Offline { reason: Box<str>, corrupt: bool },
+    Offline {
+        reason: Box<str>,
+        corrupt: bool,
+    },
 }
 
 impl CompactStatus {
@@ -116,14 +122,14 @@ impl CompactStatus {
 
     /// Bytes of the log, if this node leads.
     pub fn led_bytes(&self) -> Option<u64> {
-        matches!(self.role, CompactRole::Leader(_)).then_some(self.size_bytes)
+        matches!(self.role, CompactRole::Leader { .. }).then_some(self.size_bytes)
     }
 
     /// If the log has failed, whether stored bytes are wrong.
     pub const fn failure(&self) -> Option<bool> {
         match self.role {
             CompactRole::Offline { corrupt, .. } => Some(corrupt),
-            CompactRole::Leader(_) | CompactRole::Follower | CompactRole::Idle => None,
+            CompactRole::Leader { .. } | CompactRole::Follower | CompactRole::Idle => None,
         }
     }
 
@@ -131,7 +137,9 @@ impl CompactStatus {
     pub fn expand(&self) -> PartitionStatus {
         let record = &self.record;
         let (role, followers, offline_reason) = match &self.role {
-            CompactRole::Leader(followers) => (ReplicaRole::Leader, followers.to_vec(), None),
+            CompactRole::Leader { followers, .. } => {
+                (ReplicaRole::Leader, followers.to_vec(), None)
+            }
             CompactRole::Follower => (ReplicaRole::Follower, Vec::new(), None),
             CompactRole::Idle => (ReplicaRole::Idle, Vec::new(), None),
             CompactRole::Offline { reason, .. } => {
@@ -151,7 +159,10 @@ impl CompactStatus {
             size_bytes: self.size_bytes,
             last_epoch: self.last_epoch,
             isr: record.isr.clone(),
-            under_min_isr: !record.replicas.is_empty() && record.is_under_min_isr(),
+            under_min_isr: match self.role {
+                CompactRole::Leader { under_min_isr, .. } => under_min_isr,
+                _ => !record.replicas.is_empty() && record.is_under_min_isr(),
+            },
             replicas: record.replicas.clone(),
             followers,
             offline_reason,
@@ -181,7 +192,10 @@ impl PartitionReplica {
                     log_end: r.progress.map(|p| p.log_end),
                     durable_end: r.progress.map(|p| p.durable_end),
                 });
-                CompactRole::Leader(followers.collect())
+                CompactRole::Leader {
+                    followers: followers.collect(),
+                    under_min_isr: self.is_under_min_isr(),
+                }
             }
         };
         CompactStatus {

@@ -11,6 +11,7 @@ use rivven_core_types::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::command::{Command, FlushDone};
+use super::watchdog::UnderWay;
 
 /// Most jobs taken at once.
 const MAX_GROUP: usize = 1024;
@@ -24,6 +25,7 @@ pub(super) struct FlushJob {
     pub(super) partition: PartitionId,
     pub(super) instance: u64,
     pub(super) ticket: FlushTicket,
+    pub(super) _under_way: UnderWay,
 }
 
 impl FlushJob {
@@ -42,9 +44,9 @@ impl FlushJob {
 #[derive(Debug)]
 pub(super) enum FlushWork {
     Flush(FlushJob),
-    /// Save the high-watermark checkpoint.
+    /// Save the high watermarks, if one has moved, and have the logs' own files synced.
     Checkpoint {
-        high_watermarks: Vec<(PartitionId, Offset)>,
+        high_watermarks: Option<Vec<(PartitionId, Offset)>>,
         done: Option<oneshot::Sender<()>>,
     },
     /// Note that everything is flushed and nothing writes any more.
@@ -80,7 +82,9 @@ pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
                     done,
                 } => {
                     flusher.flush(&mut jobs).await;
-                    checkpoint(logs, &high_watermarks);
+                    if let Some(high_watermarks) = high_watermarks {
+                        checkpoint(logs, &high_watermarks);
+                    }
                     tend_journal(&flusher.logs, &flusher.disk, true);
                     if let Some(done) = done {
                         // Nobody waits any more: nothing to tell.

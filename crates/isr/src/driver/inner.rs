@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, PartitionMap};
+use rivven_core_types::BrokerId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -13,11 +13,12 @@ use super::api::ReplicationPorts;
 use super::command::Command;
 use super::fetcher::{BrokerTable, FollowerFetcher, SignalTable, Signals};
 use super::flusher::FlushWork;
+use super::published::Published;
 use super::room::Room;
 use super::session::Sessions;
 use super::shard::{Mailbox, StatusTable};
+use super::watchdog::Watchdog;
 use crate::config::ReplicationConfig;
-use crate::core::CompactStatus;
 
 /// How often shards look at their deadlines.
 const TICK: Duration = Duration::from_millis(10);
@@ -27,6 +28,8 @@ const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
 /// What all clones of a manager share.
 pub(super) struct Inner {
     pub(super) node_id: BrokerId,
+    /// Whether it runs without a cluster, so that its caller may speak for controller and followers.
+    pub(super) is_standalone: bool,
     pub(super) config: ReplicationConfig,
     pub(super) ports: ReplicationPorts,
     pub(super) shards: Vec<mpsc::Sender<Command>>,
@@ -40,6 +43,7 @@ pub(super) struct Inner {
     pub(super) sessions: Sessions,
     pub(super) contact_until: Arc<AtomicU64>,
     pub(super) room: Arc<Room>,
+    pub(super) watchdog: Watchdog,
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
     /// One metadata change at a time.
@@ -66,7 +70,7 @@ impl Drop for Inner {
 
 impl Inner {
     /// What the shards have published.
-    pub(super) fn statuses(&self) -> RwLockReadGuard<'_, PartitionMap<CompactStatus>> {
+    pub(super) fn published(&self) -> RwLockReadGuard<'_, Published> {
         self.statuses.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,10 +79,10 @@ impl Inner {
         if !self.applied.load(Ordering::Acquire) {
             return None;
         }
-        let table = self.statuses();
-        let known = table.iter().map(|(id, s)| (id, s.high_watermark()));
+        // The last one is saved in any case: an earlier one may have failed.
+        let high_watermarks = self.published().take_high_watermarks(done.is_some());
         Some(FlushWork::Checkpoint {
-            high_watermarks: known.collect(),
+            high_watermarks,
             done,
         })
     }
@@ -175,8 +179,11 @@ pub(super) async fn tick(manager: std::sync::Weak<Inner>) {
         let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
         if now >= due {
             next_checkpoint = Some(now + inner.config.checkpoint_interval);
-            if let Some(work) = inner.checkpoint(None) {
-                let _full = inner.flusher.try_send(work);
+            // What has moved is still to be saved if there is no room.
+            if let Ok(room) = inner.flusher.try_reserve()
+                && let Some(work) = inner.checkpoint(None)
+            {
+                room.send(work);
             }
         }
     }

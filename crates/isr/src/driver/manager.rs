@@ -12,17 +12,18 @@ use rivven_core_types::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::api::{
-    Fetch, Fetched, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
+    Fetch, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
 };
 use super::command::{Command, ShardUpdate};
 use super::fetcher::{BrokerTable, SignalTable};
 use super::flusher::{FlushWork, Flusher};
 use super::inner::{Inner, tick};
 use super::room::Room;
-use super::seed::{NoController, NoPeers, PartitionReplication, TokioExecutor};
+use super::seed::{NoController, NoPeers, TokioExecutor};
 use super::session::Sessions;
 use super::shard::{Mailbox, Shard, ShardParts, StatusTable, rounds, signal};
 use super::throttle::Throttles;
+use super::watchdog::{Flushes, Watchdog};
 use super::{alter, flusher, scrubber, serve};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
@@ -93,7 +94,7 @@ impl ReplicationManager {
             shards: executor.clone(),
             disk: executor,
         };
-        let manager = Self::with_ports(node_id, config, ports);
+        let manager = Self::start(node_id, config, ports, true);
         // Nobody else can lead what only this process knows.
         manager.controller_contact(MonoTime::from_origin(Duration::MAX));
         manager
@@ -110,6 +111,15 @@ impl ReplicationManager {
         config: ReplicationConfig,
         ports: ReplicationPorts,
     ) -> Self {
+        Self::start(node_id, config, ports, false)
+    }
+
+    fn start(
+        node_id: BrokerId,
+        config: ReplicationConfig,
+        ports: ReplicationPorts,
+        is_standalone: bool,
+    ) -> Self {
         let config = if let Err(error) = config.validate() {
             tracing::error!(%error, "invalid replication config; the defaults are used");
             ReplicationConfig::default()
@@ -122,6 +132,7 @@ impl ReplicationManager {
         let signals = SignalTable::default();
         let contact_until = Arc::new(AtomicU64::new(0));
         let throttles = Arc::new(Throttles::new(&config));
+        let flushes = Arc::new(Flushes::default());
         let mut shards = Vec::new();
         let mut mailboxes = Vec::new();
         for index in 0..config.shards {
@@ -136,6 +147,7 @@ impl ReplicationManager {
                 clock: Arc::clone(&ports.clock),
                 mailbox: Arc::clone(&mailbox),
                 flusher: flush_tx.clone(),
+                flushes: Arc::clone(&flushes),
                 alters: alter_tx.clone(),
                 statuses: Arc::clone(&statuses),
                 signals: Arc::clone(&signals),
@@ -162,14 +174,16 @@ impl ReplicationManager {
             shards: weak(),
             has_help: Arc::default(),
         };
-        let flushes = flusher::run(flush_rx, flusher);
-        ports.disk.spawn("isr-flusher", Box::pin(flushes));
+        let flusher = flusher::run(flush_rx, flusher);
+        ports.disk.spawn("isr-flusher", Box::pin(flusher));
         let room = Arc::new(Room::new(config.disk_reserve_bytes));
         let runtime = tokio::runtime::Handle::current();
         let alters = alter::run(alter_rx, Arc::clone(&ports.controller), weak());
         drop(runtime.spawn(alters));
         let inner = Arc::new(Inner {
             node_id,
+            is_standalone,
+            watchdog: Watchdog::new(config.disk_stall_timeout, flushes),
             config,
             ports,
             shards,
@@ -201,56 +215,6 @@ impl ReplicationManager {
     /// The configuration in force.
     pub fn config(&self) -> &ReplicationConfig {
         &self.inner.config
-    }
-
-    /// A handle of a partition, whose log is opened if need be.
-    ///
-    /// It cannot override the cluster: `is_leader` counts only for a partition that has no record
-    /// yet, which then becomes a partition of this node alone (replicas: itself, `min_isr` as
-    /// configured) until [`ReplicationManager::apply`] brings the real record. Without a record and
-    /// without `is_leader` the replica waits.
-    pub fn get_or_create(
-        &self,
-        partition_id: PartitionId,
-        is_leader: bool,
-    ) -> PartitionReplication {
-        let index = shard_of(partition_id, self.inner.shards.len());
-        if let (Some(mailbox), Some(shard)) = (
-            self.inner.mailboxes.get(index),
-            self.inner.shards.get(index),
-        ) {
-            let mut adopt = mailbox.adopt.lock().unwrap_or_else(PoisonError::into_inner);
-            *adopt.entry(partition_id).or_insert(false) |= is_leader;
-            // A nudge; a full queue means that the shard is awake anyway.
-            let _full = shard.try_send(Command::Tick);
-        }
-        PartitionReplication {
-            manager: self.clone(),
-            partition: partition_id,
-        }
-    }
-
-    /// Takes a follower's fetch by call instead of RPC: moves its progress (both its log end and its
-    /// durable end) to `fetch_offset`, with it the high watermark and the in-sync set, and returns the
-    /// records from there on. The caller vouches that the replica's log is a prefix of the leader's.
-    ///
-    /// # Errors
-    /// [`ReplicationError::UnknownReplica`] if the replica is not assigned,
-    /// [`ReplicationError::OffsetOutOfRange`] beyond the log; nothing changed then.
-    pub async fn handle_replica_fetch(
-        &self,
-        partition_id: &PartitionId,
-        replica_id: &BrokerId,
-        fetch_offset: Offset,
-    ) -> Result<Fetched, ReplicationError> {
-        let (partition, broker) = (*partition_id, *replica_id);
-        self.ask(partition, |reply| Command::LocalFetch {
-            partition,
-            broker,
-            offset: fetch_offset,
-            reply,
-        })
-        .await
     }
 
     /// Opens every log on disk, before the broker registers: a cut tail or a log that does not open
@@ -492,19 +456,22 @@ impl ReplicationManager {
 
     /// The latest published state of a partition.
     pub fn status(&self, partition: PartitionId) -> Option<PartitionStatus> {
-        let table = self.inner.statuses();
+        let published = self.inner.published();
+        let table = published.statuses();
         table.get(&partition).map(CompactStatus::expand)
     }
 
     /// The latest published states of all partitions, by id.
     pub fn statuses(&self) -> Vec<PartitionStatus> {
-        let table = self.inner.statuses();
+        let published = self.inner.published();
+        let table = published.statuses();
         table.values().map(CompactStatus::expand).collect()
     }
 
     /// The partitions that this node leads, with the bytes of their logs, as published last.
     pub fn led_sizes(&self) -> Vec<(PartitionId, u64)> {
-        let table = self.inner.statuses();
+        let published = self.inner.published();
+        let table = published.statuses();
         let led = table
             .iter()
             .filter_map(|(id, s)| Some((id, s.led_bytes()?)));
@@ -516,12 +483,18 @@ impl ReplicationManager {
         self.inner.room.is_for_writes()
     }
 
+    /// Whether the disk has made no progress for [`ReplicationConfig::disk_stall_timeout`]. To be asked every second or more
+    /// often, and not on the executor of the shards, which a disk that hangs may hold up.
+    pub fn is_disk_stalled(&self) -> bool {
+        let inner = &self.inner;
+        let shards = inner.mailboxes.iter().map(|mailbox| &mailbox.progress);
+        inner.watchdog.look(inner.ports.clock.now(), shards)
+    }
+
     /// The partition logs that have failed, and whether damaged bytes are the reason (and not the
     /// disk).
     pub fn failed_logs(&self) -> Vec<(PartitionId, bool)> {
-        let table = self.inner.statuses();
-        let failed = table.iter().filter_map(|(id, s)| Some((id, s.failure()?)));
-        failed.collect()
+        self.inner.published().failed()
     }
 
     /// Answers all waiting calls with [`ReplicationError::Shutdown`], makes every log durable, saves
@@ -557,7 +530,7 @@ impl ReplicationManager {
         }
     }
 
-    async fn ask<T>(
+    pub(super) async fn ask<T>(
         &self,
         partition: PartitionId,
         command: impl FnOnce(oneshot::Sender<Result<T, ReplicationError>>) -> Command,

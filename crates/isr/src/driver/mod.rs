@@ -10,6 +10,7 @@ pub mod fuzzing;
 mod inner;
 mod manager;
 mod protocol;
+mod published;
 mod room;
 mod scrubber;
 mod seed;
@@ -20,6 +21,7 @@ mod shard;
 mod tests;
 mod throttle;
 mod token_bucket;
+mod watchdog;
 
 pub use api::{
     ControllerError, Fetch, FetchPartition, Fetched, FetchedPartition, LocalBroker, LocalLog,

@@ -1,4 +1,4 @@
-//! Verifies closed segments in the background, slowly and for ever, so that damage is found while
+//! Verifies the logs in the background, slowly and for ever, so that damage is found while
 //! other replicas still have the bytes, and not when they are needed.
 
 use std::sync::Weak;
@@ -10,8 +10,10 @@ use tokio::sync::oneshot;
 use super::command::{Command, ScrubDone, ScrubJob};
 use super::inner::Inner;
 
+/// Bytes verified at a time. A shorter piece is followed by as long a pause: there may be thousands of short logs.
+pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// Pause when there is nothing to verify.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE: Duration = Duration::from_secs(10);
 /// Shortest pause between two pieces.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 
@@ -73,6 +75,6 @@ async fn verify_one(inner: &Inner, shard: &tokio::sync::mpsc::Sender<Command>) -
         outcome,
     };
     shard.send(Command::Scrubbed(scrubbed)).await.ok()?;
-    let millis = ticket.bytes.saturating_mul(1000) / inner.config.scrub_bytes_per_second;
+    let millis = PIECE_BYTES as u64 * 1000 / inner.config.scrub_bytes_per_second;
     Some(Duration::from_millis(millis))
 }

@@ -19,6 +19,8 @@ use super::protocol::{FetchEntry, FetchHeader};
 
 /// Most partitions that one session remembers.
 pub(super) const MAX_SESSION_PARTITIONS: usize = 200_000;
+/// The queue of the ready keeps room for so many after a burst.
+const KEPT_ROOM: usize = 64;
 
 /// A follower's session with this leader. Each broker has one at most: a new one replaces it.
 #[derive(Debug)]
@@ -262,6 +264,9 @@ impl Session {
         for partition in &taken {
             let _was = ready.queued.remove(partition);
         }
+        if count == 0 {
+            ready.queue.shrink_to(KEPT_ROOM);
+        }
         taken
     }
 
@@ -362,7 +367,7 @@ impl Table {
 
     /// Notes that what was taken has been read.
     pub(super) fn has_read(&mut self) {
-        self.reading.clear();
+        self.reading = Vec::new();
     }
 
     /// Notes that a partition is in the answer to come.

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use rivven_core_types::{
-    AlterPartitionProposal, BrokerId, Clock, LogStore, MonoTime, NodeEpoch, Offset, PartitionId,
-    PartitionMap, ReplicaLog, SharedIoExecutor,
+    AlterPartitionProposal, BrokerId, Clock, Durability, LogStore, MonoTime, NodeEpoch, Offset,
+    PartitionId, PartitionMap, ReplicaLog, SharedIoExecutor,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -16,8 +16,10 @@ use super::api::Produced;
 use super::command::{Answer, Command};
 use super::fetcher::SignalTable;
 use super::flusher::{FlushJob, FlushWork};
+use super::published::Published;
 use super::session::{Session, tell};
 use super::throttle::Throttles;
+use super::watchdog::{Flushes, Progress};
 use crate::config::ReplicationConfig;
 use crate::core::{
     AckId, ClusterView, CompactStatus, FetchPosition, Flushed, Output, PartitionReplica, Settings,
@@ -45,7 +47,7 @@ mod write;
 const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
 
 /// The published states, by partition.
-pub(super) type StatusTable = Arc<RwLock<PartitionMap<CompactStatus>>>;
+pub(super) type StatusTable = Arc<RwLock<Published>>;
 
 /// What a shard shares with the manager.
 #[derive(Debug, Default)]
@@ -54,6 +56,8 @@ pub(super) struct Mailbox {
     pub(super) adopt: Mutex<BTreeMap<PartitionId, bool>>,
     /// Record bytes in the queue.
     pub(super) queued_bytes: AtomicUsize,
+    /// Moves with each round, and with each partition of a long one.
+    pub(super) progress: Progress,
 }
 
 /// What a shard is made of.
@@ -66,6 +70,7 @@ pub(super) struct ShardParts {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) flusher: mpsc::Sender<FlushWork>,
+    pub(super) flushes: Arc<Flushes>,
     pub(super) alters: mpsc::Sender<AlterPartitionProposal>,
     pub(super) statuses: StatusTable,
     pub(super) signals: SignalTable,
@@ -131,8 +136,8 @@ pub(super) struct Shard {
     /// The next partition to look at for retention, while a round is under way.
     retention: Option<PartitionId>,
     next_retention: MonoTime,
-    /// The partition that was last verified.
-    scrubbed: Option<PartitionId>,
+    /// The partition that was last verified, and whether it keeps its turn.
+    scrubbed: Option<(PartitionId, bool)>,
     view: Arc<ClusterView>,
     acks: BTreeMap<AckId, Answer<Produced>>,
     next_ack: AckId,
@@ -302,6 +307,7 @@ impl Shard {
         ) -> R,
     ) -> Result<R, ReplicationError> {
         let now = self.now();
+        self.parts.mailbox.progress.step();
         let Some(entry) = self.partitions.get_mut(&partition) else {
             return Err(match self.failed.get(&partition) {
                 Some(failure) => ReplicationError::LogUnavailable {
@@ -482,11 +488,13 @@ impl Shard {
             }
             if let Some(ticket) = entry.log.begin_flush() {
                 entry.flushing = true;
+                let is_awaited = entry.core.durability() == Durability::Fsync;
                 self.held_flushes.push_back(FlushJob {
                     shard: self.parts.index,
                     partition,
                     instance: entry.instance,
                     ticket,
+                    _under_way: self.parts.flushes.begin(is_awaited),
                 });
             }
         }
@@ -520,10 +528,7 @@ impl Shard {
                     .get(&partition)
                     .map(|f| CompactStatus::failed(partition, &f.reason, f.corrupt)),
             };
-            let _previous = match status {
-                Some(status) => table.insert(partition, status),
-                None => table.remove(&partition),
-            };
+            table.set(partition, status);
         }
     }
 

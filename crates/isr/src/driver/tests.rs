@@ -7,6 +7,7 @@ mod follower_reads;
 mod read_ahead;
 mod room;
 mod sessions;
+mod standalone;
 pub(super) mod support;
 mod threads;
 mod throttle;

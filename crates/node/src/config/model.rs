@@ -130,6 +130,7 @@ pub(super) struct Replication {
     pub(super) follower_throttled_bytes_per_second: Option<Spanned<u64>>,
     pub(super) max_open_log_files: Option<Spanned<u32>>,
     pub(super) disk_reserve_bytes: Option<Spanned<u64>>,
+    pub(super) disk_stall_timeout_secs: Option<Spanned<u64>>,
     pub(super) follower_reads: Option<bool>,
 }
 

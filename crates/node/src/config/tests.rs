@@ -89,11 +89,13 @@ fn the_seeds_configuration_is_understood() {
 fn clients_and_the_disk_have_limits() {
     let standalone = |more: &str| format!("cluster: {{ node_id: a, mode: standalone, {more} }}");
     let options = parsed(&standalone(
-        "clients: { max_connections: 7 }, replication: { disk_reserve_bytes: 0 }",
+        "clients: { max_connections: 7 }, replication: { disk_reserve_bytes: 0, disk_stall_timeout_secs: 9 }",
     ));
     let options = options.unwrap();
     assert_eq!(options.kafka.max_connections, 7);
     assert_eq!(options.coordinator.replication.disk_reserve_bytes, 0);
+    let stall = options.coordinator.replication.disk_stall_timeout;
+    assert_eq!(stall.as_secs(), 9);
     assert!(options.coordinator.replication.shards >= 2);
     let none = standalone("clients: { max_connections: 0 }");
     assert!(complaint(&none).contains("cluster.clients.max_connections"));

@@ -496,6 +496,12 @@ fn replication(
             1..=u64::MAX,
             default.replica_lag_max_messages,
         )?,
+        disk_stall_timeout: Duration::from_secs(place.in_range(
+            replication.disk_stall_timeout_secs,
+            "cluster.replication.disk_stall_timeout_secs",
+            1..=3_600,
+            default.disk_stall_timeout.as_secs(),
+        )?),
         disk_reserve_bytes: place.in_range(
             replication.disk_reserve_bytes,
             "cluster.replication.disk_reserve_bytes",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{Durability, LogConfig, ReplicaLog, UnixMillis};
+use rivven_core_types::{BatchBuilder, Durability, LogConfig, ReplicaLog, UnixMillis};
 
 use super::support::*;
 use crate::core::types::Acks;
@@ -95,4 +95,114 @@ fn a_deletion_too_many_is_refused_and_deletes_nothing() {
         Err(ReplicationError::Overloaded { .. })
     ));
     assert_eq!(a.log.log_start(), at(1));
+}
+
+/// The follower has deleted more than the new leader ever had.
+#[test]
+fn a_follower_whose_log_begins_beyond_the_end_of_an_unclean_leader_starts_again() {
+    for has_led_since in [false, true] {
+        let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
+        let mut current = with_isr(&record(Durability::Fsync), &[1, 2]);
+        if has_led_since {
+            current = led_by(&current, 1, &[1, 2]);
+        }
+        a.apply(&current);
+        b.apply(&current);
+        a.advance(LAG * 2);
+        for text in ["two", "three", "four"] {
+            let _id = a.produce(&plain(text), Acks::All);
+        }
+        a.flush();
+        (0..3).for_each(|_| sync(&mut a, &mut b));
+        let _id = a.delete(Some(at(3)));
+        assert_eq!(a.log.log_start(), at(3));
+
+        let unclean = led_by(&current, 3, &[3]);
+        c.apply(&unclean);
+        for text in ["new two", "new three", "new four"] {
+            let _id = c.produce(&plain(text), Acks::Leader);
+        }
+        a.apply(&unclean);
+        (0..4).for_each(|_| sync(&mut c, &mut a));
+        assert_eq!(a.log.contents(), c.log.contents(), "{has_led_since}");
+    }
+}
+
+/// What it shares with the leader cannot be told any more: the leader has deleted those epochs.
+#[test]
+fn a_follower_forgets_producers_whose_records_the_leader_cannot_vouch_for() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
+    let _never_committed = a.produce(&idempotent(7, 0), Acks::All);
+    for _ in 0..2 {
+        let _id = a.produce(&plain("lost"), Acks::All);
+    }
+    let second = led_by(&record(Durability::Fsync), 2, &[2, 3]);
+    b.apply(&second);
+    c.apply(&second);
+    for text in ["two", "three"] {
+        let _id = b.produce(&plain(text), Acks::All);
+    }
+    b.flush();
+    (0..3).for_each(|_| sync(&mut b, &mut c));
+    let _id = b.delete(Some(at(2)));
+    a.apply(&second);
+    (0..3).for_each(|_| sync(&mut b, &mut a));
+    assert_eq!(a.log.contents(), b.log.contents());
+
+    a.apply(&led_by(&second, 1, &[1, 2]));
+    let _again = a.produce(&idempotent(7, 0), Acks::All);
+    assert_eq!(a.end(), at(4), "it is no duplicate");
+}
+
+/// What is deleted of a segment is still in its file, so that a cut at the log start does not leave a blank log.
+#[test]
+fn a_follower_that_shares_nothing_takes_a_batch_in_which_its_log_starts() {
+    let [mut a, mut b, mut c] = trio(Durability::Replicated, 1);
+    let long = (0..4).fold(BatchBuilder::new(0), |b, _| b.record(0, None, None));
+    let _id = a.produce(&long.build().unwrap(), Acks::Leader);
+    let second = led_by(&record(Durability::Replicated), 2, &[2, 3]);
+    b.apply(&second);
+    c.apply(&second);
+    for text in ["two", "three", "four"] {
+        let _id = b.produce(&plain(text), Acks::All);
+    }
+    (0..3).for_each(|_| sync(&mut b, &mut c));
+    let _id = b.delete(Some(at(3)));
+
+    let unclean = led_by(&second, 1, &[1]);
+    a.apply(&unclean);
+    b.apply(&unclean);
+    (0..4).for_each(|_| sync(&mut a, &mut b));
+    assert_eq!(b.end(), at(5));
+}
+
+/// It has no epoch by which anybody could tell that it began anew in another history.
+#[test]
+fn an_empty_log_that_begins_above_the_leaders_joins_only_with_the_records_in_between() {
+    let [mut a, _b, mut c] = trio(Durability::Replicated, 1);
+    c.log.reset_to(at(3)).unwrap();
+    let mut c = c.crash(at(3));
+    let unclean = led_by(&record(Durability::Replicated), 1, &[1]);
+    a.apply(&unclean);
+    for text in ["two", "three", "four"] {
+        let _id = a.produce(&plain(text), Acks::Leader);
+    }
+    c.apply(&unclean);
+    (0..3).for_each(|_| sync(&mut a, &mut c));
+    assert_eq!(c.log.contents(), a.log.contents());
+}
+
+/// A new leader may not have deleted yet what the old one had.
+#[test]
+fn an_empty_log_that_may_be_elected_keeps_its_end() {
+    for (isr, elr) in [(vec![1, 3], vec![]), (vec![1], vec![broker(3)])] {
+        let [mut a, _b, mut c] = trio(Durability::Replicated, 3);
+        c.log.reset_to(at(3)).unwrap();
+        let mut next = led_by(&record(Durability::Replicated), 1, &isr);
+        next.elr = elr;
+        a.apply(&next);
+        c.apply(&next);
+        sync(&mut a, &mut c);
+        assert_eq!(c.end(), at(3));
+    }
 }

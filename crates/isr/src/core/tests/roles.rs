@@ -28,6 +28,41 @@ fn a_standalone_log_follows_only_if_it_is_empty() {
 }
 
 #[test]
+fn a_standalone_leader_changes_its_in_sync_set_itself() {
+    let (mut a, mut b) = (Node::new(1), Node::new(2));
+    a.core
+        .apply_standalone(a.now, 2, &a.view, &mut a.log, &mut a.out);
+    assert!(a.core.add_standalone_replica(broker(2)));
+    b.apply(a.core.record());
+    sync(&mut a, &mut b);
+    assert_eq!(a.core.record().isr, [broker(1), broker(2)]);
+    let id = a.produce(&plain("x"), Acks::All);
+    a.advance(LAG * 2);
+    assert!(matches!(
+        a.acks()[&id],
+        Err(ReplicationError::NotEnoughReplicasAfterAppend { .. })
+    ));
+    assert_eq!(a.core.record().isr, [broker(1)]);
+    assert_eq!(a.proposals(), []);
+}
+
+/// Each start of a standalone partition takes an epoch, of which the controller knows nothing.
+#[test]
+fn a_log_that_was_standalone_twice_leads_an_earlier_epoch_only_if_it_is_empty() {
+    for (writes, role) in [(0, ReplicaRole::Leader), (1, ReplicaRole::Offline)] {
+        let mut a = Node::new(1);
+        a.stand_alone();
+        let mut a = a.crash(at(0));
+        a.stand_alone();
+        for _ in 0..writes {
+            let _id = a.produce(&plain("x"), Acks::Leader);
+        }
+        a.apply(&record(Fsync));
+        assert_eq!(a.role(), role);
+    }
+}
+
+#[test]
 fn a_record_of_an_older_leader_epoch_changes_nothing() {
     let [mut a, ..] = trio(Fsync, 0);
     let next = led_by(&record(Fsync), 2, &[2, 3]);

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use rivven_core_types::{
-    AlterPartitionError, BrokerId, Durability, LeaderEpoch, NodeEpoch, Offset, PartitionState,
-    ReplicaLog,
+    AlterPartitionError, BrokerId, Durability, LeaderEpoch, NodeEpoch, Offset, ReplicaLog,
 };
 
 use super::support::*;
@@ -24,6 +23,8 @@ fn kip_101_a_restarted_replica_keeps_what_is_above_its_high_watermark() {
     let mut b = b.crash(Offset::ZERO);
     assert_eq!(b.high_watermark(), Offset::ZERO, "the checkpoint is stale");
     assert_eq!(b.end(), at(3), "and is no reason to cut");
+    b.apply(&record(Durability::Fsync));
+    assert_eq!(b.end(), at(3), "nor is it one that it follows again");
     // It becomes leader before it has fetched again.
     b.apply(&led_by(&record(Durability::Fsync), 2, &[2, 3]));
     assert_eq!(b.log.contents(), a.log.contents());
@@ -112,6 +113,9 @@ fn kafka_9491_a_full_truncation_moves_the_high_watermark_with_the_log_start() {
     assert_eq!(d.end(), at(5));
     sync(&mut a, &mut b);
     assert_eq!(b.log.log_start(), at(4));
+    d.flush();
+    d.apply(&led_by(&record(Durability::Fsync), 3, &[2, 3]));
+    assert_eq!(d.read(4, &[]).unwrap().bytes, a.log.contents());
 }
 
 #[test]
@@ -321,16 +325,11 @@ fn kafka_15221_a_fetch_of_another_epoch_changes_nothing() {
 
 #[test]
 fn a_replica_that_is_removed_and_added_again_starts_without_progress() {
-    // One metadata delta (KIP-966's analysis): the old log end must not count for the new replica.
+    // KIP-966's analysis: the old log end must not count for the new replica. Seen as one change, all that tells of it is
+    // the leader epoch, which the controller raises when a replica goes.
     let [mut a, _b, _c] = trio(Durability::Fsync, 2);
-    let mut without = with_isr(&record(Durability::Fsync), &[1, 2]);
-    without.replicas.retain(|r| *r != broker(3));
-    a.apply(&without);
-    a.apply(&PartitionState {
-        replicas: vec![broker(1), broker(2), broker(3)],
-        partition_epoch: without.partition_epoch.next().unwrap(),
-        ..without
-    });
+    a.apply(&led_by(&record(Durability::Fsync), 1, &[1, 2]));
+    assert_eq!(a.proposals(), []);
     let status = a.core.status(&a.log);
     let third = status
         .followers

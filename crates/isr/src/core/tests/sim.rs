@@ -8,6 +8,9 @@
 //! - an acknowledged acks=all write is below it;
 //! - every replica's own high watermark covers only such bytes;
 //! - the end that the current leader shows never goes back;
+//! - a leader's high watermark never goes back within its epoch, nor beyond where a later epoch begins;
+//! - a fetch of another epoch is refused, and neither it nor the answer to one changes anything;
+//! - every replica acts on a record that the controller has made, the in-sync set included;
 //! - no log begins behind what an operator has asked to delete.
 //!
 //! In the end the faults stop, and all replicas converge to the same bytes with a full in-sync set
@@ -17,16 +20,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rivven_core_types::{
-    AlterPartitionProposal, BrokerId, Durability, LeaderEpoch, NodeEpoch, Offset, ReplicaLog, Rng,
-    split_batches,
+    AlterPartitionProposal, BrokerId, Durability, LeaderEpoch, NodeEpoch, Offset, PartitionEpoch,
+    PartitionState, ReplicaLog, Rng, split_batches,
 };
 
 use super::controller::Controller;
 use super::support::*;
 use crate::core::isr::AlterResult;
-use crate::core::{Acks, OffsetSpec, Output, ReplicaFetch, ReplicaFetched, ReplicaRole};
+use crate::core::{Acks, Output, ReplicaFetch, ReplicaFetched, ReplicaRole};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLog;
+
+mod checks;
 
 /// With [`STEPS`] more than 10^6 steps; `RIVVEN_ISR_SEEDS` asks for more.
 pub(super) const SEEDS: u64 = 350;
@@ -81,6 +86,10 @@ pub(super) struct Sim {
     /// The epoch in which it was answered last: it asks no leader of an older one (KIP-320).
     known_epoch: LeaderEpoch,
     acked: u64,
+    /// Every record that the controller has told anybody.
+    records: BTreeMap<PartitionEpoch, PartitionState>,
+    /// Of each epoch that was led: where it began, and its high watermark.
+    reigns: BTreeMap<LeaderEpoch, (Offset, Offset)>,
 }
 
 fn id(index: usize) -> BrokerId {
@@ -128,6 +137,8 @@ impl Sim {
             waiting: None,
             known_epoch: LeaderEpoch::new(0),
             acked: 0,
+            records: BTreeMap::new(),
+            reigns: BTreeMap::new(),
         };
         for i in 0..NODES {
             sim.metadata(i);
@@ -244,7 +255,12 @@ impl Sim {
         match message {
             Message::Fetch(to, fetch) => {
                 if let Some(node) = self.node(to) {
+                    let before = node.core.status(&node.log);
                     let answer = node.serve(&fetch);
+                    if fetch.position.leader_epoch != before.leader_epoch {
+                        assert!(answer.is_err(), "{fetch:?} is served");
+                        assert_eq!(node.core.status(&node.log), before);
+                    }
                     self.post(Message::Fetched(index(fetch.broker), fetch, answer));
                 }
             }
@@ -252,11 +268,16 @@ impl Sim {
                 if let Some(node) = self.node(to)
                     && node.view.node_epochs[&fetch.broker] == fetch.node_epoch
                 {
+                    let before = node.core.status(&node.log);
                     node.take(&fetch, answer);
+                    if fetch.position.leader_epoch != before.leader_epoch {
+                        assert_eq!(node.core.status(&node.log), before);
+                    }
                 }
             }
             Message::Alter(from, epoch, proposal) => {
                 let result = self.controller.alter(id(from), epoch, &proposal);
+                self.note_record();
                 self.post(Message::Altered(from, proposal, result));
             }
             Message::Altered(to, proposal, result) => {
@@ -311,7 +332,14 @@ impl Sim {
         }
     }
 
+    fn note_record(&mut self) {
+        let record = &self.controller.record;
+        let known = self.records.entry(record.partition_epoch);
+        assert_eq!(known.or_insert_with(|| record.clone()), record);
+    }
+
     fn metadata(&mut self, i: usize) {
+        self.note_record();
         let (record, view) = (self.controller.record.clone(), self.controller.view.clone());
         if let Some(node) = self.node(i) {
             node.view = view;
@@ -455,83 +483,6 @@ impl Sim {
         }
     }
 
-    fn advance_committed(&mut self) {
-        for slot in &self.nodes {
-            let Slot::Up(node) = slot else { continue };
-            let leads = node.core.status(&node.log).role == ReplicaRole::Leader;
-            let end = node.high_watermark();
-            if leads && end > self.committed_end {
-                let slice = node.log.read(self.committed_end, end, usize::MAX).unwrap();
-                for batch in split_batches(slice.bytes).unwrap() {
-                    self.committed.extend_from_slice(batch.bytes());
-                    self.positions.push(self.committed.len());
-                }
-                self.committed_end = end;
-            }
-        }
-    }
-
-    fn check(&mut self) {
-        self.advance_committed();
-        let seed = self.seed;
-        for (i, slot) in self.nodes.iter().enumerate() {
-            let log = match slot {
-                Slot::Up(node) => &node.log,
-                Slot::Down(log) => log,
-            };
-            let broker = id(i);
-            let start = log.log_start();
-            assert!(
-                start <= self.deleted,
-                "seed {seed}: {broker} has deleted too much"
-            );
-            let committed =
-                &self.committed[self.positions[usize::try_from(start.get()).unwrap()]..];
-            let holder = self.controller.counts_on(broker);
-            if holder && !self.lossy.contains(&broker) {
-                let kept = match self.durability {
-                    Durability::Fsync => log.durable_end(),
-                    Durability::Replicated => log.log_end(),
-                };
-                assert!(
-                    kept >= self.committed_end,
-                    "seed {seed}: {broker} lacks committed records"
-                );
-                assert!(
-                    log.contents().starts_with(committed),
-                    "seed {seed}: {broker} has other records below the high watermark"
-                );
-            }
-            if let Slot::Up(node) = slot {
-                let mine = log.read(start, node.high_watermark(), usize::MAX).unwrap();
-                assert!(
-                    committed.starts_with(&mine.bytes),
-                    "seed {seed}: {broker} high watermark"
-                );
-            }
-        }
-        self.check_shown_end();
-    }
-
-    fn check_shown_end(&mut self) {
-        let current = self.controller.record.leader_epoch;
-        for i in 0..NODES {
-            let Some(n) = self.node(i) else { continue };
-            let contact = n.core.state.leader_epoch == current;
-            let shown = n
-                .core
-                .list_offset(OffsetSpec::Latest, None, contact, &n.log, &mut n.out);
-            if let Ok(Some(end)) = shown {
-                assert!(
-                    end.offset >= self.shown_end,
-                    "seed {}: the end went back",
-                    self.seed
-                );
-                self.shown_end = end.offset;
-            }
-        }
-    }
-
     /// No more faults: everything is delivered in order until nothing changes.
     fn heal(&mut self) {
         self.echoes.clear();
@@ -585,21 +536,6 @@ impl Sim {
         });
         up.map(|n| (n.core.status(&n.log).role, n.end(), n.high_watermark()))
             .collect()
-    }
-
-    fn check_no_duplicates(&self) {
-        let mut seen = BTreeMap::new();
-        for batch in split_batches(self.committed.clone().into()).unwrap() {
-            if let Some((producer, _, sequence)) = batch.header().producer() {
-                let offset = batch.header().base_offset;
-                let before = seen.insert((producer, sequence), offset);
-                assert_eq!(
-                    before, None,
-                    "seed {}: written twice, again at {offset}",
-                    self.seed
-                );
-            }
-        }
     }
 }
 

@@ -39,6 +39,7 @@ impl Shard {
     }
 
     fn open_entry(&mut self, partition: PartitionId) -> Result<Entry, LogError> {
+        self.parts.mailbox.progress.step();
         let hint = self.hint(partition);
         let opened = self.parts.logs.open(partition)?;
         let log = opened.log;

@@ -2,15 +2,14 @@
 
 use rivven_core_types::{LogConfig, MonoTime, PartitionId, PartitionState};
 
-use super::Shard;
+use super::{Entry, Shard};
 use crate::driver::command::{ScrubDone, ScrubJob};
+use crate::driver::scrubber::PIECE_BYTES;
 
 /// Most partitions that one tick looks at for retention.
 const RETENTION_PER_TICK: usize = 128;
 /// Most partitions of which one tick removes records: each costs a few synced writes.
 const TRIMS_PER_TICK: usize = 2;
-/// Bytes verified at a time.
-const SCRUB_PIECE_BYTES: usize = 4 << 20;
 
 impl Shard {
     /// Hands the topic's settings to the log.
@@ -64,25 +63,32 @@ impl Shard {
         }
     }
 
-    /// The next piece of a log to verify, the partitions in turn.
+    /// The next piece of a log to verify. The partitions take turns, each to the end of a segment: by pieces a long log
+    /// among thousands of short ones would take months.
     pub(super) fn next_scrub(&mut self) -> Option<ScrubJob> {
-        let mut first_after = |last| {
-            self.partitions
-                .iter_mut_after(last)
-                .find_map(|(partition, entry)| {
-                    Some(ScrubJob {
-                        partition,
-                        instance: entry.instance,
-                        ticket: entry.log.begin_scrub(SCRUB_PIECE_BYTES)?,
-                    })
-                })
+        let begin = |(partition, entry): (PartitionId, &mut Box<Entry>)| {
+            Some(ScrubJob {
+                partition,
+                instance: entry.instance,
+                ticket: entry.log.begin_scrub(PIECE_BYTES)?,
+            })
         };
-        let job = first_after(self.scrubbed).or_else(|| first_after(None))?;
-        self.scrubbed = Some(job.partition);
+        let (last, goes_on) = self.scrubbed.unzip();
+        let same = last.filter(|_| goes_on == Some(true));
+        let job = same
+            .and_then(|same| begin((same, self.partitions.get_mut(&same)?)))
+            .or_else(|| self.partitions.iter_mut_after(last).find_map(begin))
+            .or_else(|| self.partitions.iter_mut().find_map(begin))?;
+        self.scrubbed = Some((job.partition, job.ticket.bytes >= PIECE_BYTES as u64));
         Some(job)
     }
 
     pub(super) fn scrubbed(&mut self, done: ScrubDone) {
+        // The last batch of a whole piece may have been that of the log.
+        let is_inside_a_segment = done.outcome.as_ref().is_ok_and(|to| to.position > 0);
+        if let Some((_, keeps_its_turn)) = &mut self.scrubbed {
+            *keeps_its_turn &= is_inside_a_segment;
+        }
         let current = self.partitions.get(&done.partition);
         if current.is_none_or(|entry| entry.instance != done.instance) {
             return;

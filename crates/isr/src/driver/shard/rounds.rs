@@ -99,6 +99,7 @@ impl Shard {
             Command::Apply { .. }
             | Command::OpenLogs { .. }
             | Command::DeleteRecords { .. }
+            | Command::NextScrub { .. }
             | Command::Shutdown { .. } => true,
             Command::Tick => self.is_retention_due(self.now()),
             // The first batch of a log syncs its new files, the first after a rest opens them.
@@ -114,7 +115,6 @@ impl Shard {
             Command::Read(_)
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }
-            | Command::NextScrub { .. }
             | Command::Scrubbed(_)
             | Command::ReplicaRead(_)
             | Command::LocalFetch { .. }
@@ -154,6 +154,7 @@ impl Shard {
 
     /// Does what it is asked for; `false` once it has shut down.
     fn work(&mut self, round: &mut Vec<Command>) -> bool {
+        self.parts.mailbox.progress.step();
         self.adopt();
         for command in round.drain(..) {
             if !matches!(command, Command::Produce { .. }) {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BrokerId, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId, TimestampedOffset,
+    BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId, TimestampedOffset,
 };
 use tokio::sync::Notify;
 
@@ -240,6 +240,12 @@ impl Shard {
         reply: Answer<Fetched>,
     ) {
         let max_bytes = self.parts.config.fetch_partition_max_bytes;
+        let entry = self.partitions.get_mut(&partition);
+        if entry.is_some_and(|entry| entry.core.add_standalone_replica(broker)) {
+            // Nobody registers it: it has one life.
+            let lives = &mut Arc::make_mut(&mut self.view).node_epochs;
+            lives.entry(broker).or_insert(NodeEpoch::new(0));
+        }
         let answer = self.drive(partition, |core, log, view, now, out| {
             // The caller vouches for the replica's log: it stands for the same epochs as ours.
             let position = FetchPosition {

@@ -64,6 +64,7 @@ fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
         clock: Arc::new(StoppedClock),
         mailbox: Arc::new(Mailbox::default()),
         flusher,
+        flushes: Arc::default(),
         alters,
         statuses: Arc::default(),
         signals: Arc::default(),

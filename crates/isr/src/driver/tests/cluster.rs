@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    Clock, Durability, Incarnation, LeaderEpoch, LogConfig, LogStore, NodeName, Offset,
-    PartitionEpoch, PartitionId, PartitionState, PeerIdentity, RecoveryState, Reply, RpcError,
-    RpcRequest, TopicId,
+    Clock, Durability, Incarnation, LogConfig, LogStore, NodeName, Offset, PeerIdentity, Reply,
+    RpcError, RpcRequest,
 };
 
-use crate::config::ReplicationConfig;
 use crate::core::{Acks, OffsetSpec, PartitionStatus, ReplicaRole};
 use crate::driver::api::{Fetch, FetchPartition, Produce, ReplicationPorts};
 use crate::driver::manager::ReplicationManager;
@@ -272,9 +270,8 @@ async fn without_controller_contact_only_acks_all_goes_on() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_log_takes_its_partition_offline_and_no_other() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
-    let other = PartitionId::new(TopicId::from_bytes([8; 16]), 0);
-    let node = cluster.node(1);
-    let handle = node.get_or_create(other, true);
+    let (node, other) = (cluster.node(1), alone().id);
+    node.apply(update(broker(1), vec![alone()])).await.unwrap();
     cluster.stores[&broker(1)]
         .log(cluster.partition)
         .unwrap()
@@ -287,7 +284,6 @@ async fn a_failed_log_takes_its_partition_offline_and_no_other() {
     cluster
         .until("offline", 1, |s| s.role == ReplicaRole::Offline)
         .await;
-    until("leads the other", || handle.is_leader()).await;
     let batch = batch("y");
     let produce = Produce {
         partition: other,
@@ -356,101 +352,6 @@ async fn deleted_records_disappear_on_followers_too() {
         gone,
         Err(ReplicationError::OffsetOutOfRange { .. })
     ));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_seed_calls_work_without_a_cluster_and_cannot_be_used_unsafely() {
-    let seed = ReplicationConfig {
-        min_isr: 1,
-        ..ReplicationConfig::default()
-    };
-    let manager = ReplicationManager::new(broker(1), seed);
-    let partition = PartitionId::new(TopicId::from_bytes([1; 16]), 0);
-    let handle = manager.get_or_create(partition, true);
-    let batch = batch("x");
-    let produce = Produce {
-        partition,
-        batch,
-        acks: Acks::All,
-        timeout: WAIT,
-    };
-    assert_eq!(manager.produce(produce).await.unwrap().base_offset, at(0));
-    until("published", || handle.high_watermark() == Some(at(1))).await;
-    let foreign = manager
-        .handle_replica_fetch(&partition, &broker(2), at(0))
-        .await;
-    assert_eq!(
-        foreign,
-        Err(ReplicationError::UnknownReplica { broker: broker(2) })
-    );
-    let unknown = PartitionId::new(TopicId::from_bytes([2; 16]), 0);
-    let none = manager
-        .handle_replica_fetch(&unknown, &broker(2), at(0))
-        .await;
-    assert_eq!(
-        none,
-        Err(ReplicationError::UnknownPartition { partition: unknown })
-    );
-    let waiting = manager.get_or_create(unknown, false);
-    until("opened", || waiting.status().is_some()).await;
-    assert!(!waiting.is_leader());
-    // Records of no epoch that the cluster gave must not be mixed with a leader's.
-    let record = PartitionState {
-        id: partition,
-        replicas: vec![broker(1), broker(2)],
-        isr: vec![broker(2)],
-        elr: Vec::new(),
-        last_known_isr: Vec::new(),
-        leader: Some(broker(2)),
-        leader_epoch: LeaderEpoch::new(0),
-        partition_epoch: PartitionEpoch::new(0),
-        recovery: RecoveryState::Recovered,
-        min_isr: 1,
-        durability: Durability::Fsync,
-    };
-    manager
-        .apply(update(broker(1), vec![record]))
-        .await
-        .unwrap();
-    let status = manager.status(partition).unwrap();
-    assert_eq!(status.role, ReplicaRole::Offline);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_fetch_by_call_moves_the_high_watermark() {
-    let cluster = Cluster::start(Durability::Fsync, 2).await;
-    cluster
-        .net
-        .0
-        .lock()
-        .unwrap()
-        .cut
-        .extend([broker(2), broker(3)]);
-    let one = cluster.produce(1, batch("x"), Acks::Leader).await.unwrap();
-    assert_eq!(one.base_offset, at(0));
-    let node = cluster.node(1);
-    let partition = cluster.partition;
-    for id in [2, 3] {
-        let fetched = node
-            .handle_replica_fetch(&partition, &broker(id), at(0))
-            .await
-            .unwrap();
-        assert_eq!(fetched.bytes, cluster.contents(1));
-        let beyond = node
-            .handle_replica_fetch(&partition, &broker(id), at(2))
-            .await;
-        assert!(matches!(
-            beyond,
-            Err(ReplicationError::OffsetOutOfRange { .. })
-        ));
-        let _at_end = node
-            .handle_replica_fetch(&partition, &broker(id), at(1))
-            .await
-            .unwrap();
-    }
-    cluster
-        .until("committed", 1, |s| s.high_watermark == at(1))
-        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -566,10 +467,28 @@ async fn a_consumer_that_is_behind_does_not_wait_for_its_least_bytes() {
 async fn a_stop_before_the_logs_are_open_leaves_the_checkpoint_alone() {
     let mut cluster = Cluster::start(Durability::Fsync, 2).await;
     let known = |cluster: &Cluster| cluster.stores[&broker(1)].load_checkpoint().unwrap();
+    cluster.produce(1, batch("x"), Acks::All).await.unwrap();
     cluster.node(1).shutdown().await;
     let before = known(&cluster);
-    assert_eq!(before.len(), 1);
+    assert_eq!(before, [(cluster.partition, at(1))]);
     cluster.boot(broker(1));
     cluster.node(1).shutdown().await;
     assert_eq!(known(&cluster), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn high_watermarks_are_saved_when_one_has_moved_and_only_then() {
+    let cluster = Cluster::start(Durability::Fsync, 2).await;
+    let store = &cluster.stores[&broker(1)];
+    // sleep-ok: the clock is paused.
+    let two_rounds = || tokio::time::sleep(config().checkpoint_interval * 2);
+    for end in 1..=2 {
+        cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+        two_rounds().await;
+        let saved = store.load_checkpoint().unwrap();
+        assert_eq!(saved, [(cluster.partition, at(end))]);
+        store.save_checkpoint(&[]).unwrap();
+        two_rounds().await;
+        assert_eq!(store.load_checkpoint().unwrap(), []);
+    }
 }

@@ -377,6 +377,23 @@ impl Cluster {
     }
 }
 
+/// A partition of broker 1 alone.
+pub(super) fn alone() -> PartitionState {
+    PartitionState {
+        id: PartitionId::new(TopicId::from_bytes([8; 16]), 0),
+        replicas: vec![broker(1)],
+        isr: vec![broker(1)],
+        elr: Vec::new(),
+        last_known_isr: Vec::new(),
+        leader: Some(broker(1)),
+        leader_epoch: LeaderEpoch::new(0),
+        partition_epoch: PartitionEpoch::new(0),
+        recovery: RecoveryState::Recovered,
+        min_isr: 1,
+        durability: Durability::Fsync,
+    }
+}
+
 pub(super) fn update(id: BrokerId, changed: Vec<PartitionState>) -> MetadataUpdate {
     MetadataUpdate {
         local: LocalBroker {

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rivven_core_types::{BoxFuture, Clock, IoExecutor, MonoTime, PartitionId, TopicId, UnixMillis};
+use rivven_core_types::{BoxFuture, Clock, IoExecutor, MonoTime, UnixMillis};
 
-use super::support::{WAIT, batch, broker, config};
+use super::support::{WAIT, alone, batch, broker, config, update};
 use crate::core::Acks;
 use crate::driver::api::{Produce, ReplicationPorts};
 use crate::driver::manager::ReplicationManager;
@@ -70,12 +70,12 @@ async fn a_shard_works_among_its_callers_and_leaves_what_is_slow_to_its_thread()
         shards: Arc::new(TokioExecutor::current()),
         disk: Arc::new(Threads),
     };
-    let mut config = config();
-    config.min_isr = 1;
-    let manager = ReplicationManager::with_ports(broker(1), config, ports);
+    let manager = ReplicationManager::with_ports(broker(1), config(), ports);
     manager.controller_contact(MonoTime::from_origin(Duration::MAX));
-    let partition = PartitionId::new(TopicId::from_bytes([7; 16]), 0);
-    let _handle = manager.get_or_create(partition, true);
+    let record = alone();
+    let partition = record.id;
+    let its_own = update(broker(1), vec![record]);
+    manager.apply(its_own).await.unwrap();
     let write = async || {
         let (batch, acks, timeout) = (batch("x"), Acks::All, WAIT);
         let produced = manager.produce(Produce {

@@ -1,0 +1,88 @@
+//! A partition that no controller knows: its leader makes the record itself, and is the only one that ever leads it.
+
+use std::sync::Arc;
+
+use rivven_core_types::limits::MAX_REPLICATION_FACTOR;
+use rivven_core_types::{
+    BrokerId, LeaderEpoch, MonoTime, PartitionEpoch, PartitionState, ReplicaLog,
+};
+
+use super::partition::{PartitionReplica, Role, blank_record};
+use super::remote::{Remote, Remotes};
+use super::types::{ClusterView, Output};
+
+impl PartitionReplica {
+    /// Makes a partition that this node leads, until a controller's record replaces it. Nothing commits until `min_isr`
+    /// replicas are in sync. Does nothing if there is a record already.
+    pub fn apply_standalone(
+        &mut self,
+        now: MonoTime,
+        min_isr: u32,
+        view: &ClusterView,
+        log: &mut dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) {
+        if self.has_record() {
+            return;
+        }
+        let epoch = log
+            .last_epoch()
+            .map_or(Some(LeaderEpoch::new(0)), LeaderEpoch::next);
+        let Some(leader_epoch) = epoch else {
+            self.go_offline("the leader epochs are used up".to_owned(), out);
+            return;
+        };
+        let record = PartitionState {
+            replicas: vec![self.me],
+            isr: vec![self.me],
+            last_known_isr: vec![self.me],
+            leader: Some(self.me),
+            leader_epoch,
+            partition_epoch: PartitionEpoch::new(0),
+            min_isr,
+            ..blank_record(self.state.id)
+        };
+        self.apply(now, &Arc::new(record), view, log, out);
+        self.standalone = true;
+    }
+
+    /// Makes `broker` a replica of a standalone partition, outside the in-sync set until it has caught up. Returns whether
+    /// it has become one: not of a controller's partition, and not beyond the greatest replication factor.
+    pub fn add_standalone_replica(&mut self, broker: BrokerId) -> bool {
+        let has_room = self.standalone && self.state.replicas.len() < MAX_REPLICATION_FACTOR;
+        let Role::Leader(leader) = &mut self.role else {
+            return false;
+        };
+        if !has_room || self.state.is_replica(broker) {
+            return false;
+        }
+        let known = leader
+            .remotes
+            .iter()
+            .map(|(broker, known)| (broker, *known));
+        leader.remotes = Remotes::new(known.chain([(broker, Remote::new(None))]));
+        Arc::make_mut(&mut self.state).replicas.push(broker);
+        true
+    }
+
+    /// Readies the log for the first record of a controller, which gave its epochs to nobody; `false` if it is offline
+    /// instead.
+    pub(crate) fn leave_standalone(
+        &mut self,
+        leads: bool,
+        log: &mut dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        if log.log_end() == log.log_start() {
+            if let Err(error) = log.truncate_to(log.log_end()) {
+                self.go_offline(error.to_string(), out);
+            }
+        } else if !leads || log.last_epoch() > Some(self.state.leader_epoch) {
+            // Gone on with from here, the logs could part without anyone noticing.
+            let reason =
+                "it holds records written before the partition had a record in the cluster";
+            self.go_offline(reason.to_owned(), out);
+        }
+        !self.is_offline()
+    }
+}

@@ -1,0 +1,51 @@
+//! What the shards have published of their partitions, for whoever asks without disturbing them.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rivven_core_types::{Offset, PartitionId, PartitionMap};
+
+use crate::core::CompactStatus;
+
+/// What is asked for all the time costs nothing for partitions that rest.
+#[derive(Debug, Default)]
+pub(super) struct Published {
+    statuses: PartitionMap<CompactStatus>,
+    /// The logs that have failed, and whether damaged bytes are the reason.
+    failed: BTreeMap<PartitionId, bool>,
+    /// Whether a high watermark has moved, or gone, since they were taken last.
+    has_moved: AtomicBool,
+}
+
+impl Published {
+    /// `None` if the partition is gone.
+    pub(super) fn set(&mut self, partition: PartitionId, status: Option<CompactStatus>) {
+        let _before = match status.as_ref().and_then(CompactStatus::failure) {
+            Some(is_damaged) => self.failed.insert(partition, is_damaged),
+            None => self.failed.remove(&partition),
+        };
+        let high_watermark = status.as_ref().map(CompactStatus::high_watermark);
+        let before = match status {
+            Some(status) => self.statuses.insert(partition, status),
+            None => self.statuses.remove(&partition),
+        };
+        *self.has_moved.get_mut() |=
+            before.as_ref().map(CompactStatus::high_watermark) != high_watermark;
+    }
+
+    pub(super) const fn statuses(&self) -> &PartitionMap<CompactStatus> {
+        &self.statuses
+    }
+
+    pub(super) fn failed(&self) -> Vec<(PartitionId, bool)> {
+        self.failed.clone().into_iter().collect()
+    }
+
+    /// The high watermarks above 0; `None` if they are as they were at the last call, unless they are wanted `anyway`.
+    pub(super) fn take_high_watermarks(&self, anyway: bool) -> Option<Vec<(PartitionId, Offset)>> {
+        (self.has_moved.swap(false, Ordering::Relaxed) || anyway).then(|| {
+            let all = self.statuses.iter().map(|(id, s)| (id, s.high_watermark()));
+            all.filter(|(_, known)| *known > Offset::ZERO).collect()
+        })
+    }
+}

@@ -1,0 +1,159 @@
+//! Notices a disk that hangs: no call fails then, and no log goes offline, but nothing is acknowledged any more.
+//!
+//! It goes by progress and not by how long one call takes, so that a disk that is only busy is not taken for one.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rivven_core_types::MonoTime;
+
+/// Of the time between two looks no more counts: a process that stood still has not waited for its disk.
+const LONGEST_STEP: Duration = Duration::from_secs(1);
+
+/// Grows while something makes progress.
+#[derive(Debug, Default)]
+pub(super) struct Progress(AtomicU64);
+
+impl Progress {
+    pub(super) fn step(&self) {
+        let _before = self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The flushes of all shards.
+#[derive(Debug, Default)]
+pub(super) struct Flushes {
+    ended: Progress,
+    /// Those under way for which a write waits.
+    awaited: AtomicUsize,
+}
+
+impl Flushes {
+    pub(super) fn begin(self: &Arc<Self>, is_awaited: bool) -> UnderWay {
+        let awaited = usize::from(is_awaited);
+        let _before = self.awaited.fetch_add(awaited, Ordering::Relaxed);
+        UnderWay(Arc::clone(self), awaited)
+    }
+}
+
+/// A flush, until it is dropped.
+#[derive(Debug)]
+pub(super) struct UnderWay(Arc<Flushes>, usize);
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        self.0.ended.step();
+        let _before = self.0.awaited.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// Remembers what it saw at its last look.
+#[derive(Debug)]
+pub(super) struct Watchdog {
+    limit: Duration,
+    flushes: Arc<Flushes>,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    at: Option<MonoTime>,
+    /// Of the flushes and then of each shard: its progress, and for how long there has been none.
+    watched: Vec<(u64, Duration)>,
+    is_stalled: bool,
+}
+
+impl Watchdog {
+    pub(super) fn new(limit: Duration, flushes: Arc<Flushes>) -> Self {
+        Self {
+            limit,
+            flushes,
+            seen: Mutex::default(),
+        }
+    }
+
+    /// Whether flushes that are waited for, or one of the shards, which are never without work, have not moved for the
+    /// limit.
+    pub(super) fn look<'a>(
+        &'a self,
+        now: MonoTime,
+        shards: impl ExactSizeIterator<Item = &'a Progress>,
+    ) -> bool {
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = seen.at.replace(now).unwrap_or(now);
+        let step = now.since(before).min(LONGEST_STEP);
+        seen.watched.resize(1 + shards.len(), (0, Duration::ZERO));
+        let is_awaited = self.flushes.awaited.load(Ordering::Relaxed) > 0;
+        let flushes = std::iter::once((&self.flushes.ended, is_awaited));
+        let all = flushes.chain(shards.map(|shard| (shard, true)));
+        for ((progress, has_work), (count, still)) in all.zip(&mut seen.watched) {
+            let was = std::mem::replace(count, progress.0.load(Ordering::Relaxed));
+            *still = if has_work && was == *count {
+                *still + step
+            } else {
+                Duration::ZERO
+            };
+        }
+        let is_stalled = seen.watched.iter().any(|(_, still)| *still >= self.limit);
+        metrics::gauge!("rivven_disk_stalled").set(f64::from(u8::from(is_stalled)));
+        match (
+            std::mem::replace(&mut seen.is_stalled, is_stalled),
+            is_stalled,
+        ) {
+            (false, true) => tracing::error!(waited = ?self.limit, "the disk of the logs hangs"),
+            (true, false) => tracing::info!("the disk of the logs answers again"),
+            _ => {}
+        }
+        is_stalled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Looks once per second, five times, and does `meanwhile` before each. Says what the last look has found.
+    fn finds_a_stall(meanwhile: impl Fn(&Arc<Flushes>, &Progress), flushes: &Arc<Flushes>) -> bool {
+        let watchdog = Watchdog::new(Duration::from_secs(3), Arc::clone(flushes));
+        let shard = Progress::default();
+        let look = |second| {
+            meanwhile(flushes, &shard);
+            let now = MonoTime::from_origin(Duration::from_secs(second));
+            watchdog.look(now, [&shard].into_iter())
+        };
+        (0..5).map(look).collect::<Vec<_>>()[4]
+    }
+
+    #[test]
+    fn only_what_is_waited_for_and_makes_no_progress_is_a_stall() {
+        let flushes = Arc::default();
+        let shard_works = |_: &Arc<Flushes>, shard: &Progress| shard.step();
+        assert!(!finds_a_stall(shard_works, &flushes));
+        assert!(finds_a_stall(|_, _| {}, &flushes), "the shard hangs");
+        let _lazy = flushes.begin(false);
+        assert!(!finds_a_stall(shard_works, &flushes));
+        let awaited = flushes.begin(true);
+        assert!(finds_a_stall(shard_works, &flushes));
+        let others_end = |flushes: &Arc<Flushes>, shard: &Progress| {
+            shard.step();
+            drop(flushes.begin(true));
+        };
+        assert!(!finds_a_stall(others_end, &flushes));
+        drop(awaited);
+        assert!(!finds_a_stall(shard_works, &flushes));
+    }
+
+    #[test]
+    fn a_process_that_stood_still_has_not_waited_for_its_disk() {
+        let watchdog = Watchdog::new(Duration::from_secs(3), Arc::default());
+        let shard = Progress::default();
+        let look = |second| {
+            let now = MonoTime::from_origin(Duration::from_secs(second));
+            watchdog.look(now, [&shard].into_iter())
+        };
+        assert_eq!([0, 600, 601, 602].map(look), [false, false, false, true]);
+        shard.step();
+        assert!(!look(603));
+    }
+}
