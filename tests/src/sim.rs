@@ -21,6 +21,7 @@ mod marks;
 mod members;
 mod nemesis;
 mod network;
+mod observer;
 mod panics;
 mod plan;
 mod readers;

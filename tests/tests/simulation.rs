@@ -6,20 +6,20 @@
     reason = "a test says by panicking what it found"
 )]
 
+#[path = "simulation/disks.rs"]
+mod disks;
 #[path = "simulation/jepsen.rs"]
 mod jepsen;
 #[path = "simulation/topics.rs"]
 mod topics;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_coordinator::{ClusterCoordinator, NewTopic};
-use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{
-    BatchBuilder, FencedState, Offset, OpenMode, PartitionId, ProducerEpoch, ProducerId, Vfs,
+    BatchBuilder, FencedState, Offset, PartitionId, ProducerEpoch, ProducerId,
 };
 use rivven_isr::{Acks, Fetch, FetchPartition, Produce};
 use rivven_metadata::BrokerRecord;
@@ -479,119 +479,6 @@ async fn a_lone_node_that_stood_still_does_not_fence_itself() {
 
 /// Seeds of the swarm that always run; each is a cluster under its own mix of faults.
 const SWARM_SEEDS: std::ops::Range<u64> = 1..16;
-
-#[tokio::test(start_paused = true)]
-async fn a_broker_whose_log_directory_was_removed_does_not_lead_with_nothing() {
-    let (mut cluster, partitions) = formed(4).await;
-    let partition = partitions[0];
-    for i in 0..20 {
-        write(&cluster, partition, i, &format!("value-{i}")).await;
-    }
-    for n in 0..3 {
-        cluster.kill(n);
-    }
-    let dir = PathBuf::from(format!("/data/logs/{partition}"));
-    cluster.nodes[0].disk.remove_dir_all(&dir).unwrap();
-    // The two that start first are enough to serve, and one of them has lost everything.
-    cluster.boot(0).await.unwrap();
-    cluster.boot(1).await.unwrap();
-    assert!(cluster.wait(LIMIT, all_active).await);
-    cluster.boot(2).await.unwrap();
-    write(&cluster, partition, 20, "value-20").await;
-    let expected: Vec<_> = (0..=20).map(|i| format!("value-{i}")).collect();
-    assert_eq!(read(&cluster, partition).await, expected);
-}
-
-fn active_segment(disk: &MemVfs, partition: PartitionId) -> PathBuf {
-    let dir = PathBuf::from(format!("/data/logs/{partition}"));
-    let mut segments = disk.read_dir(&dir).unwrap().into_iter();
-    let last = segments.rfind(|p| p.extension().is_some_and(|e| e == "log"));
-    last.unwrap()
-}
-
-/// What a process leaves behind that dies in the middle of an append: half a batch at the end of the
-/// active segment.
-fn tear_tail(disk: &MemVfs, partition: PartitionId) {
-    let segment = active_segment(disk, partition);
-    let file = disk.open(&segment, OpenMode::ReadWrite).unwrap();
-    file.write_all_at(&[0x5a; 100], file.len().unwrap())
-        .unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_partition_whose_holders_all_lost_a_tail_recovers_once_all_are_back() {
-    let (mut cluster, partitions) = formed(3).await;
-    let partition = partitions[0];
-    for i in 0..20 {
-        write(&cluster, partition, i, &format!("value-{i}")).await;
-    }
-    for n in 0..3 {
-        cluster.kill(n);
-        tear_tail(&cluster.nodes[n].disk, partition);
-    }
-    // Two of three are not enough: the third might hold a record that nobody else has.
-    cluster.boot(0).await.unwrap();
-    cluster.boot(1).await.unwrap();
-    assert!(cluster.wait(LIMIT, all_active).await);
-    cluster.wait(Duration::from_secs(5), |_| false).await;
-    let leader_of = |c: &SimCluster| {
-        let state = c.living().next().unwrap().cluster_state();
-        state.partition(&partition).unwrap().leader
-    };
-    assert_eq!(
-        leader_of(&cluster),
-        None,
-        "every holder is lossy, and one is missing"
-    );
-    cluster.boot(2).await.unwrap();
-    let led = cluster.wait(LIMIT, |c| leader_of(c).is_some()).await;
-    assert!(led, "the longest log of the whole last ISR must lead");
-    write(&cluster, partition, 20, "value-20").await;
-    let expected: Vec<_> = (0..=20).map(|i| format!("value-{i}")).collect();
-    assert_eq!(read(&cluster, partition).await, expected);
-}
-
-/// The first of the last in-sync set used to be elected, whatever was left of its log.
-#[tokio::test(start_paused = true)]
-async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an_empty_one() {
-    for [damaged, wiped, torn] in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
-        let (mut cluster, partitions) = formed(3).await;
-        let partition = partitions[0];
-        for i in 0..20 {
-            write(&cluster, partition, i, &format!("value-{i}")).await;
-        }
-        // Until the journal has nothing left to mend the damage with.
-        cluster.wait(Duration::from_secs(11), |_| false).await;
-        (0..3).for_each(|n| cluster.kill(n));
-        let disk = |n: usize| &cluster.nodes[n].disk;
-        let segment = active_segment(disk(damaged), partition);
-        disk(damaged).flip_bit(&segment, 70, 0).unwrap();
-        disk(wiped).remove_dir_all("/data/logs".as_ref()).unwrap();
-        tear_tail(disk(torn), partition);
-        // The first to be back leaves an in-sync set that is large enough without it.
-        for n in [torn, wiped] {
-            cluster.boot(n).await.unwrap();
-        }
-        assert!(cluster.wait(LIMIT, all_active).await);
-        cluster.boot(damaged).await.unwrap();
-        assert!(cluster.wait(LIMIT, all_active).await);
-        let record = |c: &SimCluster| {
-            let state = c.living().next().unwrap().cluster_state();
-            state.partition(&partition).unwrap().clone()
-        };
-        let led = cluster.wait(Duration::from_secs(5), |c| record(c).leader.is_some());
-        assert!(!led.await, "the damaged log may have more than the others");
-
-        let any = cluster.living().next().unwrap();
-        let elected = any.elect_unclean(partition, LIMIT).await.unwrap();
-        assert_eq!(cluster.node_of(elected.leader.unwrap()), Some(torn));
-        let healed = cluster.wait(LIMIT, |c| record(c).isr.len() == 3).await;
-        assert!(healed, "{:?}", record(&cluster));
-        write(&cluster, partition, 20, "value-20").await;
-        let expected: Vec<_> = (0..=20).map(|i| format!("value-{i}")).collect();
-        assert_eq!(read(&cluster, partition).await, expected);
-    }
-}
 
 #[test]
 fn no_seed_of_the_swarm_breaks_an_invariant() {

@@ -16,7 +16,7 @@ pub(crate) const COMMAND: Command = Command {
     about: "plays seeds of a whole simulated cluster with faults and checks every invariant",
     help: "Usage: cargo xtask sim [--meta | --planted] [arguments of the program]\n\n\
         Builds the program `sim` of rivven-tests and runs it with all arguments:\n\
-        --seed S, --seeds N, --minutes M, --secs T, --jobs J, --replay S, --only A,B, --marks, --dense, --members, --calm,\n\
+        --seed S, --seeds N, --minutes M, --secs T, --jobs J, --replay S, --only A,B, --marks, --dense, --members, --moves, --calm,\n\
         --boundaries, --every E, --json; `cargo xtask sim -- --help` says more.\n\
         --meta     plays the seeds in two fresh processes and compares their traces\n\
         --planted  plants each known bug and counts the seeds until the swarm finds it; then runs the\n\
@@ -34,6 +34,9 @@ const CI_FRESH_SEEDS: u64 = 500;
 const CI_FRESH_BLOCK: u64 = 50;
 /// Seeds with nodes that join and leave for good, each of which broke a rule once.
 const MEMBER_SEEDS: [&str; 3] = ["2079100263", "2081600129", "2081600189"];
+/// Seeds in which the partitions that clients write are reassigned.
+const MOVE_SEEDS: &str = "6";
+const MOVE_SECONDS: &str = "60";
 /// Fresh seeds begin above this, a block of them per day.
 const FRESH: u64 = 1_000_000;
 const FRESH_PER_DAY: u64 = 100_000;
@@ -179,6 +182,8 @@ pub(crate) fn ci() -> Result<Report, Failure> {
     })?;
     report.check("base seeds", ok);
     report.check("members that change", members()?);
+    let moves = words(&["--seeds", MOVE_SEEDS, "--secs", MOVE_SECONDS, "--moves"]);
+    report.check("records that move", run_process(&mut program(&moves)?)?);
     let again = words(&["--seed", "1", "--seeds", CI_SEEDS, "--secs", CI_SECONDS]);
     let second = traces(&again)?;
     compare(&mut report, &first, &second);

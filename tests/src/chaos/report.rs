@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use super::nemesis::Nemesis;
@@ -49,7 +51,7 @@ pub(super) struct ChaosReport {
     acked: usize,
     lost: usize,
     skipped: Vec<String>,
-    violations: usize,
+    violations: Vec<String>,
 }
 
 impl ChaosReport {
@@ -63,7 +65,7 @@ impl ChaosReport {
             acked: 0,
             lost: 0,
             skipped: Vec::new(),
-            violations: 0,
+            violations: Vec::new(),
         }
     }
 
@@ -75,8 +77,15 @@ impl ChaosReport {
 
     /// Something is wrong.
     pub(super) fn violation(&mut self, teller: &Teller, who: &str, text: &str) {
-        teller.line(&format!("VIOLATION ({who}): {text}"));
-        self.violations += 1;
+        let line = format!("VIOLATION ({who}): {text}");
+        teller.line(&line);
+        self.violations.push(line);
+    }
+
+    /// Writes down what was wrong beside the files that are kept: the output of a long run may be gone.
+    pub(super) fn keep(&self, dir: &Path) -> io::Result<()> {
+        let text = format!("seed {}\n{}\n", self.seed, self.violations.join("\n"));
+        std::fs::write(dir.join("violations.txt"), text)
     }
 
     pub(super) fn episode(&mut self, nemesis: Nemesis, recovery: Duration, wait: Duration) {
@@ -105,7 +114,7 @@ impl ChaosReport {
     }
 
     pub(super) const fn is_ok(&self) -> bool {
-        self.violations == 0
+        self.violations.is_empty()
     }
 
     /// The summary for a person.
@@ -131,7 +140,7 @@ impl ChaosReport {
         teller.line(&format!(
             "{verdict}: {episodes} episodes in {} s, {acked} records acknowledged, {lost} of them lost, \
              {} violations, replicas {equal}; seed {}",
-            self.secs, self.violations, self.seed
+            self.secs, self.violations.len(), self.seed
         ));
     }
 
@@ -143,8 +152,8 @@ impl ChaosReport {
                 ..Figure::count("run", "time", usize::try_from(self.secs).unwrap_or(0))
             },
             Figure {
-                ok: Some(self.violations == 0),
-                ..Figure::count("run", "violations", self.violations)
+                ok: Some(self.is_ok()),
+                ..Figure::count("run", "violations", self.violations.len())
             },
             Figure {
                 ok: Some(self.lost == 0),

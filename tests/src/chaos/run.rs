@@ -77,6 +77,9 @@ pub async fn run_chaos(options: ChaosOptions) -> Result<bool, Failure> {
     }
     if !report.is_ok() {
         let files = stage.keep();
+        if let Err(error) = report.keep(&files) {
+            teller.line(&format!("the violations are not written down: {error}"));
+        }
         teller.line(&format!("logs and data of all nodes: {}", files.display()));
     }
     report.tell(&teller);

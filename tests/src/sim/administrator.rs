@@ -1,9 +1,10 @@
 //! An administrator at work: topics come, move and go, leaders and controllers change on request.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rivven_core_types::{NodeName, Rng, TopicName};
+use rivven_core_types::{NodeName, PartitionId, Rng, TopicName};
 use tokio::time::timeout;
 
 use super::marks::Mark;
@@ -15,6 +16,55 @@ use super::world::SimCluster;
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Most topics that are created in a run.
 const MAX_TOPICS: u64 = 40;
+
+/// So many of the three nodes.
+fn some_nodes(rng: &mut Rng, count: usize) -> Vec<NodeName> {
+    let mut names: Vec<NodeName> = (1..=3)
+        .filter_map(|n| NodeName::new(format!("node-{n}")).ok())
+        .collect();
+    rng.shuffle(&mut names);
+    names.truncate(count);
+    names
+}
+
+/// The next node to be asked, after a pause; `None` if it does not answer.
+async fn next_node(stage: &Stage, rng: &mut Rng) -> Option<Node> {
+    let pause = 200 + rng.below(1_500);
+    tokio::time::sleep(Duration::from_millis(pause)).await;
+    let living = stage.living();
+    let count = u64::try_from(living.len()).unwrap_or(0);
+    let at = usize::try_from(rng.below(count)).unwrap_or(0);
+    let node = living.into_iter().nth(at)?;
+    timeout(DEADLINE, node.reached()).await.ok()?;
+    Some(node)
+}
+
+/// Moves partitions that are being written to two or three nodes, and calls some of that off (KIP-455), until the faults
+/// end.
+pub(super) async fn move_replicas(stage: Arc<Stage>, mut partitions: Vec<PartitionId>) {
+    let mut rng = stage.fork_rng();
+    while !stage.healing.load(Ordering::Relaxed) {
+        let Some(node) = next_node(&stage, &mut rng).await else {
+            continue;
+        };
+        rng.shuffle(&mut partitions);
+        let state = node.coordinator.cluster_state();
+        let first = partitions.first();
+        let Some((topic, id)) = first.and_then(|id| Some((state.topic_by_id(&id.topic)?, id)))
+        else {
+            continue;
+        };
+        let count = 2 + usize::from(rng.below(2) == 0);
+        let names = some_nodes(&mut rng, count);
+        let target = (rng.below(4) > 0).then_some(&*names);
+        let (name, index) = (&topic.name, id.index.get());
+        let asked = node.coordinator.reassign(name, index, target, DEADLINE);
+        if asked.await.is_ok() {
+            stage.mark(Mark::RecordsMoved);
+            stage.tell(format!("{} is to be on {target:?}", stage.label(*id)));
+        }
+    }
+}
 
 pub(super) struct Administrator {
     stage: Arc<Stage>,
@@ -37,17 +87,9 @@ impl Administrator {
     /// Works until it is aborted.
     pub(super) async fn run(mut self) {
         loop {
-            let pause = 200 + self.rng.below(1_500);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
-            let living = self.stage.living();
-            let count = u64::try_from(living.len()).unwrap_or(0);
-            let at = usize::try_from(self.rng.below(count)).unwrap_or(0);
-            let Some(node) = living.get(at) else {
+            let Some(node) = &next_node(&self.stage, &mut self.rng).await else {
                 continue;
             };
-            if timeout(DEADLINE, node.reached()).await.is_err() {
-                continue;
-            }
             match self.rng.below(16) {
                 0 | 1 => self.create(node).await,
                 2 => self.delete(node).await,
@@ -102,11 +144,7 @@ impl Administrator {
         let Some(topic) = self.some_topic() else {
             return;
         };
-        let mut names: Vec<NodeName> = (1..=3)
-            .filter_map(|n| NodeName::new(format!("node-{n}")).ok())
-            .collect();
-        self.rng.shuffle(&mut names);
-        names.truncate(2);
+        let names = some_nodes(&mut self.rng, 2);
         let target = (self.rng.below(5) > 0).then_some(&*names);
         let asked = node.coordinator.reassign(&topic, 0, target, DEADLINE).await;
         if asked.is_ok() {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_coordinator::consumer_groups::GroupId;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, PartitionState};
+use rivven_isr::{PartitionStatus, ReplicaRole};
 
 use super::group_history::GroupSeen;
 use super::marks::Mark;
@@ -59,6 +60,10 @@ pub(super) struct History {
     leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     acting: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     records: BTreeMap<(PartitionId, i32), PartitionState>,
+    /// The in-sync set of each partition epoch, by whoever showed it first: the metadata or a replica.
+    in_sync: BTreeMap<(PartitionId, i32), Vec<BrokerId>>,
+    /// The high watermark that the leader of each epoch had last.
+    high_watermarks: BTreeMap<(PartitionId, LeaderEpoch), Offset>,
     hashes: BTreeMap<u64, u64>,
     producer_ids: BTreeSet<i64>,
     raft_leaders: BTreeMap<u64, usize>,
@@ -159,6 +164,7 @@ impl History {
                 ))
             };
         }
+        self.on_in_sync_set(key, &record.isr)?;
         if record.elr.iter().any(|broker| record.isr.contains(broker)) {
             return Err(format!("in sync and eligible at once: {record:?}"));
         }
@@ -195,8 +201,41 @@ impl History {
         Ok(Some(marks))
     }
 
+    fn on_in_sync_set(&mut self, key: (PartitionId, i32), isr: &[BrokerId]) -> Result<(), String> {
+        let known = self.in_sync.entry(key).or_insert_with(|| isr.to_vec());
+        if known == isr {
+            Ok(())
+        } else {
+            Err(format!("{key:?}: {known:?} and {isr:?} are in sync"))
+        }
+    }
+
+    /// A replica on `broker` says where it stands.
+    pub(super) fn on_status(
+        &mut self,
+        broker: BrokerId,
+        status: &PartitionStatus,
+    ) -> Result<(), (&'static str, String)> {
+        let (partition, epoch) = (status.partition, status.leader_epoch);
+        self.on_in_sync_set((partition, status.partition_epoch.get()), &status.isr)
+            .map_err(|detail| ("in-sync sets change only through the metadata", detail))?;
+        if status.role != ReplicaRole::Leader {
+            return Ok(());
+        }
+        self.on_acting(partition, epoch, broker)
+            .map_err(|detail| ("one leader per epoch", detail))?;
+        let now = status.high_watermark;
+        match self.high_watermarks.insert((partition, epoch), now) {
+            Some(before) if now < before => Err((
+                "a high watermark never goes back in its epoch",
+                format!("{partition} epoch {epoch}: {before}, then {now}"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// A node acts as leader.
-    pub(super) fn on_acting(
+    fn on_acting(
         &mut self,
         partition: PartitionId,
         epoch: LeaderEpoch,

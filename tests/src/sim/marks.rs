@@ -79,6 +79,8 @@ pub enum Mark {
     NodeLeft,
     /// The one that left had a vote, which another got.
     VoterReplaced,
+    /// A partition that clients write was reassigned.
+    RecordsMoved,
 }
 
 impl Mark {

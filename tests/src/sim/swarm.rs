@@ -5,33 +5,30 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use rivven_coordinator::NewTopic;
 use rivven_coordinator::consumer_groups::GroupId;
-use rivven_coordinator::{NewTopic, RaftState};
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{
-    BrokerId, Durability, LogError, Offset, PartitionId, Rng, RpcKind, TopicId, TopicName, Vfs,
-};
-use rivven_isr::{Acks, ReplicaRole};
+use rivven_core_types::{Durability, LogError, PartitionId, Rng, RpcKind, TopicId, TopicName, Vfs};
+use rivven_isr::Acks;
 use rivven_segment_log::dump_bytes_from;
 use tokio::task::JoinSet;
 
-use super::administrator::Administrator;
+use super::administrator::{Administrator, move_replicas};
 use super::classic_members::ClassicConsumer;
 use super::clients::{Consumer, Producer, records};
-use super::copies::look_at_copies;
-use super::group_seat::{look_at_groups, settled};
+use super::group_seat::settled;
 use super::history::{LOOSE, check_log};
 use super::lives;
 use super::marks::Mark;
 use super::members::Member;
 use super::nemesis::Nemesis;
 use super::network::Weather;
+use super::observer::{OBSERVE, observe, watch_in_sync_sets};
 use super::panics::Collector;
 use super::plan::Plan;
 use super::readers::Reader;
 use super::staff::{Staff, staffed};
-use super::stage::{Node, Stage, Violation};
-use super::trace::Event;
+use super::stage::{Stage, Violation};
 use super::views::{diagnose, level, replicated, whole};
 use super::world::SimCluster;
 
@@ -43,8 +40,6 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 const MOST_TOPICS: u64 = 3;
 /// Members of each group.
 const MEMBERS: u64 = 3;
-/// How often the nodes are looked at.
-const OBSERVE: Duration = Duration::from_millis(20);
 
 /// How a run is played.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +58,8 @@ pub struct SwarmOptions {
     pub power_lost_after_syncs: Option<u64>,
     /// Whether nodes join and leave for good in a third of the seeds.
     pub members: bool,
+    /// Whether the partitions that clients write are reassigned too.
+    pub moves: bool,
 }
 
 /// What must have happened in a run that counts as one.
@@ -81,6 +78,7 @@ impl Default for SwarmOptions {
             only: None,
             power_lost_after_syncs: None,
             members: false,
+            moves: false,
         }
     }
 }
@@ -203,6 +201,9 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         start_clients(&stage, &partitions, &mut producers, &mut actors);
         if plan.members_change {
             actors.spawn(Staff::new(Arc::clone(&stage)).run());
+        }
+        if options.moves {
+            actors.spawn(move_replicas(Arc::clone(&stage), partitions.clone()));
         }
         actors.spawn(Administrator::new(Arc::clone(&stage), plan.clone()).run());
         let trouble = (options.faults && boundary.is_none()).then(|| {
@@ -366,161 +367,6 @@ fn start_members(stage: &Arc<Stage>, actors: &mut JoinSet<()>) {
             actors.spawn(member.run());
         }
     }
-}
-
-/// Follows what the nodes say about themselves and checks it against what all others have said.
-async fn observe(stage: Arc<Stage>) {
-    let mut last = BTreeMap::new();
-    let mut ends = BTreeMap::new();
-    let mut controller = None;
-    loop {
-        for node in stage.living() {
-            look_at_metadata(&stage, &node, &mut last);
-            look_at_raft(&stage, &node);
-            look_at_groups(&stage, &node);
-            look_at_replicas(&stage, &node, &mut ends);
-        }
-        look_at_copies(&stage);
-        {
-            let cluster = stage.cluster();
-            let disks = cluster.nodes.iter().map(|node| node.disk.digest());
-            stage.trace().note(Event::Disk, &disks.collect::<Vec<_>>());
-        }
-        stage.trace().mark();
-        let now = stage.cluster().controller();
-        if now != controller && now.is_some() {
-            let name = now.map_or(0, |n| n + 1);
-            stage.tell(format!("node {name} is the controller"));
-            if controller.is_some() {
-                stage.mark(Mark::ControllerReplaced);
-            }
-            controller = now;
-        }
-        tokio::time::sleep(OBSERVE).await;
-    }
-}
-
-/// Looks at the copies in the moment in which a node learns that an in-sync set has grown: a member that
-/// lacks something may have caught up a moment later.
-async fn watch_in_sync_sets(stage: Arc<Stage>) {
-    let mut watched = BTreeMap::new();
-    let mut watchers = JoinSet::new();
-    loop {
-        for node in stage.living() {
-            if watched.insert(node.number, node.life) != Some(node.life) {
-                watchers.spawn(watch_one(Arc::clone(&stage), node));
-            }
-        }
-        while watchers.try_join_next().is_some() {}
-        tokio::time::sleep(OBSERVE).await;
-    }
-}
-
-async fn watch_one(stage: Arc<Stage>, node: Node) {
-    let mut states = node.coordinator.watch_cluster_state();
-    let mut before = node.coordinator.cluster_state();
-    drop(node.coordinator);
-    while states.changed().await.is_ok() {
-        let now = Arc::clone(&states.borrow_and_update());
-        let grows = |id| {
-            let (old, new) = (before.partition(&id), now.partition(&id));
-            old.zip(new)
-                .is_some_and(|(old, new)| new.isr.len() > old.isr.len())
-        };
-        if now.changed_since(&before).into_iter().any(grows) {
-            look_at_copies(&stage);
-        }
-        before = now;
-    }
-}
-
-/// What the observer has seen last of each node: its life and what it has applied.
-type LastApplied = BTreeMap<usize, (u64, u64)>;
-
-fn look_at_metadata(stage: &Stage, node: &Node, last: &mut LastApplied) {
-    let state = node.coordinator.cluster_state();
-    let applied = state.applied().get();
-    let before = last.insert(node.number, (node.life, applied));
-    if before == Some((node.life, applied)) {
-        return;
-    }
-    if before.is_some_and(|(life, before)| life == node.life && applied < before) {
-        let detail = format!("node {} at {applied}, after {before:?}", node.number + 1);
-        stage.violate("what is applied stays applied", detail);
-    }
-    let words = [node.life, applied, state.hash()];
-    stage.trace().note(Event::State, &words);
-    let checked = stage.history().on_hash(applied, state.hash());
-    if let Err(detail) = checked {
-        stage.violate("equal index, equal metadata", detail);
-    }
-    for record in state.partitions() {
-        let checked = stage.history().on_record(record);
-        match checked {
-            Ok(Some(marks)) => {
-                marks.into_iter().for_each(|mark| stage.mark(mark));
-                stage.tell(format!(
-                    "{} epoch {}.{} leader {:?} isr {:?} elr {:?}",
-                    stage.label(record.id),
-                    record.leader_epoch,
-                    record.partition_epoch,
-                    record.leader.map(BrokerId::get),
-                    numbers(&record.isr),
-                    numbers(&record.elr),
-                ));
-            }
-            Ok(None) => {}
-            Err(detail) => stage.violate("one record per partition epoch", detail),
-        }
-    }
-}
-
-fn look_at_raft(stage: &Stage, node: &Node) {
-    let status = node.coordinator.raft_status();
-    if status.state == RaftState::Leader {
-        let checked = stage
-            .history()
-            .on_raft_leader(status.term.get(), node.number);
-        if let Err(detail) = checked {
-            stage.violate("one Raft leader per term", detail);
-        }
-    }
-}
-
-/// What the observer has seen last of each replica: the node's life, its epoch and its log end.
-type LastEnds = BTreeMap<(usize, PartitionId), (u64, Offset)>;
-
-fn look_at_replicas(stage: &Stage, node: &Node, ends: &mut LastEnds) {
-    let (Some(replication), Some(local)) = (
-        node.coordinator.replication(),
-        node.coordinator.session().local,
-    ) else {
-        return;
-    };
-    for status in replication.statuses() {
-        match status.role {
-            ReplicaRole::Leader => {
-                let checked =
-                    stage
-                        .history()
-                        .on_acting(status.partition, status.leader_epoch, local.id);
-                if let Err(detail) = checked {
-                    stage.violate("one leader per epoch", detail);
-                }
-            }
-            ReplicaRole::Offline => stage.mark(Mark::LogOffline),
-            _ => {}
-        }
-        let key = (node.number, status.partition);
-        let before = ends.insert(key, (node.life, status.log_end));
-        if before.is_some_and(|(life, end)| life == node.life && status.log_end < end) {
-            stage.mark(Mark::LogCut);
-        }
-    }
-}
-
-fn numbers(brokers: &[BrokerId]) -> Vec<i32> {
-    brokers.iter().map(|broker| broker.get()).collect()
 }
 
 fn undo_faults(stage: &Stage) {

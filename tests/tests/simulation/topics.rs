@@ -1,31 +1,136 @@
-//! Topics that are created while the controller changes.
+//! Topics that are made and changed while the controller fails.
+//!
+//! A proposal whose outcome is unknown is repeated, and refused if the first one has won. The node that asked may not
+//! have applied that one yet.
 
-use rivven_core_types::RpcKind;
+use rivven_coordinator::CoordinatorError;
 use rivven_core_types::test_util::DiskFault;
+use rivven_core_types::{RpcKind, TopicName};
 
 use super::*;
 
-/// A proposal whose outcome is unknown is repeated, and refused if the first one has won. The node that asked may not
-/// have applied that one yet.
+const SEEDS: std::ops::Range<u64> = 0..5;
+
+fn topic(n: usize) -> NewTopic {
+    SimCluster::topic(&format!("topic-{n}"), 1).unwrap()
+}
+
+/// Five nodes of which three vote.
+async fn five(seed: u64) -> SimCluster {
+    let (cluster, _) = with_topic(SimCluster::start(5, seed).await.unwrap()).await;
+    let three_vote = |c: &SimCluster| c.living().all(|n| n.raft_status().voters.len() == 3);
+    assert!(cluster.wait(LIMIT, three_vote).await);
+    cluster
+}
+
+/// Until all nodes have applied the same.
+async fn level(cluster: &SimCluster) {
+    let agree = |c: &SimCluster| {
+        let applied: Vec<_> = c.living().map(|n| n.cluster_state().applied()).collect();
+        applied.iter().all(|index| *index == applied[0])
+    };
+    assert!(cluster.wait(LIMIT, agree).await);
+}
+
+async fn create_three(cluster: &SimCluster, topic: impl Fn(usize) -> NewTopic) {
+    let any = cluster.living().next().unwrap();
+    for n in 0..3 {
+        any.create_topic(&topic(n), LIMIT).await.unwrap();
+    }
+    level(cluster).await;
+}
+
+/// Three nodes ask, each for a topic of its own. The controller sends the entries on, and fails before it knows what has
+/// become of them.
+async fn all_succeed<T: std::fmt::Debug>(
+    cluster: &SimCluster,
+    ask: impl AsyncFn(&ClusterCoordinator, NewTopic) -> Result<T, CoordinatorError>,
+) {
+    cluster.network.set_weather(Weather {
+        stalled_kind: Some((RpcKind::RAFT_APPEND, 300)),
+        ..Weather::default()
+    });
+    let others = cluster.living().filter(|node| !node.health().is_leader);
+    let others: Vec<_> = others.collect();
+    let controller = &cluster.nodes[cluster.controller().unwrap()];
+    controller.disk.inject("raft", DiskFault::FailSync);
+    let asks = |n: usize| ask(others[n], topic(n));
+    tokio::try_join!(asks(0), asks(1), asks(2)).unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_only_creator_of_a_topic_is_never_told_that_it_exists() {
-    for seed in 0..5 {
-        let (cluster, _) = with_topic(SimCluster::start(5, seed).await.unwrap()).await;
-        cluster.network.set_weather(Weather {
-            stalled_kind: Some((RpcKind::RAFT_APPEND, 300)),
-            ..Weather::default()
-        });
-        let controller = cluster.controller().unwrap();
-        let create = async |n: usize| {
-            let node = cluster.nodes[(controller + n) % 5].coordinator.as_ref();
-            let topic = SimCluster::topic(&format!("topic-{n}"), 1).unwrap();
-            node.unwrap().create_topic(&topic, LIMIT).await
+    for seed in SEEDS {
+        let cluster = five(seed).await;
+        all_succeed(&cluster, async |node, topic| {
+            node.create_topic(&topic, LIMIT).await
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_alone_deletes_a_topic_is_never_told_that_there_is_none() {
+    for seed in SEEDS {
+        let cluster = five(seed).await;
+        create_three(&cluster, topic).await;
+        all_succeed(&cluster, async |node, NewTopic { name, .. }| {
+            let id = node.cluster_state().topic(&name).unwrap().id;
+            node.delete_topic(&name, id, LIMIT).await?;
+            assert!(node.cluster_state().topic(&name).is_none());
+            Ok(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_alone_adds_partitions_is_never_told_that_they_are_there() {
+    for seed in SEEDS {
+        let cluster = five(seed).await;
+        create_three(&cluster, topic).await;
+        all_succeed(&cluster, async |node, NewTopic { name, .. }| {
+            node.add_partitions(&name, 2, None, LIMIT).await?;
+            assert_eq!(node.cluster_state().topic(&name).unwrap().partitions, 2);
+            Ok(())
+        })
+        .await;
+    }
+}
+
+/// Of a reassignment that only takes a replica away, so that to cancel it changes no epoch.
+#[tokio::test(start_paused = true)]
+async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
+    for seed in SEEDS {
+        let mut cluster = five(seed).await;
+        let name_of = |node: &ClusterCoordinator| node.config().node.name.clone();
+        let votes = |node: &&ClusterCoordinator| {
+            let voters = node.raft_status().voters;
+            voters.iter().any(|voter| voter.name == name_of(node))
         };
-        // It sends the entries on, and fails before it knows what has become of them.
-        cluster.nodes[controller]
-            .disk
-            .inject("raft", DiskFault::FailSync);
-        let created = tokio::try_join!(create(1), create(2), create(3), create(4));
-        assert!(created.is_ok(), "seed {seed}: {created:?}");
+        let (voters, learners): (Vec<_>, Vec<_>) = cluster.living().partition(votes);
+        let holders = [voters[0], voters[1], learners[0]];
+        let replicas = holders.map(|node| node.session().local.unwrap().id);
+        let target = [holders[0], holders[2]].map(name_of);
+        create_three(&cluster, |n| NewTopic {
+            partitions: None,
+            replication_factor: None,
+            assignment: Some(vec![replicas.to_vec()]),
+            ..topic(n)
+        })
+        .await;
+        cluster.kill(cluster.node_of(replicas[2]).unwrap());
+        assert!(cluster.wait(LIMIT, all_active).await);
+        let names: [TopicName; 3] = [0, 1, 2].map(|n| topic(n).name);
+        let any = cluster.living().next().unwrap();
+        for name in &names {
+            any.reassign(name, 0, Some(&target), LIMIT).await.unwrap();
+        }
+        level(&cluster).await;
+        assert_eq!(any.cluster_state().reassignments().count(), 3);
+        all_succeed(&cluster, async |node, topic| {
+            node.reassign(&topic.name, 0, None, LIMIT).await
+        })
+        .await;
     }
 }

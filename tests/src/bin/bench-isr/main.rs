@@ -24,7 +24,7 @@ Usage: bench-isr [--secs N] [--failovers N] [--only PART] [--load TEXT] [--compa
   --secs N       Seconds of each load (default 30)
   --failovers N  How many leaders are killed for the failover gap (default 9)
   --only PART    One part: replicated, fsync, failover, restart (of a node that lacks what was written in N
-                 seconds), hot (1,000 partitions written at once) or idle (10,000 partitions)
+                 seconds), hot (1,000 partitions written at once), idle (10,000 partitions) or many (100,000)
   --load TEXT    Of replicated and fsync only the loads with this in their name, such as '64 KiB'
   --compare      Also runs NATS JetStream with three replicas, if nats-server is installed
 ";
@@ -39,7 +39,15 @@ struct Options {
 }
 
 /// The parts of a run.
-const PARTS: [&str; 6] = ["replicated", "fsync", "failover", "restart", "hot", "idle"];
+const PARTS: [&str; 7] = [
+    "replicated",
+    "fsync",
+    "failover",
+    "restart",
+    "hot",
+    "idle",
+    "many",
+];
 
 fn options() -> Result<Option<Options>, String> {
     let mut options = Options {
@@ -118,6 +126,9 @@ async fn run(options: &Options) -> Result<(), Failure> {
     }
     if wanted("idle") {
         on_a_cluster(async |cluster| many::idle(cluster, time).await).await?;
+    }
+    if wanted("many") {
+        on_a_cluster(async |cluster| many::very_many(cluster, time).await).await?;
     }
     Ok(())
 }

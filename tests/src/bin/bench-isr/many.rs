@@ -15,6 +15,8 @@ use crate::{float, make_topic};
 
 const HOT: u16 = 1_000;
 const IDLE: u16 = 10_000;
+/// Topics of as many partitions each, for very many.
+const TOPICS: u32 = 10;
 /// How long the first writes, or a restart with so many, may take.
 const MANY_LIMIT: Duration = Duration::from_secs(300);
 
@@ -122,7 +124,7 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     let topic = make_topic(cluster, "idle", IDLE, "fsync").await?;
     rest(time).await;
     let case = format!("{IDLE} partitions that nobody has written, 3 replicas");
-    at_rest(cluster, &case, &before, time).await?;
+    at_rest(cluster, &case, IDLE.into(), &before, time).await?;
     let started = Instant::now();
     write_first("idle", &led(&topic)?).await?;
     let case = format!("{IDLE} partitions of one record, 3 replicas");
@@ -132,7 +134,7 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     let until_rest = ReplicationConfig::default().retention_interval * 2 + time;
     eprintln!("{} s until the logs rest", until_rest.as_secs());
     rest(until_rest).await;
-    at_rest(cluster, &case, &before, time).await?;
+    at_rest(cluster, &case, IDLE.into(), &before, time).await?;
     let started = Instant::now();
     cluster.stop(2, MANY_LIMIT).await?;
     let took = started.elapsed().as_secs_f64();
@@ -144,17 +146,31 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     Ok(())
 }
 
+/// What a hundred thousand partitions take, in which what a node needs once counts for less.
+pub(crate) async fn very_many(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
+    rest(time).await;
+    let before = footprints(cluster)?;
+    for n in 0..TOPICS {
+        make_topic(cluster, &format!("idle-{n}"), IDLE, "fsync").await?;
+    }
+    rest(time).await;
+    let count = u32::from(IDLE) * TOPICS;
+    let case = format!("{count} partitions that nobody has written, 3 replicas");
+    at_rest(cluster, &case, count, &before, time).await
+}
+
 /// What the nodes hold more than before, and what they do in the meantime.
 async fn at_rest(
     cluster: &ProcessCluster,
     case: &str,
+    partitions: u32,
     before: &[Footprint],
     time: Duration,
 ) -> Result<(), Failure> {
     let now = footprints(cluster)?;
     rest(time).await;
     let later = footprints(cluster)?;
-    let bytes = growth(before, &now, |f| f.memory_bytes) / f64::from(IDLE);
+    let bytes = growth(before, &now, |f| f.memory_bytes) / f64::from(partitions);
     let most = Some(Target::AtMost(1024.0));
     Figure::new(case, "memory per partition and node", bytes, "B", most).print();
     let descriptors = growth(before, &now, |f| f.descriptors as u64);

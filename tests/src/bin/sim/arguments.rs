@@ -20,6 +20,7 @@ pub(crate) const USAGE: &str = "sim: plays seeds of a simulated cluster of three
                Those that the tests of a crate find are named with that crate
   --bug NAME   with --planted: this bug alone; with --replay: plays with this bug
   --members    in a third of the seeds nodes join the cluster and leave it for good
+  --moves      the partitions that clients write are reassigned meanwhile
   --calm       no faults
   --boundaries a seed is the number of a sync instead: the power goes there, for one node (an odd
                number) or for all, and the cluster must come back (try --secs 20)
@@ -122,6 +123,7 @@ impl Arguments {
                 "--calm" => parsed.options.faults = false,
                 "--json" => parsed.json = true,
                 "--members" => parsed.options.members = true,
+                "--moves" => parsed.options.moves = true,
                 "--boundaries" => parsed.boundaries = true,
                 "--every" => parsed.every = number(value()?)?.max(1),
                 "--help" | "-h" => return Ok(None),

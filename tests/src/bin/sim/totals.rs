@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_tests::sim::{Mark, SwarmReport};
+use rivven_tests::sim::{Mark, SwarmOptions, SwarmReport};
 
 use crate::arguments::Arguments;
 
@@ -65,19 +65,20 @@ impl Totals {
     }
 
     /// The marks that were never hit.
-    fn missed(&self, members: bool) -> Vec<Mark> {
+    fn missed(&self, options: &SwarmOptions) -> Vec<Mark> {
         let missed = |mark: &Mark| !self.counters.contains_key(&mark.counter());
-        let of_members = Mark::OF_MEMBERS.into_iter().filter(|_| members);
+        let of_members = Mark::OF_MEMBERS.into_iter().filter(|_| options.members);
         Mark::ALL
             .into_iter()
             .chain(of_members)
+            .chain(options.moves.then_some(Mark::RecordsMoved))
             .filter(missed)
             .collect()
     }
 
     pub(crate) fn is_good(&self, arguments: &Arguments) -> bool {
         let dense = !arguments.dense || self.thin.is_empty();
-        let marked = !arguments.marks || self.missed(arguments.options.members).is_empty();
+        let marked = !arguments.marks || self.missed(&arguments.options).is_empty();
         self.violations.is_empty() && dense && marked
     }
 
@@ -113,7 +114,7 @@ impl Totals {
         if arguments.dense && !self.thin.is_empty() {
             println!("sim: too little happened in these seeds: {:?}", self.thin);
         }
-        let missed = self.missed(arguments.options.members);
+        let missed = self.missed(&arguments.options);
         if arguments.marks && !missed.is_empty() {
             println!("sim: never happened: {missed:?}");
         }
@@ -130,7 +131,7 @@ impl Totals {
                 format!("{{\"seed\":{seed},\"invariant\":{invariant:?},\"detail\":{detail:?}}}")
             })
             .collect();
-        let missed = self.missed(arguments.options.members);
+        let missed = self.missed(&arguments.options);
         let missed: Vec<_> = missed.iter().map(|m| format!("\"{m:?}\"")).collect();
         format!(
             "{{\"command\":\"sim\",\"ok\":{},\"first_seed\":{},\"seeds\":{},\"thin_seeds\":{:?},\
