@@ -306,9 +306,12 @@ fn claims_of(
     let members = &partition.last_known_isr;
     let mut counted: Vec<_> = members.iter().map(|b| answer(b)?).collect::<Option<_>>()?;
     let (epoch, end) = counted.iter().map(|c| (c.last_epoch, c.log_end)).max()?;
-    let has_more = |other: &ReplicaClaim| match epoch {
-        Some(_) => other.last_epoch == epoch && other.log_end > end,
-        None => other.last_epoch.is_some(),
+    // Members without records have no epoch to compare, but still an end: retention may have emptied them.
+    let has_more = |other: &ReplicaClaim| {
+        other.log_end > end
+            && other
+                .last_epoch
+                .is_some_and(|its| epoch.is_none_or(|e| e == its))
     };
     for broker in partition.replicas.iter().filter(|b| !members.contains(b)) {
         match (

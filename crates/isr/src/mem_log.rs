@@ -513,6 +513,7 @@ impl ReplicaLog for MemLog {
 struct StoreData {
     logs: BTreeMap<PartitionId, MemLog>,
     checkpoint: Vec<(PartitionId, Offset)>,
+    refuses_checkpoints: bool,
     room: Option<DiskRoom>,
 }
 
@@ -531,6 +532,11 @@ impl MemLogStore {
     /// The log of `partition`, if there is one.
     pub fn log(&self, partition: PartitionId) -> Option<MemLog> {
         self.lock().logs.get(&partition).cloned()
+    }
+
+    /// Lets every saving of high watermarks fail from now on, or no longer.
+    pub fn refuse_checkpoints(&self, refuses: bool) {
+        self.lock().refuses_checkpoints = refuses;
     }
 
     /// Says how much room there is from now on. Nothing is refused for want of it.
@@ -579,7 +585,11 @@ impl LogStore for MemLogStore {
     }
 
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
-        self.lock().checkpoint = high_watermarks.to_vec();
+        let mut data = self.lock();
+        if data.refuses_checkpoints {
+            return Err(LogError::Io(std::io::ErrorKind::StorageFull.into()));
+        }
+        data.checkpoint = high_watermarks.to_vec();
         Ok(())
     }
 }

@@ -122,8 +122,9 @@ pub(crate) fn recover(
         segments.push(Segment::create(open_files, dir, log_start)?);
     }
     let doubtful = match mark.value() {
-        Some(_) => walk.unmarked_bytes,
-        None => walk.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
+        // A cut notes 0 where there was no mark.
+        Some(offset) if offset > Offset::ZERO || !mark.is_cut() => walk.unmarked_bytes,
+        _ => walk.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
     };
     rewrite_end(&segments, doubtful)?;
     make_durable(vfs, dir, &segments, &mut mark, end)?;

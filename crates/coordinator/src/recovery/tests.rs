@@ -154,4 +154,15 @@ async fn a_replica_outside_the_last_in_sync_set_counts_if_it_has_more_of_the_sam
         let found = found.map(|claims| Some(claims?.len()));
         assert_eq!(found, proposed, "{is_active} {answer:?}");
     }
+    // Members whose logs are empty, for having lost them or since retention has removed all before offset 1,000.
+    for (end, proposed) in [(0, 3), (1_000, 2)] {
+        let empty = |n| ReplicaClaim {
+            last_epoch: None,
+            ..claim(n, (0, end))
+        };
+        let claims = [empty(2), empty(3), claim(4, (1, 10))];
+        let claims = Claims::from(claims.map(|claim| ((id, claim.broker), Some(claim))));
+        let found = claims_of(&partition, &claims, false, |_| true).unwrap();
+        assert_eq!(found.len(), proposed);
+    }
 }

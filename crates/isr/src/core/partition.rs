@@ -456,6 +456,11 @@ impl PartitionReplica {
         self.high_watermark
     }
 
+    /// Whether writes wait for this replica's flushes. Nobody waits for one that catches up, however much it has to sync.
+    pub fn is_flush_awaited(&self) -> bool {
+        self.durability() == Durability::Fsync && self.state.isr.contains(&self.me)
+    }
+
     /// When a record counts as stored.
     pub fn durability(&self) -> Durability {
         self.state.durability

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rivven_core_types::{
-    FlushJob as Work, FlushTicket, LogError, LogStore, Offset, PartitionId, SharedIoExecutor,
+    FlushJob as Work, FlushTicket, LogStore, Offset, PartitionId, SharedIoExecutor,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -73,6 +73,7 @@ pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
     let logs = &*flusher.logs;
     let mut group = Vec::new();
     let mut jobs = Vec::new();
+    let mut unsaved = None;
     while queue.recv_many(&mut group, MAX_GROUP).await > 0 {
         for work in group.drain(..) {
             match work {
@@ -82,9 +83,9 @@ pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
                     done,
                 } => {
                     flusher.flush(&mut jobs).await;
-                    if let Some(high_watermarks) = high_watermarks {
-                        checkpoint(logs, &high_watermarks);
-                    }
+                    unsaved = high_watermarks
+                        .or(unsaved)
+                        .filter(|them| !checkpoint(logs, them));
                     tend_journal(&flusher.logs, &flusher.disk, true);
                     if let Some(done) = done {
                         // Nobody waits any more: nothing to tell.
@@ -176,10 +177,12 @@ fn tend_journal(logs: &Arc<dyn LogStore>, disk: &SharedIoExecutor, early: bool) 
     disk.spawn("isr-journal", Box::pin(work));
 }
 
-fn checkpoint(logs: &dyn LogStore, high_watermarks: &[(PartitionId, Offset)]) {
-    let saved: Result<(), LogError> = logs.save_checkpoint(high_watermarks);
-    if let Err(error) = saved {
+/// Says whether they are saved.
+fn checkpoint(logs: &dyn LogStore, high_watermarks: &[(PartitionId, Offset)]) -> bool {
+    let saved = logs.save_checkpoint(high_watermarks);
+    if let Err(error) = &saved {
         // A hint only: without it a new leader's high watermark starts lower and catches up.
         tracing::warn!(%error, "the high-watermark checkpoint was not saved");
     }
+    saved.is_ok()
 }

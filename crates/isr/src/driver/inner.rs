@@ -79,8 +79,7 @@ impl Inner {
         if !self.applied.load(Ordering::Acquire) {
             return None;
         }
-        // The last one is saved in any case: an earlier one may have failed.
-        let high_watermarks = self.published().take_high_watermarks(done.is_some());
+        let high_watermarks = self.published().take_high_watermarks();
         Some(FlushWork::Checkpoint {
             high_watermarks,
             done,

@@ -41,9 +41,9 @@ impl Published {
         self.failed.clone().into_iter().collect()
     }
 
-    /// The high watermarks above 0; `None` if they are as they were at the last call, unless they are wanted `anyway`.
-    pub(super) fn take_high_watermarks(&self, anyway: bool) -> Option<Vec<(PartitionId, Offset)>> {
-        (self.has_moved.swap(false, Ordering::Relaxed) || anyway).then(|| {
+    /// The high watermarks above 0; `None` if they are as they were at the last call.
+    pub(super) fn take_high_watermarks(&self) -> Option<Vec<(PartitionId, Offset)>> {
+        self.has_moved.swap(false, Ordering::Relaxed).then(|| {
             let all = self.statuses.iter().map(|(id, s)| (id, s.high_watermark()));
             all.filter(|(_, known)| *known > Offset::ZERO).collect()
         })

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use rivven_core_types::{
-    AlterPartitionProposal, BrokerId, Clock, Durability, LogStore, MonoTime, NodeEpoch, Offset,
-    PartitionId, PartitionMap, ReplicaLog, SharedIoExecutor,
+    AlterPartitionProposal, BrokerId, Clock, LogStore, MonoTime, NodeEpoch, Offset, PartitionId,
+    PartitionMap, ReplicaLog, SharedIoExecutor,
 };
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -488,13 +488,12 @@ impl Shard {
             }
             if let Some(ticket) = entry.log.begin_flush() {
                 entry.flushing = true;
-                let is_awaited = entry.core.durability() == Durability::Fsync;
                 self.held_flushes.push_back(FlushJob {
                     shard: self.parts.index,
                     partition,
                     instance: entry.instance,
                     ticket,
-                    _under_way: self.parts.flushes.begin(is_awaited),
+                    _under_way: self.parts.flushes.begin(entry.core.is_flush_awaited()),
                 });
             }
         }

@@ -2,8 +2,9 @@
 //! them: a simulation of one part plays a hundred times as many histories, and loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 20] = [
+pub(crate) const SUITES: [(&str, &str); 21] = [
     ("isr.equal-epoch-settles-a-proposal", "rivven-isr"),
+    ("isr.joins-without-the-epochs-records", "rivven-isr"),
     ("isr.leads-an-epoch-twice", "rivven-isr"),
     ("isr.refused-proposal-is-forgotten", "rivven-isr"),
     ("isr.takes-overtaken-progress", "rivven-isr"),

@@ -1,6 +1,6 @@
 //! Which role a record gives a replica, and when a role ends.
 
-use rivven_core_types::Durability::Fsync;
+use rivven_core_types::Durability::{Fsync, Replicated};
 use rivven_core_types::{PartitionState, RecoveryState};
 
 use super::support::*;
@@ -149,4 +149,16 @@ fn a_log_that_did_not_open_looks_like_one_that_failed_before_its_first_record() 
     a.core.go_offline("EIO".to_owned(), &mut a.out);
     let failed = CompactStatus::failed(partition(), "EIO", false).expand();
     assert_eq!(a.core.status(&a.log), failed);
+}
+
+#[test]
+fn writes_wait_only_for_the_flushes_of_replicas_that_are_in_sync_and_promise_them() {
+    for (durability, awaited) in [(Fsync, [true, true, false]), (Replicated, [false; 3])] {
+        let without_c = with_isr(&record(durability), &[1, 2]);
+        let found = trio(durability, 0).map(|mut node| {
+            node.apply(&without_c);
+            node.core.is_flush_awaited()
+        });
+        assert_eq!(found, awaited);
+    }
 }

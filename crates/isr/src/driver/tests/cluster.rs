@@ -483,7 +483,11 @@ async fn high_watermarks_are_saved_when_one_has_moved_and_only_then() {
     // sleep-ok: the clock is paused.
     let two_rounds = || tokio::time::sleep(config().checkpoint_interval * 2);
     for end in 1..=2 {
+        // The second can be saved only later, when nothing moves any more.
+        store.refuse_checkpoints(end == 2);
         cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+        two_rounds().await;
+        store.refuse_checkpoints(false);
         two_rounds().await;
         let saved = store.load_checkpoint().unwrap();
         assert_eq!(saved, [(cluster.partition, at(end))]);
