@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_tests::check::{compare_replicas, judge};
-use rivven_tests::flights::{InputRecord, flights};
-use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, Progress, TopicInfo, read_all};
-use rivven_tests::process::{ClusterOptions, ProcessCluster};
-use rivven_tests::{Failure, Status};
+use rivven_harness::check::{compare_replicas, judge};
+use rivven_harness::flights::{InputRecord, flights};
+use rivven_harness::kafka::{KafkaClient, Producer, ProducerOptions, Progress, TopicInfo, read_all};
+use rivven_harness::process::{ClusterOptions, ProcessCluster};
+use rivven_harness::{Failure, Status};
 
 /// Generous, since the machine may be loaded; nothing waits this long when all is well.
 const LIMIT: Duration = Duration::from_secs(90);
@@ -175,7 +175,7 @@ async fn trickle(
     let progress = producer.progress();
     for (number, record) in records.iter().enumerate() {
         producer.send(number, record).await?;
-        rivven_tests::wait::pause(Duration::from_millis(2)).await;
+        rivven_harness::wait::pause(Duration::from_millis(2)).await;
         if stop_at_acked(&progress) {
             return Ok((producer, number + 1));
         }
@@ -304,7 +304,7 @@ async fn a_record_that_no_follower_holds_is_not_acknowledged_and_its_leaders_dea
         Err(Failure::new("nothing is in flight"))
     });
     asked.await.unwrap();
-    rivven_tests::wait::pause(FROZEN).await;
+    rivven_harness::wait::pause(FROZEN).await;
     assert_eq!(
         progress.acked(),
         300,

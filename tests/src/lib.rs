@@ -1,19 +1,10 @@
-//! Harness for whole-cluster tests: the simulator, the cluster of real processes with a Kafka client
-//! and checkers of what it reads, and the demo.
+//! Tools that test whole clusters: the simulator, chaos runs, the fuzzer and the benchmarks.
+//!
+//! The modules that run real processes are re-exported from `rivven-harness`.
 
 pub mod bench;
 pub mod chaos;
-pub mod check;
-pub mod demo;
-mod failure;
-pub mod flights;
 pub mod fuzz;
-pub mod http;
-pub mod kafka;
-pub mod process;
 pub mod sim;
-mod status;
-pub mod wait;
 
-pub use failure::{Doing, Failure};
-pub use status::Status;
+pub use rivven_harness::{Doing, Failure, Status, check, demo, flights, http, kafka, process, wait};

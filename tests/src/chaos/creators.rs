@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use crate::check::{
     CreateOnce, CreateResult, History, Operation, Outcome, check_linearizable_by_key,
 };
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::kafka::{ClientError, KafkaClient, TOPIC_ALREADY_EXISTS};
 use crate::wait;
 

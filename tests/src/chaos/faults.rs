@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::process::workspace_root;
 
 /// The words of the control file, in the order of `struct control` in `tests/data/faults.c`.

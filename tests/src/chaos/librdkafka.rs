@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::workload::Shared;
 use crate::check::Stamp;
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::process::workspace_root;
 use crate::wait;
 

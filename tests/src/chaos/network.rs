@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use rivven_core_types::{OsVfs, Vfs as _};
 use rustix::process::{geteuid, getpid};
 
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::process::Ports;
 
 const CLIENT_PORT: u16 = 9092;

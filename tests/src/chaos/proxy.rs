@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 
 /// Bytes that are taken from a connection at a time.
 const CHUNK_BYTES: usize = 16 << 10;

@@ -13,7 +13,7 @@ use super::stage::{LIMIT, NODES, Stage, obstacle};
 use super::workload::Workload;
 use crate::check::{LogReport, compare_replicas};
 use crate::demo::Teller;
-use crate::failure::Failure;
+use crate::Failure;
 use crate::kafka::{KafkaClient, ReadPartition, TopicInfo};
 use crate::process::python_with_librdkafka;
 use crate::wait;

@@ -9,7 +9,7 @@ use super::faults::{self, EIO, Faults, Word};
 use super::nemesis::{Episode, Need, Nemesis, Target};
 use super::network::{self, Namespaces, SmallDisk};
 use super::proxy::{Mischief, Proxy};
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::kafka::KafkaClient;
 use crate::process::{ClusterOptions, Ports, ProcessCluster, Site, free_address};
 use crate::wait;

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::check::{AppendLog, LogReport, Stamp};
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::flights::InputRecord;
 use crate::kafka::{
     KafkaClient, Producer, ProducerOptions, Progress, ReadPartition, Tail, TopicInfo, read_all,

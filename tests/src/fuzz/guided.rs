@@ -7,7 +7,7 @@ use rivven_core_types::Rng;
 use super::options::FuzzOptions;
 use super::run::{MAX_TIME, corpus};
 use super::targets::{Target, find};
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::process::workspace_root;
 
 /// Names the target to the program that cargo-fuzz builds.

@@ -18,7 +18,7 @@ use super::guided::run_guided;
 use super::mutate::mutate;
 use super::options::FuzzOptions;
 use super::targets::{Decode, Target, find, targets};
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 use crate::process::workspace_root;
 
 /// Memory that the whole program may have: a decoder that wants more ends it.

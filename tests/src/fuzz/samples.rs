@@ -24,7 +24,7 @@ use rivven_transport::{
     ResponderStep, Security, WriteBatch, early_claim,
 };
 
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 
 type Samples = Result<Vec<Vec<u8>>, Failure>;
 

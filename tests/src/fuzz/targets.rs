@@ -14,7 +14,7 @@ use rivven_swim::{Detector, DropReason, Event, Input, Output};
 use rivven_transport::{FrameDecoder, Initiator, ProvenPeer, Responder, Security};
 
 use super::samples;
-use crate::failure::{Doing, Failure};
+use crate::{Doing, Failure};
 
 /// Longest payload of a frame here, in bytes.
 pub(super) const MAX_PAYLOAD: usize = 1 << 20;

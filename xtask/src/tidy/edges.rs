@@ -15,8 +15,10 @@ const SIBLINGS: [&str; 8] = [
     "rivven-metadata",
     "rivven-segment-log",
 ];
-/// The harness, which may look at everything.
-const HARNESS: &str = "rivven-tests";
+/// Runs node processes and reads their log files. The demo builds it, so it stays small.
+const HARNESS: &str = "rivven-harness";
+/// The simulator, the fuzzer and the benchmarks, which may depend on everything.
+const TESTS: &str = "rivven-tests";
 
 /// Which of the workspace's packages `package` may depend on; `None` for a package without a place.
 fn may_see(package: &str, other: &str) -> Option<bool> {
@@ -31,7 +33,8 @@ fn may_see(package: &str, other: &str) -> Option<bool> {
             other,
             CORE | "rivven-coordinator" | "rivven-cluster" | "rivven-kafka"
         ),
-        HARNESS => true,
+        HARNESS => matches!(other, CORE | "rivven-segment-log"),
+        TESTS => true,
         _ => return None,
     })
 }
@@ -76,7 +79,7 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
                 );
             }
             let test_util = dependency.features.iter().any(|f| f == "test-util");
-            if test_util && dependency.kind != Kind::Dev && name != HARNESS {
+            if test_util && dependency.kind != Kind::Dev && name != TESTS {
                 find(
                     name,
                     format!("enables test-util of {other} outside its tests"),
@@ -119,7 +122,8 @@ mod tests {
             ("rivven-cluster", "rivven-coordinator"),
             ("rivven-kafka", "rivven-coordinator"),
             ("rivven-node", "rivven-kafka"),
-            (HARNESS, "rivven-isr"),
+            (HARNESS, "rivven-segment-log"),
+            (TESTS, "rivven-isr"),
         ] {
             assert_eq!(
                 check_one(name, other, Kind::Normal, &[]),
@@ -139,6 +143,7 @@ mod tests {
                 ("rivven-kafka", "rivven-consumer-groups"),
                 ("rivven-kafka", "rivven-cluster"),
                 ("rivven-coordinator", "rivven-cluster"),
+                (HARNESS, TESTS),
                 ("rivven-new", CORE),
                 ("xtask", "serde"),
             ] {
@@ -160,6 +165,6 @@ mod tests {
         let found = |kind| check_one("rivven-swim", CORE, kind, &["test-util"]);
         assert_eq!(found(Kind::Normal), 1);
         assert_eq!(found(Kind::Dev), 0);
-        assert_eq!(check_one(HARNESS, CORE, Kind::Normal, &["test-util"]), 0);
+        assert_eq!(check_one(TESTS, CORE, Kind::Normal, &["test-util"]), 0);
     }
 }

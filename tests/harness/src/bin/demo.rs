@@ -7,7 +7,7 @@
 
 use std::process::ExitCode;
 
-use rivven_tests::demo::{DemoOptions, HELP, Request, run_demo};
+use rivven_harness::demo::{DemoOptions, HELP, Request, run_demo};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// What a shell reports of a program that was interrupted.

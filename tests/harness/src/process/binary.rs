@@ -75,5 +75,5 @@ fn profile_dir() -> Result<PathBuf, Failure> {
 /// The root of the workspace that this was built from.
 pub fn workspace_root() -> PathBuf {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
-    manifest.parent().unwrap_or(manifest).to_owned()
+    manifest.ancestors().nth(2).unwrap_or(manifest).to_owned()
 }
