@@ -18,7 +18,8 @@ pub(crate) const COMMAND: Command = Command {
     help: "Usage: cargo xtask bench [name] [--compare] [--json] [arguments of the bench]\n\n\
         Without a name it lists what there is. --compare also runs the peers that are installed.\n\
         A figure that misses its target makes the exit code 1. Figures of a busy machine are noisy:\n\
-        compare ratios within one run, and medians of several.",
+        compare ratios within one run, and medians of several.\n\
+        Benches are built with the profile profiling; RIVVEN_NODE names another node binary.",
     passes_on: false,
     run,
 };
@@ -172,13 +173,12 @@ fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Fa
         Target::Program(target) => command.args([
             "run",
             "--quiet",
-            "--release",
             "--bin",
             target,
             "--no-default-features",
         ]),
     };
-    command.args(["--package", bench.package]);
+    command.args(["--profile", "profiling", "--package", bench.package]);
     let mut features = bench.features.to_vec();
     let compares = rest.iter().any(|argument| argument == "--compare");
     if let (Peer::Feature(feature), true) = (&bench.peer, compares) {

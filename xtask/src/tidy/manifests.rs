@@ -67,7 +67,8 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
     let mut find = |text: String| findings.push(Finding::new("profile", "Cargo.toml", text));
     let mut profiles: Vec<String> = vec!["profile.dev".to_owned(), "profile.release".to_owned()];
     for (table, line) in lines(root).chain(lines(config)) {
-        let of_profile = table.starts_with("profile.");
+        // Cargo always unwinds in tests, and warns about the setting there.
+        let of_profile = table.starts_with("profile.") && table != "profile.test";
         if of_profile && table.matches('.').count() == 1 && !profiles.contains(&table) {
             profiles.push(table);
         }
@@ -172,6 +173,8 @@ mod tests {
             check_profiles(&good.replacen("unwind", "abort", 1), "").len(),
             2
         );
+        let test = format!("{good}[profile.test]\nopt-level = 1\n");
+        assert_eq!(check_profiles(&test, ""), []);
         let more = format!("{good}[profile.bench]\nopt-level = 3\n");
         assert_eq!(check_profiles(&more, "").len(), 1);
         assert_eq!(check_profiles("", "").len(), 2);
