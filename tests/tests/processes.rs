@@ -10,8 +10,12 @@
 mod membership;
 #[path = "processes/offline.rs"]
 mod offline;
+#[path = "processes/released_data.rs"]
+mod released_data;
 #[path = "processes/rotation.rs"]
 mod rotation;
+#[path = "processes/upgrade.rs"]
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener, UdpSocket};

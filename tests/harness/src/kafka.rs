@@ -5,6 +5,7 @@ mod client;
 mod connection;
 mod consumer;
 mod error;
+mod offsets;
 mod partitioner;
 mod producer;
 mod replicas;

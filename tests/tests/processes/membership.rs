@@ -23,7 +23,7 @@ async fn ask(cluster: &ProcessCluster, node: usize, words: &[&str]) -> Output {
     command.output().unwrap()
 }
 
-async fn done(cluster: &ProcessCluster, node: usize, words: &[&str]) -> String {
+pub(super) async fn done(cluster: &ProcessCluster, node: usize, words: &[&str]) -> String {
     let output = ask(cluster, node, words).await;
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     let failure = Failure::new(format!("{words:?}: {error}"));

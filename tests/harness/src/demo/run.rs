@@ -12,7 +12,7 @@ use super::options::DemoOptions;
 use super::outcome::{Outcome, Summary};
 use super::tell::{tell_summary, tell_verdict};
 use super::teller::{Teller, rate, thousands};
-use crate::check::{compare_replicas, judge};
+use crate::check::judge;
 use crate::failure::{Doing, Failure};
 use crate::flights::{self, InputRecord};
 use crate::kafka::{
@@ -202,7 +202,9 @@ impl Run {
         self.cluster.wait_in_sync(LIMIT).await?;
         self.teller.event("all replicas are in sync");
         let read = self.read_back(&progress, outcome).await?;
-        self.compare(&read).await?;
+        self.cluster.stop_and_compare(&read, LIMIT).await?;
+        self.teller
+            .event("the nodes have stopped in order, and their logs are equal");
         outcome.replicas_identical = true;
         Ok(())
     }
@@ -477,24 +479,6 @@ impl Run {
         self.teller
             .event(&format!("read back {} records", thousands(count)));
         Ok(read)
-    }
-
-    /// Stops all nodes in order and compares what they leave behind.
-    async fn compare(&mut self, read: &[ReadPartition]) -> Result<(), Failure> {
-        for node in 0..self.cluster.nodes().len() {
-            self.cluster.stop(node, LIMIT).await?;
-        }
-        self.teller.event("the nodes have stopped in order");
-        let dirs: Vec<_> = self
-            .cluster
-            .nodes()
-            .iter()
-            .map(|node| node.data_dir())
-            .collect();
-        let dirs: Vec<_> = dirs.iter().map(std::path::PathBuf::as_path).collect();
-        compare_replicas(&dirs, read)?;
-        self.teller.event("their logs are compared");
-        Ok(())
     }
 }
 

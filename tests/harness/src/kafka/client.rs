@@ -18,7 +18,7 @@ use rivven_core_types::{PartitionId, TopicId};
 
 use super::connection::Connection;
 use super::error::ClientError;
-use crate::failure::Failure;
+use crate::failure::{Doing, Failure};
 use crate::wait;
 
 const FIND_COORDINATOR_VERSION: i16 = 3;
@@ -66,6 +66,17 @@ impl KafkaClient {
         Self { bootstrap }
     }
 
+    /// Sends one request to one broker.
+    pub async fn call<R: Request>(
+        broker: SocketAddr,
+        request: &R,
+        version: i16,
+    ) -> Result<R::Response, Failure> {
+        let call = async { Connection::open(broker).await?.call(request, version).await };
+        call.await
+            .doing(|| format!("request {} to {broker}", R::KEY))
+    }
+
     /// Asks one broker after the other until one answers without an error.
     pub(super) async fn ask<R: Request, T>(
         &self,
@@ -90,7 +101,7 @@ impl KafkaClient {
     }
 
     /// [`Self::ask`] until a deadline; an error that cannot be retried ends it at once.
-    async fn insist<R: Request, T>(
+    pub(super) async fn insist<R: Request, T>(
         &self,
         what: &str,
         limit: Duration,

@@ -26,9 +26,11 @@ fn build() -> Result<PathBuf, Failure> {
     }
     let profile_dir = profile_dir()?;
     let target = profile_dir.parent().unwrap_or(&profile_dir);
-    let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => "dev",
-        Some(other) => other,
+    let selection = match profile_dir.file_name().and_then(|name| name.to_str()) {
+        // The features of the whole workspace, so that the libraries of `cargo test` are reused.
+        Some("debug") | None => vec!["--profile", "test", "--workspace", "--bin", "rivven-node"],
+        // Benchmarks measure the node with the features that users get.
+        Some(profile) => vec!["--profile", profile, "--package", "rivven-node"],
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
@@ -42,14 +44,8 @@ fn build() -> Result<PathBuf, Failure> {
     }
     let output = command
         .current_dir(workspace_root())
-        .args([
-            "build",
-            "--quiet",
-            "--package",
-            "rivven-node",
-            "--profile",
-            profile,
-        ])
+        .args(["build", "--quiet"])
+        .args(selection)
         .arg("--target-dir")
         .arg(target)
         .stdin(Stdio::null())
@@ -58,7 +54,7 @@ fn build() -> Result<PathBuf, Failure> {
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
         return Err(Failure::new(format!(
-            "cargo build --package rivven-node failed:\n{errors}"
+            "building rivven-node failed:\n{errors}"
         )));
     }
     Ok(profile_dir.join(format!("rivven-node{}", std::env::consts::EXE_SUFFIX)))

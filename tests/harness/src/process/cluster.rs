@@ -9,7 +9,9 @@ use tempfile::TempDir;
 
 use super::binary::node_binary;
 use super::node::{NodeProcess, PREVIOUS_SECRET_FILE, Ports, SECRET_FILE, Site};
+use crate::check::compare_replicas;
 use crate::failure::{Doing, Failure};
+use crate::kafka::ReadPartition;
 use crate::status::Status;
 use crate::wait;
 
@@ -365,6 +367,20 @@ impl ProcessCluster {
         }
         let failure = Failure::new(format!("{} did not end in order: {status}", node.name));
         Err(node.explain(failure))
+    }
+
+    /// Stops all nodes in order and compares their logs byte by byte, up to the ends in `read`.
+    pub async fn stop_and_compare(
+        &mut self,
+        read: &[ReadPartition],
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        for node in 0..self.nodes.len() {
+            self.stop(node, limit).await?;
+        }
+        let dirs: Vec<PathBuf> = self.nodes.iter().map(NodeProcess::data_dir).collect();
+        let dirs: Vec<_> = dirs.iter().map(PathBuf::as_path).collect();
+        compare_replicas(&dirs, read)
     }
 
     /// Fails if any node ever panicked.

@@ -1,0 +1,282 @@
+"""Writes the data directories of a three-node cluster, and what they hold, into one archive.
+
+Usage: write.py NODE SNAPSHOT ARCHIVE
+
+NODE is the rivven-node binary of a release, and SNAPSHOT is tests/examples/snapshot.rs built
+against that release. README.md in this folder has the commands.
+"""
+
+import json
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+from confluent_kafka.cimpl import NewTopic
+
+NODES = (1, 2, 3)
+# Raft membership stores the cluster addresses, so the test uses these ports too.
+CLUSTER_PORT, CLIENT_PORT, ADMIN_PORT = 10200, 10210, 10220
+CLIENT: dict[str, Any] = {
+    "bootstrap.servers": ",".join(f"127.0.0.1:{CLIENT_PORT + n}" for n in NODES),
+    "log_level": 0,
+}
+CODECS = ("gzip", "snappy", "lz4", "zstd")
+TIMEOUT_SECONDS = 60
+FLIGHTS = Path(__file__).parent.parent / "flights-2013-01.csv.zst"
+CARRIER_COLUMN = 9
+CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
+
+
+def wait_until(what: str, holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not holds():
+        if time.monotonic() > deadline:
+            sys.exit(f"timed out: {what}")
+        time.sleep(0.1)
+
+
+class Cluster:
+    """Three node processes with their files below one directory."""
+
+    def __init__(self, binary: str, root: Path) -> None:
+        self.binary = binary
+        self.root = root
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        seeds = json.dumps([f"127.0.0.1:{CLUSTER_PORT + n}" for n in NODES])
+        (root / "secret").write_text("a secret for tests on loopback")
+        for n in NODES:
+            self.config(n).write_text(f"""cluster:
+  node_id: node-{n}
+  rack: node-{n}
+  data_dir: node-{n}/data
+  client_addr: 127.0.0.1:{CLIENT_PORT + n}
+  cluster_addr: 127.0.0.1:{CLUSTER_PORT + n}
+  admin_addr: 127.0.0.1:{ADMIN_PORT + n}
+  seeds: {seeds}
+  security: {{ mode: shared_secret, secret_file: secret }}
+""")
+
+    def config(self, node: int) -> Path:
+        return self.root / f"node-{node}.yaml"
+
+    def status(self, node: int) -> dict[str, Any]:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with opener.open(f"http://127.0.0.1:{ADMIN_PORT + node}/status", timeout=5) as response:
+                return dict(json.load(response))
+        except OSError:
+            return {}
+
+    def start(self) -> None:
+        for n in NODES:
+            with (self.root / f"node-{n}.log").open("ab") as log:
+                command = [self.binary, "--config", str(self.config(n))]
+                self.processes[n] = subprocess.Popen(command, stderr=log)
+        self.wait_healthy()
+
+    def wait_healthy(self) -> None:
+        wait_until("health", lambda: all(self.status(n).get("health") == "healthy" for n in NODES))
+
+    def stop(self, node: int, how: signal.Signals) -> None:
+        process = self.processes.pop(node)
+        process.send_signal(how)
+        if process.wait(TIMEOUT_SECONDS) != 0 and how == signal.SIGTERM:
+            sys.exit(f"node-{node} did not stop cleanly")
+
+    def stop_all(self, how: signal.Signals) -> None:
+        for node in list(self.processes):
+            self.stop(node, how)
+
+    def snapshot(self, program: str) -> None:
+        """Has every stopped node snapshot both Raft groups."""
+        files = [(n, f"{group}-*.snap") for n in NODES for group in (0, 1)]
+        command = [program, *(str(self.config(n)) for n in NODES)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
+            wait_until(
+                "snapshots",
+                lambda: all(any((self.root / f"node-{n}").rglob(name)) for n, name in files),
+            )
+        if process.returncode != 0:
+            sys.exit("the snapshot program failed")
+
+
+class Workload:
+    """Writes through Kafka clients and keeps a record of everything that was acknowledged."""
+
+    def __init__(self) -> None:
+        text = subprocess.check_output(["zstd", "-dc", str(FLIGHTS)], text=True)
+        self.flights = enumerate(text.splitlines()[1:])
+        self.admin = AdminClient(CLIENT)
+        self.topics: dict[str, dict[str, Any]] = {}
+        self.groups: dict[str, dict[str, list[Any]]] = {}
+
+    def create(self, topic: str, partitions: int, configs: dict[str, str]) -> None:
+        request = NewTopic(topic, partitions, len(NODES), config=configs)
+        self.admin.create_topics([request])[topic].result(TIMEOUT_SECONDS)
+        wait_until(topic, lambda: topic in self.admin.list_topics(timeout=10).topics)
+        described = self.admin.list_topics(timeout=10).topics[topic].partitions
+        self.topics[topic] = {
+            "configs": configs,
+            "partitions": [
+                {"replicas": described[index].replicas, "start": 0, "records": []}
+                for index in range(partitions)
+            ],
+        }
+
+    def delete(self, topic: str) -> None:
+        self.admin.delete_topics([topic])[topic].result(TIMEOUT_SECONDS)
+        del self.topics[topic]
+
+    def alter(self, topic: str, key: str, value: str) -> None:
+        entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource(ConfigResource.Type.TOPIC, topic, incremental_configs=[entry])
+        self.admin.incremental_alter_configs([resource])[resource].result(TIMEOUT_SECONDS)
+        self.topics[topic]["configs"][key] = value
+
+    def produce(self, topic: str, count: int, codec: str = "none") -> None:
+        """Writes `count` flights to each partition, each with one header."""
+        settings = {"enable.idempotence": True, "compression.type": codec, "linger.ms": 200}
+        producer = Producer({**CLIENT, **settings})
+        producer.list_topics(topic, timeout=TIMEOUT_SECONDS)
+        for index, partition in enumerate(self.topics[topic]["partitions"]):
+            for _ in range(count):
+                row, line = next(self.flights)
+                record = {
+                    "timestamp": time.time_ns() // 1_000_000,
+                    "key": line.split(",")[CARRIER_COLUMN],
+                    "value": line,
+                    "header": f"row={row}",
+                    "codec": codec,
+                }
+                producer.produce(
+                    topic,
+                    line,
+                    str(record["key"]),
+                    partition=index,
+                    timestamp=int(str(record["timestamp"])),
+                    headers={"row": str(row)},
+                    on_delivery=self.recorder(partition["records"], record),
+                )
+        if producer.flush(TIMEOUT_SECONDS) != 0:
+            sys.exit(f"{topic}: records were not acknowledged")
+
+    @staticmethod
+    def recorder(
+        records: list[dict[str, Any]], record: dict[str, Any]
+    ) -> Callable[[KafkaError | None, Message], None]:
+        def delivered(error: KafkaError | None, message: Message) -> None:
+            if error is not None:
+                raise KafkaException(error)
+            records.append({"offset": message.offset(), **record})
+
+        return delivered
+
+    def delete_records(self, topic: str, before: int) -> None:
+        for future in self.admin.delete_records([TopicPartition(topic, 0, before)]).values():
+            future.result(TIMEOUT_SECONDS)
+        partition = self.topics[topic]["partitions"][0]
+        partition["start"] = before
+        partition["records"] = [r for r in partition["records"] if r["offset"] >= before]
+
+    def commit(self, group: str, protocol: str, topic: str, offset: int) -> None:
+        """Joins the group, commits about `offset` on every partition of the topic, and leaves."""
+        settings = {"group.id": group, "group.protocol": protocol, "enable.auto.commit": False}
+        consumer = Consumer({**CLIENT, **settings})
+        consumer.subscribe([topic])
+        wait_until(group, lambda: consumer.poll(0.1) is None and bool(consumer.assignment()))
+        offsets = [
+            TopicPartition(topic, index, offset + index, f"note {offset}")
+            for index in range(len(self.topics[topic]["partitions"]))
+        ]
+        consumer.commit(offsets=offsets, asynchronous=False)
+        consumer.close()
+        for each in offsets:
+            committed = self.groups.setdefault(group, {})
+            # confluent-kafka sends the metadata with its terminating NUL.
+            committed[f"{topic}-{each.partition}"] = [each.offset, f"{each.metadata}\0"]
+
+    def produce_everywhere(self) -> None:
+        for topic in ("fsync", "replicated", "configured"):
+            self.produce(topic, 40)
+        for codec in CODECS:
+            self.produce("compressed", 40, codec)
+
+
+def write(cluster: Cluster, snapshot_program: str) -> dict[str, Any]:
+    # What the Raft snapshots hold.
+    cluster.start()
+    load = Workload()
+    load.create("fsync", 3, {"durability": "fsync"})
+    load.create("replicated", 3, {"durability": "replicated"})
+    load.create("compressed", 1, {})
+    load.create("empty", 2, {})
+    load.create("deleted", 1, {})
+    configs = {
+        "min.insync.replicas": "1",
+        "retention.ms": str(CENTURY_MS),
+        "retention.bytes": "1073741824",
+        "segment.bytes": "1048576",
+        "segment.ms": "1000",
+    }
+    load.create("configured", 1, configs)
+    load.produce_everywhere()
+    load.produce("deleted", 10)
+    load.commit("classic", "classic", "fsync", 10)
+    load.commit("in-snapshot", "consumer", "replicated", 20)
+    cluster.stop_all(signal.SIGTERM)
+    cluster.snapshot(snapshot_program)
+
+    # What only the Raft logs hold.
+    cluster.start()
+    load.delete("deleted")
+    load.create("after-snapshot", 1, {"min.insync.replicas": "2"})
+    load.alter("configured", "retention.bytes", "2147483648")
+    load.produce("after-snapshot", 40)
+    load.produce_everywhere()
+    # `segment.ms` closes the first segment of "configured", which writes an index file.
+    data_dirs = [cluster.root / f"node-{n}" for n in NODES]
+    wait_until("a closed segment", lambda: all(any(d.rglob("*.index")) for d in data_dirs))
+    load.produce("configured", 40)
+    load.delete_records("configured", 50)
+    load.commit("classic", "classic", "fsync", 50)
+    load.commit("consumer", "consumer", "compressed", 60)
+    cluster.wait_healthy()
+    cluster_id = cluster.status(1)["cluster"]
+
+    # node-3 is killed with unflushed records, and misses the last writes.
+    load.produce("replicated", 40)
+    cluster.stop(3, signal.SIGKILL)
+    load.produce("fsync", 40)
+    load.produce("replicated", 40)
+    load.commit("consumer", "consumer", "compressed", 70)
+    cluster.stop_all(signal.SIGTERM)
+    return {"cluster": cluster_id, "topics": load.topics, "groups": load.groups}
+
+
+def main() -> None:
+    if len(sys.argv) != 4:
+        sys.exit(__doc__)
+    binary, snapshot_program, archive = sys.argv[1:]
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(binary, Path(directory))
+        try:
+            contents = write(cluster, snapshot_program)
+        finally:
+            cluster.stop_all(signal.SIGKILL)
+        Path(directory, "contents.json").write_text(json.dumps(contents))
+        tar = ["tar", "--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
+        output = ["--use-compress-program=zstd -19", "-cf", str(Path(archive).resolve())]
+        members = ["contents.json", *(f"node-{n}" for n in NODES)]
+        subprocess.run([*tar, *output, "-C", directory, *members], check=True)
+
+
+if __name__ == "__main__":
+    main()

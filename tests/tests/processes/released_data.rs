@@ -1,0 +1,257 @@
+//! Data directories written by a release open whole. `tests/data/released/README.md` describes them.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{DescribeConfigsRequest, FetchRequest, MetadataRequest, TopicName};
+use kafka_protocol::protocol::StrBytes;
+use rivven_core_types::{Compression, RecordBatch, split_batches};
+use rivven_tests::flights::InputRecord;
+use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, ReadPartition};
+use rivven_tests::process::{
+    ClusterOptions, Ports, ProcessCluster, Site, node_binary, workspace_root,
+};
+use rivven_tests::{Failure, wait};
+use serde_json::{Value, json};
+
+use super::{LIMIT, pass};
+
+/// The stored Raft membership has node n at this port plus n. The port itself serves as a lock.
+const CLUSTER_PORT: u16 = 10_200;
+
+fn loopback(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
+/// A stopped cluster on the data of `release`, and what its clients had written.
+async fn unpack(release: &str) -> (ProcessCluster, Value) {
+    let site = |n| {
+        Site::plain(Ports {
+            cluster: loopback(CLUSTER_PORT + n),
+            ..Ports::free().unwrap()
+        })
+    };
+    let mut options = ClusterOptions::patient();
+    options.sites = (1..=3).map(site).collect();
+    let cluster = ProcessCluster::prepare(options).await.unwrap();
+    let archive = workspace_root().join(format!("tests/data/released/{release}.tar.zst"));
+    let mut tar = Command::new("tar");
+    tar.args(["-xf", "-", "-C"]).arg(cluster.dir());
+    let mut tar = tar.stdin(Stdio::piped()).spawn().unwrap();
+    let archive = std::fs::File::open(archive).unwrap();
+    zstd::stream::copy_decode(archive, tar.stdin.take().unwrap()).unwrap();
+    assert!(tar.wait().unwrap().success());
+    let contents = std::fs::read(cluster.dir().join("contents.json")).unwrap();
+    (cluster, serde_json::from_slice(&contents).unwrap())
+}
+
+/// Runs an offline command on a data directory. It must succeed.
+async fn offline(words: &str, data_dir: &Path) -> String {
+    let mut command = Command::new(node_binary().await.unwrap());
+    let output = command.args(words.split(' ')).arg(data_dir).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{words}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The offline tools find no corruption, and both Raft groups need their snapshots.
+async fn verify_files(cluster: &ProcessCluster) {
+    for node in cluster.nodes() {
+        offline("log verify", &node.data_dir()).await;
+        for group in [0, 1] {
+            let words = format!("raft verify --json --group {group} --data-dir");
+            let report = offline(&words, &node.data_dir()).await;
+            let report: Value = serde_json::from_str(&report).unwrap();
+            assert!(report["snapshots"].as_u64().unwrap() > 0, "{report}");
+            assert!(!report["purged"].is_null(), "{report}");
+        }
+    }
+}
+
+fn decompress(batch: &RecordBatch) -> (&'static str, Vec<u8>) {
+    let stored = batch.payload();
+    let read = |reader: &mut dyn std::io::Read| {
+        let mut plain = Vec::new();
+        reader.take(1 << 24).read_to_end(&mut plain).unwrap();
+        plain
+    };
+    match batch.header().compression() {
+        Compression::None => ("none", stored.to_vec()),
+        Compression::Gzip => ("gzip", read(&mut flate2::read::GzDecoder::new(stored))),
+        Compression::Snappy => {
+            let plain = snap::raw::Decoder::new().decompress_vec(stored);
+            ("snappy", plain.unwrap())
+        }
+        Compression::Lz4 => ("lz4", read(&mut lz4_flex::frame::FrameDecoder::new(stored))),
+        Compression::Zstd => ("zstd", zstd::decode_all(stored).unwrap()),
+        Compression::Unknown(codec) => panic!("unknown codec {codec}"),
+    }
+}
+
+/// The records of a batch from offset `start` on, as `contents.json` lists them.
+fn records(batch: &RecordBatch, start: i64) -> Vec<Value> {
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    let (codec, plain) = decompress(batch);
+    let records = batch.records_of(&plain).map(Result::unwrap);
+    let describe = |record: rivven_core_types::Record<'_>| {
+        // One header: the count, the key's length, "row", the value's length, the value.
+        let header = record.encoded_headers;
+        json!({
+            "offset": record.offset,
+            "timestamp": record.timestamp,
+            "key": record.key.map(text),
+            "value": record.value.map(text),
+            "header": format!("{}={}", text(&header[2..5]), text(&header[6..])),
+            "codec": codec,
+        })
+    };
+    let records = records.filter(|record| record.offset >= start);
+    records.map(describe).collect()
+}
+
+/// Reads a partition from its leader, as `contents.json` lists it.
+async fn read_partition(
+    client: &KafkaClient,
+    topic: &str,
+    index: usize,
+    start: i64,
+) -> Result<Value, Failure> {
+    let info = client.led_topic(topic, LIMIT).await?;
+    let info = &info.partitions[index];
+    let (mut read, mut next) = (Vec::new(), start);
+    loop {
+        let partition = FetchPartition::default()
+            .with_partition(index.try_into().unwrap())
+            .with_fetch_offset(next)
+            .with_partition_max_bytes(1 << 20);
+        let wanted = FetchTopic::default()
+            .with_topic(TopicName(StrBytes::from_string(topic.to_owned())))
+            .with_partitions(vec![partition]);
+        let request = FetchRequest::default().with_topics(vec![wanted]);
+        let response = KafkaClient::call(info.leader.unwrap().1, &request, 12).await?;
+        let response = &response.responses[0].partitions[0];
+        if response.error_code != 0 {
+            return Err(Failure::new(format!("{topic}-{index}: {response:?}")));
+        }
+        let batches = split_batches(response.records.clone().unwrap_or_default()).unwrap();
+        let Some(last) = batches.last() else {
+            let start = response.log_start_offset;
+            return Ok(json!({"replicas": info.replicas, "start": start, "records": read}));
+        };
+        read.extend(batches.iter().flat_map(|batch| records(batch, next)));
+        next = last.header().end_offset().unwrap().get();
+    }
+}
+
+async fn check_topic(cluster: &ProcessCluster, name: &str, expected: &Value) {
+    let client = KafkaClient::new(cluster.bootstrap());
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(StrBytes::from_string(name.to_owned()))
+        .with_configuration_keys(None);
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    for broker in cluster.bootstrap() {
+        let described = pass(cluster, KafkaClient::call(broker, &request, 4).await);
+        let configs = &described.results[0].configs;
+        for (key, value) in expected["configs"].as_object().unwrap() {
+            let config = configs.iter().find(|config| *config.name == **key);
+            let found = config.and_then(|config| config.value.as_deref());
+            assert_eq!(found, value.as_str(), "{key} of {name}");
+        }
+    }
+    let partitions = expected["partitions"].as_array().unwrap();
+    let info = pass(cluster, client.led_topic(name, LIMIT).await);
+    assert_eq!(info.partitions.len(), partitions.len(), "{name}");
+    for (index, expected) in partitions.iter().enumerate() {
+        // A new leader serves the last records only once its high watermark has caught up.
+        let what = format!("{name}-{index} is whole");
+        let read = wait::until(&what, LIMIT, async || {
+            let start = expected["start"].as_i64().unwrap();
+            let found = read_partition(&client, name, index, start).await?;
+            let differs = || Failure::new(format!("found {found}\nexpected {expected}"));
+            (found == *expected).then_some(()).ok_or_else(differs)
+        });
+        pass(cluster, read.await);
+    }
+}
+
+/// Appends one record to each partition, which must land right behind the old ones. Returns the new ends.
+async fn append(cluster: &ProcessCluster, name: &str, old: &Value) -> Vec<ReadPartition> {
+    let client = KafkaClient::new(cluster.bootstrap());
+    let topic = pass(cluster, client.led_topic(name, LIMIT).await);
+    let producer = Producer::start(&client, &topic, &ProducerOptions::default()).await;
+    let mut producer = pass(cluster, producer);
+    let record = InputRecord {
+        key: None,
+        value: "written by this build".to_owned(),
+    };
+    for number in 0..topic.partitions.len() {
+        pass(cluster, producer.send(number, &record).await);
+    }
+    let offsets = pass(cluster, producer.finish().await).highest_offsets();
+    let old = old["partitions"].as_array().unwrap();
+    let ends = topic.partitions.iter().zip(old).map(|(partition, old)| {
+        let count = i64::try_from(old["records"].as_array().unwrap().len()).unwrap();
+        let old_end = old["start"].as_i64().unwrap() + count;
+        assert_eq!(offsets[&partition.id.index.get()], old_end, "{name}");
+        ReadPartition {
+            id: partition.id,
+            end: old_end + 1,
+            records: Vec::new(),
+        }
+    });
+    ends.collect()
+}
+
+async fn opens_whole(release: &str) {
+    let lock = async || Ok(TcpListener::bind(loopback(CLUSTER_PORT))?);
+    let _lock = wait::until("the fixed ports are free", LIMIT * 3, lock)
+        .await
+        .unwrap();
+    let (mut cluster, contents) = unpack(release).await;
+    verify_files(&cluster).await;
+    (0..3).for_each(|node| cluster.spawn(node).unwrap());
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+
+    let topics = contents["topics"].as_object().unwrap();
+    for node in cluster.nodes() {
+        let status = pass(&cluster, node.status().await);
+        assert_eq!(status.cluster.as_deref(), contents["cluster"].as_str());
+        let request = MetadataRequest::default().with_topics(None);
+        let listed = KafkaClient::call(node.ports.client, &request, 12).await;
+        let listed = pass(&cluster, listed).topics.into_iter();
+        let mut names: Vec<String> = listed.map(|t| t.name.unwrap().to_string()).collect();
+        names.sort();
+        assert!(names.iter().eq(topics.keys()), "{names:?}");
+    }
+    for (name, expected) in topics {
+        check_topic(&cluster, name, expected).await;
+    }
+    let client = KafkaClient::new(cluster.bootstrap());
+    let mut groups = BTreeMap::new();
+    for group in contents["groups"].as_object().unwrap().keys() {
+        let offsets = client.committed_offsets(group, LIMIT).await;
+        groups.insert(group, pass(&cluster, offsets));
+    }
+    assert_eq!(json!(groups), contents["groups"]);
+
+    // The cluster takes new records, and the node that was killed ends up with the same bytes.
+    let mut ends = Vec::new();
+    for (name, old) in topics {
+        ends.extend(append(&cluster, name, old).await);
+    }
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    cluster.stop_and_compare(&ends, LIMIT).await.unwrap();
+    verify_files(&cluster).await;
+    cluster.check_no_panic().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_5c6055e_opens_whole() {
+    opens_whole("5c6055e").await;
+}
