@@ -7,4 +7,6 @@ pub mod chaos;
 pub mod fuzz;
 pub mod sim;
 
-pub use rivven_harness::{Doing, Failure, Status, check, demo, flights, http, kafka, process, wait};
+pub use rivven_harness::{
+    Doing, Failure, Status, check, demo, flights, http, kafka, process, wait,
+};

@@ -33,6 +33,11 @@ impl Args {
         }
     }
 
+    /// The arguments in `words`, separated by spaces.
+    pub(crate) fn of(words: &str) -> Self {
+        Self::new(words.split_whitespace().map(str::to_owned).collect(), true)
+    }
+
     /// For commands that take no more arguments.
     pub(crate) fn expect_none(&self) -> Result<(), Failure> {
         match self.rest.first() {

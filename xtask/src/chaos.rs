@@ -1,9 +1,11 @@
 //! `cargo xtask chaos`: harm to a cluster of real processes, every record checked.
 
+use std::process::Command as Process;
+
 use crate::args::Args;
-use crate::process::{cargo, run_lines};
+use crate::build::test_tool;
+use crate::process::run_lines;
 use crate::report::Report;
-use crate::workspace::root;
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
@@ -20,11 +22,9 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
-    let root = root()?;
     let mut report = Report::new("chaos");
-    let mut chaos = cargo(&root);
-    chaos.args(["run", "--quiet", "--package", "rivven-tests"]);
-    chaos.args(["--bin", "chaos", "--"]).args(&args.rest);
+    let mut chaos = Process::new(test_tool("chaos")?);
+    chaos.args(&args.rest);
     let ok = run_lines(&mut chaos, |line| {
         if let Some((name, _)) = line
             .strip_prefix("SKIPPED ")

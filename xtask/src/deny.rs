@@ -21,7 +21,7 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-const INSTALL: &str = "cargo install cargo-deny --locked --version 0.20.2";
+const INSTALL: &str = "cargo install cargo-deny --locked --version 0.19.0";
 
 /// The crates that promise to need no C compiler, without default features and with them.
 const PURE: [&str; 8] = [
@@ -59,31 +59,44 @@ const PURE_SYS: [&str; 6] = [
     "windows-sys",
 ];
 
-pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+/// Which advisory checks run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    All,
+    /// Without the checks that can begin to fail on an unchanged tree: the age of the advisory
+    /// database, and yanked versions.
+    Repeatable,
+}
+
+fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
+    check(Scope::All)
+}
+
+pub(crate) fn check(scope: Scope) -> Result<Report, Failure> {
     let workspace = Workspace::load()?;
     let mut report = Report::new("deny");
     check_c_code(&workspace, &mut report)?;
     check_tcp_only(&workspace, &mut report)?;
-    if !works(cargo(&workspace.root).args(["deny", "--version"])) {
+    let Ok(version) = output(cargo(&workspace.root).args(["deny", "--version"])) else {
         println!("SKIPPED cargo-deny: it is not installed. To install it: {INSTALL}");
         report.skipped.push("cargo-deny".to_owned());
         if is_required("deny") {
             report.check("cargo-deny", false);
         }
         return Ok(report);
-    }
+    };
     // What is not downloaded yet, for other targets too. Without a network the checks below say
     // themselves what they miss.
     let _offline = works(cargo(&workspace.root).args(["fetch", "--locked", "--quiet"]));
-    let config = workspace.root.join("deny.toml");
     for package in &workspace.packages {
-        let mut check = cargo_deny(&workspace.root, &config);
+        // cargo-deny finds deny.toml in a folder above the manifest.
+        let mut check = cargo_deny(&workspace.root);
         check.arg("--manifest-path").arg(&package.manifest);
         check.args(["check", "bans", "licenses", "sources"]);
         judge(&mut report, &package.name, &mut check)?;
     }
-    check_advisories(&workspace, &config, &mut report)?;
+    check_advisories(&workspace, &version, scope, &mut report)?;
     Ok(report)
 }
 
@@ -94,18 +107,19 @@ fn judge(report: &mut Report, name: &str, check: &mut Process) -> Result<(), Fai
     Ok(())
 }
 
-fn cargo_deny(root: &Path, config: &Path) -> Process {
+fn cargo_deny(root: &Path) -> Process {
     let mut command = cargo(root);
-    command.args(["deny", "--offline", "--log-level", "error", "--config"]);
-    command.arg(config);
+    command.args(["deny", "--offline", "--log-level", "error"]);
     command
 }
 
 fn check_advisories(
     workspace: &Workspace,
-    config: &Path,
+    version: &str,
+    scope: Scope,
     report: &mut Report,
 ) -> Result<(), Failure> {
+    let config = workspace.root.join("deny.toml");
     let target = workspace.root.join("target");
     let database = std::env::var_os("RIVVEN_ADVISORY_DB")
         .map_or_else(|| target.join("advisory-db"), PathBuf::from);
@@ -119,12 +133,20 @@ fn check_advisories(
     }
     let fail =
         |what: &Path, error: std::io::Error| Failure::new(format!("{}: {error}", what.display()));
-    let text = std::fs::read_to_string(config).map_err(|e| fail(config, e))?;
+    let text = std::fs::read_to_string(&config).map_err(|e| fail(&config, e))?;
     std::fs::create_dir_all(&target).map_err(|e| fail(&target, e))?;
     let moved = target.join("deny-advisories.toml");
-    std::fs::write(&moved, with_database(&text, &database)?).map_err(|e| fail(&moved, e))?;
-    let mut check = cargo_deny(&workspace.root, &moved);
-    check.args(["--workspace", "check", "advisories"]);
+    let policy = with_database(&text, &database, scope)?;
+    std::fs::write(&moved, policy).map_err(|e| fail(&moved, e))?;
+    let mut check = cargo_deny(&workspace.root);
+    check.arg("--workspace");
+    // `--config` is an option of `check` in cargo-deny 0.19, and a global option from 0.20 on.
+    if version.starts_with("cargo-deny 0.19.") {
+        check.args(["check", "--config"]).arg(&moved);
+    } else {
+        check.arg("--config").arg(&moved).arg("check");
+    }
+    check.arg("advisories");
     judge(report, "advisories", &mut check)
 }
 
@@ -138,8 +160,8 @@ fn holds_database(folder: &Path) -> bool {
     })
 }
 
-/// The policy with another place of the database.
-fn with_database(policy: &str, database: &Path) -> Result<String, Failure> {
+/// The policy with another database path, limited to the checks of `scope`.
+fn with_database(policy: &str, database: &Path, scope: Scope) -> Result<String, Failure> {
     let mut found = false;
     let lines = policy.lines().map(|line| {
         if line.starts_with("db-path") {
@@ -148,6 +170,10 @@ fn with_database(policy: &str, database: &Path) -> Result<String, Failure> {
                 "db-path = {}\n",
                 crate::json::quote(&database.to_string_lossy())
             )
+        } else if scope == Scope::Repeatable && line.starts_with("maximum-db-staleness") {
+            "maximum-db-staleness = \"P36500D\"\n".to_owned()
+        } else if scope == Scope::Repeatable && line.starts_with("yanked") {
+            "yanked = \"allow\"\n".to_owned()
         } else {
             format!("{line}\n")
         }
@@ -232,12 +258,21 @@ mod tests {
         let moved = with_database(
             "[advisories]\ndb-path = \"x\"\nyanked = \"deny\"\n",
             Path::new("/d b"),
+            Scope::All,
         );
         assert_eq!(
             moved.unwrap(),
             "[advisories]\ndb-path = \"/d b\"\nyanked = \"deny\"\n"
         );
-        assert!(with_database("[advisories]\n", Path::new("/d")).is_err());
+        assert!(with_database("[advisories]\n", Path::new("/d"), Scope::All).is_err());
         assert!(!holds_database(Path::new("/nonexistent")));
+    }
+
+    #[test]
+    fn the_repeatable_policy_ignores_database_age_and_yanked_versions() {
+        let policy = include_str!("../../deny.toml");
+        let moved = with_database(policy, Path::new("/d"), Scope::Repeatable).unwrap();
+        assert!(moved.contains("maximum-db-staleness = \"P36500D\""));
+        assert!(moved.contains("yanked = \"allow\""));
     }
 }

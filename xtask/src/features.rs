@@ -1,5 +1,7 @@
 //! `cargo xtask features`: every way to pick the crates compiles.
 
+use std::process::Command as Process;
+
 use crate::args::Args;
 use crate::process::{cargo, run as run_process};
 use crate::report::Report;
@@ -16,24 +18,41 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
-    let workspace = Workspace::load()?;
     let mut report = Report::new("features");
-    for package in workspace.packages.iter().filter(|p| p.name != "xtask") {
-        for (label, flags) in selections(package) {
-            let case = format!("{} {label}", package.name);
-            println!("features: {case}");
-            let mut check = cargo(&workspace.root);
-            check.args(["check", "--quiet", "--package", &package.name]);
-            let ok = run_process(check.args(flags))?;
-            if !ok {
-                println!("error: {case} does not compile");
-            }
-            report.check(case, ok);
-        }
+    for check in checks()? {
+        run_check(check, &mut report)?;
     }
     Ok(report)
+}
+
+pub(crate) fn run_check(
+    (case, mut check): (String, Process),
+    report: &mut Report,
+) -> Result<(), Failure> {
+    println!("features: {case}");
+    let ok = run_process(&mut check)?;
+    if !ok {
+        println!("error: {case} does not compile");
+    }
+    report.check(case, ok);
+    Ok(())
+}
+
+/// One named `cargo check` for each package and set of features.
+pub(crate) fn checks() -> Result<Vec<(String, Process)>, Failure> {
+    let workspace = Workspace::load()?;
+    let mut checks = Vec::new();
+    for package in workspace.packages.iter().filter(|p| p.name != "xtask") {
+        for (label, flags) in selections(package) {
+            let mut check = cargo(&workspace.root);
+            check.args(["check", "--quiet", "--package", &package.name]);
+            check.args(flags);
+            checks.push((format!("{} {label}", package.name), check));
+        }
+    }
+    Ok(checks)
 }
 
 /// The sets of features to try, with a name for each.

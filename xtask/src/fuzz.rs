@@ -1,9 +1,11 @@
 //! `cargo xtask fuzz`: changed messages for every decoder, on stable Rust.
 
+use std::process::Command as Process;
+
 use crate::args::Args;
-use crate::process::{cargo, run as run_process};
+use crate::build::test_tool;
+use crate::process::run as run_process;
 use crate::report::Report;
-use crate::workspace::root;
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
@@ -17,10 +19,12 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
-    let mut fuzz = cargo(&root()?);
-    fuzz.args(["run", "--quiet", "--package", "rivven-tests"]);
-    let ok = run_process(fuzz.args(["--bin", "fuzz", "--"]).args(&args.rest))?;
-    let mut report = Report::new("fuzz");
-    report.check("fuzz", ok);
-    Ok(report)
+    let ok = run_process(Process::new(test_tool("fuzz")?).args(&args.rest))?;
+    Ok(Report::single("fuzz", ok))
+}
+
+/// The gate's step: every input in `tests/fuzz-corpus`, then the same mutations on every run.
+pub(crate) fn fixed_inputs() -> Result<Report, Failure> {
+    // The number of executions ends each target, not the time.
+    run(&Args::of("--seed 1 --executions 5000 --secs 600"))
 }

@@ -8,19 +8,24 @@
 
 mod args;
 mod bench;
+mod build;
 mod certs;
 mod chaos;
 mod ci;
-mod day;
 mod demo;
 mod deny;
 mod features;
 mod fuzz;
 mod json;
+mod lint;
 mod mutants;
 mod process;
+mod regressions;
+mod released;
 mod report;
 mod sim;
+mod soak;
+mod summary;
 mod test;
 mod tidy;
 mod workspace;
@@ -58,9 +63,11 @@ pub(crate) struct Command {
 }
 
 /// Every command, in the order in which the help lists them.
-pub(crate) const COMMANDS: [Command; 12] = [
+pub(crate) const COMMANDS: [Command; 14] = [
     ci::COMMAND,
+    soak::COMMAND,
     tidy::COMMAND,
+    lint::COMMAND,
     deny::COMMAND,
     test::COMMAND,
     features::COMMAND,

@@ -22,6 +22,11 @@ pub(crate) fn cargo(root: &Path) -> Command {
     command
 }
 
+/// The Python that has the Kafka clients and the linters.
+pub(crate) fn python() -> String {
+    std::env::var("RIVVEN_PYTHON").unwrap_or_else(|_| "python3".to_owned())
+}
+
 fn text_of(command: &Command) -> String {
     let mut text = command.get_program().to_string_lossy().into_owned();
     for argument in command.get_args() {

@@ -66,6 +66,13 @@ impl Report {
         }
     }
 
+    /// A command with one verdict.
+    pub(crate) fn single(name: &'static str, ok: bool) -> Self {
+        let mut report = Self::new(name);
+        report.check(name, ok);
+        report
+    }
+
     /// Adds a verdict.
     pub(crate) fn check(&mut self, case: impl Into<String>, ok: bool) {
         let mut verdict = Case::new(case, "passed", u8::from(ok).to_string(), "bool");

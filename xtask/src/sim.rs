@@ -1,15 +1,16 @@
 //! `cargo xtask sim`: seeds of the simulated cluster.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::Command as Process;
 
 use crate::args::Args;
-use crate::day::today;
+use crate::build::test_tool;
 use crate::process::{cargo, run as run_process, run_lines};
 use crate::report::Report;
 use crate::test::run_counted;
 use crate::workspace::root;
-use crate::{Command, Failure};
+use crate::{Command, Failure, regressions};
 
 pub(crate) const COMMAND: Command = Command {
     name: "sim",
@@ -26,210 +27,120 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-/// Seeds that every CI run plays, with simulated seconds of faults each.
-const CI_SEEDS: &str = "50";
-const CI_SECONDS: &str = "120";
-/// Seeds that no run has played before, and how many are played before the next look at the time.
-const CI_FRESH_SEEDS: u64 = 500;
-const CI_FRESH_BLOCK: u64 = 50;
-/// Seeds with nodes that join and leave for good, each of which broke a rule once.
-const MEMBER_SEEDS: [&str; 3] = ["2079100263", "2081600129", "2081600189"];
-/// Seeds in which the partitions that clients write are reassigned.
-const MOVE_SEEDS: &str = "6";
-const MOVE_SECONDS: &str = "60";
-/// Fresh seeds begin above this, a block of them per day.
-const FRESH: u64 = 1_000_000;
-const FRESH_PER_DAY: u64 = 100_000;
-/// The first syncs of a node; the power goes at each.
-const BOUNDARIES: &str = "500";
-const BOUNDARY_SECONDS: &str = "20";
-/// Within so many seeds of so many seconds the swarm finds each planted bug that is its to find.
-const PLANTED_SEEDS: &str = "40";
-const PLANTED_SECONDS: &str = "60";
-/// Histories of single parts that CI plays, 20,000 in all; each test plays fewer without being asked.
-const CORES: [(&str, &str, &str); 4] = [
-    (
-        "RIVVEN_ISR_SEEDS",
-        "9000",
-        "no_committed_record_is_lost_or_changed_under_any_faults",
-    ),
-    (
-        "RIVVEN_METADATA_SEEDS",
-        "1000",
-        "committed_records_stay_with_whoever_may_lead",
-    ),
-    (
-        "RIVVEN_SEGMENT_LOG_SEEDS",
-        "8000",
-        "no_durable_record_is_lost_and_nothing_invalid_is_served_after_power_losses",
-    ),
-    (
-        "RIVVEN_SWIM_SEEDS",
-        "2000",
-        "random_stories_break_no_rule_and_end_in_agreement",
-    ),
+/// The seeds that the gate plays twice, to compare their traces.
+const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 120 --dense";
+/// Further seeds of the gate, one line for each mode of the simulator.
+const GATE_MODES: [&str; 2] = [
+    "--seed 1 --seeds 2 --secs 60 --moves",
+    "--seed 1 --seeds 10 --every 5 --secs 20 --boundaries",
 ];
-/// The crates whose tests plant bugs of their own.
-const PLANTING: [&str; 5] = [
-    "rivven-isr",
-    "rivven-metadata",
-    "rivven-raft-store",
-    "rivven-segment-log",
-    "rivven-swim",
-];
+/// How many crates have tests that plant bugs: isr, metadata, raft-store, segment-log and swim.
+const PLANTING_CRATES: usize = 5;
 
-fn program(rest: &[String]) -> Result<Process, Failure> {
-    let mut sim = cargo(&root()?);
-    sim.args(["run", "--quiet", "--package", "rivven-tests"]);
-    sim.args(["--bin", "sim", "--"]);
-    sim.args(rest);
-    Ok(sim)
+/// The simulator, ready to run.
+pub(crate) struct Simulator(PathBuf);
+
+impl Simulator {
+    pub(crate) fn build() -> Result<Self, Failure> {
+        test_tool("sim").map(Self)
+    }
+
+    /// The command that runs it with these arguments, separated by spaces.
+    pub(crate) fn command(&self, arguments: &str) -> Process {
+        let mut command = Process::new(&self.0);
+        command.args(arguments.split_whitespace());
+        command
+    }
+
+    fn play(&self, arguments: &str) -> Result<bool, Failure> {
+        run_process(&mut self.command(arguments))
+    }
+
+    /// Plays seeds, then plays them in a second process and compares the traces. Returns the output
+    /// of the first run.
+    pub(crate) fn play_twice(
+        &self,
+        arguments: &str,
+        report: &mut Report,
+    ) -> Result<Vec<String>, Failure> {
+        let mut output = Vec::new();
+        let ok = run_lines(&mut self.command(arguments), |line| {
+            output.push(line.to_owned());
+        })?;
+        report.check(arguments, ok);
+        if ok {
+            let first = output.iter().filter_map(|line| trace_of(line)).collect();
+            compare(report, &first, &self.traces(arguments)?);
+        }
+        Ok(output)
+    }
+
+    fn traces(&self, arguments: &str) -> Result<Traces, Failure> {
+        let mut found = Traces::new();
+        let ok = run_lines(self.command(arguments).arg("--traces"), |line| {
+            if let Some((seed, trace)) = line.split_once(' ')
+                && let Ok(seed) = seed.parse()
+            {
+                found.insert(seed, trace.to_owned());
+            }
+        })?;
+        if ok {
+            Ok(found)
+        } else {
+            Err(Failure::new("the simulator did not print its traces"))
+        }
+    }
 }
 
 /// The tests that plant bugs in a single part. A filter that finds no test proves nothing.
-fn planting_tests() -> Result<bool, Failure> {
+pub(crate) fn planting_tests() -> Result<bool, Failure> {
     let mut tests = cargo(&root()?);
-    tests.args(["test", "--quiet", "--lib"]);
-    for package in PLANTING {
-        tests.args(["--package", package]);
-    }
-    let (ok, counts) = run_counted(tests.arg("planted"))?;
-    Ok(ok && counts.passed >= PLANTING.len())
+    tests.args(["test", "--quiet", "--workspace", "--lib", "--", "planted"]);
+    let (ok, counts) = run_counted(tests.arg("--include-ignored"))?;
+    Ok(ok && counts.passed >= PLANTING_CRATES)
 }
 
-/// Many histories of single parts, each in a test of its crate, which must be there.
-fn cores() -> Result<bool, Failure> {
-    // The build of `cargo test --workspace` serves here too.
-    let mut tests = cargo(&root()?);
-    tests.args(["test", "--quiet", "--workspace", "--lib", "--"]);
-    for (variable, seeds, test) in CORES {
-        tests.env(variable, seeds).arg(test);
-    }
-    let (ok, counts) = run_counted(&mut tests)?;
-    Ok(ok && counts.passed == CORES.len())
-}
-
-/// The seeds in which nodes that join and leave once broke a rule.
-fn members() -> Result<bool, Failure> {
-    let mut ok = true;
-    for seed in MEMBER_SEEDS {
-        let words = format!("--seed {seed} --seeds 1 --secs {CI_SECONDS} --members");
-        let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
-        ok &= run_process(&mut program(&words)?)?;
-    }
-    Ok(ok)
-}
-
-pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+fn run(args: &Args) -> Result<Report, Failure> {
+    let has = |wanted: &str| args.rest.iter().any(|word| word == wanted);
+    let is_ours = |word: &&str| matches!(*word, "--meta" | "--");
+    let words = args.rest.iter().map(String::as_str);
+    let arguments = words.filter(|w| !is_ours(w)).collect::<Vec<_>>().join(" ");
+    let sim = Simulator::build()?;
     let mut report = Report::new("sim");
-    let (meta, rest): (Vec<_>, Vec<_>) = args.rest.iter().cloned().partition(|w| w == "--meta");
-    let rest: Vec<String> = rest.into_iter().filter(|word| word != "--").collect();
-    if meta.is_empty() {
-        let ok = run_process(&mut program(&rest)?)?;
-        report.check("sim", ok);
-        let has = |wanted: &str| rest.iter().any(|word| word == wanted);
-        if has("--planted") && !has("--bug") {
-            report.check("tests that plant bugs", planting_tests()?);
-        }
+    if has("--meta") {
+        compare(
+            &mut report,
+            &sim.traces(&arguments)?,
+            &sim.traces(&arguments)?,
+        );
         return Ok(report);
     }
-    let first = traces(&rest)?;
-    let second = traces(&rest)?;
-    compare(&mut report, &first, &second);
+    report.check("sim", sim.play(&arguments)?);
+    if has("--planted") && !has("--bug") {
+        report.check("tests that plant bugs", planting_tests()?);
+    }
     Ok(report)
 }
 
-/// The last step of `cargo xtask ci`: many histories of single parts, then seeds of whole clusters that no run
-/// has played before, by the date. Each find is worth its time, but no machine is so slow that the gate must be
-/// late for them: when `in_time` no longer holds, a first block of seeds is enough, and it says so.
-pub(crate) fn fresh(in_time: impl Fn() -> bool) -> Result<Report, Failure> {
-    let mut report = Report::new("fresh");
-    if in_time() {
-        report.check("single parts", cores()?);
-    }
-    let from = FRESH + today() * FRESH_PER_DAY;
-    let (mut played, mut failed) = (0, Vec::new());
-    while played < CI_FRESH_SEEDS && (played == 0 || in_time()) {
-        let words = format!(
-            "--seed {} --seeds {CI_FRESH_BLOCK} --secs {CI_SECONDS} --dense",
-            from + played
-        );
-        let arguments: Vec<String> = words.split(' ').map(str::to_owned).collect();
-        let ok = run_lines(&mut program(&arguments)?, |line| {
-            failed.extend(line.contains("VIOLATION").then(|| line.to_owned()));
-        })?;
-        failed.extend((!ok).then(|| format!("`cargo xtask sim {words}` has failed")));
-        played += CI_FRESH_BLOCK;
-    }
-    // Once more at the end, which is all that may be left of a long output.
-    failed.iter().for_each(|line| println!("fresh: {line}"));
-    println!("fresh: {played} of {CI_FRESH_SEEDS} seeds, as the time allowed");
-    report.check("fresh seeds", failed.is_empty());
-    Ok(report)
-}
-
-/// A step of `cargo xtask ci`: the same seeds of whole clusters each time; once more in another process, whose
-/// traces must be equal; a loss of power at each of the first syncs; and each planted bug, which must be found.
-pub(crate) fn ci() -> Result<Report, Failure> {
+/// The gate's step: a few fixed seeds and every regression seed.
+pub(crate) fn fixed_seeds() -> Result<Report, Failure> {
+    let sim = Simulator::build()?;
     let mut report = Report::new("sim");
-    let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let base = [
-        "--seed", "1", "--seeds", CI_SEEDS, "--secs", CI_SECONDS, "--marks", "--dense",
-    ];
-    let mut first = Traces::new();
-    let ok = run_lines(&mut program(&words(&base))?, |line| {
-        first.extend(trace_of(line));
-    })?;
-    report.check("base seeds", ok);
-    report.check("members that change", members()?);
-    let moves = words(&["--seeds", MOVE_SEEDS, "--secs", MOVE_SECONDS, "--moves"]);
-    report.check("records that move", run_process(&mut program(&moves)?)?);
-    let again = words(&["--seed", "1", "--seeds", CI_SEEDS, "--secs", CI_SECONDS]);
-    let second = traces(&again)?;
-    compare(&mut report, &first, &second);
-    let cuts = [
-        "--boundaries",
-        "--seeds",
-        BOUNDARIES,
-        "--secs",
-        BOUNDARY_SECONDS,
-        "--json",
-    ];
-    let ok = run_process(&mut program(&words(&cuts))?)?;
-    report.check("power lost at each sync", ok);
-    // The tests of single parts that plant bugs are run with all others.
-    let planted = [
-        "--planted",
-        "--seeds",
-        PLANTED_SEEDS,
-        "--secs",
-        PLANTED_SECONDS,
-    ];
-    let ok = run_process(&mut program(&words(&planted))?)?;
-    report.check("planted bugs", ok);
+    sim.play_twice(GATE_SEEDS, &mut report)?;
+    let regressions = regressions::seeds(&root()?)?;
+    let regressions = regressions.iter().map(String::as_str);
+    for arguments in GATE_MODES.into_iter().chain(regressions) {
+        if !report.is_ok() {
+            break;
+        }
+        println!("sim {arguments}");
+        report.check(arguments, sim.play(arguments)?);
+    }
     Ok(report)
 }
 
 /// The trace of each seed.
 type Traces = BTreeMap<u64, String>;
-
-fn traces(rest: &[String]) -> Result<Traces, Failure> {
-    let mut words = rest.to_vec();
-    words.push("--traces".to_owned());
-    let mut found = Traces::new();
-    let ok = run_lines(&mut program(&words)?, |line| {
-        if let Some((seed, trace)) = line.split_once(' ')
-            && let Ok(seed) = seed.parse()
-        {
-            found.insert(seed, trace.to_owned());
-        }
-    })?;
-    if ok {
-        Ok(found)
-    } else {
-        Err(Failure::new("the simulator did not print its traces"))
-    }
-}
 
 /// The trace in the line that tells of a seed.
 fn trace_of(line: &str) -> Option<(u64, String)> {

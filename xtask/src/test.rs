@@ -3,35 +3,31 @@
 use std::process::Command as Process;
 
 use crate::args::Args;
-use crate::day::today;
-use crate::process::{cargo, is_required, run_lines, works};
+use crate::process::{cargo, is_required, python, run_lines, works};
 use crate::report::Report;
 use crate::workspace::root;
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "test",
-    about: "runs every test and names the tools that some of them missed",
+    about: "runs the tests and names the clients that are not installed",
     help: "Usage: cargo xtask test [--json] [arguments of cargo test]\n\n\
         Runs cargo test --workspace --no-fail-fast (with arguments, those instead of --workspace).\n\
         Tests with real clients use kcat, confluent-kafka and kafka-python (of the Python\n\
         $RIVVEN_PYTHON, default python3); a missing one is reported as SKIPPED.\n\
         REQUIRE=kcat,confluent,kafka-python makes it a failure.\n\
-        Property tests draw by the date; PROPTEST_RNG_SEED=N chooses.",
+        Property tests use a fixed seed; PROPTEST_RNG_SEED=N chooses another.",
     passes_on: false,
     run,
 };
 
-/// Where the property tests (proptest) begin to draw.
-const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
+/// The variable that seeds the property tests. `.cargo/config.toml` sets its default.
+pub(crate) const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let mut report = Report::new("test");
     let mut cargo = cargo(&root()?);
     cargo.args(["test", "--no-fail-fast"]);
-    if std::env::var_os(PROPERTY_SEED).is_none() {
-        cargo.env(PROPERTY_SEED, today().to_string());
-    }
     if args.rest.is_empty() {
         cargo.arg("--workspace");
     }
@@ -44,7 +40,13 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         "test: {} passed, {} failed, {} ignored",
         counts.passed, counts.failed, counts.ignored
     );
-    let python = std::env::var("RIVVEN_PYTHON").unwrap_or_else(|_| "python3".to_owned());
+    check_clients(&mut report);
+    Ok(report)
+}
+
+/// Reports each real client that is missing as skipped, or as a failure if `REQUIRE` names it.
+pub(crate) fn check_clients(report: &mut Report) {
+    let python = python();
     for (tool, name, found) in [
         ("kcat", "kcat", works(Process::new("kcat").arg("-V"))),
         (
@@ -66,7 +68,6 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
             report.check(format!("{tool} is there"), found);
         }
     }
-    Ok(report)
 }
 
 /// Runs tests, and counts their results.

@@ -7,11 +7,11 @@ mod manifests;
 mod planted;
 mod sources;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::args::Args;
 use crate::report::Report;
-use crate::workspace::Workspace;
+use crate::workspace::{Workspace, files};
 use crate::{Command, Failure};
 use sources::Source;
 
@@ -152,19 +152,10 @@ fn entries(folder: &Path) -> Result<Vec<String>, Failure> {
 /// All Rust files of the workspace, by path relative to the root.
 fn load_sources(root: &Path) -> Result<Vec<Source>, Failure> {
     let mut sources = Vec::new();
-    let mut folders = ["crates", "tests", "xtask"].map(PathBuf::from).to_vec();
-    while let Some(folder) = folders.pop() {
-        for name in entries(&root.join(&folder))? {
-            match name.strip_suffix('/') {
-                Some("target") => {}
-                Some(inner) => folders.push(folder.join(inner)),
-                None if name.ends_with(".rs") => {
-                    let path = folder.join(&name);
-                    let text = read(&root.join(&path))?;
-                    sources.push(Source::new(path.to_string_lossy(), &text));
-                }
-                None => {}
-            }
+    for path in files(root)? {
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = read(&root.join(&path))?;
+            sources.push(Source::new(path.to_string_lossy(), &text));
         }
     }
     sources.sort_by(|a, b| a.path.cmp(&b.path));

@@ -57,6 +57,26 @@ pub(crate) fn root() -> Result<PathBuf, Failure> {
     parent.ok_or_else(|| Failure::new("cannot find the workspace's root"))
 }
 
+/// Every file below `root`, relative to it and sorted, except in hidden folders and build output.
+pub(crate) fn files(root: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let mut files = Vec::new();
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        let fail = |error: std::io::Error| Failure::new(format!("{}: {error}", folder.display()));
+        for entry in std::fs::read_dir(root.join(&folder)).map_err(fail)? {
+            let entry = entry.map_err(fail)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !entry.file_type().map_err(fail)?.is_dir() {
+                files.push(folder.join(name));
+            } else if !(name.starts_with('.') || name == "target" || name.starts_with("target-")) {
+                folders.push(folder.join(name));
+            }
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
 impl Workspace {
     pub(crate) fn load() -> Result<Self, Failure> {
         let root = root()?;

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use crate::check::{
     CreateOnce, CreateResult, History, Operation, Outcome, check_linearizable_by_key,
 };
-use crate::{Doing, Failure};
 use crate::kafka::{ClientError, KafkaClient, TOPIC_ALREADY_EXISTS};
 use crate::wait;
+use crate::{Doing, Failure};
 
 /// From one race to the next.
 const PERIOD: Duration = Duration::from_secs(2);

@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Doing, Failure};
 use crate::process::workspace_root;
+use crate::{Doing, Failure};
 
 /// The words of the control file, in the order of `struct control` in `tests/data/faults.c`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

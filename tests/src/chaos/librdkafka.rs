@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 
 use super::workload::Shared;
 use crate::check::Stamp;
-use crate::{Doing, Failure};
 use crate::process::workspace_root;
 use crate::wait;
+use crate::{Doing, Failure};
 
 /// The producer and the consumer, as the checker knows them.
 const PRODUCER: u32 = 7;

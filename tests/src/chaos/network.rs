@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use rivven_core_types::{OsVfs, Vfs as _};
 use rustix::process::{geteuid, getpid};
 
-use crate::{Doing, Failure};
 use crate::process::Ports;
+use crate::{Doing, Failure};
 
 const CLIENT_PORT: u16 = 9092;
 const CLUSTER_PORT: u16 = 9093;

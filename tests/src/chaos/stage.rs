@@ -9,10 +9,10 @@ use super::faults::{self, EIO, Faults, Word};
 use super::nemesis::{Episode, Need, Nemesis, Target};
 use super::network::{self, Namespaces, SmallDisk};
 use super::proxy::{Mischief, Proxy};
-use crate::{Doing, Failure};
 use crate::kafka::KafkaClient;
 use crate::process::{ClusterOptions, Ports, ProcessCluster, Site, free_address};
 use crate::wait;
+use crate::{Doing, Failure};
 
 pub(super) const NODES: usize = 3;
 /// How long the cluster may take to be whole again after any harm.

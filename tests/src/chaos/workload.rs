@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::check::{AppendLog, LogReport, Stamp};
-use crate::{Doing, Failure};
 use crate::flights::InputRecord;
 use crate::kafka::{
     KafkaClient, Producer, ProducerOptions, Progress, ReadPartition, Tail, TopicInfo, read_all,
 };
 use crate::wait;
+use crate::{Doing, Failure};
 
 /// How often a producer is given records, and acknowledgements are looked at.
 const TICK: Duration = Duration::from_millis(20);

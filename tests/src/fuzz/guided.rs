@@ -7,8 +7,8 @@ use rivven_core_types::Rng;
 use super::options::FuzzOptions;
 use super::run::{MAX_TIME, corpus};
 use super::targets::{Target, find};
-use crate::{Doing, Failure};
 use crate::process::workspace_root;
+use crate::{Doing, Failure};
 
 /// Names the target to the program that cargo-fuzz builds.
 const TARGET: &str = "RIVVEN_FUZZ_TARGET";

@@ -18,8 +18,8 @@ use super::guided::run_guided;
 use super::mutate::mutate;
 use super::options::FuzzOptions;
 use super::targets::{Decode, Target, find, targets};
-use crate::{Doing, Failure};
 use crate::process::workspace_root;
+use crate::{Doing, Failure};
 
 /// Memory that the whole program may have: a decoder that wants more ends it.
 const MAX_MEMORY_BYTES: u64 = 2 << 30;
@@ -109,9 +109,22 @@ fn figures(name: &str, tally: &Tally, share: u64) -> [String; 3] {
     ]
 }
 
+fn regressions_dir(target: &str) -> PathBuf {
+    workspace_root().join("tests/fuzz-corpus").join(target)
+}
+
+/// Stores an input that was a finding, so that every later run tries it first.
+fn store_regression(target: &str, input: &[u8]) -> Result<PathBuf, Failure> {
+    let dir = regressions_dir(target);
+    let file = dir.join(format!("{:08x}", crc32c::crc32c(input)));
+    let written = std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(&file, input));
+    written.doing(|| format!("storing the input {} as {}", hex(input), file.display()))?;
+    Ok(file)
+}
+
 /// Inputs that once were findings, if there are any.
 fn regressions(name: &str) -> Result<Vec<Vec<u8>>, Failure> {
-    let dir: PathBuf = workspace_root().join("tests/fuzz-corpus").join(name);
+    let dir = regressions_dir(name);
     let mut files = match std::fs::read_dir(&dir) {
         Ok(entries) => entries
             .map(|entry| entry.map(|entry| entry.path()))
@@ -156,7 +169,8 @@ fn run_target(target: &Target, options: &FuzzOptions, seed: u64) -> Result<Tally
                 input
             });
             if let Some(finding) = tally.try_input(&mut decode, &input) {
-                tally.finding = Some(finding);
+                let file = store_regression(target.name, &input)?;
+                tally.finding = Some(format!("{finding}\nstored as {}", file.display()));
                 tally.took = started.elapsed();
                 return Ok(tally);
             }

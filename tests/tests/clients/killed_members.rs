@@ -128,6 +128,7 @@ async fn processed(scene: &Scene, groups: &mut [Group], count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: cargo xtask soak clients"]
 async fn every_record_is_processed_though_members_and_their_coordinator_are_killed() {
     let module = |name: &str| works(Command::new(python()).args(["-c", &format!("import {name}")]));
     let confluent = is_there("confluent", "confluent-kafka", module("confluent_kafka"));

@@ -6,7 +6,8 @@ pub(crate) const USAGE: &str = "sim: plays seeds of a simulated cluster of three
 
   --seed S     first seed (default 1)
   --seeds N    how many seeds (default 10)
-  --minutes M  goes on with further seeds until M minutes of wall time are over
+  --minutes M  goes on with further seeds until M minutes of wall time are over;
+               with --planted: starts no further bug after M minutes
   --secs T     simulated seconds with faults per seed (default 30)
   --jobs J     seeds that are played side by side (default: the number of cores)
   --replay S   plays one seed and tells its story; if it breaks an invariant, finds the few faults

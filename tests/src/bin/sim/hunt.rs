@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rivven_core_types::{PLANTED_BUGS, PlantedBug, plant};
 use rivven_tests::sim::run_swarm;
@@ -45,13 +45,18 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
         println!("planted {}: `cargo test -p {suite} planted`", bug.name);
     }
     let next = AtomicUsize::new(0);
+    let started = Instant::now();
+    let budget = arguments.minutes.map(|m| Duration::from_secs(m * 60));
+    let in_time = || budget.is_none_or(|budget| started.elapsed() < budget);
     let (sender, results) = mpsc::channel();
     let mut found = Vec::new();
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs {
             let (sender, next, bugs) = (sender.clone(), &next, &bugs);
             scope.spawn(move || {
-                while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
+                while in_time()
+                    && let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed))
+                {
                     if sender.send(seek(*bug, arguments)).is_err() {
                         return;
                     }
@@ -88,6 +93,10 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
         counts.last().copied().unwrap_or(0),
         elsewhere.len()
     );
+    if found.len() < bugs.len() {
+        let left = bugs.len() - found.len();
+        println!("SKIPPED {left} planted bugs: the time is up");
+    }
     let all = counts.len() == found.len();
     if arguments.json {
         let cases: Vec<_> = found

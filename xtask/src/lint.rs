@@ -1,0 +1,192 @@
+//! `cargo xtask lint`: linters for the Python, Java and Go files in the tree.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command as Process;
+
+use crate::args::Args;
+use crate::process::{is_required, python, run as run_process, works};
+use crate::report::Report;
+use crate::workspace::{files, root};
+use crate::{Command, Failure};
+
+pub(crate) const COMMAND: Command = Command {
+    name: "lint",
+    about: "checks Python with ruff and mypy, Java with javac -Xlint, Go with go vet",
+    help: "Usage: cargo xtask lint [--json]\n\n\
+        Checks every Python file with ruff, and with mypy --strict unless it is a test (below\n\
+        tests/tests, or named test_*.py). Both run in the Python $RIVVEN_PYTHON, default python3.\n\
+        Compiles Java files with -Xlint:all -Werror, against the dependencies of the nearest pom.xml.\n\
+        Runs go vet in the module of each Go file.\n\
+        A missing linter is reported as SKIPPED; REQUIRE=linters makes it a failure.",
+    passes_on: false,
+    run,
+};
+
+/// Test helpers that are older than the Python checks. Do not add to this list.
+const EXEMPT: [&str; 9] = [
+    "tests/data/librdkafka_client.py",
+    "tests/data/librdkafka_probe.py",
+    "tests/tests/clients/administration.py",
+    "tests/tests/clients/confluent.py",
+    "tests/tests/clients/failover.py",
+    "tests/tests/clients/groups.py",
+    "tests/tests/clients/groups_kafka_python.py",
+    "tests/tests/clients/member.py",
+    "tests/tests/clients/static_members.py",
+];
+
+pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+    args.expect_none()?;
+    let root = root()?;
+    let files = files(&root)?;
+    let mut report = Report::new("lint");
+    lint_python(&root, &files, &mut report)?;
+    lint_java(&root, &files, &mut report)?;
+    lint_go(&root, &files, &mut report)?;
+    Ok(report)
+}
+
+/// The files to check that have this extension.
+fn checked<'a>(files: &'a [PathBuf], extension: &str) -> Vec<&'a Path> {
+    let files = files.iter().map(PathBuf::as_path);
+    files
+        .filter(|file| file.extension().is_some_and(|found| found == extension))
+        .filter(|file| !EXEMPT.iter().any(|exempt| Path::new(exempt) == *file))
+        .collect()
+}
+
+fn is_test(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    file.starts_with("tests/tests") || name.starts_with("test_")
+}
+
+/// Groups the files with this extension by the nearest folder above them that holds `manifest`.
+/// A file without one is grouped by its own folder.
+fn projects<'a>(
+    files: &'a [PathBuf],
+    extension: &str,
+    manifest: &str,
+) -> BTreeMap<&'a Path, Vec<&'a Path>> {
+    let mut projects: BTreeMap<&Path, Vec<&Path>> = BTreeMap::new();
+    for file in checked(files, extension) {
+        let has_manifest = |folder: &&Path| files.contains(&folder.join(manifest));
+        let folder = file.ancestors().skip(1).find(has_manifest);
+        let folder = folder.or_else(|| file.parent()).unwrap_or(file);
+        projects.entry(folder).or_default().push(file);
+    }
+    projects
+}
+
+/// Whether `probe` succeeds. Otherwise reports the linter as skipped, or as failed if it is required.
+fn is_installed(name: &str, probe: &mut Process, report: &mut Report) -> bool {
+    let found = works(probe);
+    if !found {
+        println!("SKIPPED {name}: it is not installed");
+        report.skipped.push(name.to_owned());
+        if is_required("linters") {
+            report.check(format!("{name} is installed"), false);
+        }
+    }
+    found
+}
+
+fn lint_python(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
+    let all = checked(files, "py");
+    let sources: Vec<&Path> = all.iter().copied().filter(|file| !is_test(file)).collect();
+    let ruff = "check --no-cache --isolated --line-length 100 --select E,F,W,B,I,UP";
+    let format = "format --no-cache --isolated --line-length 100 --diff";
+    let mypy = "--strict --implicit-reexport --cache-dir target/mypy";
+    for (linter, arguments, files) in [
+        ("ruff", ruff, &all),
+        ("ruff", format, &all),
+        ("mypy", mypy, &sources),
+    ] {
+        let module = || {
+            let mut command = Process::new(python());
+            command.current_dir(root).args(["-m", linter]);
+            command
+        };
+        if !files.is_empty() && is_installed(linter, module().arg("--version"), report) {
+            let ok = run_process(module().args(arguments.split(' ')).args(files))?;
+            report.check(format!("{linter} {arguments}"), ok);
+        }
+    }
+    Ok(())
+}
+
+fn lint_java(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
+    for (folder, sources) in projects(files, "java", "pom.xml") {
+        if !is_installed("javac", Process::new("javac").arg("-version"), report) {
+            break;
+        }
+        let classes = root.join("target/java").join(folder);
+        let mut javac = Process::new("javac");
+        // The `path` lint complains about the manifests of dependencies, not about this code.
+        javac.args(["-Xlint:all,-path", "-Werror", "-proc:none", "-d"]);
+        javac.arg(&classes).current_dir(root);
+        if files.contains(&folder.join("pom.xml")) {
+            if !is_installed("mvn", Process::new("mvn").arg("--version"), report) {
+                continue;
+            }
+            let list = classes.join("classpath");
+            javac.arg("-cp").arg(class_path(&root.join(folder), &list)?);
+        }
+        let ok = run_process(javac.args(sources))?;
+        report.check(format!("javac {}", folder.display()), ok);
+    }
+    Ok(())
+}
+
+/// Has Maven fetch the dependencies of the project in `folder` and write their paths to `list`.
+fn class_path(folder: &Path, list: &Path) -> Result<String, Failure> {
+    const GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath";
+    let mut maven = Process::new("mvn");
+    maven.args(["--batch-mode", "--quiet", GOAL]);
+    maven.arg(format!("-Dmdep.outputFile={}", list.display()));
+    if !run_process(maven.current_dir(folder))? {
+        let folder = folder.display();
+        return Err(Failure::new(format!("Maven failed in {folder}")));
+    }
+    std::fs::read_to_string(list).map_err(|e| Failure::new(format!("{}: {e}", list.display())))
+}
+
+fn lint_go(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
+    for folder in projects(files, "go", "go.mod").into_keys() {
+        if !is_installed("go", Process::new("go").arg("version"), report) {
+            break;
+        }
+        let mut vet = Process::new("go");
+        let ok = run_process(vet.current_dir(root.join(folder)).args(["vet", "./..."]))?;
+        report.check(format!("go vet {}", folder.display()), ok);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_python_is_checked_and_only_sources_need_types() {
+        let files = [EXEMPT[0], "tests/tests/clients/new.py", "tests/tool.py"].map(PathBuf::from);
+        let found = checked(&files, "py");
+        assert_eq!(found, [&files[1], &files[2]]);
+        assert!(is_test(found[0]) && !is_test(found[1]));
+        assert!(is_test(Path::new("tools/test_tool.py")));
+    }
+
+    #[test]
+    fn files_belong_to_the_nearest_manifest() {
+        let files = ["a/pom.xml", "a/src/A.java", "a/src/x/B.java", "b/C.java"].map(PathBuf::from);
+        let found = projects(&files, "java", "pom.xml");
+        assert_eq!(found[Path::new("a")], [&files[1], &files[2]]);
+        assert_eq!(found[Path::new("b")], [&files[3]]);
+    }
+
+    #[test]
+    fn every_exempt_file_exists() {
+        let root = root().unwrap();
+        assert!(EXEMPT.iter().all(|file| root.join(file).is_file()));
+    }
+}

@@ -1,0 +1,124 @@
+//! `cargo xtask soak`: the long run. It holds the checks that are too slow or too random for the gate.
+
+mod budget;
+mod parts;
+
+use std::hash::{BuildHasher, RandomState};
+
+use crate::args::Args;
+use crate::report::Report;
+use crate::summary::Summary;
+use crate::{Command, Failure};
+use parts::{PARTS, Part};
+
+pub(crate) const COMMAND: Command = Command {
+    name: "soak",
+    about: "runs the long checks: fresh seeds, planted bugs, chaos, fuzzing, upgrades and more",
+    help: "Usage: cargo xtask soak [PART...] [--minutes N] [--seed N] [--list] [--json]\n\n\
+        Runs the named parts, or all of them. A failed part does not stop the others.\n\n  \
+        --minutes N  Time budget of each part, without its build. A part starts no further step after\n               \
+        N minutes and reports the steps that it skipped. A part that draws random cases\n               \
+        continues until then. Without this option each part runs its standard amount\n  \
+        --seed N     First seed of the random parts (default: drawn and printed)\n  \
+        --list       Describes the parts\n\n\
+        A simulator seed that fails is added to tests/regression-seeds.txt, and a fuzzer input to\n\
+        tests/fuzz-corpus. The gate plays both.",
+    passes_on: false,
+    run,
+};
+
+/// The longest budget: one week.
+const MAX_MINUTES: u64 = 7 * 24 * 60;
+/// Seeds up to this leave room to count upwards.
+const MAX_SEED: u64 = u64::MAX / 2;
+
+/// What every part is told.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Options {
+    minutes: Option<u64>,
+    seed: u64,
+}
+
+fn run(args: &Args) -> Result<Report, Failure> {
+    if args.rest.iter().any(|word| word == "--list") {
+        for part in &PARTS {
+            println!("{:<11} {}", part.name, part.about);
+        }
+        return Ok(Report::new("soak"));
+    }
+    let drawn = RandomState::new().hash_one("soak") >> 24;
+    let (parts, options) = parse(&args.rest, drawn)?;
+    println!("soak: `--seed {}` repeats this run", options.seed);
+    let mut summary = Summary::default();
+    for part in parts {
+        summary.run(part.name, || (part.run)(options));
+    }
+    Ok(summary.finish("soak"))
+}
+
+fn parse(words: &[String], seed: u64) -> Result<(Vec<&'static Part>, Options), Failure> {
+    let mut options = Options {
+        minutes: None,
+        seed,
+    };
+    let mut parts = Vec::new();
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let mut number = |min: u64, max: u64| {
+            let number = words.next().and_then(|text| text.parse().ok());
+            number
+                .filter(|number| (min..=max).contains(number))
+                .ok_or_else(|| Failure::new(format!("{word} takes a number from {min} to {max}")))
+        };
+        match word.as_str() {
+            "--minutes" => options.minutes = Some(number(1, MAX_MINUTES)?),
+            "--seed" => options.seed = number(0, MAX_SEED)?,
+            name => parts.push(part(name)?),
+        }
+    }
+    if parts.is_empty() {
+        parts.extend(&PARTS);
+    }
+    Ok((parts, options))
+}
+
+fn part(name: &str) -> Result<&'static Part, Failure> {
+    PARTS.iter().find(|part| part.name == name).ok_or_else(|| {
+        let names: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
+        let names = names.join(", ");
+        Failure::new(format!("unknown argument {name:?}; the parts are {names}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<(Vec<&'static str>, Options), String> {
+        let (parts, options) = parse(&Args::of(line).rest, 9).map_err(|e| e.to_string())?;
+        Ok((parts.iter().map(|part| part.name).collect(), options))
+    }
+
+    #[test]
+    fn parts_budget_and_seed_are_parsed() {
+        let (parts, options) = parsed("").unwrap();
+        assert_eq!(parts.len(), PARTS.len());
+        assert_eq!((options.minutes, options.seed), (None, 9));
+        let (parts, options) = parsed("fuzz --minutes 3 chaos --seed 0").unwrap();
+        assert_eq!(parts, ["fuzz", "chaos"]);
+        assert_eq!((options.minutes, options.seed), (Some(3), 0));
+    }
+
+    #[test]
+    fn wrong_arguments_are_named() {
+        for (line, hint) in [
+            ("fuz", "the parts are seeds,"),
+            ("--minutes", "--minutes takes a number"),
+            ("--minutes 0", "from 1 to"),
+            ("--seed x", "--seed takes a number"),
+        ] {
+            let error = parsed(line).unwrap_err();
+            assert!(error.contains(hint), "{line}: {error}");
+        }
+    }
+}
