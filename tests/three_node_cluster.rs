@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use rivven_harness::check::{compare_replicas, judge};
 use rivven_harness::flights::{InputRecord, flights};
-use rivven_harness::kafka::{KafkaClient, Producer, ProducerOptions, Progress, TopicInfo, read_all};
+use rivven_harness::kafka::{
+    KafkaClient, Producer, ProducerOptions, Progress, TopicInfo, read_all,
+};
 use rivven_harness::process::{ClusterOptions, ProcessCluster};
 use rivven_harness::{Failure, Status};
 
