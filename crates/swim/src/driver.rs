@@ -153,6 +153,10 @@ impl Driver {
             // Whoever asked may have gone.
             let _gone = waiter.send(());
         }
+        // Dropping the receiver is not enough: a command that is being sent at this moment would stay in the
+        // channel, and its caller would wait for ever.
+        self.commands.close();
+        while self.commands.recv().await.is_some() {}
     }
 
     fn datagram_in(

@@ -371,3 +371,25 @@ async fn bind(address: String, candidates: &[SocketAddr]) -> Result<UdpDatagram,
     }
     Err(SwimError::Bind { address, source })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_command_sent_while_the_driver_stops_is_refused() {
+        let address: Address = "127.0.0.1:0".parse().unwrap();
+        let node = NodeInfo::new(NodeName::new("a").unwrap(), address.clone(), address);
+        let (stop, shutdown) = watch::channel(false);
+        let membership = Membership::new(node, SwimConfig::default(), shutdown);
+        let commands = membership.await.unwrap().commands;
+        // A send reserves its slot first and fills it afterwards.
+        let slot = commands.reserve().await.unwrap();
+        stop.send(true).unwrap();
+        commands.closed().await;
+        let (done, answer) = oneshot::channel();
+        slot.send(Command::Leave { done });
+        let answer = tokio::time::timeout(Duration::from_secs(20), answer).await;
+        assert!(matches!(answer, Ok(Err(_))), "{answer:?}");
+    }
+}
