@@ -22,6 +22,8 @@ pub const HEADER_BYTES: usize = 61;
 pub const LENGTH_PREFIX_BYTES: usize = 12;
 /// Where the part begins that the CRC-32C covers.
 const CRC_COVERS_FROM: usize = 21;
+/// Where the header holds the greatest timestamp.
+const MAX_TIMESTAMP_AT: usize = 35;
 /// The least length that a record can have: its own length, attributes, two deltas, two lengths and
 /// the header count, each one byte.
 const MIN_RECORD_BYTES: usize = 7;
@@ -139,7 +141,7 @@ impl BatchHeader {
             attributes: u16::from_be_bytes(field(header, 21)),
             last_offset_delta: i32::from_be_bytes(field(header, 23)),
             base_timestamp: i64::from_be_bytes(field(header, 27)),
-            max_timestamp: i64::from_be_bytes(field(header, 35)),
+            max_timestamp: i64::from_be_bytes(field(header, MAX_TIMESTAMP_AT)),
             producer_id: i64::from_be_bytes(field(header, 43)),
             producer_epoch: i16::from_be_bytes(field(header, 51)),
             base_sequence: i32::from_be_bytes(field(header, 53)),
@@ -305,6 +307,27 @@ impl RecordBatch {
         };
         Self {
             header,
+            bytes: bytes.freeze(),
+        }
+    }
+
+    /// The batch with this greatest timestamp in its header, and a new CRC. It is copied only if the
+    /// timestamp changes.
+    #[must_use]
+    pub fn with_max_timestamp(self, max_timestamp: i64) -> Self {
+        if self.header.max_timestamp == max_timestamp {
+            return self;
+        }
+        let mut bytes = BytesMut::from(self.bytes.as_ref());
+        bytes[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
+        let crc = crc32c::crc32c(&bytes[CRC_COVERS_FROM..]);
+        bytes[CRC_COVERS_FROM - 4..CRC_COVERS_FROM].copy_from_slice(&crc.to_be_bytes());
+        Self {
+            header: BatchHeader {
+                crc,
+                max_timestamp,
+                ..self.header
+            },
             bytes: bytes.freeze(),
         }
     }

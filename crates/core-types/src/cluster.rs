@@ -23,6 +23,7 @@ pub enum Durability {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogConfig {
     /// `retention.ms`: a segment goes once its newest record is older than this; `None` keeps it.
+    /// Where timestamps are missing or in the future, the segment's arrival time counts instead.
     pub retention_ms: Option<u64>,
     /// `retention.bytes`: the oldest segments go while the rest of the partition is still as long as
     /// this; `None` keeps them.

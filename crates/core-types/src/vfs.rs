@@ -13,6 +13,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::clock::UnixMillis;
+
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
@@ -117,6 +119,11 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
     fn set_len(&self, length: u64) -> io::Result<()>;
     /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
+
+    /// When the file was last written, by the wall clock; `None` if that is not known.
+    fn modified(&self) -> Option<UnixMillis> {
+        None
+    }
 
     /// As [`VfsFile::write_at`], of buffers that are written one behind the other.
     fn write_vectored_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
@@ -297,6 +304,12 @@ impl VfsFile for OsFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+
+    fn modified(&self) -> Option<UnixMillis> {
+        let modified = self.0.metadata().ok()?.modified().ok()?;
+        let since_epoch = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
+        i64::try_from(since_epoch.as_millis()).ok().map(UnixMillis)
     }
 
     #[cfg(target_os = "linux")]

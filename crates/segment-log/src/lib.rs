@@ -82,6 +82,7 @@ mod resting;
 mod retention;
 mod scrub;
 mod segment;
+mod segment_age;
 mod segment_index;
 mod shutdown;
 mod store;

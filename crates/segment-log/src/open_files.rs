@@ -315,6 +315,10 @@ impl VfsFile for PooledFile {
         self.opened()?.len()
     }
 
+    fn modified(&self) -> Option<rivven_core_types::UnixMillis> {
+        self.opened().ok()?.modified()
+    }
+
     fn is_at_hand(&self, offset: u64) -> bool {
         self.opened().is_ok_and(|file| file.is_at_hand(offset))
     }

@@ -13,6 +13,7 @@ use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
 use crate::recovery::corrupt;
 use crate::segment::{Boundary, Segment};
+use crate::segment_age::is_undated;
 
 /// Most that one read returns, in bytes, whatever the caller asks for.
 const MAX_READ_BYTES: usize = 16 << 20;
@@ -97,6 +98,20 @@ impl SegmentLog {
             }
         }
         Ok(())
+    }
+
+    /// Whether any batch of the segment is [undated](is_undated). Reads all its batch headers.
+    pub(crate) fn find_undated_batch(&self, segment: &Segment) -> Result<bool, LogError> {
+        let Some(from) = segment.first() else {
+            return Ok(false);
+        };
+        let mut batches = Batches::new(self, segment, from, false);
+        while let Some((_, header)) = batches.next()? {
+            if is_undated(&header) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The segment that holds `offset`, which is below the log end, and its number.

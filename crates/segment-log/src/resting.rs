@@ -124,6 +124,12 @@ impl SegmentLog {
         if !self.is_settled() {
             return;
         }
+        if self.keeping.retention_ms.is_some()
+            && let Some(oldest) = self.segments.first_mut()
+        {
+            // Only its arrival time shows whether its timestamps lie in the future.
+            oldest.record_arrival(None);
+        }
         self.release_preallocated();
         if self.segments.iter().any(Segment::has_long_index) {
             self.file_indexes(self.segments.len());

@@ -5,6 +5,7 @@ use rivven_core_types::{Durability, LogConfig, LogError, Offset, UnixMillis};
 use crate::log::SegmentLog;
 use crate::open_files::lacks_descriptor;
 use crate::segment::Segment;
+use crate::segment_age::{is_implausible, is_older};
 
 impl SegmentLog {
     /// See [`rivven_core_types::ReplicaLog::configure`].
@@ -36,6 +37,7 @@ impl SegmentLog {
     pub(crate) fn retain(&mut self, now: UnixMillis, limit: Offset) -> Result<(), LogError> {
         self.alive()?;
         let limit = limit.min(self.durable_end);
+        self.determine_ages(now, limit);
         if self
             .segments
             .last()
@@ -60,26 +62,68 @@ impl SegmentLog {
         if rolls || self.first_kept(always, end) > self.meta.log_start {
             return always;
         }
-        let newest = self.segments.iter().map(|segment| segment.max_timestamp);
-        let first = newest
-            .filter(|at| *at >= 0)
-            .min()
-            .zip(self.keeping.retention_ms);
-        UnixMillis(first.map_or(i64::MAX, |(at, keep)| at.saturating_add_unsigned(keep)))
+        let oldest = self.segments.iter().filter_map(earliest_age).min();
+        let expires = oldest.zip(self.keeping.retention_ms);
+        UnixMillis(expires.map_or(i64::MAX, |(at, keep)| at.saturating_add_unsigned(keep)))
     }
 
-    /// Whether the active segment should be closed: its records span a long time, or all of it may go. Their age
-    /// alone says nothing: a topic may be filled with old ones.
+    /// Looks up what timestamps do not tell, for the active segment and those that may expire now.
+    fn determine_ages(&mut self, now: UnixMillis, limit: Offset) {
+        if let Some(active) = self.segments.last_mut()
+            && is_implausible(active.first_timestamp, now)
+        {
+            active.record_arrival(Some(now));
+        }
+        let Some(keep) = self.keeping.retention_ms else {
+            return;
+        };
+        let mut has_scanned = false;
+        for index in 0..self.segments.len() {
+            let segment = &mut self.segments[index];
+            let looks_expired = is_older(segment.max_timestamp, keep, now);
+            if segment.end > limit || !(looks_expired || is_implausible(segment.max_timestamp, now))
+            {
+                return;
+            }
+            if !looks_expired || segment.age.has_undated_batch != Some(false) {
+                segment.record_arrival(Some(now));
+            }
+            let segment = &self.segments[index];
+            let is_unknown = segment.age.has_undated_batch.is_none();
+            if looks_expired && is_unknown && !self.has_expired(segment, now) {
+                // At most one segment is read per round. One that cannot be read ages by its arrival.
+                if std::mem::replace(&mut has_scanned, true) {
+                    return;
+                }
+                let found = self.find_undated_batch(segment).unwrap_or(true);
+                self.segments[index].age.has_undated_batch = Some(found);
+            }
+            if !self.has_expired(&self.segments[index], now) {
+                return;
+            }
+        }
+    }
+
+    /// Whether the active segment should be closed: its records span a long time, or all of them have
+    /// expired. Their age alone is no reason, since a topic may be filled with old records.
     fn is_due(&self, active: &Segment, now: UnixMillis, limit: Offset) -> bool {
-        let newest = UnixMillis(active.max_timestamp);
+        let (span, newest) = (self.keeping.segment_ms, UnixMillis(active.max_timestamp));
         active.length > 0
-            && (is_older(active.first_timestamp, self.keeping.segment_ms, newest)
+            && (is_older(active.first_timestamp, span, newest)
+                || active.age.arrivals_span(span)
                 || active.end <= limit && self.has_expired(active, now))
     }
 
     fn has_expired(&self, segment: &Segment, now: UnixMillis) -> bool {
-        let keep = self.keeping.retention_ms;
-        keep.is_some_and(|keep| is_older(segment.max_timestamp, keep, now))
+        let Some(keep) = self.keeping.retention_ms else {
+            return false;
+        };
+        let by_arrival = || segment.arrival().is_some_and(|at| is_older(at, keep, now));
+        if is_implausible(segment.max_timestamp, now) {
+            return by_arrival();
+        }
+        is_older(segment.max_timestamp, keep, now)
+            && (segment.age.has_undated_batch == Some(false) || by_arrival())
     }
 
     /// The start of the first segment that stays.
@@ -115,8 +159,12 @@ impl SegmentLog {
     }
 }
 
-/// Whether a record of that time is older than `age_ms`. One without a timestamp has no age.
-fn is_older(timestamp: i64, age_ms: u64, now: UnixMillis) -> bool {
-    let age = now.0.saturating_sub(timestamp);
-    timestamp >= 0 && u64::try_from(age).is_ok_and(|age| age > age_ms)
+/// The earliest time from which the segment's age may count; `None` if it is empty.
+fn earliest_age(segment: &Segment) -> Option<i64> {
+    let newest = segment.max_timestamp;
+    (segment.length > 0).then(|| match segment.arrival() {
+        Some(arrival) if newest < 0 || segment.age.has_undated_batch == Some(true) => arrival,
+        Some(arrival) => newest.min(arrival),
+        None => newest,
+    })
 }

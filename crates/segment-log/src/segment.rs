@@ -9,10 +9,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, OpenMode, Vfs};
+use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, OpenMode, UnixMillis, Vfs, VfsFile};
 use serde::{Deserialize, Serialize};
 
 use crate::open_files::{OpenFiles, PooledFile};
+use crate::segment_age::{SegmentAge, is_undated};
 use crate::segment_index::{IndexEntry, SegmentIndex};
 
 const SUFFIX: &str = "log";
@@ -42,6 +43,7 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     pub(crate) max_timestamp: i64,
     /// The greatest timestamp of its first batch; `i64::MIN` while it is empty.
     pub(crate) first_timestamp: i64,
+    pub(crate) age: SegmentAge,
     index: Vec<IndexEntry>,
     /// Whether there are entries between the first two, which only the file has.
     is_thinned: bool,
@@ -59,6 +61,7 @@ impl<F> Segment<F> {
             end: self.end,
             max_timestamp: self.max_timestamp,
             first_timestamp: self.first_timestamp,
+            age: self.age,
             index: self.index.clone(),
             is_thinned: self.is_thinned,
             filed: self.filed,
@@ -76,6 +79,7 @@ impl Segment {
             end: base,
             max_timestamp: i64::MIN,
             first_timestamp: i64::MIN,
+            age: SegmentAge::EMPTY,
             index: Vec::new(),
             is_thinned: false,
             filed: None,
@@ -88,6 +92,7 @@ impl Segment {
         self.end = known.end;
         self.first_timestamp = known.first_timestamp;
         self.max_timestamp = known.max_timestamp;
+        self.age.has_undated_batch = None;
         self.index = known.entries;
         self.filed = Some((known.length, known.end));
     }
@@ -219,6 +224,9 @@ impl Segment {
         if self.length == 0 {
             self.first_timestamp = header.max_timestamp;
         }
+        if is_undated(header) {
+            self.age.has_undated_batch = Some(true);
+        }
         self.length += header.total_bytes as u64;
         self.end = end;
         self.max_timestamp = self.max_timestamp.max(header.max_timestamp);
@@ -234,6 +242,22 @@ impl Segment {
         self.max_timestamp = max_timestamp;
         if position == 0 {
             self.first_timestamp = i64::MIN;
+            self.age = SegmentAge::EMPTY;
+        }
+    }
+
+    /// When its last batch arrived, if that has been recorded since.
+    pub(crate) fn arrival(&self) -> Option<i64> {
+        self.age.arrival(self.length)
+    }
+
+    /// Records when its last batch arrived. `now` is used if the file system does not know.
+    pub(crate) fn record_arrival(&mut self, now: Option<UnixMillis>) {
+        if self.length > 0
+            && self.arrival().is_none()
+            && let Some(time) = self.file.modified().or(now)
+        {
+            self.age.record_arrival(self.length, time);
         }
     }
 

@@ -30,6 +30,7 @@ mod removal;
 mod resting;
 mod rows;
 mod stored_logs;
+mod timestamps;
 
 const DIR: &str = "/data/logs";
 

@@ -50,6 +50,11 @@ impl<'a> RecordIter<'a> {
         self.try_for_each(|record| record.map(|_| ()))
     }
 
+    /// As [`RecordIter::verify`]; returns the greatest timestamp of the records, whatever the header says.
+    pub fn max_timestamp(mut self) -> Result<i64, BatchError> {
+        self.try_fold(i64::MIN, |max, record| Ok(max.max(record?.timestamp)))
+    }
+
     fn read(&mut self) -> Result<Record<'a>, BatchError> {
         if !self.is_plain {
             return Err(BatchError::Inconsistent("the records are compressed"));

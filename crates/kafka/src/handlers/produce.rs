@@ -123,8 +123,9 @@ pub(super) async fn start(
                 let id = partition_id(&cluster, &topic.name, partition.index);
                 let id = id.ok_or(BrokerError::UnknownPartition)?;
                 let batch = check_batch(partition.records.unwrap_or_default(), call.version)?;
-                check_records(&batch, &mut plain_left, &context.admission).await?;
-                Ok((id, batch, acks))
+                let newest = check_records(&batch, &mut plain_left, &context.admission).await?;
+                // Retention and lookups by time read the header, which some clients do not fill in.
+                Ok((id, batch.with_max_timestamp(newest), acks))
             };
             queued.push(match checked.await {
                 Ok((id, batch, acks)) => {
@@ -224,15 +225,16 @@ fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal>
     Ok(batch)
 }
 
-/// Checks that the records are what their batch says; what is decompressed for that is taken from `plain_left`.
-/// A few bytes of a request may stand for many megabytes, which nobody else is to wait for.
+/// Checks the records against their batch's header and returns their greatest timestamp. Decompressed
+/// bytes are charged to `plain_left`. Large batches are decompressed on another thread, so that other
+/// connections do not wait.
 async fn check_records(
     batch: &RecordBatch,
     plain_left: &mut usize,
     admission: &Admission,
-) -> Result<(), Refusal> {
+) -> Result<i64, Refusal> {
     if batch.header().compression() == Compression::None {
-        return Ok(batch.records().verify()?);
+        return Ok(batch.records().max_timestamp()?);
     }
     let most = MAX_PLAIN_BYTES.min(*plain_left);
     let mut checked = check_plain(batch, most.min(INLINE_PLAIN_BYTES));
@@ -253,13 +255,13 @@ async fn check_records(
     Ok(verdict?)
 }
 
-/// The length of the plain records, and whether they are what their batch says.
+/// The length of the plain records, and their greatest timestamp if they are valid.
 fn check_plain(
     batch: &RecordBatch,
     most: usize,
-) -> Result<(usize, Result<(), BatchError>), CompressionError> {
+) -> Result<(usize, Result<i64, BatchError>), CompressionError> {
     let plain = decompress(batch, most)?;
-    Ok((plain.len(), batch.records_of(&plain).verify()))
+    Ok((plain.len(), batch.records_of(&plain).max_timestamp()))
 }
 
 fn respond(

@@ -101,6 +101,29 @@ async fn batches_of_every_codec_are_served_as_they_came() {
     }
 }
 
+/// Sarama up to 1.45 writes -1 there.
+#[tokio::test]
+async fn a_wrong_max_timestamp_is_replaced_by_that_of_the_records() {
+    let batch = many();
+    let plain = batch.payload();
+    for (codec, payload) in [
+        (0, plain.to_vec()),
+        (GZIP, gzip(plain)),
+        (ZSTD, zstd(plain)),
+    ] {
+        let right = with_payload(&batch, codec, &payload);
+        for claimed in [-1, 1_000, i64::MAX] {
+            let mut wrong = right.to_vec();
+            wrong[35..43].copy_from_slice(&i64::to_be_bytes(claimed));
+            let broker = FakeBroker::new();
+            call(&broker, 9, &produce_to(TOPIC, 0, with_crc(wrong), -1)).await;
+            let fetched = call(&broker, 12, &fetch(12, 0, 0)).await;
+            let served = fetched.responses[0].partitions[0].records.clone().unwrap();
+            assert_eq!(served[16..], right[16..], "codec {codec}, {claimed}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn zstd_is_refused_to_producers_that_are_older_than_it() {
     for version in ApiKey::Produce.versions() {

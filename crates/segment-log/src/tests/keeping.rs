@@ -81,7 +81,7 @@ fn a_segment_goes_once_its_newest_record_is_too_old_and_the_active_one_is_closed
     let keep = |log: &mut SegmentLog, now| log.apply_retention(UnixMillis(now), o(4)).unwrap();
     assert_eq!(keep(&mut log, 21_001), o(0));
     assert_eq!(keep(&mut log, 21_002), o(4));
-    // Records without a timestamp have no age.
+    // Records without a timestamp are as old as their arrival.
     log.append_as_leader(e(0), &batch(1, b"v", -1)).unwrap();
     flush(&mut log);
     assert_eq!(
