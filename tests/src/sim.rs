@@ -8,6 +8,7 @@
 //! clients, faults drawn from the seed, recovery, and a check of every invariant.
 
 mod administrator;
+mod backups;
 mod classic_members;
 mod clients;
 mod clock;

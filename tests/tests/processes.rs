@@ -6,6 +6,8 @@
     reason = "helpers of tests"
 )]
 
+#[path = "processes/cloned.rs"]
+mod cloned;
 #[path = "processes/membership.rs"]
 mod membership;
 #[path = "processes/offline.rs"]

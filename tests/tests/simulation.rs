@@ -6,6 +6,8 @@
     reason = "a test says by panicking what it found"
 )]
 
+#[path = "simulation/backups.rs"]
+mod backups;
 #[path = "simulation/disks.rs"]
 mod disks;
 #[path = "simulation/jepsen.rs"]

@@ -170,13 +170,9 @@ fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Fa
     let mut command = cargo(&root()?);
     match bench.target {
         Target::Bench(target) => command.args(["bench", "--quiet", "--bench", target]),
-        Target::Program(target) => command.args([
-            "run",
-            "--quiet",
-            "--bin",
-            target,
-            "--no-default-features",
-        ]),
+        Target::Program(target) => {
+            command.args(["run", "--quiet", "--bin", target, "--no-default-features"])
+        }
     };
     command.args(["--profile", "profiling", "--package", bench.package]);
     let mut features = bench.features.to_vec();

@@ -1,6 +1,7 @@
 //! One cluster node, wired: the only place that knows all parts.
 
 mod administration;
+mod registration;
 mod shutdown;
 mod watchers;
 
@@ -10,10 +11,8 @@ use std::time::Duration;
 
 use rivven_consumer_groups::GroupsWatch;
 use rivven_core_types::watch;
-use rivven_core_types::{
-    BrokerId, ClusterId, FencedState, Incarnation, MonoTime, ProducerId, planted,
-};
-use rivven_core_types::{Clock, Entropy, LogStore, SharedIoExecutor, TopicId, Vfs};
+use rivven_core_types::{BrokerId, ClusterId, FencedState, Incarnation, MonoTime, ProducerId};
+use rivven_core_types::{Clock, Entropy, LogStore, PeerRpc, SharedIoExecutor, TopicId, Vfs};
 use rivven_isr::{LocalBroker, ReplicationManager, ReplicationPorts, TokioExecutor};
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{Identity, RaftHandle, RaftNode, RaftStatus, RuntimeHooks};
@@ -21,12 +20,12 @@ use rivven_swim::{ClusterTag, Membership, SwimPorts};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::blocking;
 use crate::broker::{self, BrokerSession, DiskInventory, SessionStatus};
 use crate::config::{ClusterMode, CoordinatorConfig};
 use crate::controller::Controller;
 use crate::error::CoordinatorError;
 use crate::formation::Former;
+use crate::generation::{GatedRpc, Generations, SharedGate};
 use crate::groups::GroupService;
 use crate::health::ClusterHealth;
 use crate::log_sizes::LogSizes;
@@ -102,6 +101,7 @@ struct Inner {
     state: StateWatch,
     log_sizes: Arc<LogSizes>,
     former: Arc<Former>,
+    generations: Arc<Generations>,
     members: Arc<Members>,
     proposer: MetadataProposer,
     membership: Arc<OnceLock<Membership>>,
@@ -135,16 +135,29 @@ impl ClusterCoordinator {
         });
         let network = network.await?;
         let state = StateWatch::default();
+        let gate = SharedGate::default();
+        let gated: Arc<dyn PeerRpc> = Arc::new(GatedRpc {
+            gate: gate.clone(),
+            rpc: rpc_of(&network),
+        });
         // The Raft store first: it locks the data directory against a second process.
-        let mut raft_node =
-            startup::open_raft(&config, &ports, &identity, &network, &state).await?;
+        let mut raft_node = startup::open_raft(&config, &ports, &identity, &gated, &state).await?;
         let groups_state = GroupsWatch::default();
         let mut groups_node =
-            startup::open_groups_raft(&config, &ports, &identity, &network, &groups_state).await?;
+            startup::open_groups_raft(&config, &ports, &identity, &gated, &groups_state).await?;
         let logs = startup::open_log_store(&config, &ports).await?;
         let boot = startup::next_boot_id(&config, &ports).await?;
+        let generations = startup::load_generations(&config, &ports).await?;
         raft_node.start().await?;
         groups_node.start().await?;
+        let generations = Generations::new(
+            (&config, &ports),
+            identity.incarnation,
+            (generations, gate),
+            [raft_node.handle(), groups_node.handle()],
+            state.clone(),
+            Arc::clone(&network.rpc),
+        );
         let groups = GroupService::new(
             config.node.name.clone(),
             groups_node.handle(),
@@ -155,7 +168,7 @@ impl ClusterCoordinator {
             config.groups.clone(),
         );
         let nodes = (raft_node, groups_node, groups);
-        let this = Self::assemble(config, ports, network, nodes, identity, state);
+        let this = Self::assemble(config, ports, network, nodes, identity, state, generations);
         this.serve_and_run(logs, boot);
         Ok(this)
     }
@@ -167,6 +180,7 @@ impl ClusterCoordinator {
         (raft_node, groups_node, groups): (RaftNode, RaftNode, GroupService),
         identity: Identity,
         state: StateWatch,
+        generations: Generations,
     ) -> Self {
         let groups_raft = groups_node.handle();
         let raft = raft_node.handle();
@@ -218,6 +232,7 @@ impl ClusterCoordinator {
             state,
             log_sizes: Arc::default(),
             former,
+            generations: Arc::new(generations),
             members,
             proposer,
             membership: Arc::default(),
@@ -256,6 +271,7 @@ impl ClusterCoordinator {
             groups_raft: inner.groups_raft.clone(),
             groups: inner.groups.clone(),
             former: Arc::clone(&inner.former),
+            generations: Arc::clone(&inner.generations),
             controller: Arc::clone(&controller),
             members: Arc::clone(&inner.members),
             proposer: inner.proposer.clone(),
@@ -285,6 +301,7 @@ impl ClusterCoordinator {
         };
         self.spawn_control(life);
         self.spawn_control(watchers::follow_addresses(Arc::clone(inner)));
+        self.spawn_control(watchers::watch_generations(Arc::clone(inner)));
         self.spawn_control(watchers::watch_raft(Arc::clone(inner), inner.raft.clone()));
         self.spawn_control(watchers::watch_raft(
             Arc::clone(inner),
@@ -343,29 +360,7 @@ impl ClusterCoordinator {
         });
         let inventory = broker::take_inventory(&inner.ports.io, &logs).await?;
         let session = self.broker_session(controller);
-        let mut local = session.register(&inventory.lossy).await;
-        // Nothing elects this broker before its first heartbeat: there is still time to correct what
-        // it said it holds.
-        let missing = inventory.missing(local.id, &inner.state.current());
-        if !missing.is_empty() && !planted("coordinator.missing-log-not-told") {
-            tracing::error!(
-                logs = missing.len(),
-                "logs that this broker should hold are gone"
-            );
-            let lossy = [inventory.lossy.clone(), missing].concat();
-            local = session.register(&lossy).await;
-        }
-        blocking::run(&inner.ports.io, "rivven-recovery", {
-            let (logs, lossy) = (Arc::clone(&logs), inventory.lossy.clone());
-            move || {
-                // What was missing has been told.
-                logs.remember_stored()?;
-                lossy
-                    .iter()
-                    .try_for_each(|partition| logs.acknowledge_cut(*partition))
-            }
-        })
-        .await??;
+        let local = registration::register(inner, &session, &inventory, &logs).await?;
         let lossy = inventory.lossy.clone();
         let replication = self.start_replication(&session, local, logs, inventory);
         session.run(local, replication, &lossy).await;
@@ -603,6 +598,7 @@ impl ClusterCoordinator {
 
     pub(crate) fn recovery(&self) -> Recovery {
         let inner = &self.inner;
+        let generations = Arc::clone(&inner.generations);
         Recovery {
             own_name: inner.config.node.name.clone(),
             state: inner.state.clone(),
@@ -610,6 +606,7 @@ impl ClusterCoordinator {
             proposer: inner.proposer.clone(),
             replication: Arc::clone(&inner.replication),
             session: inner.session.subscribe(),
+            was_restored: Box::new(move || generations.was_restored()),
         }
     }
 

@@ -71,6 +71,31 @@ pub enum CoordinatorError {
         /// Who knows it.
         by: NodeName,
     },
+    /// Another process runs on a copy of this data directory. This one has changed nothing in the cluster.
+    #[error(
+        "this data directory is a clone: another process runs as {name} on a newer copy of it (says {by}). \
+         To add a node, give it a new node_id and an empty data directory; to move {name}, stop the other \
+         process first"
+    )]
+    Cloned {
+        /// This node.
+        name: NodeName,
+        /// The peer that hears from the other process.
+        by: NodeName,
+    },
+    /// The node learned only after it had registered that its data directory is an older copy. It catches
+    /// up at its next start.
+    #[error(
+        "the data directory of {name} is an older copy (says {by}), and the node has already served from it. \
+         Start it again: it then catches up from the other nodes. Records acknowledged after the copy was \
+         made may be lost"
+    )]
+    StaleDataDir {
+        /// This node.
+        name: NodeName,
+        /// The peer that remembers a later generation.
+        by: NodeName,
+    },
     /// The command did not get through. See the source for whether it may still be executed.
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -5,13 +5,16 @@ use rivven_core_types::{
 };
 use serde::de::DeserializeOwned;
 
+use crate::generation::messages::{Announcement, Report};
 use crate::messages::{
     ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, FirstVoter, GroupLeaderReply,
     HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, ProbeReply, ProbeRequest,
     ProposeReply, ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
 };
 
-const DECODERS: [fn(&[u8]) -> bool; 15] = [
+const DECODERS: [fn(&[u8]) -> bool; 17] = [
+    is::<Announcement>,
+    is::<Report>,
     is::<ProbeRequest>,
     is::<ProbeReply>,
     is::<JoinRequest>,

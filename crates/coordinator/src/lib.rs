@@ -9,6 +9,7 @@
 //! - A cluster is formed once, by the smallest name of one agreed set of blank nodes (D17).
 //! - A broker acts on metadata only after its own registration has been applied.
 //! - A node that cut bytes off a log registers as lossy before it takes part in anything (D9).
+//! - A node on an older copy of its data directory neither votes nor leads until it has caught up.
 //! - Control tasks and record I/O run on different runtimes (D8).
 //!
 //! # Sources
@@ -27,6 +28,7 @@ mod error;
 mod formation;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod generation;
 mod groups;
 mod health;
 mod layout;

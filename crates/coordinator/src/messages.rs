@@ -252,4 +252,23 @@ pub(crate) struct ClaimsReply {
     pub(crate) node_epoch: NodeEpoch,
     /// In the order asked.
     pub(crate) claims: Vec<LogClaim>,
+    /// Whether the broker was restored from a backup. Sent in the body, which earlier releases ignore.
+    #[serde(skip)]
+    pub(crate) was_restored: bool,
+}
+
+impl ClaimsReply {
+    pub(crate) fn to_response(&self) -> Result<RpcResponse, RpcError> {
+        Ok(RpcResponse {
+            meta: encode(self)?,
+            body: encode(&self.was_restored)?,
+        })
+    }
+
+    pub(crate) fn from_response(response: &RpcResponse) -> Result<Self, RpcError> {
+        Ok(Self {
+            was_restored: !response.body.is_empty() && decode(&response.body)?,
+            ..decode(&response.meta)?
+        })
+    }
 }

@@ -10,6 +10,9 @@
 //! The other replicas are asked as well. When all have lost power, whoever registers first leaves a set that is large
 //! enough without it, and may have the longest log all the same. Such a log counts only where it continues the best
 //! member's: a later epoch in it may be one that never committed anything (Raft paper, figure 8).
+//!
+//! A member that was restored from a backup may lack any number of committed records and whole epochs. The controller
+//! then waits for every replica, and the longest log of all leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +24,7 @@ use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
     BrokerId, FencedState, Lane, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
-    RpcKind, RpcRequest, RpcResponse, limits, planted,
+    RpcKind, RpcRequest, limits, planted,
 };
 use rivven_isr::{ReplicaRole, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim};
@@ -48,6 +51,13 @@ const MAX_PROPOSALS: usize = 500;
 /// What brokers say of their logs; `None` of one that is offline.
 type Claims = BTreeMap<(PartitionId, BrokerId), Option<ReplicaClaim>>;
 
+/// One broker's response.
+#[derive(Default)]
+struct BrokerClaims {
+    claims: Claims,
+    was_restored: bool,
+}
+
 /// Both sides of recovery: the controller that asks, and the broker that answers.
 pub(crate) struct Recovery {
     pub(crate) own_name: NodeName,
@@ -56,6 +66,8 @@ pub(crate) struct Recovery {
     pub(crate) proposer: MetadataProposer,
     pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
     pub(crate) session: watch::Receiver<SessionStatus>,
+    /// Whether this broker's data directory was restored from a backup.
+    pub(crate) was_restored: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Recovery {
@@ -76,7 +88,11 @@ impl Recovery {
                     let its = ready.iter().filter(|p| p.is_replica(broker));
                     self.claims_by(broker, its.collect(), &state)
                 });
-                let claims: Claims = join_all(asked).await.into_iter().flatten().collect();
+                let answers = join_all(asked).await;
+                let restored = answers.iter().filter(|answer| answer.was_restored);
+                let restored = restored.flat_map(|answer| answer.claims.keys());
+                let restored: BTreeSet<BrokerId> = restored.map(|(_, broker)| *broker).collect();
+                let claims: Claims = answers.into_iter().flat_map(|a| a.claims).collect();
                 stuck = report_offline_logs(&claims, &stuck, &state);
                 let now = Instant::now();
                 let since = |p: &PartitionState| ready_since.get(&p.id).copied().unwrap_or(now);
@@ -84,7 +100,11 @@ impl Recovery {
                 ready_since = ready.iter().map(|(since, p)| (p.id, *since)).collect();
                 let due = ready.into_iter().filter_map(|(since, p)| {
                     let waits = now - since < OTHERS_DEADLINE;
-                    let claims = claims_of(&p, &claims, waits, |b| state.is_active(b))?;
+                    let claims = if p.last_known_isr.iter().any(|b| restored.contains(b)) {
+                        claims_of_all(&p, &claims, &state)?
+                    } else {
+                        claims_of(&p, &claims, waits, |b| state.is_active(b))?
+                    };
                     Some((p, claims))
                 });
                 let due: Vec<_> = due.collect();
@@ -135,8 +155,8 @@ impl Recovery {
             let active = record.replicas.iter().filter(|b| state.is_active(**b));
             let asked = active.map(|broker| self.claims_by(*broker, vec![record], &state));
             let answers = join_all(asked).await;
-            if answers.iter().all(|claims| !claims.is_empty()) {
-                let claims = answers.into_iter().flat_map(Claims::into_values);
+            if answers.iter().all(|answer| !answer.claims.is_empty()) {
+                let claims = answers.into_iter().flat_map(|a| a.claims.into_values());
                 return Ok(Command::ElectLongest {
                     partition,
                     partition_epoch: record.partition_epoch,
@@ -153,10 +173,10 @@ impl Recovery {
         broker: BrokerId,
         partitions: Vec<&PartitionState>,
         state: &ClusterState,
-    ) -> Claims {
+    ) -> BrokerClaims {
         let asked = partitions.into_iter();
         let asked: Vec<_> = asked.map(|p| (p.id, p.partition_epoch)).collect();
-        let mut claims = Claims::new();
+        let mut answer = BrokerClaims::default();
         for some in asked.chunks(MAX_PARTITIONS_PER_CALL) {
             let request = ClaimsRequest {
                 partitions: some.to_vec(),
@@ -168,6 +188,7 @@ impl Recovery {
                     break;
                 }
             };
+            answer.was_restored |= reply.was_restored;
             for ((id, _), claim) in some.iter().zip(reply.claims) {
                 let claim = match claim {
                     LogClaim::NotYet => continue,
@@ -182,10 +203,10 @@ impl Recovery {
                     }),
                     LogClaim::Offline => None,
                 };
-                claims.insert((*id, broker), claim);
+                answer.claims.insert((*id, broker), claim);
             }
         }
-        claims
+        answer
     }
 
     async fn ask(
@@ -211,7 +232,7 @@ impl Recovery {
             deadline: CALL_DEADLINE,
         };
         let response = self.rpc.call(&name, call).await?;
-        messages::decode(&response.meta)
+        ClaimsReply::from_response(&response)
     }
 
     fn claims(&self, request: &ClaimsRequest) -> Result<ClaimsReply, RpcError> {
@@ -239,19 +260,14 @@ impl Recovery {
         Ok(ClaimsReply {
             node_epoch: local.node_epoch,
             claims,
+            was_restored: (self.was_restored)(),
         })
     }
 
     /// Answers `LOG_CLAIMS`.
     pub(crate) fn answer(&self, meta: &[u8]) -> Reply {
-        let answer = || -> Result<RpcResponse, RpcError> {
-            let reply = self.claims(&messages::decode(meta)?)?;
-            Ok(RpcResponse {
-                meta: messages::encode(&reply)?,
-                body: Bytes::new(),
-            })
-        };
-        Reply::Now(answer())
+        let reply = messages::decode(meta).and_then(|request| self.claims(&request));
+        Reply::Now(reply.and_then(|reply| reply.to_response()))
     }
 }
 
@@ -321,6 +337,28 @@ fn claims_of(
             (Some(Some(more)), true) => counted.push(more),
             (Some(Some(_)), false) | (None, true) if waits => return None,
             _ => {}
+        }
+    }
+    Some(counted)
+}
+
+/// The claims of all replicas that have not been removed. `None` while one of them is not active or has not
+/// answered, or the log of a member of the last known ISR is offline.
+fn claims_of_all(
+    partition: &PartitionState,
+    claims: &Claims,
+    state: &ClusterState,
+) -> Option<Vec<ReplicaClaim>> {
+    let mut counted = Vec::new();
+    for broker in &partition.replicas {
+        if state.broker(*broker)?.state == FencedState::Removed {
+            continue;
+        }
+        let answer = claims.get(&(partition.id, *broker));
+        match answer.filter(|_| state.is_active(*broker))? {
+            Some(claim) => counted.push(*claim),
+            None if partition.last_known_isr.contains(broker) => return None,
+            None => {}
         }
     }
     Some(counted)

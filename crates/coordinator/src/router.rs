@@ -10,6 +10,7 @@ use rivven_raft_store::{RaftHandle, raft_group_of};
 
 use crate::controller::Controller;
 use crate::formation::Former;
+use crate::generation::{Direction, Generations};
 use crate::groups::GroupService;
 use crate::member_probe;
 use crate::members::Members;
@@ -22,6 +23,7 @@ pub(crate) struct Router {
     pub(crate) groups_raft: RaftHandle,
     pub(crate) groups: GroupService,
     pub(crate) former: Arc<Former>,
+    pub(crate) generations: Arc<Generations>,
     pub(crate) controller: Arc<Controller>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: MetadataProposer,
@@ -30,6 +32,19 @@ pub(crate) struct Router {
     pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
     /// Which life of this node it is.
     pub(crate) boot_id: u64,
+}
+
+impl Router {
+    fn handle_raft(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
+        let gate = self.generations.gate();
+        let admitted = gate.check(&peer.name, &request, Direction::Inbound);
+        match admitted.and_then(|()| raft_group_of(&request)) {
+            Ok(RaftGroupId::GROUPS) => self.groups_raft.handle(peer, request),
+            // The metadata group refuses requests for unknown groups.
+            Ok(_) => self.raft.handle(peer, request),
+            Err(error) => Reply::Now(Err(error)),
+        }
+    }
 }
 
 impl RpcHandler for Router {
@@ -57,6 +72,7 @@ impl RpcHandler for Router {
             RpcKind::CLUSTER_JOIN => self.members.answer_join(peer, &request.meta),
             RpcKind::CLUSTER_REMOVE => self.members.answer_remove(&request.meta),
             RpcKind::MEMBER_PROBE => member_probe::answer(self.boot_id),
+            RpcKind::GENERATION => self.generations.answer(peer, &request.meta),
             RpcKind::LOG_CLAIMS => self.recovery.answer(&request.meta),
             RpcKind::RAFT_APPEND
             | RpcKind::RAFT_VOTE
@@ -64,12 +80,7 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_SNAPSHOT
             | RpcKind::RAFT_TRANSFER
             | RpcKind::RAFT_READ_INDEX
-            | RpcKind::RAFT_WATCH_LEADER => match raft_group_of(&request) {
-                Ok(RaftGroupId::GROUPS) => self.groups_raft.handle(peer, request),
-                // A group that nobody serves is refused by name there.
-                Ok(_) => self.raft.handle(peer, request),
-                Err(error) => Reply::Now(Err(error)),
-            },
+            | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
             RpcKind::GROUP_LEADER => self.groups.answer_leader(),
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
         }

@@ -13,6 +13,7 @@ use crate::blocking;
 use crate::config::{ClusterMode, CoordinatorConfig};
 use crate::coordinator::CoordinatorPorts;
 use crate::error::CoordinatorError;
+use crate::generation::RecordFile;
 use crate::network::BoundNetwork;
 use crate::state::StateWatch;
 
@@ -86,18 +87,29 @@ pub(crate) async fn next_boot_id(
     boot.await?.map_err(CoordinatorError::DataDir)
 }
 
+pub(crate) async fn load_generations(
+    config: &CoordinatorConfig,
+    ports: &CoordinatorPorts,
+) -> Result<RecordFile, CoordinatorError> {
+    let (vfs, dir) = (Arc::clone(&ports.vfs), config.data_dir.clone());
+    let file = blocking::run(&ports.io, "rivven-identity", move || {
+        RecordFile::load(vfs, &dir)
+    });
+    file.await?.map_err(CoordinatorError::DataDir)
+}
+
 /// Opens the store of Raft group 0, the metadata.
 pub(crate) async fn open_raft(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
     identity: &Identity,
-    network: &BoundNetwork,
+    rpc: &Arc<dyn PeerRpc>,
     state: &StateWatch,
 ) -> Result<RaftNode, CoordinatorError> {
     let published = state.clone();
     let machine = MetadataStateMachine::new(Arc::new(move |state| published.publish(state)));
     let group = RaftGroupId::METADATA;
-    open_group(config, ports, identity, network, group, Box::new(machine)).await
+    open_group(config, ports, identity, rpc, group, Box::new(machine)).await
 }
 
 /// Opens the store of Raft group 1, the consumer groups; makes it where there is none yet.
@@ -105,19 +117,19 @@ pub(crate) async fn open_groups_raft(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
     identity: &Identity,
-    network: &BoundNetwork,
+    rpc: &Arc<dyn PeerRpc>,
     state: &GroupsWatch,
 ) -> Result<RaftNode, CoordinatorError> {
     let machine = GroupsStateMachine::new(state.publisher());
     let group = RaftGroupId::GROUPS;
-    open_group(config, ports, identity, network, group, Box::new(machine)).await
+    open_group(config, ports, identity, rpc, group, Box::new(machine)).await
 }
 
 async fn open_group(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
     identity: &Identity,
-    network: &BoundNetwork,
+    rpc: &Arc<dyn PeerRpc>,
     group: RaftGroupId,
     machine: Box<dyn StateMachine>,
 ) -> Result<RaftNode, CoordinatorError> {
@@ -145,7 +157,7 @@ async fn open_group(
         identity.clone(),
         options,
         machine,
-        rpc_of(network),
+        Arc::clone(rpc),
     );
     Ok(node.await?)
 }

@@ -84,6 +84,13 @@ impl RaftHandle {
         self.shared.term()
     }
 
+    /// The term and the index of the last entry in the local log, by which elections compare logs. `None`
+    /// if the log is empty or the node is not running.
+    pub fn last_log_id(&self) -> Option<(Term, LogIndex)> {
+        let last = self.shared.instance.load_full()?.store.log.last_log_id()?;
+        Some((Term::new(last.leader_id.term), LogIndex::new(last.index)))
+    }
+
     /// The leader and its term, as far as this node knows.
     pub fn leader(&self) -> Option<(NodeName, Term)> {
         let status = self.status();

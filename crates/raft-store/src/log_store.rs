@@ -151,6 +151,10 @@ impl LogStore {
         self.memory().tail.last().is_none()
     }
 
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.memory().tail.last()
+    }
+
     /// Bytes appended since the newest snapshot, and that snapshot's size.
     pub(crate) fn bytes_since_snapshot(&self) -> (u64, u64) {
         let memory = self.memory();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rivven_core_types::test_util::DiskFault;
 use rivven_core_types::{PartitionId, Rng, RpcKind};
 
+use super::backups::back_up_and_restore;
 use super::lives::{about_to_join, crash, damage, pause, restart_after, start, tear_tail, wipe};
 use super::marks::Mark;
 use super::network::Weather;
@@ -45,9 +46,11 @@ pub(super) enum Fault {
     Stop,
     Pause,
     BitFlip,
+    RestoredBackup,
 }
 
 impl Fault {
+    /// The kinds that every plan draws from.
     pub(super) const ALL: [Self; 25] = [
         Self::Kill,
         Self::PowerLoss,
@@ -216,6 +219,10 @@ impl Nemesis {
             Fault::Stop => self.stop(node),
             Fault::Pause => self.pause(node),
             Fault::BitFlip => self.flip_bit(node),
+            Fault::RestoredBackup => {
+                let (age, down) = (self.length(), self.length());
+                back_up_and_restore(&self.stage, node, age, down);
+            }
         }
     }
 

@@ -73,6 +73,10 @@ impl Plan {
             // A run without a crash proves little.
             kinds.push(Fault::KillLeader);
         }
+        // Drawn apart, so that the plans of regression seeds keep their other faults and settings.
+        if Rng::new(seed ^ 0xbac0).below(3) == 0 {
+            kinds.push(Fault::RestoredBackup);
+        }
         let bound = MAX_DRIFT_PPM * 2 + 1;
         let mut drift = || i32::try_from(rng.below(bound)).unwrap_or(0) - 10_000;
         let drift_ppm = (0..nodes).map(|_| drift()).collect();

@@ -19,6 +19,7 @@ impl ClusterCoordinator {
         inner.stopping.store(true, Ordering::Relaxed);
         self.hand_groups_over().await;
         self.wait_for_permission().await;
+        inner.generations.exchange_last().await;
         if let Some(membership) = inner.membership.get()
             && let Err(error) = membership.leave().await
         {

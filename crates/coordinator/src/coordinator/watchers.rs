@@ -90,6 +90,15 @@ pub(super) async fn watch_standing(inner: Arc<Inner>) {
     inner.failure.send_replace(Some(Arc::new(error)));
 }
 
+/// Exchanges generations with the voters, and ends the node if it must not run on its data directory.
+pub(super) async fn watch_generations(inner: Arc<Inner>) {
+    let exchange = async {
+        let error = inner.generations.run().await;
+        inner.failure.send_replace(Some(Arc::new(error)));
+    };
+    futures_util::future::join(inner.generations.check_voters(), exchange).await;
+}
+
 /// Reports a store that has failed for good: the node must stop, and another may take over.
 pub(super) async fn watch_raft(inner: Arc<Inner>, raft: RaftHandle) {
     let mut status = raft.watch_status();

@@ -1,5 +1,7 @@
 use rivven_core_types::test_util::ManualClock;
-use rivven_core_types::{Durability, LeaderEpoch, LogConfig, Offset, TopicId, TopicName};
+use rivven_core_types::{
+    Durability, LeaderEpoch, LogConfig, Offset, RpcResponse, TopicId, TopicName,
+};
 
 use super::*;
 use crate::builds::registration;
@@ -74,6 +76,7 @@ async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline
         let reply = ClaimsReply {
             node_epoch,
             claims: vec![claim; asked.partitions.len()],
+            was_restored: false,
         };
         Box::pin(async move {
             if id < b(4) {
@@ -96,6 +99,7 @@ async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline
             node.state.clone(),
         ),
         own_name,
+        was_restored: Box::new(|| false),
         state: node.state.clone(),
         rpc,
         replication: Arc::default(),

@@ -207,6 +207,23 @@ impl RaftHandle {
         self.change(ChangeMembers::RemoveNodes(ids), deadline).await
     }
 
+    /// Tells the leader that a member may have lost entries that it had acknowledged, because it was
+    /// restored from a backup. The leader then replicates to it from where its log now ends. The caller
+    /// must keep that member from voting until it has caught up.
+    ///
+    /// # Errors
+    /// [`RaftStoreError::MembershipRefused`] unless this node leads and `id` is a member;
+    /// [`RaftStoreError::Unavailable`], [`RaftStoreError::Timeout`], [`RaftStoreError::Raft`].
+    pub async fn allow_log_reversion(&self, id: RaftNodeId) -> Result<(), RaftStoreError> {
+        let (instance, id) = (self.running()?, id.get());
+        let allow = async { instance.raft.trigger().allow_next_revert(&id, true).await };
+        let allow = async { timeout(super::LOCAL_DEADLINE, allow).await };
+        match self.enter(allow).await {
+            Ok(allowed) => allowed.map_err(super::core_error)?.map_err(refused),
+            Err(_) => Err(RaftStoreError::Timeout("the Raft core".to_owned())),
+        }
+    }
+
     async fn change(
         &self,
         change: ChangeMembers<u64, PeerNode>,

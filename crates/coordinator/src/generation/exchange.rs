@@ -1,0 +1,465 @@
+//! Announces this node's generation to the voters, answers their announcements, and leads a stale node
+//! through its quarantine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rivven_core_types::{
+    Incarnation, Lane, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind, RpcRequest,
+    RpcResponse, SharedIoExecutor,
+};
+use rivven_raft_store::RaftHandle;
+
+use super::gate::{Access, GROUPS, SharedGate};
+use super::messages::{Announcement, Generation, GroupReport, Leadership, Report};
+use super::quarantine::{LocalView, Quarantine};
+use super::record::{Condition, RecordFile};
+use crate::config::CoordinatorConfig;
+use crate::coordinator::CoordinatorPorts;
+use crate::error::CoordinatorError;
+use crate::network::ClusterNetwork;
+use crate::state::StateWatch;
+use crate::{blocking, messages};
+
+/// How often a node advances and announces its generation.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two attempts to reach a voter after a start, and between a stale node's rounds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const CALL_DEADLINE: Duration = Duration::from_secs(1);
+/// A process that is running announces a new generation within this time.
+const CLONE_CHECK: Duration = Duration::from_millis(2_500);
+/// How often a waiting stale node says so, in rounds.
+const REPORT_ROUNDS: u32 = 50;
+/// A stale node skips this many generations, more than any peer that is down can have seen of it.
+const SKIPPED_GENERATIONS: u64 = 1 << 32;
+/// Where fewer other nodes vote, learners remember this node's generation too.
+const MIN_WITNESSES: usize = 2;
+
+struct Progress {
+    announced: Generation,
+    /// A peer that has seen a later generation of this data directory, and that generation.
+    contradiction: Option<(NodeName, Generation)>,
+    /// Whether every voter has responded or failed to respond at least once.
+    has_asked_all: bool,
+    /// Whether the broker has decided which replicas to register as lossy.
+    is_registering: bool,
+}
+
+/// One node's side of the exchange.
+pub(crate) struct Generations {
+    name: NodeName,
+    incarnation: Incarnation,
+    file: Arc<RecordFile>,
+    gate: SharedGate,
+    progress: Mutex<Progress>,
+    rafts: [RaftHandle; GROUPS],
+    /// A leader counts as confirmed if a quorum has acknowledged it within this time.
+    lease: Duration,
+    state: StateWatch,
+    network: Arc<dyn ClusterNetwork>,
+    io: SharedIoExecutor,
+}
+
+impl Generations {
+    /// Opens the gate for all peers but the voters, unless an earlier process left the node stale. The Raft
+    /// nodes must have started.
+    pub(crate) fn new(
+        (config, ports): (&CoordinatorConfig, &CoordinatorPorts),
+        incarnation: Incarnation,
+        (file, gate): (RecordFile, SharedGate),
+        rafts: [RaftHandle; GROUPS],
+        state: StateWatch,
+        network: Arc<dyn ClusterNetwork>,
+    ) -> Self {
+        let at_start = file.record().generation;
+        let progress = Progress {
+            announced: Generation {
+                process: ports.entropy.next_u64(),
+                at_start,
+                current: at_start,
+            },
+            contradiction: None,
+            has_asked_all: false,
+            is_registering: false,
+        };
+        let this = Self {
+            name: config.node.name.clone(),
+            incarnation,
+            file: Arc::new(file),
+            gate,
+            progress: Mutex::new(progress),
+            rafts,
+            lease: Duration::from_millis(config.raft.election_timeout_max_ms),
+            state,
+            network,
+            io: Arc::clone(&ports.io),
+        };
+        let (voters, is_stale) = (this.other_voters(), this.is_stale());
+        let mut gate = this.gate.lock();
+        gate.unchecked = voters;
+        if !is_stale {
+            gate.set_all(&Access::Open);
+        }
+        drop(gate);
+        this
+    }
+
+    pub(crate) const fn gate(&self) -> &SharedGate {
+        &self.gate
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_stale(&self) -> bool {
+        self.file.record().condition == Condition::Stale
+    }
+
+    /// Whether this node's logs may lack committed records because it was restored.
+    pub(crate) fn was_restored(&self) -> bool {
+        self.file.record().condition != Condition::Current
+    }
+
+    fn other_voters(&self) -> BTreeSet<NodeName> {
+        let voters = self.rafts.iter().flat_map(|raft| raft.status().voters);
+        let names = voters.map(|voter| voter.name);
+        names.filter(|name| *name != self.name).collect()
+    }
+
+    /// The peers that remember this node's generation.
+    fn witnesses(&self) -> BTreeSet<NodeName> {
+        let mut witnesses = self.other_voters();
+        for learner in self.rafts[0].status().learners {
+            if witnesses.len() < MIN_WITNESSES && learner.name != self.name {
+                witnesses.insert(learner.name);
+            }
+        }
+        witnesses
+    }
+
+    async fn save(&self) -> Result<u64, CoordinatorError> {
+        let file = Arc::clone(&self.file);
+        let saved = blocking::run(&self.io, "rivven-identity", move || file.save()).await?;
+        saved.map_err(CoordinatorError::DataDir)
+    }
+
+    /// Makes the next generation durable, together with everything remembered of the peers.
+    async fn advance(&self) {
+        {
+            let mut record = self.file.record();
+            record.generation = record.generation.saturating_add(1);
+        }
+        match self.save().await {
+            Ok(saved) => {
+                let announced = &mut self.progress().announced;
+                announced.current = announced.current.max(saved);
+            }
+            // The previous generation stays in force. The stores report a failed disk.
+            Err(error) => tracing::debug!(%error, "cannot advance the generation"),
+        }
+    }
+
+    async fn announce(&self, peer: &NodeName, sent: Announcement) -> Result<Report, RpcError> {
+        let request = RpcRequest {
+            kind: RpcKind::GENERATION,
+            lane: Lane::Rpc,
+            meta: messages::encode(&sent)?,
+            body: Bytes::new(),
+            deadline: CALL_DEADLINE,
+        };
+        let report: Report = messages::decode(&self.network.call(peer, request).await?.meta)?;
+        let mut record = self.file.record();
+        record.observe(peer, report.incarnation, report.generation);
+        Ok(report)
+    }
+
+    /// Compares generations with a peer, and opens the gate to it if they agree.
+    async fn compare_with(&self, peer: &NodeName) -> Option<Report> {
+        let generation = self.progress().announced;
+        let sent = Announcement {
+            generation,
+            is_stale: self.is_stale(),
+            is_stopping: false,
+        };
+        let report = match self.announce(peer, sent).await {
+            Ok(report) => report,
+            // An earlier release remembers no generations.
+            Err(RpcError::UnknownKind { .. }) => {
+                self.gate.lock().unchecked.remove(peer);
+                return None;
+            }
+            Err(_) => return None,
+        };
+        let mut progress = self.progress();
+        let own = progress.announced;
+        if let Some(seen) = report.seen.filter(|seen| own.is_older_copy_than(*seen)) {
+            self.gate.lock().set_all(&Access::Closed);
+            progress
+                .contradiction
+                .get_or_insert_with(|| (peer.clone(), seen));
+        } else if generation.has_advanced() {
+            self.gate.lock().unchecked.remove(peer);
+        }
+        Some(report)
+    }
+
+    /// Compares generations with every voter as soon as it can be reached.
+    pub(crate) async fn check_voters(&self) {
+        let is_unchecked = |voter: &NodeName| self.gate.lock().unchecked.contains(voter);
+        let check = async |voter: NodeName| {
+            while is_unchecked(&voter) && self.other_voters().contains(&voter) {
+                // The first generation is advanced only once a peer has responded. Otherwise an isolated
+                // copy could overtake the original by restarting.
+                if self.compare_with(&voter).await.is_some() && self.needs_first_advance() {
+                    self.advance().await;
+                    self.compare_with(&voter).await;
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            self.gate.lock().unchecked.remove(&voter);
+        };
+        let voters = self.gate.lock().unchecked.clone();
+        join_all(voters.into_iter().map(check)).await;
+    }
+
+    fn needs_first_advance(&self) -> bool {
+        let progress = self.progress();
+        progress.contradiction.is_none() && !progress.announced.has_advanced()
+    }
+
+    /// Runs until the node must stop, and returns the reason.
+    pub(crate) async fn run(&self) -> CoordinatorError {
+        let mut quarantines: [Quarantine; GROUPS] = Default::default();
+        let mut leaders = BTreeSet::new();
+        let mut round = 0u32;
+        loop {
+            let peers = &self.witnesses() | &leaders;
+            let compare =
+                async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
+            let reports = join_all(peers.iter().cloned().map(compare)).await;
+            let reports: BTreeMap<NodeName, Report> = reports.into_iter().flatten().collect();
+            self.progress().has_asked_all = true;
+            let contradiction = self.progress().contradiction.clone();
+            if let Some((witness, seen)) = contradiction {
+                if let Err(error) = self.become_stale(witness, seen).await {
+                    return error;
+                }
+            } else if self.gate.lock().is_open() {
+                leaders.clear();
+                // Only while a peer responds, for the same reason as in `check_voters`.
+                if !reports.is_empty() {
+                    self.tidy_record();
+                    self.advance().await;
+                }
+                tokio::time::sleep(INTERVAL).await;
+            } else {
+                leaders = self.learn_leaders(&reports);
+                self.steer(&mut quarantines, &reports);
+                round = round.wrapping_add(1);
+                if round.is_multiple_of(REPORT_ROUNDS) {
+                    let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));
+                    let silent: Vec<&str> = silent.map(NodeName::as_str).collect();
+                    tracing::warn!(?silent, "the restored node waits for the other voters");
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Tells a clone from a restored backup, and records that this node is stale.
+    async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
+        tokio::time::sleep(CLONE_CHECK).await;
+        let name = self.name.clone();
+        let latest = self.compare_with(&by).await.and_then(|report| report.seen);
+        if latest.is_some_and(|latest| latest.current > seen.current) {
+            return Err(CoordinatorError::Cloned { name, by });
+        }
+        let skipped = {
+            let mut record = self.file.record();
+            let last = record.generation.max(seen.current);
+            record.generation = last.saturating_add(SKIPPED_GENERATIONS);
+            record.condition = Condition::Stale;
+            record.generation
+        };
+        self.save().await?;
+        let mut progress = self.progress();
+        if progress.is_registering {
+            return Err(CoordinatorError::StaleDataDir { name, by });
+        }
+        tracing::warn!(
+            witness = %by, found = progress.announced.at_start, expected = seen.current,
+            "the data directory is an older copy; this node neither votes nor leads until it has caught up"
+        );
+        metrics::counter!("rivven_cluster_stale_data_dir_total").increment(1);
+        (progress.announced.at_start, progress.announced.current) = (skipped - 1, skipped);
+        progress.contradiction = None;
+        Ok(())
+    }
+
+    /// Tells the network about the leaders that peers have named, and returns them.
+    fn learn_leaders(&self, reports: &BTreeMap<NodeName, Report>) -> BTreeSet<NodeName> {
+        let groups = reports.values().flat_map(|report| &report.groups);
+        let leaders = groups.filter_map(|group| group.leader.clone());
+        let leaders: BTreeMap<_, _> = leaders.filter(|(name, _)| *name != self.name).collect();
+        for (name, address) in &leaders {
+            if !reports.contains_key(name) {
+                self.network.add_peer(name.clone(), address.clone());
+            }
+        }
+        leaders.into_keys().collect()
+    }
+
+    /// Sets the gate of each group that is still in quarantine.
+    fn steer(&self, quarantines: &mut [Quarantine; GROUPS], reports: &BTreeMap<NodeName, Report>) {
+        for (index, (raft, quarantine)) in self.rafts.iter().zip(quarantines).enumerate() {
+            let status = raft.status();
+            let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
+            if other_voters.is_empty() {
+                // The copy is older than this node's membership in the group.
+                other_voters.extend(self.other_voters());
+            }
+            other_voters.retain(|name| *name != self.name);
+            let local = LocalView {
+                term: status.term,
+                last_log: raft.last_log_id(),
+                applied: status.applied,
+                other_voters,
+            };
+            let of_group = reports.iter();
+            let of_group = of_group.filter_map(|(name, r)| Some((name, r.groups.get(index)?)));
+            let decided = quarantine.decide(&local, &of_group.collect());
+            let access = &mut self.gate.lock().access[index];
+            if *access != Access::Open {
+                *access = decided;
+            }
+        }
+    }
+
+    /// Forgets former members, and that this node was restored once all its partitions have leaders.
+    fn tidy_record(&self) {
+        let status = self.rafts[0].status();
+        let members = status.voters.iter().chain(&status.learners);
+        let members: BTreeSet<&NodeName> = members.map(|member| &member.name).collect();
+        let state = self.state.current();
+        let mut record = self.file.record();
+        record.peers.retain(|name, _| members.contains(name));
+        if record.condition == Condition::Restored
+            && self.progress().is_registering
+            && let Some(own) = state.broker_by_name(&self.name)
+            && own.is_active()
+            && state.partitions_of(own.id).all(|p| p.leader.is_some())
+        {
+            record.condition = Condition::Current;
+        }
+    }
+
+    /// Waits until every voter has been asked, any quarantine is over, and the metadata is current. Returns
+    /// true if the node is stale: all its replicas must then be registered as lossy.
+    pub(crate) async fn wait_until_checked(&self) -> bool {
+        loop {
+            // The barrier passes the gate, so its leader has compared generations.
+            if self.rafts[0].read_barrier(CALL_DEADLINE).await.is_ok() {
+                let mut progress = self.progress();
+                if progress.has_asked_all && self.gate.lock().is_open() {
+                    progress.is_registering = true;
+                    break;
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL / 2).await;
+        }
+        self.is_stale()
+    }
+
+    /// Records that the stale node has registered its replicas as lossy.
+    pub(crate) async fn finish_restore(&self) -> Result<(), CoordinatorError> {
+        self.file.record().condition = Condition::Restored;
+        self.save().await.map(drop)
+    }
+
+    /// Exchanges final generations before an orderly stop. Both sides then recognise every copy of the
+    /// other that was made before.
+    pub(crate) async fn exchange_last(&self) {
+        let witnesses = self.witnesses();
+        if witnesses.is_empty() || !self.progress().announced.has_advanced() {
+            return;
+        }
+        let exchange = async {
+            self.advance().await;
+            let sent = Announcement {
+                generation: self.progress().announced,
+                is_stale: false,
+                is_stopping: true,
+            };
+            join_all(witnesses.iter().map(|peer| self.announce(peer, sent))).await;
+            self.advance().await;
+        };
+        if tokio::time::timeout(CALL_DEADLINE * 2, exchange)
+            .await
+            .is_err()
+        {
+            tracing::debug!("stopping without a last exchange of generations");
+        }
+    }
+
+    /// Answers `GENERATION`.
+    pub(crate) fn answer(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+        let (this, peer, sent) = (Arc::clone(self), peer.clone(), messages::decode(meta));
+        Reply::Later(Box::pin(async move {
+            Ok(RpcResponse {
+                meta: messages::encode(&this.report(&peer, sent?).await)?,
+                body: Bytes::new(),
+            })
+        }))
+    }
+
+    async fn report(&self, peer: &PeerIdentity, sent: Announcement) -> Report {
+        let (is_new_process, seen) = {
+            let mut record = self.file.record();
+            let is_new = record.observe(&peer.name, peer.incarnation, sent.generation);
+            (is_new, record.seen(&peer.name, peer.incarnation))
+        };
+        if sent.is_stopping && self.progress().announced.has_advanced() {
+            self.advance().await;
+        } else if (is_new_process || sent.is_stopping)
+            && let Err(error) = self.save().await
+        {
+            tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");
+        }
+        let mut groups = Vec::new();
+        if sent.is_stale {
+            let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
+            for raft in &self.rafts {
+                groups.push(self.report_group(raft, member).await);
+            }
+        }
+        Report {
+            incarnation: self.incarnation,
+            generation: self.progress().announced,
+            seen,
+            groups,
+        }
+    }
+
+    async fn report_group(&self, raft: &RaftHandle, member: RaftNodeId) -> GroupReport {
+        // Fails unless this node leads and the peer is a member.
+        let may_revert = raft.allow_log_reversion(member).await.is_ok();
+        let membership = raft.membership().ok();
+        let confirmed = membership.filter(|_| raft.is_followed(self.lease));
+        let leadership = confirmed.map(|membership| Leadership {
+            is_member: membership.members().any(|m| m.raft_id == member),
+            matched: membership.matched.get(&member).copied(),
+        });
+        let (status, state) = (raft.status(), self.state.current());
+        let leader = status.leader.and_then(|name| state.broker_by_name(&name));
+        GroupReport {
+            term: status.term,
+            last_log: raft.last_log_id(),
+            leader: leader.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())),
+            leadership: leadership.filter(|leadership| may_revert || !leadership.is_member),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Whom a stale node may follow in one Raft group, and when it may take part again.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::{LogIndex, NodeName, Term};
+
+use super::gate::Access;
+use super::messages::GroupReport;
+
+/// The stale node's own state in the group.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LocalView {
+    pub(super) term: Term,
+    pub(super) last_log: Option<(Term, LogIndex)>,
+    pub(super) applied: Option<LogIndex>,
+    pub(super) other_voters: Vec<NodeName>,
+}
+
+/// The recovery of one group.
+#[derive(Debug, Default)]
+pub(super) struct Quarantine {
+    /// The end of a leader's log after this process started. Every entry that an earlier process helped
+    /// to commit lies at or before it.
+    target: Option<LogIndex>,
+}
+
+impl Quarantine {
+    /// Decides from the latest reports of the peers that responded.
+    pub(super) fn decide(
+        &mut self,
+        local: &LocalView,
+        reports: &BTreeMap<&NodeName, &GroupReport>,
+    ) -> Access {
+        let leaders = reports.iter().filter_map(|(name, report)| {
+            Some((*name, *report, report.leadership?, report.last_log?.1))
+        });
+        let Some((name, report, leadership, end)) = leaders.max_by_key(|(_, r, ..)| r.term) else {
+            return without_leader(local, reports);
+        };
+        let target = Some(self.target.map_or(end, |target| target.min(end)));
+        self.target = target;
+        // The leader's `matched` may predate the restore, and `applied` may be ahead of the disk.
+        let has_caught_up =
+            local.term >= report.term && local.applied >= target && leadership.matched >= target;
+        if has_caught_up || !leadership.is_member {
+            Access::Open
+        } else {
+            Access::Follow(name.clone())
+        }
+    }
+}
+
+/// The others may need this node's vote: there are only two voters, or several nodes were restored. Once
+/// every voter has reported, electing the most up-to-date log loses nothing that any disk still holds.
+fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>) -> Access {
+    let log_of = |name| Some((reports.get(name)?.last_log, name));
+    let logs: Option<Vec<_>> = local.other_voters.iter().map(log_of).collect();
+    match logs.map(|logs| logs.into_iter().max()) {
+        None => Access::Closed,
+        Some(Some((best, name))) if best > local.last_log => Access::Follow(name.clone()),
+        Some(_) => Access::Open,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::messages::Leadership;
+    use super::*;
+
+    fn name(name: &str) -> NodeName {
+        NodeName::new(name).unwrap()
+    }
+
+    fn follower(term: u64, index: u64) -> GroupReport {
+        GroupReport {
+            term: Term::new(term),
+            last_log: Some((Term::new(term), LogIndex::new(index))),
+            leader: None,
+            leadership: None,
+        }
+    }
+
+    fn leader(term: u64, index: u64, matched: u64) -> GroupReport {
+        let leadership = Leadership {
+            is_member: true,
+            matched: Some(LogIndex::new(matched)),
+        };
+        GroupReport {
+            leadership: Some(leadership),
+            ..follower(term, index)
+        }
+    }
+
+    /// What a node with this term and this much applied decides, given the reports of "a" and "b".
+    fn decide(
+        state: &mut Quarantine,
+        (term, index): (u64, u64),
+        reports: &[GroupReport],
+    ) -> Access {
+        let local = LocalView {
+            term: Term::new(term),
+            last_log: follower(term, index).last_log,
+            applied: Some(LogIndex::new(index)),
+            other_voters: vec![name("a"), name("b")],
+        };
+        state.decide(&local, &local.other_voters.iter().zip(reports).collect())
+    }
+
+    #[test]
+    fn without_a_leader_it_waits_for_all_voters_and_follows_the_best_log() {
+        let state = &mut Quarantine::default();
+        assert_eq!(decide(state, (1, 5), &[follower(2, 9)]), Access::Closed);
+        let all = [follower(2, 9), follower(3, 8)];
+        assert_eq!(decide(state, (1, 5), &all), Access::Follow(name("b")));
+        assert_eq!(decide(state, (3, 8), &all), Access::Open);
+    }
+
+    #[test]
+    fn it_follows_a_leader_until_the_first_reported_end_is_applied_and_durable() {
+        let state = &mut Quarantine::default();
+        let following = Access::Follow(name("a"));
+        assert_eq!(decide(state, (1, 5), &[leader(2, 20, 20)]), following);
+        assert_eq!(decide(state, (2, 20), &[leader(2, 30, 19)]), following);
+        assert_eq!(decide(state, (2, 20), &[leader(3, 30, 20)]), following);
+        assert_eq!(decide(state, (3, 20), &[leader(3, 40, 20)]), Access::Open);
+    }
+
+    #[test]
+    fn a_node_outside_the_group_has_nothing_to_catch_up_on() {
+        let mut report = leader(2, 20, 0);
+        report.leadership = Some(Leadership {
+            is_member: false,
+            matched: None,
+        });
+        let access = decide(&mut Quarantine::default(), (1, 5), &[report]);
+        assert_eq!(access, Access::Open);
+    }
+}
