@@ -6,6 +6,8 @@
     reason = "helpers of tests"
 )]
 
+#[path = "processes/addresses.rs"]
+mod addresses;
 #[path = "processes/cloned.rs"]
 mod cloned;
 #[path = "processes/membership.rs"]

@@ -103,8 +103,14 @@ impl Former {
             if self.raft.is_initialized() {
                 return Ok(());
             }
-            let replies = self.probe_all(self.seeds()).await;
-            let own = self.own_view();
+            let mut replies = self.probe_all(self.seeds()).await;
+            let mut own = self.own_view();
+            // A seed may be this node under another name or address.
+            replies.retain(|seed, reply| {
+                let is_own = reply.node.raft_id == self.own.raft_id;
+                own.others.retain(|address, _| !(is_own && address == seed));
+                !is_own
+            });
             if let Some(names) = bootstrap::member_names(&own, &replies) {
                 *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
             }
@@ -222,6 +228,7 @@ impl Former {
             addresses.dedup();
             let own = self.own_view();
             let replies = self.probe_all(addresses).await;
+            self.learn_addresses(&replies);
             let mut is_taken = false;
             for reply in replies.values() {
                 match bootstrap::refusal(&own, reply) {
@@ -235,6 +242,19 @@ impl Former {
                 && let Err(error) = self.ask_to_join(&some).await
             {
                 return error;
+            }
+        }
+    }
+
+    /// Tells the network where the members that responded are now. After all nodes have moved, the seeds are
+    /// the only way to find them.
+    fn learn_addresses(&self, replies: &BTreeMap<Address, ProbeReply>) {
+        let status = self.raft.status();
+        for node in replies.values().map(|reply| &reply.node) {
+            let mut members = status.voters.iter().chain(&status.learners);
+            if node.name != self.own.name && members.any(|m| m.raft_id == node.raft_id) {
+                self.network
+                    .add_peer(node.name.clone(), node.address.clone());
             }
         }
     }

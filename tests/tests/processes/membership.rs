@@ -56,18 +56,28 @@ async fn until_role(cluster: &mut ProcessCluster, at: usize, roles: &[&str], nam
     shown.await.unwrap();
 }
 
-struct Load {
-    client: KafkaClient,
+pub(super) struct Load {
     topic: TopicInfo,
     records: Vec<InputRecord>,
     written: usize,
 }
 
 impl Load {
+    /// Creates a topic with three partitions of three replicas.
+    pub(super) async fn new(cluster: &ProcessCluster) -> Self {
+        let client = KafkaClient::new(cluster.bootstrap());
+        Self {
+            topic: pass(cluster, client.create_topic("kept", 3, 3, 2, LIMIT).await),
+            records: flights().unwrap().into_iter().take(RECORDS * 4).collect(),
+            written: 0,
+        }
+    }
+
     /// Writes some records with acks=all and waits for all of them.
-    async fn write(&mut self, cluster: &ProcessCluster) {
+    pub(super) async fn write(&mut self, cluster: &ProcessCluster) {
         let options = ProducerOptions::default();
-        let producer = Producer::start(&self.client, &self.topic, &options).await;
+        let client = KafkaClient::new(cluster.bootstrap());
+        let producer = Producer::start(&client, &self.topic, &options).await;
         let mut producer = pass(cluster, producer);
         for number in self.written..self.written + RECORDS {
             pass(cluster, producer.send(number, &self.records[number]).await);
@@ -77,11 +87,12 @@ impl Load {
     }
 
     /// Every record is there once, in order.
-    async fn check(&self, cluster: &ProcessCluster) {
+    pub(super) async fn check(&self, cluster: &ProcessCluster) {
         let written = &self.records[..self.written];
+        let client = KafkaClient::new(cluster.bootstrap());
         let read = async || {
             let none = std::collections::BTreeMap::new();
-            let read = read_all(&self.client, &self.topic.name, &none, LIMIT).await?;
+            let read = read_all(&client, &self.topic.name, &none, LIMIT).await?;
             let verdict = judge(written, &read);
             let failure = Failure::new(format!("{verdict:?}"));
             verdict.is_clean().then_some(()).ok_or(failure)
@@ -98,14 +109,7 @@ async fn a_cluster_grows_to_five_voters_shrinks_and_replaces_a_lost_disk_without
     let mut options = ClusterOptions::patient();
     options.extra.push_str("    voters: 5\n");
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
-    let client = KafkaClient::new(cluster.bootstrap());
-    let topic = client.create_topic("kept", 3, 3, 2, LIMIT).await;
-    let mut load = Load {
-        topic: pass(&cluster, topic),
-        client,
-        records: flights().unwrap().into_iter().take(RECORDS * 4).collect(),
-        written: 0,
-    };
+    let mut load = Load::new(&cluster).await;
     load.write(&cluster).await;
 
     grow(&mut cluster).await;

@@ -1,9 +1,10 @@
 //! What a node keeps an eye on: where its peers are, whether it still belongs to them, its Raft stores.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Address, FencedState};
+use rivven_core_types::{Address, FencedState, NodeName};
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{RaftHandle, RaftState, RaftStatus};
 use rivven_swim::MAX_SEEDS;
@@ -15,32 +16,31 @@ use crate::error::CoordinatorError;
 const RELEASE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Tells the network where the peers are: from the membership of the metadata group, and from the
-/// brokers' registrations, which are newer.
+/// brokers' registrations, which are newer. Only changes are passed on, so that an old entry does not
+/// overwrite the address from which a peer has since been heard.
 pub(super) async fn follow_addresses(inner: Arc<Inner>) {
     let mut states = inner.state.subscribe();
     let mut status = inner.raft.watch_status();
+    let mut previous = BTreeMap::new();
     loop {
-        let members = {
+        let mut addresses: BTreeMap<NodeName, Address> = {
             let status = status.borrow_and_update();
             let members = status.voters.iter().chain(&status.learners);
-            members.cloned().collect::<Vec<_>>()
+            members
+                .map(|m| (m.name.clone(), m.address.clone()))
+                .collect()
         };
-        for member in members {
-            if member.name != inner.config.node.name {
-                inner.network.rpc.add_peer(member.name, member.address);
+        let state = Arc::clone(&states.borrow_and_update());
+        // A removed broker's name may belong to a new member that has not registered yet.
+        let brokers = state.brokers().filter(|b| b.state != FencedState::Removed);
+        addresses.extend(brokers.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())));
+        addresses.remove(&inner.config.node.name);
+        for (name, address) in &addresses {
+            if previous.get(name) != Some(address) {
+                inner.network.rpc.add_peer(name.clone(), address.clone());
             }
         }
-        let state = Arc::clone(&states.borrow_and_update());
-        for broker in state
-            .brokers()
-            .filter(|b| b.info.name != inner.config.node.name)
-        {
-            let address = broker.info.cluster_addr.clone();
-            inner
-                .network
-                .rpc
-                .add_peer(broker.info.name.clone(), address);
-        }
+        previous = addresses;
         let changed = tokio::select! {
             biased;
             changed = states.changed() => changed.is_ok(),
@@ -138,7 +138,7 @@ fn seed_addresses(configured: impl Iterator<Item = Address>, state: &ClusterStat
 mod tests {
     use rivven_core_types::{
         BrokerId, ClusterId, CommittedEntry, Incarnation, LogDirId, LogIndex, NodeEpoch, NodeInfo,
-        NodeName, RaftNodeId, StateMachine, Term,
+        RaftNodeId, StateMachine, Term,
     };
     use rivven_metadata::{Command, MetadataStateMachine};
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Incarnation, Lane, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind, RpcRequest,
-    RpcResponse, SharedIoExecutor,
+    Address, Incarnation, Lane, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind,
+    RpcRequest, RpcResponse, SharedIoExecutor,
 };
 use rivven_raft_store::RaftHandle;
 
@@ -51,6 +51,7 @@ struct Progress {
 /// One node's side of the exchange.
 pub(crate) struct Generations {
     name: NodeName,
+    address: Address,
     incarnation: Incarnation,
     file: Arc<RecordFile>,
     gate: SharedGate,
@@ -87,6 +88,7 @@ impl Generations {
         };
         let this = Self {
             name: config.node.name.clone(),
+            address: config.node.cluster_addr.clone(),
             incarnation,
             file: Arc::new(file),
             gate,
@@ -163,11 +165,11 @@ impl Generations {
         }
     }
 
-    async fn announce(&self, peer: &NodeName, sent: Announcement) -> Result<Report, RpcError> {
+    async fn announce(&self, peer: &NodeName, sent: &Announcement) -> Result<Report, RpcError> {
         let request = RpcRequest {
             kind: RpcKind::GENERATION,
             lane: Lane::Rpc,
-            meta: messages::encode(&sent)?,
+            meta: messages::encode(sent)?,
             body: Bytes::new(),
             deadline: CALL_DEADLINE,
         };
@@ -182,10 +184,11 @@ impl Generations {
         let generation = self.progress().announced;
         let sent = Announcement {
             generation,
+            address: self.address.clone(),
             is_stale: self.is_stale(),
             is_stopping: false,
         };
-        let report = match self.announce(peer, sent).await {
+        let report = match self.announce(peer, &sent).await {
             Ok(report) => report,
             // An earlier release remembers no generations.
             Err(RpcError::UnknownKind { .. }) => {
@@ -391,10 +394,11 @@ impl Generations {
             self.advance().await;
             let sent = Announcement {
                 generation: self.progress().announced,
+                address: self.address.clone(),
                 is_stale: false,
                 is_stopping: true,
             };
-            join_all(witnesses.iter().map(|peer| self.announce(peer, sent))).await;
+            join_all(witnesses.iter().map(|peer| self.announce(peer, &sent))).await;
             self.advance().await;
         };
         if tokio::time::timeout(CALL_DEADLINE * 2, exchange)
@@ -422,6 +426,10 @@ impl Generations {
             let is_new = record.observe(&peer.name, peer.incarnation, sent.generation);
             (is_new, record.seen(&peer.name, peer.incarnation))
         };
+        // A clone must not take over the original's address.
+        if seen.is_some_and(|seen| seen.process == sent.generation.process) {
+            self.network.add_peer(peer.name.clone(), sent.address);
+        }
         if sent.is_stopping && self.progress().announced.has_advanced() {
             self.advance().await;
         } else if (is_new_process || sent.is_stopping)

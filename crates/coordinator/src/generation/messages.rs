@@ -26,9 +26,11 @@ impl Generation {
 }
 
 /// The request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Announcement {
     pub(super) generation: Generation,
+    /// Where the sender is now. It cannot register a new address before the leader reaches it there.
+    pub(super) address: Address,
     /// The sender is stale and asks for the state of the receiver's Raft groups.
     pub(super) is_stale: bool,
     /// The sender is about to stop. The receiver advances its own generation before it responds.

@@ -136,6 +136,16 @@ impl ProcessCluster {
         Ok(self.nodes.len() - 1)
     }
 
+    /// Gives stopped nodes other addresses, and writes them into the configuration of every node.
+    pub fn move_nodes(&mut self, moves: &[(usize, Ports)]) -> Result<(), Failure> {
+        for (index, ports) in moves {
+            let node = &mut self.nodes[*index];
+            *node = NodeProcess::new(node.name.clone(), node.dir(), *ports);
+        }
+        let configure = |node: &NodeProcess| node.configure(&self.yaml(node));
+        self.nodes.iter().try_for_each(configure)
+    }
+
     /// The configuration of a node of this cluster. Each is alone in a rack of its name.
     pub fn yaml(&self, node: &NodeProcess) -> String {
         let ports = &node.ports;
