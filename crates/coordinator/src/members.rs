@@ -10,7 +10,7 @@ use rivven_core_types::{
     BrokerId, Clock, FencedState, Incarnation, Lane, LogIndex, MonoTime, NodeName, PeerIdentity,
     PeerRpc, RaftNodeId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
 };
-use rivven_metadata::{BrokerRecord, ClusterState, Command, Rejection};
+use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
 
 use crate::error::CoordinatorError;
@@ -219,6 +219,17 @@ impl Members {
             Known::Other(record) if record.state != FencedState::Removed => {
                 let known = record.incarnation;
                 return JoinReply::NameTaken { known };
+            }
+            // The new node takes over the removed one's broker id, but was never asked to drain.
+            Known::Other(record) if state.is_draining(record.id) => {
+                let undrain = Command::Place(PlacementCommand::SetDraining {
+                    broker: record.id,
+                    draining: false,
+                });
+                if let Err(error) = self.proposer.commit(&undrain, CHANGE_DEADLINE).await {
+                    let reason = error.to_string();
+                    return JoinReply::Retry { reason };
+                }
             }
             Known::Nobody | Known::Same(_) | Known::Other(_) => {}
         }

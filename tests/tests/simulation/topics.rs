@@ -134,3 +134,24 @@ async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
         .await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_under_a_drained_and_removed_name_is_given_replicas() {
+    let mut cluster = SimCluster::start_and_join(3, 1, 5).await.unwrap();
+    assert!(cluster.wait(LIMIT, all_active).await);
+    let admin = cluster.living().next().unwrap().clone();
+    let name: rivven_core_types::NodeName = "node-4".parse().unwrap();
+    admin.set_draining(&name, true, LIMIT).await.unwrap();
+    cluster.kill(3);
+    assert!(cluster.wait(LIMIT, all_active).await);
+    admin.remove_node(name.clone(), false, LIMIT).await.unwrap();
+
+    cluster.enlist(3);
+    cluster.boot(3).await.unwrap();
+    assert!(cluster.wait(LIMIT, all_active).await);
+    let topic = SimCluster::topic("after", 12).unwrap();
+    admin.create_topic(&topic, LIMIT).await.unwrap();
+    let state = admin.cluster_state();
+    let broker = state.broker_by_name(&name).unwrap().id;
+    assert!(state.partitions_of(broker).count() > 0);
+}
