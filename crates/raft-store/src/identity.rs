@@ -88,6 +88,7 @@ impl Identity {
                 found: identity.node_name,
             });
         }
+        sync_ancestors(vfs.as_ref(), data_dir)?;
         let incarnation = Incarnation::random(entropy);
         let identity = Self {
             format: FORMAT,
@@ -315,6 +316,29 @@ impl Fields<'_> {
     }
 }
 
+/// Makes the name of a new data directory durable, and those of any parents that were created with it.
+fn sync_ancestors(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), RaftStoreError> {
+    use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    for parent in data_dir.ancestors().skip(1) {
+        let is_current_dir = parent.as_os_str().is_empty();
+        let parent = if is_current_dir {
+            Path::new(".")
+        } else {
+            parent
+        };
+        match vfs.sync_dir(parent) {
+            // This process has created nothing there.
+            Err(e)
+                if matches!(
+                    e.kind(),
+                    PermissionDenied | InvalidInput | ReadOnlyFilesystem
+                ) => {}
+            synced => synced.map_err(RaftStoreError::io("sync", parent))?,
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -351,6 +375,19 @@ mod tests {
             Err(RaftStoreError::ForeignCluster { .. })
         ));
         assert_eq!(open(&vfs, "node-1").unwrap().cluster_id, Some(cluster));
+    }
+
+    #[test]
+    fn a_new_data_directory_and_its_new_parents_survive_power_loss() {
+        let open = |vfs: &MemVfs, seed| {
+            let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
+            let (dir, name) = (Path::new("/var/lib/rivven"), NodeName::new("a").unwrap());
+            Identity::load_or_create(&vfs, dir, &name, &SeededEntropy::new(seed)).unwrap()
+        };
+        let vfs = MemVfs::new();
+        let first = open(&vfs, 1);
+        let again = open(&vfs.lose_power(&mut Rng::new(1)), 2);
+        assert_eq!(again.incarnation, first.incarnation);
     }
 
     #[test]
