@@ -161,16 +161,37 @@ pub(crate) fn waits_for_absent(state: &ClusterState, id: &PartitionId) -> bool {
     under_way.target.iter().any(lacks)
 }
 
-/// The loads of all brokers, but for those of one topic.
+/// The load of each broker once the running reassignments are complete, without the partitions of `except`.
+/// Other partitions are not visited, so that creating a topic does not get slower as the cluster grows.
 fn loads(state: &ClusterState, except: Option<TopicId>) -> BTreeMap<BrokerId, NodeLoad> {
-    let mut loads: BTreeMap<BrokerId, NodeLoad> = BTreeMap::new();
-    let others = state.partitions().filter(|p| Some(p.id.topic) != except);
-    for partition in others {
-        for (place, broker) in state.settled_replicas(partition).iter().enumerate() {
+    let current = |broker: &BrokerRecord| {
+        let load = NodeLoad {
+            replicas: to_u64(state.replica_count(broker.id)),
+            leaders: to_u64(state.preferred_leader_count(broker.id)),
+        };
+        (broker.id, load)
+    };
+    let mut loads: BTreeMap<BrokerId, NodeLoad> = state.brokers().map(current).collect();
+    let mut adjust = |replicas: &[BrokerId], by: i64| {
+        for (place, broker) in replicas.iter().enumerate() {
             let load = loads.entry(*broker).or_default();
-            load.replicas += 1;
-            load.leaders += u64::from(place == 0);
+            load.replicas = load.replicas.saturating_add_signed(by);
+            load.leaders = load
+                .leaders
+                .saturating_add_signed(by * i64::from(place == 0));
         }
+    };
+    for (id, reassignment) in state.reassignments() {
+        if let Some(partition) = state.partition(id) {
+            adjust(&reassignment.target, 1);
+            adjust(&partition.replicas, -1);
+        }
+    }
+    for partition in except
+        .into_iter()
+        .flat_map(|id| state.partitions_of_topic(id))
+    {
+        adjust(state.settled_replicas(partition), -1);
     }
     loads
 }

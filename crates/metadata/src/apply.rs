@@ -8,7 +8,7 @@ mod topics;
 
 use rivven_core_types::{BrokerId, ClusterId, LogIndex, NodeEpoch, ProducerId, planted};
 
-use crate::command::Command;
+use crate::command::{Command, TopicSpec};
 use crate::levels::{LevelRange, Registration};
 use crate::records::BrokerRecord;
 use crate::rejection::Rejection;
@@ -65,7 +65,7 @@ pub(crate) fn apply(
             log,
             placement,
         } => {
-            let topic = topics::NewTopic {
+            let topic = TopicSpec {
                 name,
                 id,
                 replicas,
@@ -74,9 +74,12 @@ pub(crate) fn apply(
                 log,
                 placement,
             };
-            topics::create(state, index, topic)
+            topics::create(state, index, topic, &[])
         }
-        Command::DeleteTopic { name } => topics::delete(state, &name),
+        Command::CreateTopicWithOptions(topic, options) => {
+            topics::create(state, index, topic, &options)
+        }
+        Command::DeleteTopic { name } => topics::delete(state, index, &name),
         Command::AlterPartitions {
             broker,
             node_epoch,
@@ -101,7 +104,7 @@ pub(crate) fn apply(
             node_epoch,
             accept_loss,
         } => brokers::remove(state, index, (broker, node_epoch), accept_loss),
-        Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change),
+        Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change, &[]),
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::levels::{LevelCommand, MetadataLevel};
 use crate::placement::{PlacementCommand, TopicPlacement};
+use crate::topic_options::TopicOption;
 use rivven_core_types::wire::{self, WireError};
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, ClusterId, Durability, Incarnation, LeaderEpoch, LogConfig,
@@ -68,6 +69,45 @@ pub enum TopicAction {
     Delete,
     /// Its settings change.
     Alter(TopicChange),
+    /// Its settings and options change together.
+    Configure(TopicChange, Vec<TopicOption>),
+}
+
+/// A topic to create: the fields of [`Command::CreateTopic`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicSpec {
+    /// Its name.
+    pub name: TopicName,
+    /// Its id, drawn by the proposer (KIP-516).
+    pub id: TopicId,
+    /// The replicas of each partition; the first of each is the preferred leader.
+    pub replicas: Vec<Vec<BrokerId>>,
+    /// `min.insync.replicas`, from 1 to the replication factor.
+    pub min_isr: u32,
+    /// When a record counts as stored.
+    pub durability: Durability,
+    /// How long records are kept.
+    pub log: LogConfig,
+    /// The strategy that chose the replicas; `None` if the creator named them.
+    pub placement: Option<TopicPlacement>,
+}
+
+impl TopicSpec {
+    /// The command that creates the topic. Without options it needs only the first metadata level.
+    pub fn into_command(self, options: Vec<TopicOption>) -> Command {
+        if !options.is_empty() {
+            return Command::CreateTopicWithOptions(self, options);
+        }
+        Command::CreateTopic {
+            name: self.name,
+            id: self.id,
+            replicas: self.replicas,
+            min_isr: self.min_isr,
+            durability: self.durability,
+            log: self.log,
+            placement: self.placement,
+        }
+    }
 }
 
 /// A change of the cluster metadata.
@@ -222,6 +262,8 @@ pub enum Command {
         /// One claim for each active replica whose log is sound.
         claims: Vec<ReplicaClaim>,
     },
+    /// As [`Command::CreateTopic`], for a topic with options.
+    CreateTopicWithOptions(TopicSpec, Vec<TopicOption>),
 }
 
 impl Command {
@@ -236,6 +278,7 @@ impl Command {
             _ if level >= MetadataLevel::SECOND => Self::Topic { name, id, action },
             TopicAction::Delete => Self::DeleteTopic { name },
             TopicAction::Alter(change) => Self::AlterTopic { name, change },
+            TopicAction::Configure(..) => Self::Topic { name, id, action },
         }
     }
 
@@ -259,7 +302,13 @@ impl Command {
             Self::Topic { action, .. } => MetadataLevel::SECOND.max(match action {
                 TopicAction::Delete => MetadataLevel::FIRST,
                 TopicAction::Alter(change) => level_of_change(change),
+                TopicAction::Configure(change, options) => {
+                    level_of_change(change).max(level_of_options(options))
+                }
             }),
+            Self::CreateTopicWithOptions(topic, options) => {
+                level_of_durability(topic.durability).max(level_of_options(options))
+            }
             Self::AlterPartitions { proposals, .. } => proposals
                 .iter()
                 .map(|proposal| level_of_recovery(proposal.recovery))
@@ -278,6 +327,11 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         wire::decode(COMMAND_VERSION, bytes, limits::MAX_COMMAND_BYTES)
     }
+}
+
+fn level_of_options(options: &[TopicOption]) -> MetadataLevel {
+    let levels = options.iter().map(|option| option.level());
+    levels.fold(MetadataLevel::THIRD, MetadataLevel::max)
 }
 
 fn level_of_change(change: &TopicChange) -> MetadataLevel {

@@ -18,6 +18,7 @@ pub(crate) enum Kind {
     Rebalancing = 8,
     Level = 9,
     Levels = 10,
+    TopicOptions = 11,
 }
 
 /// FNV-1a (64 bit) over the bytes that are written to it.

@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use rivven_core_types::wire;
 use rivven_core_types::{
-    BrokerId, ClusterId, FrozenState, LogIndex, PartitionId, ProducerId, RestoreError,
+    BrokerId, ClusterId, FrozenState, LogIndex, PartitionId, ProducerId, RestoreError, TopicId,
 };
 
 use crate::levels::{LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::state::{ClusterState, PartitionEntry};
+use crate::topic_options::{TopicOption, TopicOptions};
 
 /// Version of the image format. 2: a topic says how it was placed. 3: a partition says who lost its disk.
 const IMAGE_VERSION: u8 = 3;
@@ -42,6 +43,7 @@ enum ImageRecord {
     Rebalancing,
     Level(MetadataLevel),
     Levels(BrokerId, LevelRange),
+    TopicOptions(TopicId, Vec<TopicOption>),
 }
 
 /// An immutable image of the metadata.
@@ -78,6 +80,10 @@ impl FrozenState for FrozenMetadata {
         }
         for topic in state.topics() {
             write_record(sink, &ImageRecord::Topic(topic.clone()))?;
+            let options = state.topic_options(&topic.id).overrides();
+            if !options.is_empty() {
+                write_record(sink, &ImageRecord::TopicOptions(topic.id, options))?;
+            }
         }
         for entry in state.partition_entries() {
             write_record(sink, &ImageRecord::Partition(entry.clone()))?;
@@ -158,6 +164,7 @@ pub(crate) fn read(
             ImageRecord::Header { .. } => return Err(malformed("a second header".into())),
             ImageRecord::Broker(record) => add_broker(&mut state, record)?,
             ImageRecord::Topic(record) => add_topic(&mut state, record)?,
+            ImageRecord::TopicOptions(id, options) => add_options(&mut state, id, &options)?,
             ImageRecord::Partition(entry) => add_partition(&mut state, entry)?,
             ImageRecord::Reassignment(id, reassignment) => {
                 if state.partition(&id).is_none() || state.reassignment(&id).is_some() {
@@ -232,6 +239,18 @@ fn add_topic(state: &mut ClusterState, record: TopicRecord) -> Result<(), Restor
         return Err(malformed(format!("topic {name} has no partitions")));
     }
     state.put_topic(record);
+    Ok(())
+}
+
+fn add_options(
+    state: &mut ClusterState,
+    id: TopicId,
+    options: &[TopicOption],
+) -> Result<(), RestoreError> {
+    if state.topic_by_id(&id).is_none() {
+        return Err(malformed(format!("options of the unknown topic {id}")));
+    }
+    state.set_topic_options(id, TopicOptions::default().with(options));
     Ok(())
 }
 

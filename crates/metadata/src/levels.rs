@@ -25,6 +25,8 @@ impl MetadataLevel {
     /// `durability=replicated` begins a new leader epoch, removed brokers do not count against the most
     /// that there may be, and an unclean election looks at the logs ([`crate::Command::ElectLongest`]).
     pub const SECOND: Self = Self(2);
+    /// Topics have [`crate::TopicOptions`].
+    pub const THIRD: Self = Self(3);
 
     /// The level of this number.
     pub const fn new(level: u16) -> Self {
@@ -62,7 +64,7 @@ impl LevelRange {
     /// What this build understands.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::SECOND,
+        max: MetadataLevel::THIRD,
     };
 
     /// Whether the level is in the range.

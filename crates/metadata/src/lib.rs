@@ -37,6 +37,7 @@
 //! replicas), KIP-516 (topic ids), KIP-584 and KIP-778 (levels), KAFKA-13173, KAFKA-14154, KAFKA-18106.
 
 mod apply;
+mod assignments;
 mod command;
 mod digest;
 mod election;
@@ -52,8 +53,9 @@ mod result;
 mod state;
 #[cfg(test)]
 mod tests;
+mod topic_options;
 
-pub use command::{Command, ReplicaClaim, TopicAction, TopicChange};
+pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use levels::{LevelCommand, LevelRange, MetadataLevel, Registration};
 pub use machine::{MetadataStateMachine, Publisher};
 pub use placement::{
@@ -63,3 +65,4 @@ pub use records::{BrokerRecord, TopicRecord};
 pub use rejection::Rejection;
 pub use result::{CommandResult, MAX_RESULT_BYTES, PRODUCER_ID_BLOCK};
 pub use state::{ClusterState, MAX_PARTITIONS};
+pub use topic_options::{TopicOption, TopicOptions};

@@ -10,6 +10,7 @@ use rivven_core_types::{
     RaftNodeId, TopicId, TopicName,
 };
 
+use crate::assignments::Assignments;
 use crate::command::Command;
 use crate::digest::{Kind, record_hash};
 use crate::feed::ChangeFeed;
@@ -18,6 +19,7 @@ use crate::partition_table::PartitionTable;
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::rejection::Rejection;
+use crate::topic_options::TopicOptions;
 
 /// Most partitions of a cluster.
 pub const MAX_PARTITIONS: u32 = 1_000_000;
@@ -44,6 +46,8 @@ pub struct ClusterState {
     raft_ids: RedBlackTreeMapSync<RaftNodeId, BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, TopicRecord>,
     topic_names: RedBlackTreeMapSync<TopicName, TopicId>,
+    /// The options of the topics that override a default.
+    topic_options: RedBlackTreeMapSync<TopicId, TopicOptions>,
     partitions: PartitionTable<PartitionEntry>,
     /// Which partitions a broker holds a replica of.
     assignments: Assignments,
@@ -75,8 +79,9 @@ impl Default for ClusterState {
             raft_ids: RedBlackTreeMapSync::new_sync(),
             topics: RedBlackTreeMapSync::new_sync(),
             topic_names: RedBlackTreeMapSync::new_sync(),
+            topic_options: RedBlackTreeMapSync::new_sync(),
             partitions: PartitionTable::new(),
-            assignments: Assignments(RedBlackTreeMapSync::new_sync()),
+            assignments: Assignments::new(),
             changes: ChangeFeed::default(),
             leaderless: RedBlackTreeSetSync::new_sync(),
             reassignments: RedBlackTreeMapSync::new_sync(),
@@ -85,35 +90,6 @@ impl Default for ClusterState {
             level: MetadataLevel::FIRST,
             levels: RedBlackTreeMapSync::new_sync(),
             hash: 0,
-        }
-    }
-}
-
-/// Partitions by the brokers that hold their replicas.
-#[derive(Debug, Clone)]
-struct Assignments(RedBlackTreeMapSync<BrokerId, PartitionTable<()>>);
-
-impl Assignments {
-    fn of(&self, broker: BrokerId) -> impl Iterator<Item = PartitionId> {
-        self.0
-            .get(&broker)
-            .into_iter()
-            .flat_map(PartitionTable::keys)
-    }
-
-    fn replace(&mut self, id: PartitionId, before: &[BrokerId], after: &[BrokerId]) {
-        for broker in before.iter().filter(|broker| !after.contains(broker)) {
-            if let Some(held) = self.0.get_mut(broker) {
-                held.remove(&id);
-            }
-        }
-        for broker in after.iter().filter(|broker| !before.contains(broker)) {
-            if !self.0.contains_key(broker) {
-                self.0.insert_mut(*broker, PartitionTable::new());
-            }
-            if let Some(held) = self.0.get_mut(broker) {
-                held.insert(id, ());
-            }
         }
     }
 }
@@ -178,6 +154,11 @@ impl ClusterState {
         self.topics.get(id)
     }
 
+    /// A topic's options; the defaults if there is no such topic.
+    pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
+        self.topic_options.get(id).copied().unwrap_or_default()
+    }
+
     /// How many topics there are.
     pub fn topic_count(&self) -> usize {
         self.topics.size()
@@ -222,6 +203,16 @@ impl ClusterState {
             .filter_map(|id| self.partition(&id))
     }
 
+    /// How many replicas the broker holds, without visiting them.
+    pub fn replica_count(&self, broker: BrokerId) -> usize {
+        self.assignments.replica_count(broker)
+    }
+
+    /// How many partitions have the broker as their first replica, without visiting them.
+    pub fn preferred_leader_count(&self, broker: BrokerId) -> usize {
+        self.assignments.preferred_count(broker)
+    }
+
     /// How many partitions the broker leads.
     pub fn leaderships_of(&self, broker: BrokerId) -> usize {
         self.partitions_of(broker)
@@ -252,26 +243,37 @@ impl ClusterState {
     }
 
     /// The change feed: the partitions that changed after `earlier`, by log index, then those of
-    /// `earlier` that were deleted. Costs as much as changed, plus the number of topics; as much as there
-    /// are partitions, once `earlier` lies further back than changes are remembered. If `earlier` is in
-    /// fact not earlier, only partitions that are gone are returned. It relies on the id of a topic never being given to
-    /// another one (KIP-516).
+    /// `earlier` that were deleted, by id. The cost is proportional to the changes, or to all partitions if
+    /// `earlier` is older than the remembered changes. If `earlier` is in fact later, only partitions that
+    /// this state lacks are returned. It relies on topic ids never being reused (KIP-516).
     pub fn changed_since(&self, earlier: &Self) -> Vec<PartitionId> {
-        let mut changes = self.changes.after(earlier.applied).unwrap_or_else(|| {
-            let all = self.partitions.values();
-            let mut all: Vec<_> = all.map(|entry| (entry.changed, entry.state.id)).collect();
-            all.sort_unstable();
-            all
-        });
+        let remembered = self.changes.after(earlier.applied);
+        let remembered = remembered.filter(|_| earlier.applied <= self.applied);
+        let (mut changes, mut deleted): (Vec<_>, Vec<PartitionId>) = match remembered {
+            Some(changes) => {
+                let ids = changes.iter().map(|(_, id)| *id);
+                let gone = ids.filter(|id| self.partition(id).is_none());
+                let deleted = gone.filter(|id| earlier.partition(id).is_some()).collect();
+                (changes, deleted)
+            }
+            None => {
+                let all = self.partitions.values();
+                let mut all: Vec<_> = all.map(|entry| (entry.changed, entry.state.id)).collect();
+                all.sort_unstable();
+                let topics = earlier.topics.values();
+                let gone = topics.filter(|topic| !self.topics.contains_key(&topic.id));
+                (all, gone.flat_map(TopicRecord::partition_ids).collect())
+            }
+        };
         changes
             .retain(|(at, id)| *at > earlier.applied && self.partition_changed_at(id) == Some(*at));
-        let mut changed: Vec<PartitionId> = changes.into_iter().map(|(_, id)| id).collect();
-        for topic in earlier.topics.values() {
-            if self.topics.get(&topic.id).is_none() {
-                changed.extend(topic.partition_ids());
-            }
-        }
-        changed
+        deleted.sort_unstable();
+        deleted.dedup();
+        changes
+            .into_iter()
+            .map(|(_, id)| id)
+            .chain(deleted)
+            .collect()
     }
 
     /// The hash of everything but [`ClusterState::applied`]: equal states have equal hashes, on
@@ -467,6 +469,17 @@ impl ClusterState {
         self.topics.insert_mut(new.id, new);
     }
 
+    pub(crate) fn set_topic_options(&mut self, id: TopicId, options: TopicOptions) {
+        let old = self.topic_options.get(&id).map(|old| (id, old.overrides()));
+        let new = (options != TopicOptions::default()).then(|| (id, options.overrides()));
+        self.rehash(Kind::TopicOptions, old.as_ref(), new.as_ref());
+        if new.is_some() {
+            self.topic_options.insert_mut(id, options);
+        } else {
+            self.topic_options.remove_mut(&id);
+        }
+    }
+
     /// Inserts or replaces a partition's record.
     pub(crate) fn put_partition(&mut self, state: PartitionState, changed: LogIndex) {
         self.put(Arc::new(state), changed, None);
@@ -525,7 +538,7 @@ impl ClusterState {
         self.partitions.insert(id, entry);
     }
 
-    pub(crate) fn remove_topic(&mut self, topic: &TopicRecord) {
+    pub(crate) fn remove_topic(&mut self, topic: &TopicRecord, index: LogIndex) {
         for id in topic.partition_ids() {
             let Some(entry) = self.partitions.remove(&id) else {
                 continue;
@@ -534,7 +547,9 @@ impl ClusterState {
             self.assignments.replace(id, &entry.state.replicas, &[]);
             self.leaderless.remove_mut(&id);
             self.set_reassignment(id, None);
+            self.changes.note(index, id);
         }
+        self.set_topic_options(topic.id, TopicOptions::default());
         self.rehash(Kind::Topic, Some(topic), None);
         self.topic_names.remove_mut(&topic.name);
         self.topics.remove_mut(&topic.id);

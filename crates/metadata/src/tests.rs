@@ -13,4 +13,5 @@ mod reassignment;
 mod recovery;
 mod removal;
 mod support;
+mod topic_options;
 mod topics;

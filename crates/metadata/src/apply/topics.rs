@@ -1,36 +1,27 @@
 //! Topics: creation with a given placement, deletion.
 
 use rivven_core_types::{
-    BrokerId, Durability, LeaderEpoch, LogConfig, LogIndex, PartitionEpoch, PartitionId,
-    PartitionState, RecoveryState, TopicId, TopicName, limits,
+    BrokerId, LeaderEpoch, LogIndex, PartitionEpoch, PartitionId, PartitionState, RecoveryState,
+    TopicId, TopicName, limits,
 };
 
 use super::clamp;
 use super::placement::min_isr_during;
-use crate::command::{TopicAction, TopicChange};
+use crate::command::{TopicAction, TopicChange, TopicSpec};
 use crate::election::{begin_laxer, change_settings};
 use crate::levels::MetadataLevel;
-use crate::placement::{MAX_STRATEGY_BYTES, TopicPlacement};
+use crate::placement::MAX_STRATEGY_BYTES;
 use crate::records::TopicRecord;
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
 use crate::state::{ClusterState, MAX_PARTITIONS};
-
-/// A topic to be created.
-pub(super) struct NewTopic {
-    pub(super) name: TopicName,
-    pub(super) id: TopicId,
-    pub(super) replicas: Vec<Vec<BrokerId>>,
-    pub(super) min_isr: u32,
-    pub(super) durability: Durability,
-    pub(super) log: LogConfig,
-    pub(super) placement: Option<TopicPlacement>,
-}
+use crate::topic_options::{TopicOption, TopicOptions};
 
 pub(super) fn create(
     state: &mut ClusterState,
     index: LogIndex,
-    topic: NewTopic,
+    topic: TopicSpec,
+    options: &[TopicOption],
 ) -> Result<CommandResult, Rejection> {
     let record = validate(state, &topic)?;
     let id = topic.id;
@@ -39,6 +30,7 @@ pub(super) fn create(
         state.put_partition(new, index);
     }
     state.put_topic(record);
+    state.set_topic_options(id, TopicOptions::default().with(options));
     Ok(CommandResult::TopicCreated { id })
 }
 
@@ -47,7 +39,7 @@ pub(super) fn room(state: &ClusterState) -> u32 {
     MAX_PARTITIONS.saturating_sub(clamp(state.partition_count()))
 }
 
-fn validate(state: &ClusterState, topic: &NewTopic) -> Result<TopicRecord, Rejection> {
+fn validate(state: &ClusterState, topic: &TopicSpec) -> Result<TopicRecord, Rejection> {
     if state.topic(&topic.name).is_some() {
         return Err(Rejection::TopicExists {
             name: topic.name.clone(),
@@ -123,8 +115,9 @@ pub(super) fn act(
         return Err(Rejection::UnknownTopic { name: name.clone() });
     }
     match action {
-        TopicAction::Delete => delete(state, name),
-        TopicAction::Alter(change) => alter(state, index, name, change),
+        TopicAction::Delete => delete(state, index, name),
+        TopicAction::Alter(change) => alter(state, index, name, change, &[]),
+        TopicAction::Configure(change, options) => alter(state, index, name, change, options),
     }
 }
 
@@ -134,6 +127,7 @@ pub(super) fn alter(
     index: LogIndex,
     name: &TopicName,
     change: &TopicChange,
+    options: &[TopicOption],
 ) -> Result<CommandResult, Rejection> {
     let old = state
         .topic(name)
@@ -152,7 +146,8 @@ pub(super) fn alter(
     }
     validate_settings(&new)?;
     let id = new.id;
-    if new != old {
+    let options = state.topic_options(&id).with(options);
+    if new != old || options != state.topic_options(&id) {
         for partition in new.partition_ids() {
             let Some(before) = state.partition(&partition) else {
                 continue;
@@ -165,6 +160,7 @@ pub(super) fn alter(
             state.put_partition(after, index);
         }
         state.replace_topic(&old, new);
+        state.set_topic_options(id, options);
     }
     Ok(CommandResult::TopicAltered { id })
 }
@@ -230,12 +226,13 @@ pub(super) fn first_record(
 
 pub(super) fn delete(
     state: &mut ClusterState,
+    index: LogIndex,
     name: &TopicName,
 ) -> Result<CommandResult, Rejection> {
     let record = state
         .topic(name)
         .cloned()
         .ok_or_else(|| Rejection::UnknownTopic { name: name.clone() })?;
-    state.remove_topic(&record);
+    state.remove_topic(&record, index);
     Ok(CommandResult::TopicDeleted { id: record.id })
 }

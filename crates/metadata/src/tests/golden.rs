@@ -9,8 +9,11 @@ use rivven_core_types::test_util::golden::{self, hex, unhex};
 
 use super::levels::{blank, later_command, raise, upgrade};
 use super::support::{Cluster, b, ids, registration, topic_id, topic_name};
+use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
-use crate::{Command, CommandResult, LevelCommand, ReplicaClaim, TopicAction, TopicChange};
+use crate::{
+    Command, CommandResult, LevelCommand, ReplicaClaim, TopicAction, TopicChange, TopicOption,
+};
 use rivven_core_types::{ClusterId, Durability, LeaderEpoch, Offset};
 
 const GOLDEN: &str = include_str!("golden.txt");
@@ -48,14 +51,19 @@ pub(super) const fn name(command: &Command) -> &'static str {
             action: TopicAction::Alter(_),
             ..
         } => "Topic.Alter",
+        Command::Topic {
+            action: TopicAction::Configure(..),
+            ..
+        } => "Topic.Configure",
+        Command::CreateTopicWithOptions(..) => "CreateTopicWithOptions",
     }
 }
 
-pub(super) const COMMANDS: usize = 23;
+pub(super) const COMMANDS: usize = 25;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = blank(1, 2);
+    let mut c = blank(1, 3);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -181,6 +189,17 @@ fn longest(c: &mut Cluster) {
     });
 }
 
+/// Topic options.
+fn third(c: &mut Cluster) {
+    for broker in 2..=5 {
+        c.ok(&upgrade(broker, 1, 1, 3));
+    }
+    c.ok(&raise(2, 3));
+    c.unfence(4);
+    c.ok(&spec(7, 4).into_command(vec![TopicOption::TimestampBeforeMaxMs(Some(1_000))]));
+    c.ok(&configure(1, TopicOption::TimestampAfterMaxMs(Some(2_000))));
+}
+
 fn image(c: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     c.machine.freeze().write_to(&mut bytes).unwrap();
@@ -192,7 +211,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 5] = [|_| (), later, raised, second, longest];
+    let more: [fn(&mut Cluster); 6] = [|_| (), later, raised, second, longest, third];
     for more in more {
         more(&mut c);
         for (entry, result) in c.history.iter().zip(&c.results).skip(told) {
@@ -212,7 +231,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
 /// Reading is the other half: the golden bytes, applied and restored, give the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = blank(1, 2);
+    let mut c = blank(1, 3);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -11,8 +11,11 @@ use rivven_core_types::{
 use super::golden::{COMMANDS, name};
 use super::levels::{raise, upgrade};
 use super::support::{Cluster, b, registration, topic_id, topic_name};
+use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
-use crate::{Command, CommandResult, ReplicaClaim, TopicAction, TopicChange};
+use crate::{
+    Command, CommandResult, ReplicaClaim, TopicAction, TopicChange, TopicOption, TopicSpec,
+};
 
 const BROKERS: u64 = 5;
 const TOPICS: u64 = 4;
@@ -87,7 +90,7 @@ impl Draw<'_> {
         let number = broker.get();
         match self.rng.below(12) {
             0 | 1 if self.chance(50) => registration(number, life, &[self.partition()]),
-            0 | 1 => upgrade(number, life, 1, 2),
+            0 | 1 => upgrade(number, life, 1, 3),
             2..=6 => Command::UnfenceBroker { broker, node_epoch },
             7 => Command::FenceBroker { broker, node_epoch },
             8 => Command::BeginControlledShutdown { broker, node_epoch },
@@ -97,13 +100,25 @@ impl Draw<'_> {
                 node_epoch,
                 accept_loss: self.chance(50),
             },
-            _ => raise(1, 1 + u16::from(self.small(3))),
+            _ => raise(1 + u16::from(self.small(2)), 1 + u16::from(self.small(3))),
         }
     }
 
     fn of_a_topic(&mut self) -> Command {
         let (name, min_isr) = (self.topic(), 1 + u32::from(self.small(3)));
-        match self.rng.below(8) {
+        let option = TopicOption::TimestampAfterMaxMs(self.chance(70).then_some(min_isr.into()));
+        match self.rng.below(10) {
+            8 => {
+                let replicas = vec![self.brokers()];
+                let topic = spec(self.small(200), 1);
+                TopicSpec {
+                    name,
+                    replicas,
+                    ..topic
+                }
+                .into_command(vec![option])
+            }
+            9 => configure(self.small(4), option),
             0..=3 => Command::CreateTopic {
                 name,
                 id: topic_id(self.small(200)),

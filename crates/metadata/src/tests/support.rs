@@ -243,6 +243,15 @@ impl Cluster {
 
 /// Checks every partition, and every change from the state before.
 pub(super) fn check(before: &ClusterState, after: &ClusterState) {
+    for broker in after.brokers().map(|record| record.id) {
+        let held = after.partitions().filter(|p| p.is_replica(broker));
+        assert_eq!(after.replica_count(broker), held.count());
+        let preferred = after.partitions().filter(|p| p.replicas[0] == broker);
+        assert_eq!(after.preferred_leader_count(broker), preferred.count());
+    }
+    let is_deleted = |id: &PartitionId| after.partition(id).is_none();
+    let in_feed = after.changed_since(before).into_iter().filter(is_deleted);
+    assert!(in_feed.eq(before.partitions().map(|p| p.id).filter(is_deleted)));
     for p in after.partitions() {
         let distinct = |list: &[BrokerId]| {
             let mut sorted = list.to_vec();

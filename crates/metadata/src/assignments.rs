@@ -1,0 +1,70 @@
+//! An index of the partitions by the brokers that hold their replicas.
+
+use rivven_core_types::{BrokerId, PartitionId};
+use rpds::RedBlackTreeMapSync;
+
+use crate::partition_table::PartitionTable;
+
+/// The replicas of one broker.
+#[derive(Debug, Clone)]
+struct Held {
+    partitions: PartitionTable<()>,
+    /// How many of them name the broker as their preferred leader.
+    preferred: usize,
+}
+
+/// Partitions by broker. Cloning is O(1).
+#[derive(Debug, Clone)]
+pub(crate) struct Assignments(RedBlackTreeMapSync<BrokerId, Held>);
+
+impl Assignments {
+    pub(crate) fn new() -> Self {
+        Self(RedBlackTreeMapSync::new_sync())
+    }
+
+    pub(crate) fn of(&self, broker: BrokerId) -> impl Iterator<Item = PartitionId> {
+        let held = self.0.get(&broker).into_iter();
+        held.flat_map(|held| held.partitions.keys())
+    }
+
+    pub(crate) fn replica_count(&self, broker: BrokerId) -> usize {
+        self.0.get(&broker).map_or(0, |held| held.partitions.len())
+    }
+
+    pub(crate) fn preferred_count(&self, broker: BrokerId) -> usize {
+        self.0.get(&broker).map_or(0, |held| held.preferred)
+    }
+
+    /// Records that the replicas of partition `id` change from `before` to `after`.
+    pub(crate) fn replace(&mut self, id: PartitionId, before: &[BrokerId], after: &[BrokerId]) {
+        for broker in before.iter().filter(|broker| !after.contains(broker)) {
+            self.edit(*broker, |held| {
+                held.partitions.remove(&id);
+            });
+        }
+        for broker in after.iter().filter(|broker| !before.contains(broker)) {
+            self.edit(*broker, |held| held.partitions.insert(id, ()));
+        }
+        if before.first() != after.first() {
+            if let Some(broker) = before.first() {
+                self.edit(*broker, |held| held.preferred -= 1);
+            }
+            if let Some(broker) = after.first() {
+                self.edit(*broker, |held| held.preferred += 1);
+            }
+        }
+    }
+
+    fn edit(&mut self, broker: BrokerId, change: impl FnOnce(&mut Held)) {
+        if let Some(held) = self.0.get_mut(&broker) {
+            change(held);
+            return;
+        }
+        let mut held = Held {
+            partitions: PartitionTable::new(),
+            preferred: 0,
+        };
+        change(&mut held);
+        self.0.insert_mut(broker, held);
+    }
+}
