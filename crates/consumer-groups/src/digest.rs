@@ -1,4 +1,4 @@
-//! The incremental hash of the state: the sum (mod 2^64) of one hash per record, so that a change
+//! The incremental hash and size of the state. The hash is the sum (mod 2^64) of one hash per record, so that a change
 //! costs the hash of what changed, and the order of insertion does not count.
 
 use serde::Serialize;
@@ -12,25 +12,63 @@ pub(crate) enum Kind {
     Offset = 4,
 }
 
-/// FNV-1a, 64 bit.
-struct Fnv(u64);
+/// Estimated memory of a record beyond its encoded bytes: tree node, fixed fields and allocations.
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 128;
 
-impl Extend<u8> for Fnv {
-    fn extend<I: IntoIterator<Item = u8>>(&mut self, bytes: I) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+/// The hash and the estimated size of a set of records. Both are sums that wrap, so the difference of two
+/// tallies can be added to a third.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tally {
+    pub(crate) hash: u64,
+    pub(crate) bytes: usize,
+}
+
+impl Tally {
+    /// The tally of one record. Its hash is FNV-1a over its encoding, finished as in SplitMix64 since the
+    /// sum needs well-mixed summands. It detects accidents, not attacks.
+    pub(crate) fn of<T: Serialize>(kind: Kind, record: &T) -> Self {
+        let seed = Fnv(Self {
+            hash: 0xcbf2_9ce4_8422_2325 ^ (kind as u64),
+            bytes: RECORD_OVERHEAD_BYTES,
+        });
+        // The sink accepts all bytes, so encoding cannot fail; if it did, every node would still compute
+        // the same number.
+        let Self { hash, bytes } =
+            postcard::to_extend(record, seed).map_or_else(|_| Self::default(), |fnv| fnv.0);
+        let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        let hash = hash ^ (hash >> 31);
+        Self { hash, bytes }
+    }
+
+    pub(crate) const fn plus(self, other: Self) -> Self {
+        Self {
+            hash: self.hash.wrapping_add(other.hash),
+            bytes: self.bytes.wrapping_add(other.bytes),
+        }
+    }
+
+    pub(crate) const fn minus(self, other: Self) -> Self {
+        Self {
+            hash: self.hash.wrapping_sub(other.hash),
+            bytes: self.bytes.wrapping_sub(other.bytes),
         }
     }
 }
 
-/// The hash of one record: FNV-1a over its encoding, finished as in SplitMix64 since the sum needs
-/// well-mixed summands. Against accidents, not against an adversary.
+/// Hashes (FNV-1a, 64 bit) and counts the bytes that are written to it.
+struct Fnv(Tally);
+
+impl Extend<u8> for Fnv {
+    fn extend<I: IntoIterator<Item = u8>>(&mut self, bytes: I) {
+        for byte in bytes {
+            self.0.hash = (self.0.hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+            self.0.bytes += 1;
+        }
+    }
+}
+
+/// The hash of one record.
 pub(crate) fn record_hash<T: Serialize>(kind: Kind, record: &T) -> u64 {
-    let seed = Fnv(0xcbf2_9ce4_8422_2325 ^ (kind as u64));
-    // The sink takes all bytes, so the encoding cannot fail for want of room; were it to fail, every
-    // node would still agree on the same number.
-    let hash = postcard::to_extend(record, seed).map_or(0, |fnv| fnv.0);
-    let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    hash ^ (hash >> 31)
+    Tally::of(kind, record).hash
 }

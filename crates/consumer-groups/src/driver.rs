@@ -79,6 +79,8 @@ struct Core {
     /// The joins of each member that wait for an answer.
     joining: BTreeMap<(GroupId, MemberId), Joining>,
     issued: u64,
+    /// Requests that got [`GroupError::StateFull`].
+    refused_as_full: u64,
     /// Requests from before this node took over, in their order.
     early: VecDeque<(Request, oneshot::Sender<Response>)>,
     /// Until when the timers' loop sleeps; `None` until it is woken.
@@ -124,6 +126,13 @@ impl Core {
             let Some(asked) = self.tickets.remove(&ticket) else {
                 continue;
             };
+            if let Some(error) = state_full(&response) {
+                metrics::counter!("rivven_groups_state_full_total").increment(1);
+                self.refused_as_full += 1;
+                if self.refused_as_full.is_power_of_two() {
+                    tracing::warn!(refused = self.refused_as_full, "{error}");
+                }
+            }
             let unheard = asked.sender.send(response).err();
             let Some(joins) = asked.joins else {
                 continue;
@@ -161,6 +170,7 @@ impl ConsumerCoordinator {
             tickets: BTreeMap::new(),
             joining: BTreeMap::new(),
             issued: 0,
+            refused_as_full: 0,
             early: VecDeque::new(),
             sleeps_until: None,
         };
@@ -172,6 +182,11 @@ impl ConsumerCoordinator {
                 earlier: Notify::new(),
             }),
         }
+    }
+
+    /// See [`GroupCoordinator::set_max_state_bytes`].
+    pub fn set_max_state_bytes(&self, bytes: usize) {
+        self.core().coordinator.set_max_state_bytes(bytes);
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {
@@ -409,6 +424,16 @@ impl UnderWay {
                 Poll::Pending
             }
         }
+    }
+}
+
+fn state_full(response: &Response) -> Option<&GroupError> {
+    match response {
+        Response::Joined(Err(error))
+        | Response::Synced(Err(error))
+        | Response::Heartbeat(Err(error))
+        | Response::Done(Err(error)) => matches!(error, GroupError::StateFull(_)).then_some(error),
+        _ => None,
     }
 }
 

@@ -168,6 +168,12 @@ pub enum GroupError {
     /// left, so that a rolling restart changes the protocol.
     #[error("group {0} has members of the other group protocol; they must leave first")]
     OtherProtocol(GroupId),
+    /// The request would grow the state of all groups beyond its limit, given in bytes.
+    #[error(
+        "consumer groups and their offsets have reached the limit of {0} bytes; delete unused groups or \
+         raise the limit"
+    )]
+    StateFull(usize),
 }
 
 impl GroupError {
@@ -191,7 +197,7 @@ impl GroupError {
             Self::RebalanceInProgress => 27,
             Self::InconsistentProtocol => 23,
             Self::InvalidSessionTimeout { .. } => 26,
-            Self::GroupMaxSize(_) | Self::TooManyGroups(_) => 81,
+            Self::GroupMaxSize(_) | Self::TooManyGroups(_) | Self::StateFull(_) => 81,
             Self::UnsupportedAssignor(_) => 112,
             Self::InvalidRegex(_) => 128,
             Self::InvalidRequest(_) | Self::EpochsExhausted => 42,

@@ -65,9 +65,9 @@ pub use command::{
     Op, OpResult, SetTarget, TopicRuns, decode_results,
 };
 pub use coordinator::{
-    ClassicHeartbeat, GroupConfig, GroupCoordinator, HeartbeatAnswer, JoinRequest, Joined,
-    LeaveRequest, Leaving, MAX_QUEUED_OPS, Proposal, Request, Response, SubscribedTopics,
-    SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View, chosen_assignor,
+    ClassicHeartbeat, DEFAULT_MAX_STATE_BYTES, GroupConfig, GroupCoordinator, HeartbeatAnswer,
+    JoinRequest, Joined, LeaveRequest, Leaving, MAX_QUEUED_OPS, Proposal, Request, Response,
+    SubscribedTopics, SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View, chosen_assignor,
 };
 #[cfg(feature = "tokio")]
 pub use driver::{ConsumerCoordinator, GroupPorts};

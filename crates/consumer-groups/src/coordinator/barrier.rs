@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::MonoTime;
 
+use super::budget::Reservation;
 use super::requests::{JoinRequest, Ticket};
 use crate::command::ClassicMember;
 use crate::ids::{InstanceId, MemberId};
@@ -37,6 +38,8 @@ pub(super) struct Barrier {
     /// Of the joined and the expected.
     totals: Totals,
     order: usize,
+    /// Counts the members against the state limit until the round is applied.
+    pub(super) reservation: Reservation,
 }
 
 /// What a member adds to a round.
@@ -114,6 +117,7 @@ impl Barrier {
             proposing: None,
             totals,
             order: 0,
+            reservation: Reservation::default(),
         }
     }
 

@@ -239,7 +239,7 @@ impl GroupCoordinator {
             let old = classic.member_of(instance)?;
             (old.id != id).then(|| old.id.clone())
         });
-        let local = self.local(&group_id);
+        let local = self.groups.entry(group_id.clone()).or_default();
         let Some(barrier) = &mut local.barrier else {
             return;
         };
@@ -266,6 +266,7 @@ impl GroupCoordinator {
             barrier.protocol_type.clone_from(&request.protocol_type);
         }
         let again = barrier.add(id, ticket, request);
+        barrier.reservation = self.budget.reserve(barrier.bytes_without(None));
         displaced.extend(again.map(|t| (t, GroupError::UnknownMember)));
         if fresh {
             let wake = barrier.earliest;

@@ -4,6 +4,7 @@
 //! and what to answer. It reads the applied state and never changes it.
 
 mod barrier;
+mod budget;
 mod catalog;
 mod classic;
 mod classic_leave;
@@ -15,6 +16,7 @@ mod flapping;
 mod maintenance;
 mod plan;
 mod requests;
+mod sessions;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,9 +30,11 @@ use crate::ids::{GroupId, MemberId};
 use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
 use barrier::Barrier;
+use budget::{Budget, Reservation};
 use flapping::Who;
 use timers::{Timer, Timers};
 
+pub use budget::DEFAULT_MAX_STATE_BYTES;
 pub use catalog::{SubscribedTopics, TopicCatalog, TopicShape};
 pub use config::GroupConfig;
 pub use plan::chosen_assignor;
@@ -94,6 +98,7 @@ pub struct Proposal {
     waiter: Waiter,
     /// In which term of office it was made.
     office: u64,
+    _reservation: Reservation,
 }
 
 /// A member's session.
@@ -144,6 +149,7 @@ pub struct GroupCoordinator {
     unsure: BTreeSet<GroupId>,
     /// Members of all groups, for the heartbeat interval.
     members: usize,
+    budget: Budget,
 }
 
 impl GroupCoordinator {
@@ -161,7 +167,14 @@ impl GroupCoordinator {
             maintenance: maintenance::Maintenance::default(),
             unsure: BTreeSet::new(),
             members: 0,
+            budget: Budget::new(),
         }
+    }
+
+    /// Limits [`GroupsState::size_bytes`]: requests that would exceed `bytes` get [`GroupError::StateFull`].
+    /// The default is [`DEFAULT_MAX_STATE_BYTES`].
+    pub const fn set_max_state_bytes(&mut self, bytes: usize) {
+        self.budget.limit = bytes;
     }
 
     /// Whether it answers requests.
@@ -259,13 +272,16 @@ impl GroupCoordinator {
             request,
             Request::ClassicHeartbeat(_) | Request::Heartbeat(_)
         );
+        let mut admitted = self.budget.admit(view.state, &request);
         if self.is_full() && !is_heartbeat {
-            // That the log stands still is no reason to take whoever speaks for gone.
+            admitted = admitted.and(Err(GroupError::LoadInProgress));
+        }
+        if let Err(error) = admitted {
+            // A refused request still shows that its member is alive.
             if let Some((group, member)) = request.sender() {
                 self.touch(view, group, member);
             }
-            self.replies
-                .push((ticket, request.refusal(GroupError::LoadInProgress)));
+            self.replies.push((ticket, request.refusal(error)));
             return;
         }
         match request {
@@ -312,13 +328,17 @@ impl GroupCoordinator {
     }
 
     fn push(&mut self, op: Op, waiter: Waiter) {
-        let office = self.office;
-        self.queue.push_back(Proposal { op, waiter, office });
+        self.queue.push_back(Proposal {
+            _reservation: self.budget.reserve_for(&op),
+            op,
+            waiter,
+            office: self.office,
+        });
     }
 
-    /// Whether as many operations wait for the log as may.
+    /// Whether the operations that wait for the log have reached their limit in number or bytes.
     fn is_full(&self) -> bool {
-        self.queue.len() >= MAX_QUEUED_OPS
+        self.queue.len() >= MAX_QUEUED_OPS || !self.queue.is_empty() && self.budget.is_backlogged()
     }
 
     fn local(&mut self, group: &GroupId) -> &mut Local {
@@ -500,95 +520,6 @@ impl GroupCoordinator {
     fn is_preparing(&self, group: &GroupId) -> bool {
         let local = self.groups.get(group);
         local.is_some_and(|local| local.barrier.is_some())
-    }
-
-    // ── Sessions ────────────────────────────────────────────────────────────
-
-    fn arm_session(&mut self, view: View<'_>, group: &Group, member: &MemberId) {
-        let length = match (group.classic(), group.consumer()) {
-            (Some(classic), _) => classic
-                .member(member)
-                .map(|m| std::time::Duration::from_millis(m.session_timeout_ms.into())),
-            (None, Some(consumer)) => consumer
-                .member(member)
-                .map(|_| self.config.consumer_session_timeout),
-            (None, None) => None,
-        };
-        let Some(length) = length else {
-            return;
-        };
-        let deadline = view.now + length;
-        let local = self.local(group.id());
-        let armed = local.sessions.contains_key(member);
-        let session = local.sessions.entry(member.clone()).or_insert(Session {
-            deadline,
-            confirmed: false,
-            may_lack_a_grant: false,
-        });
-        session.deadline = deadline;
-        if !armed {
-            self.members += 1;
-            let timer = Timer::Session(group.id().clone(), member.clone());
-            self.timers.at(deadline, timer);
-        }
-    }
-
-    /// A sign of life.
-    fn touch(&mut self, view: View<'_>, group: &GroupId, member: &MemberId) {
-        if let Some(found) = view.state.group(group) {
-            self.arm_session(view, found, member);
-        }
-    }
-
-    fn session_due(&mut self, view: View<'_>, group: &GroupId, member: &MemberId) {
-        let Some(local) = self.groups.get_mut(group) else {
-            return;
-        };
-        let Some(session) = local.sessions.get(member).copied() else {
-            return;
-        };
-        // It waits for us, not we for it.
-        let waits = local.barrier.as_ref().is_some_and(|b| b.has(member))
-            || local.syncs.contains_key(member);
-        let found = view.state.group(group);
-        let exists = found.is_some_and(|g| {
-            g.classic().is_some_and(|c| c.member(member).is_some())
-                || g.consumer().is_some_and(|c| c.member(member).is_some())
-        });
-        let (Some(found), true) = (found, exists) else {
-            local.sessions.remove(member);
-            self.members = self.members.saturating_sub(1);
-            if local.is_idle() {
-                self.groups.remove(group);
-            }
-            return;
-        };
-        let timer = Timer::Session(group.clone(), member.clone());
-        if session.deadline > view.now {
-            self.timers.at(session.deadline, timer);
-            return;
-        }
-        // The timer goes on: should the removal be superseded, the member has one more session.
-        self.arm_session(view, found, member);
-        let next = self.groups.get(group).and_then(|l| l.sessions.get(member));
-        let next = next.map_or(view.now, |session| session.deadline);
-        self.timers.at(next, timer);
-        if waits {
-            return;
-        }
-        if let Some(consumer) = found.consumer() {
-            if let Some(known) = consumer.member(member) {
-                let op = Op::Fence {
-                    group: group.clone(),
-                    member: member.clone(),
-                    epoch: known.epoch,
-                };
-                self.push(op, Waiter::Fenced(group.clone(), Arc::clone(known)));
-            }
-        } else {
-            let epoch = Some(found.epoch);
-            self.remove_classic(view, group, epoch, vec![member.clone()], None);
-        }
     }
 }
 

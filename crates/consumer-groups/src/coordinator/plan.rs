@@ -96,6 +96,13 @@ impl GroupCoordinator {
             self.release_parked(view, group);
             return;
         };
+        // The first assignment of a group is large for what its members have sent: it waits for free space.
+        if self.budget.is_exhausted(view.state) && consumer.members().all(|m| m.target.is_empty()) {
+            let due = view.now + self.config.max_plan_delay;
+            local.plan.due = Some(due);
+            self.timers.at(due, Timer::Group(group.clone()));
+            return;
+        }
         // Whoever waits is not planned for, and the group stays an epoch behind for each until it is. So the
         // epoch of this plan is that of the changes before, and where there was none there is nothing to plan.
         let waiting = local.flapping.waiting(view.now, consumer);

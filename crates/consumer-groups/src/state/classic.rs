@@ -11,7 +11,7 @@ use rivven_core_types::UnixMillis;
 
 use super::group::{Group, Kind};
 use crate::command::{ClassicMember, ClassicRound};
-use crate::digest::{self, record_hash};
+use crate::digest::{self, Tally};
 use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::{GroupId, InstanceId, MemberId};
@@ -109,23 +109,23 @@ impl ClassicGroup {
         self.members.get(member).ok_or(GroupError::UnknownMember)
     }
 
-    fn put(&mut self, group: &GroupId, member: ClassicMember) -> u64 {
+    fn put(&mut self, group: &GroupId, member: ClassicMember) -> Tally {
         let removed = self.take(group, &member.id);
-        let added = record_hash(digest::Kind::ClassicMember, &(group, &member));
+        let added = Tally::of(digest::Kind::ClassicMember, &(group, &member));
         if let Some(instance) = &member.instance {
             self.instances
                 .insert_mut(instance.clone(), member.id.clone());
         }
         self.members.insert_mut(member.id.clone(), member);
-        added.wrapping_sub(removed)
+        added.minus(removed)
     }
 
-    /// Removes a member; returns its hash, which is to be subtracted.
-    fn take(&mut self, group: &GroupId, id: &MemberId) -> u64 {
+    /// Removes a member; returns its tally, which is to be subtracted.
+    fn take(&mut self, group: &GroupId, id: &MemberId) -> Tally {
         let Some(old) = self.members.get(id) else {
-            return 0;
+            return Tally::default();
         };
-        let hash = record_hash(digest::Kind::ClassicMember, &(group, old));
+        let tally = Tally::of(digest::Kind::ClassicMember, &(group, old));
         if let Some(instance) = &old.instance
             && self.instances.get(instance) == Some(id)
         {
@@ -133,7 +133,7 @@ impl ClassicGroup {
             self.instances.remove_mut(&instance);
         }
         self.members.remove_mut(id);
-        hash
+        tally
     }
 }
 
@@ -144,13 +144,13 @@ impl Group {
             return false;
         };
         let change = classic.put(&self.id, member);
-        self.inner_hash = self.inner_hash.wrapping_add(change);
+        self.tally = self.tally.plus(change);
         true
     }
 
-    fn classic_mut(&mut self) -> Result<(&GroupId, &mut ClassicGroup, &mut u64), GroupError> {
+    fn classic_mut(&mut self) -> Result<(&GroupId, &mut ClassicGroup, &mut Tally), GroupError> {
         match &mut self.kind {
-            Kind::Classic(classic) => Ok((&self.id, classic, &mut self.inner_hash)),
+            Kind::Classic(classic) => Ok((&self.id, classic, &mut self.tally)),
             Kind::Simple | Kind::Consumer(_) => Err(GroupError::UnknownMember),
         }
     }
@@ -170,8 +170,8 @@ impl Group {
         if let Kind::Classic(classic) = &mut self.kind {
             let gone: Vec<MemberId> = classic.members.keys().cloned().collect();
             for id in gone {
-                let hash = classic.take(&self.id, &id);
-                self.inner_hash = self.inner_hash.wrapping_sub(hash);
+                let tally = classic.take(&self.id, &id);
+                self.tally = self.tally.minus(tally);
             }
         }
         let empty = round.members.is_empty();
@@ -179,7 +179,7 @@ impl Group {
         let mut classic = ClassicGroup::new(round.protocol_type, round.protocol, leader, empty);
         for member in round.members {
             let change = classic.put(&self.id, member);
-            self.inner_hash = self.inner_hash.wrapping_add(change);
+            self.tally = self.tally.plus(change);
         }
         self.kind = Kind::Classic(classic);
         if empty {
@@ -196,7 +196,7 @@ impl Group {
         if self.epoch != generation {
             return Err(GroupError::Superseded);
         }
-        let (id, classic, hash) = self.classic_mut()?;
+        let (id, classic, tally) = self.classic_mut()?;
         if classic.settled {
             return Err(GroupError::Superseded);
         }
@@ -208,7 +208,7 @@ impl Group {
                 assignment,
                 ..old.clone()
             };
-            *hash = hash.wrapping_add(classic.put(id, new));
+            *tally = tally.plus(classic.put(id, new));
         }
         classic.settled = true;
         Ok(())
@@ -223,7 +223,7 @@ impl Group {
         if self.epoch != generation {
             return Err(GroupError::Superseded);
         }
-        let (id, classic, hash) = self.classic_mut()?;
+        let (id, classic, tally) = self.classic_mut()?;
         let Some(before) = classic.members.get(old) else {
             return Err(GroupError::Superseded);
         };
@@ -231,11 +231,11 @@ impl Group {
             assignment: before.assignment.clone(),
             ..member
         };
-        *hash = hash.wrapping_sub(classic.take(id, old));
+        *tally = tally.minus(classic.take(id, old));
         if classic.leader.as_ref() == Some(old) {
             classic.leader = Some(member.id.clone());
         }
-        *hash = hash.wrapping_add(classic.put(id, member));
+        *tally = tally.plus(classic.put(id, member));
         Ok(())
     }
 
@@ -246,10 +246,10 @@ impl Group {
         members: &[MemberId],
         at: UnixMillis,
     ) -> Result<(), GroupError> {
-        let (id, classic, hash) = self.classic_mut()?;
+        let (id, classic, tally) = self.classic_mut()?;
         let before = classic.member_count();
         for member in members {
-            *hash = hash.wrapping_sub(classic.take(id, member));
+            *tally = tally.minus(classic.take(id, member));
             if classic.leader.as_ref() == Some(member) {
                 classic.leader = None;
             }

@@ -16,7 +16,7 @@ use rivven_core_types::{PartitionId, RackId, TopicId, TopicName, UnixMillis};
 use super::group::{Group, Kind};
 use super::subscriptions::Subscriptions;
 use crate::command::{ClientInfo, Heartbeat, SetTarget};
-use crate::digest::{self, record_hash};
+use crate::digest::{self, Tally};
 use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::{GroupId, InstanceId, MAX_GROUP_MEMBERS, MemberId};
@@ -70,6 +70,14 @@ pub struct ConsumerMember {
 }
 
 impl ConsumerMember {
+    fn tally(&self, group: &GroupId) -> Tally {
+        let mut tally = Tally::of(digest::Kind::ConsumerMember, &(group, self));
+        // Partitions are encoded in runs, but held one by one.
+        let partitions = self.assigned.len() + self.revoking.len() + self.target.len();
+        tally.bytes += partitions * size_of::<PartitionId>();
+        tally
+    }
+
     /// Whether a static member has left and may come back.
     pub fn is_away(&self) -> bool {
         self.epoch == Epoch::LEAVE_STATIC
@@ -185,26 +193,27 @@ impl ConsumerGroup {
         }
     }
 
-    fn put(&mut self, group: &GroupId, member: ConsumerMember) -> u64 {
-        let removed = self.members.get(&member.id).map_or(0, |old| {
-            record_hash(digest::Kind::ConsumerMember, &(group, old.as_ref()))
-        });
+    fn put(&mut self, group: &GroupId, member: ConsumerMember) -> Tally {
+        let removed = self
+            .members
+            .get(&member.id)
+            .map_or_else(Tally::default, |old| old.tally(group));
         let was_settled = self
             .member(&member.id)
             .is_some_and(|old| self.counts_as_settled(old));
         self.settled += usize::from(self.counts_as_settled(&member));
         self.settled -= usize::from(was_settled);
-        let added = record_hash(digest::Kind::ConsumerMember, &(group, &member));
+        let added = member.tally(group);
         if let Some(instance) = &member.instance {
             self.instances
                 .insert_mut(instance.clone(), member.id.clone());
         }
         self.members.insert_mut(member.id.clone(), Arc::new(member));
-        added.wrapping_sub(removed)
+        added.minus(removed)
     }
 
-    /// Removes a member and what it owns; returns its hash, which is to be subtracted.
-    fn take(&mut self, group: &GroupId, id: &MemberId) -> Option<u64> {
+    /// Removes a member and what it owns; returns its tally, which is to be subtracted.
+    fn take(&mut self, group: &GroupId, id: &MemberId) -> Option<Tally> {
         let old = Arc::clone(self.members.get(id)?);
         self.set_owner(old.assigned.as_slice(), 0);
         self.set_owner(old.revoking.as_slice(), 0);
@@ -215,10 +224,7 @@ impl ConsumerGroup {
             self.instances.remove_mut(instance);
         }
         self.members.remove_mut(id);
-        Some(record_hash(
-            digest::Kind::ConsumerMember,
-            &(group, old.as_ref()),
-        ))
+        Some(old.tally(group))
     }
 
     /// The next step of a member towards its target (KIP-848, "Member epoch and reconciliation").
@@ -365,19 +371,19 @@ struct Parts<'a> {
     id: &'a GroupId,
     epoch: &'a mut Epoch,
     consumer: &'a mut ConsumerGroup,
-    hash: &'a mut u64,
+    tally: &'a mut Tally,
 }
 
 impl Parts<'_> {
     fn put(&mut self, member: ConsumerMember) {
-        *self.hash = self.hash.wrapping_add(self.consumer.put(self.id, member));
+        *self.tally = self.tally.plus(self.consumer.put(self.id, member));
     }
 
     /// Takes a member out; says whether it was there.
     fn take(&mut self, member: &MemberId) -> bool {
         match self.consumer.take(self.id, member) {
-            Some(hash) => {
-                *self.hash = self.hash.wrapping_sub(hash);
+            Some(tally) => {
+                *self.tally = self.tally.minus(tally);
                 true
             }
             None => false,
@@ -397,7 +403,7 @@ impl Group {
                 id: &self.id,
                 epoch: &mut self.epoch,
                 consumer,
-                hash: &mut self.inner_hash,
+                tally: &mut self.tally,
             }),
             Kind::Simple | Kind::Classic(_) => Err(GroupError::UnknownMember),
         }

@@ -7,7 +7,7 @@ use rivven_core_types::{PartitionId, TopicId, UnixMillis};
 
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
-use crate::digest::{self, record_hash};
+use crate::digest::{self, Tally};
 use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::GroupId;
@@ -88,8 +88,8 @@ pub struct Group {
     pub(crate) empty_since: UnixMillis,
     pub(crate) kind: Kind,
     offsets: RedBlackTreeMapSync<PartitionId, CommittedOffset>,
-    /// The hash of the members and offsets.
-    pub(crate) inner_hash: u64,
+    /// The hash and size of the members and offsets.
+    pub(crate) tally: Tally,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -129,7 +129,7 @@ impl Group {
             empty_since: at,
             kind: Kind::Simple,
             offsets: RedBlackTreeMapSync::new_sync(),
-            inner_hash: 0,
+            tally: Tally::default(),
         }
     }
 
@@ -183,9 +183,14 @@ impl Group {
         }
     }
 
-    /// The group's part of the state's hash.
-    pub(crate) fn digest(&self) -> u64 {
-        record_hash(digest::Kind::Head, &self.head()).wrapping_add(self.inner_hash)
+    /// The group's part of the state's hash and size.
+    pub(crate) fn digest(&self) -> Tally {
+        Tally::of(digest::Kind::Head, &self.head()).plus(self.tally)
+    }
+
+    /// The group's part of [`crate::GroupsState::size_bytes`], without its own fixed fields.
+    pub const fn size_bytes(&self) -> usize {
+        self.tally.bytes
     }
 
     /// Its id.
@@ -260,23 +265,23 @@ impl Group {
 
     pub(crate) fn put_offset(&mut self, partition: PartitionId, value: CommittedOffset) {
         if let Some(old) = self.offsets.get(&partition) {
-            let old = record_hash(
+            let old = Tally::of(
                 digest::Kind::Offset,
                 &OffsetRecord(&self.id, partition, old),
             );
-            self.inner_hash = self.inner_hash.wrapping_sub(old);
+            self.tally = self.tally.minus(old);
         }
         let record = OffsetRecord(&self.id, partition, &value);
-        let new = record_hash(digest::Kind::Offset, &record);
-        self.inner_hash = self.inner_hash.wrapping_add(new);
+        let new = Tally::of(digest::Kind::Offset, &record);
+        self.tally = self.tally.plus(new);
         self.offsets.insert_mut(partition, value);
     }
 
     pub(crate) fn remove_offset(&mut self, partition: &PartitionId) {
         if let Some(old) = self.offsets.get(partition) {
             let record = OffsetRecord(&self.id, *partition, old);
-            let old = record_hash(digest::Kind::Offset, &record);
-            self.inner_hash = self.inner_hash.wrapping_sub(old);
+            let old = Tally::of(digest::Kind::Offset, &record);
+            self.tally = self.tally.minus(old);
             self.offsets.remove_mut(partition);
         }
     }

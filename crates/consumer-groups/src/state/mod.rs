@@ -10,6 +10,7 @@ use rpds::RedBlackTreeMapSync;
 
 use rivven_core_types::{LogIndex, UnixMillis};
 
+use crate::digest::Tally;
 use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::GroupId;
@@ -34,7 +35,7 @@ pub struct GroupsState {
     /// member of an earlier life of its group is always fenced.
     pub(crate) epoch_floor: Epoch,
     groups: RedBlackTreeMapSync<GroupId, Group>,
-    hash: u64,
+    tally: Tally,
 }
 
 impl Default for GroupsState {
@@ -44,7 +45,7 @@ impl Default for GroupsState {
             clock: UnixMillis::default(),
             epoch_floor: Epoch::default(),
             groups: RedBlackTreeMapSync::new_sync(),
-            hash: 0,
+            tally: Tally::default(),
         }
     }
 }
@@ -78,7 +79,12 @@ impl GroupsState {
     /// The hash of everything but [`GroupsState::applied`] and the clock: equal states have equal
     /// hashes, on every node.
     pub const fn hash(&self) -> u64 {
-        self.hash
+        self.tally.hash
+    }
+
+    /// An estimate of the memory that the groups, their members and their offsets take.
+    pub const fn size_bytes(&self) -> usize {
+        self.tally.bytes
     }
 
     /// A group to work on: the one that exists, or a new one.
@@ -101,16 +107,16 @@ impl GroupsState {
     }
 
     pub(crate) fn put(&mut self, group: Group) {
-        self.hash = self.hash.wrapping_add(group.digest());
+        self.tally = self.tally.plus(group.digest());
         if let Some(old) = self.groups.get(&group.id) {
-            self.hash = self.hash.wrapping_sub(old.digest());
+            self.tally = self.tally.minus(old.digest());
         }
         self.groups.insert_mut(group.id.clone(), group);
     }
 
     pub(crate) fn remove(&mut self, id: &GroupId) {
         if let Some(old) = self.groups.get(id) {
-            self.hash = self.hash.wrapping_sub(old.digest());
+            self.tally = self.tally.minus(old.digest());
             self.epoch_floor = self.epoch_floor.max(old.epoch);
             self.groups.remove_mut(id);
         }

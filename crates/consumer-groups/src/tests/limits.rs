@@ -14,7 +14,7 @@ use crate::{
     MAX_QUEUED_OPS, MemberId, OffsetToCommit, Op, Request, Response,
 };
 
-fn join(id: &str) -> JoinRequest {
+pub(super) fn join(id: &str) -> JoinRequest {
     JoinRequest {
         group: group("c"),
         member: None,

@@ -1,4 +1,5 @@
 mod assignors;
+mod budget;
 mod classic;
 mod classic_model;
 mod comings;

@@ -1,0 +1,182 @@
+//! The byte limit on the replicated state of all groups.
+//!
+//! The leader checks requests before it proposes them, so the state machine does not depend on any node's
+//! configuration. A request that adds nothing is always admitted: at the limit, existing consumers keep
+//! committing, and groups and offsets can be deleted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::requests::{JoinRequest, Request};
+use crate::command::{ClientInfo, Heartbeat, OffsetToCommit, Op};
+use crate::digest::RECORD_OVERHEAD_BYTES;
+use crate::error::GroupError;
+use crate::ids::GroupId;
+use crate::state::{Group, GroupsState};
+
+/// The default limit on [`GroupsState::size_bytes`].
+pub const DEFAULT_MAX_STATE_BYTES: usize = 256 * 1024 * 1024;
+/// New groups and offsets leave one part in this many free, so that consumers of existing groups can rejoin.
+const MEMBER_SHARE: usize = 8;
+/// Pending changes may take one part in this many of the limit before clients are told to retry.
+const PENDING_SHARE: usize = 2;
+/// Encoded bytes of an offset without its group id and metadata, or of a member without its texts.
+const FIXED_BYTES: usize = 40;
+
+/// Counts the bytes of a change that is not applied yet, until it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Reservation {
+    pending: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.pending.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// The limit, and the bytes of all live reservations.
+#[derive(Debug)]
+pub(super) struct Budget {
+    pub(super) limit: usize,
+    pending: Arc<AtomicUsize>,
+}
+
+impl Budget {
+    pub(super) fn new() -> Self {
+        Self {
+            limit: DEFAULT_MAX_STATE_BYTES,
+            pending: Arc::default(),
+        }
+    }
+
+    pub(super) fn reserve(&self, bytes: usize) -> Reservation {
+        self.pending.fetch_add(bytes, Ordering::Relaxed);
+        let pending = Arc::clone(&self.pending);
+        Reservation { pending, bytes }
+    }
+
+    /// Reserves about the most that `op` can add to the state.
+    pub(super) fn reserve_for(&self, op: &Op) -> Reservation {
+        let id = op.group().map_or(0, |group| group.as_str().len());
+        let records = match op {
+            Op::Commit { offsets, .. } => offsets.len(),
+            _ => 1,
+        };
+        // A partition takes 3 bytes in a plan, and is then stored as both target and assignment.
+        let expansion = if matches!(op, Op::SetTarget(_)) {
+            16
+        } else {
+            1
+        };
+        self.reserve(
+            op.estimated_bytes() * expansion + (records + 1) * (RECORD_OVERHEAD_BYTES + id),
+        )
+    }
+
+    fn pending(&self) -> usize {
+        self.pending.load(Ordering::Relaxed)
+    }
+
+    /// Whether so many bytes wait for the log that further changes must wait.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.pending() > self.limit / PENDING_SHARE
+    }
+
+    /// Whether the state and the pending changes have reached the limit.
+    pub(super) fn is_exhausted(&self, state: &GroupsState) -> bool {
+        state.size_bytes() + self.pending() >= self.limit
+    }
+
+    /// Refuses a request that does not fit. The error is retriable if only pending changes are in the way.
+    pub(super) fn admit(&self, state: &GroupsState, request: &Request) -> Result<(), GroupError> {
+        let Some((id, growth)) = growth(state, request) else {
+            return Ok(());
+        };
+        let is_new = state.group(id).is_none();
+        let growth = growth + if is_new { record_bytes(id) } else { 0 };
+        let limit = if is_new || matches!(request, Request::Propose(_)) {
+            self.limit - self.limit / MEMBER_SHARE
+        } else {
+            self.limit
+        };
+        let size = state.size_bytes() + growth;
+        if growth == 0 || size + self.pending() <= limit {
+            Ok(())
+        } else if size <= limit {
+            Err(GroupError::LoadInProgress)
+        } else {
+            Err(GroupError::StateFull(self.limit))
+        }
+    }
+}
+
+/// The group that the request may grow, and by about how many bytes.
+fn growth<'a>(state: &GroupsState, request: &'a Request) -> Option<(&'a GroupId, usize)> {
+    match request {
+        Request::Propose(Op::Commit { group, offsets, .. }) => {
+            Some((group, commit_growth(group, state.group(group), offsets)))
+        }
+        Request::Join(join) => Some((&join.group, join_growth(state.group(&join.group), join))),
+        Request::Heartbeat(beat) if beat.topics.is_some() || beat.pattern.is_some() => Some((
+            &beat.group,
+            subscription_growth(state.group(&beat.group), beat),
+        )),
+        Request::Sync(sync) if !state.group(&sync.group)?.classic()?.settled => {
+            let assignments = sync.assignments.iter().map(|(_, bytes)| bytes.len());
+            Some((&sync.group, assignments.sum()))
+        }
+        _ => None,
+    }
+}
+
+/// The size of a record of this group, without its variable parts.
+fn record_bytes(group: &GroupId) -> usize {
+    RECORD_OVERHEAD_BYTES + FIXED_BYTES + group.as_str().len()
+}
+
+fn member_bytes(group: &GroupId, client: &ClientInfo) -> usize {
+    record_bytes(group) + client.id.len() + client.host.len()
+}
+
+fn commit_growth(id: &GroupId, group: Option<&Group>, offsets: &[OffsetToCommit]) -> usize {
+    let growth = |new: &OffsetToCommit| match group.and_then(|group| group.offset(&new.partition)) {
+        Some(old) => new.metadata.len().saturating_sub(old.metadata.len()),
+        None => record_bytes(id) + new.metadata.len(),
+    };
+    offsets.iter().map(growth).sum()
+}
+
+fn join_growth(group: Option<&Group>, join: &JoinRequest) -> usize {
+    let size = |protocols: &[(String, bytes::Bytes)]| -> usize {
+        protocols
+            .iter()
+            .map(|(name, data)| name.len() + data.len())
+            .sum()
+    };
+    let old = group.and_then(Group::classic).and_then(|classic| {
+        let by_id = join.member.as_ref().and_then(|id| classic.member(id));
+        by_id.or_else(|| classic.member_of(join.instance.as_ref()?))
+    });
+    match old {
+        Some(old) => size(&join.protocols).saturating_sub(size(&old.protocols)),
+        None => member_bytes(&join.group, &join.client) + size(&join.protocols),
+    }
+}
+
+fn subscription_growth(group: Option<&Group>, beat: &Heartbeat) -> usize {
+    let topics = beat.topics.iter().flatten();
+    let size = topics.map(|topic| topic.as_str().len()).sum::<usize>()
+        + beat.pattern.as_ref().map_or(0, String::len);
+    let old = group
+        .and_then(Group::consumer)
+        .and_then(|consumer| consumer.member(&beat.member));
+    match old {
+        Some(old) => {
+            let topics = old.topics.iter().map(|topic| topic.as_str().len());
+            size.saturating_sub(topics.sum::<usize>() + old.pattern.len())
+        }
+        None => member_bytes(&beat.group, &beat.client) + size,
+    }
+}
