@@ -10,6 +10,8 @@
 mod backups;
 #[path = "simulation/disks.rs"]
 mod disks;
+#[path = "simulation/isolation.rs"]
+mod isolation;
 #[path = "simulation/jepsen.rs"]
 mod jepsen;
 #[path = "simulation/topics.rs"]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rivven_core_types::{PartitionId, PartitionState, TopicId, TopicName};
-use rivven_metadata::{Command, Rejection, TopicAction, TopicChange};
+use rivven_metadata::{Command, Rejection, TopicAction, TopicChange, TopicOption};
 
 use crate::coordinator::ClusterCoordinator;
 use crate::error::CoordinatorError;
@@ -40,6 +40,21 @@ impl ClusterCoordinator {
         deadline: Duration,
     ) -> Result<(), CoordinatorError> {
         let command = self.for_topic(name, id, TopicAction::Alter(change));
+        self.proposer().commit(&command, deadline).await.map(drop)
+    }
+
+    /// As [`Self::alter_topic`], and sets `options` in the same step. Any option needs metadata level 3.
+    pub async fn configure_topic(
+        &self,
+        name: &TopicName,
+        id: TopicId,
+        (change, options): (TopicChange, Vec<TopicOption>),
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
+        if options.is_empty() {
+            return self.alter_topic(name, id, change, deadline).await;
+        }
+        let command = self.for_topic(name, id, TopicAction::Configure(change, options));
         self.proposer().commit(&command, deadline).await.map(drop)
     }
 

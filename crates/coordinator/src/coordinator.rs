@@ -1,6 +1,8 @@
 //! One cluster node, wired: the only place that knows all parts.
 
 mod administration;
+mod creation;
+mod isolation;
 mod registration;
 mod shutdown;
 mod watchers;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use rivven_consumer_groups::GroupsWatch;
 use rivven_core_types::watch;
 use rivven_core_types::{BrokerId, ClusterId, FencedState, Incarnation, MonoTime, ProducerId};
-use rivven_core_types::{Clock, Entropy, LogStore, PeerRpc, SharedIoExecutor, TopicId, Vfs};
+use rivven_core_types::{Clock, Entropy, LogStore, PeerRpc, SharedIoExecutor, Vfs};
 use rivven_isr::{LocalBroker, ReplicationManager, ReplicationPorts, TokioExecutor};
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{Identity, RaftHandle, RaftNode, RaftStatus, RuntimeHooks};
@@ -24,6 +26,7 @@ use crate::broker::{self, BrokerSession, DiskInventory, SessionStatus};
 use crate::config::{ClusterMode, CoordinatorConfig};
 use crate::controller::Controller;
 use crate::error::CoordinatorError;
+use crate::follower_contact::FollowerContact;
 use crate::formation::Former;
 use crate::generation::{GatedRpc, Generations, SharedGate};
 use crate::groups::GroupService;
@@ -41,7 +44,7 @@ use crate::recovery::Recovery;
 use crate::router::Router;
 use crate::startup::{self, rpc_of};
 use crate::state::StateWatch;
-use crate::topics::{NewTopic, TopicCreator};
+use crate::state_limits::{PartitionQuota, StateLimits};
 
 /// How often a node that starts looks whether it knows its cluster by now.
 const INFORMED_INTERVAL: Duration = Duration::from_millis(50);
@@ -106,6 +109,10 @@ struct Inner {
     proposer: MetadataProposer,
     membership: Arc<OnceLock<Membership>>,
     replication: Arc<OnceLock<ReplicationManager>>,
+    follower_contact: Arc<FollowerContact>,
+    partition_quota: PartitionQuota,
+    /// Lets one large placement run at a time.
+    placing: Arc<tokio::sync::Mutex<()>>,
     producer_ids: ProducerIds,
     session: watch::Sender<SessionStatus>,
     failure: tokio::sync::watch::Sender<Option<Arc<CoordinatorError>>>,
@@ -125,6 +132,15 @@ impl ClusterCoordinator {
     pub async fn start(
         config: CoordinatorConfig,
         ports: CoordinatorPorts,
+    ) -> Result<Self, CoordinatorError> {
+        Self::start_with_limits(config, ports, StateLimits::default()).await
+    }
+
+    /// As [`Self::start`], with other limits on the replicated state than the defaults.
+    pub async fn start_with_limits(
+        config: CoordinatorConfig,
+        ports: CoordinatorPorts,
+        limits: StateLimits,
     ) -> Result<Self, CoordinatorError> {
         config.replication.validate()?;
         let identity = startup::load_identity(&config, &ports).await?;
@@ -167,14 +183,23 @@ impl ClusterCoordinator {
             Arc::clone(&ports.entropy),
             config.groups.clone(),
         );
+        groups.set_max_state_bytes(limits.max_group_state_bytes);
         let nodes = (raft_node, groups_node, groups);
-        let this = Self::assemble(config, ports, network, nodes, identity, state, generations);
+        let this = Self::assemble(
+            (config, limits),
+            ports,
+            network,
+            nodes,
+            identity,
+            state,
+            generations,
+        );
         this.serve_and_run(logs, boot);
         Ok(this)
     }
 
     fn assemble(
-        config: CoordinatorConfig,
+        (config, limits): (CoordinatorConfig, StateLimits),
         ports: CoordinatorPorts,
         network: BoundNetwork,
         (raft_node, groups_node, groups): (RaftNode, RaftNode, GroupService),
@@ -220,6 +245,7 @@ impl ClusterCoordinator {
             clock: Arc::clone(&ports.clock),
             away_since: Mutex::default(),
         });
+        let follower_contact = Arc::new(FollowerContact::new(Arc::clone(&ports.clock)));
         let inner = Inner {
             config,
             ports,
@@ -237,6 +263,9 @@ impl ClusterCoordinator {
             proposer,
             membership: Arc::default(),
             replication: Arc::default(),
+            follower_contact,
+            partition_quota: PartitionQuota::new(limits.max_partitions),
+            placing: Arc::default(),
             producer_ids: ProducerIds::default(),
             session: watch::Sender::new(SessionStatus::NONE),
             failure: tokio::sync::watch::Sender::new(None),
@@ -278,6 +307,7 @@ impl ClusterCoordinator {
             recovery: Arc::clone(&recovery),
             state: inner.state.clone(),
             replication: Arc::clone(&inner.replication),
+            follower_contact: Arc::clone(&inner.follower_contact),
             boot_id: boot,
         }));
         let raft = inner.raft.clone();
@@ -556,40 +586,6 @@ impl ClusterCoordinator {
             self.session(),
             failed,
         )
-    }
-
-    /// Creates a topic and waits until this node has applied it.
-    ///
-    /// # Errors
-    /// [`CoordinatorError::Rejected`] and [`CoordinatorError::Placement`] changed nothing;
-    /// [`CoordinatorError::Propose`] may still create it.
-    pub async fn create_topic(
-        &self,
-        topic: &NewTopic,
-        deadline: Duration,
-    ) -> Result<TopicId, CoordinatorError> {
-        let inner = &self.inner;
-        let creator = TopicCreator {
-            defaults: &inner.config.topic_defaults,
-            placement: &inner.config.placement,
-            default_min_isr: inner.config.replication.min_isr,
-            state: &inner.state,
-            entropy: inner.ports.entropy.as_ref(),
-            proposer: &inner.proposer,
-        };
-        creator.create(topic, deadline).await
-    }
-
-    /// Checks a topic as [`Self::create_topic`] would, without creating it.
-    /// Returns the placement that it would have now.
-    pub fn check_topic(&self, topic: &NewTopic) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
-        let state = self.cluster_state();
-        if state.topic(&topic.name).is_some() {
-            let name = topic.name.clone();
-            return Err(rivven_metadata::Rejection::TopicExists { name }.into());
-        }
-        let config = &self.inner.config;
-        crate::topics::place(topic, &config.topic_defaults, &config.placement, &state)
     }
 
     pub(crate) fn log_sizes(&self) -> &LogSizes {

@@ -111,6 +111,19 @@ pub enum CoordinatorError {
     /// A request contradicts itself. Nothing changed.
     #[error("invalid request: {0}")]
     InvalidRequest(String),
+    /// The cluster would exceed [`crate::StateLimits::max_partitions`]. Nothing changed.
+    #[error(
+        "the cluster has {existing} partitions, and {requested} more would exceed the limit of {max}; \
+         delete topics or raise the limit"
+    )]
+    TooManyPartitions {
+        /// The partitions to be added.
+        requested: usize,
+        /// The partitions that exist or are being created.
+        existing: usize,
+        /// The limit.
+        max: usize,
+    },
     /// The replicas that the caller names for new partitions do not fit. Nothing changed.
     #[error("invalid replica assignment: {0}")]
     InvalidAssignment(String),

@@ -108,6 +108,10 @@ impl GroupService {
         }
     }
 
+    pub(crate) fn set_max_state_bytes(&self, bytes: usize) {
+        self.coordinator.set_max_state_bytes(bytes);
+    }
+
     /// Raft group 1 as this node sees it.
     pub fn raft_status(&self) -> RaftStatus {
         self.raft.status()

@@ -25,6 +25,7 @@ mod config;
 mod controller;
 mod coordinator;
 mod error;
+mod follower_contact;
 mod formation;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -50,6 +51,7 @@ mod router;
 mod sessions;
 mod startup;
 mod state;
+mod state_limits;
 mod topics;
 mod voters;
 
@@ -81,4 +83,5 @@ pub use network::{
 pub use operations::PlacementStatus;
 pub use reassignments::ReassignTo;
 pub use state::StateWatch;
+pub use state_limits::StateLimits;
 pub use topics::NewTopic;

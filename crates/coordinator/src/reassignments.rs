@@ -167,10 +167,14 @@ impl ClusterCoordinator {
     ) -> Result<(), CoordinatorError> {
         let partitions_now = record(&self.cluster_state(), topic)?.partitions;
         let insisted = assignment.clone();
+        let replicas = self
+            .validate_partitions(topic.clone(), total, assignment)
+            .await?;
+        let _reserved = self.reserve_partitions(replicas.len())?;
         let command = PlacementCommand::AddPartitions {
             topic: topic.clone(),
             partitions_now,
-            replicas: self.check_partitions(topic, total, assignment)?,
+            replicas,
         };
         match self.place(command, deadline).await {
             // Our own first attempt, whose answer was lost on the way, or somebody who wanted the same.
@@ -181,6 +185,17 @@ impl ClusterCoordinator {
             }
             outcome => outcome.map(drop),
         }
+    }
+
+    /// As [`Self::check_partitions`], but a large topic is placed on another thread.
+    pub async fn validate_partitions(
+        &self,
+        topic: TopicName,
+        total: u32,
+        assignment: Option<Vec<Vec<BrokerId>>>,
+    ) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
+        let check = move |this: &Self| this.check_partitions(&topic, total, assignment);
+        self.run_placement(total as usize, check).await
     }
 
     /// Where [`Self::add_partitions`] would put the new partitions now. Changes nothing; fails as it does.
@@ -201,6 +216,7 @@ impl ClusterCoordinator {
         if total > max {
             return Err(Rejection::InvalidPartitionCount { found: total, max }.into());
         }
+        drop(self.reserve_partitions((total - now) as usize)?);
         let Some(assignment) = assignment else {
             return topics::place_more(record, total, &self.config().placement, &state);
         };

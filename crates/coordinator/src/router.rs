@@ -9,6 +9,7 @@ use rivven_isr::ReplicationManager;
 use rivven_raft_store::{RaftHandle, raft_group_of};
 
 use crate::controller::Controller;
+use crate::follower_contact::FollowerContact;
 use crate::formation::Former;
 use crate::generation::{Direction, Generations};
 use crate::groups::GroupService;
@@ -29,6 +30,7 @@ pub(crate) struct Router {
     pub(crate) proposer: MetadataProposer,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) state: StateWatch,
+    pub(crate) follower_contact: Arc<FollowerContact>,
     pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
     /// Which life of this node it is.
     pub(crate) boot_id: u64,
@@ -65,7 +67,10 @@ impl RpcHandler for Router {
         match request.kind {
             RpcKind::REPLICA_FETCH => self.replication.get().map_or_else(
                 || Reply::Now(Err(RpcError::Refused("not registered yet".to_owned()))),
-                |replication| replication.handle_rpc(peer, request),
+                |replication| {
+                    self.follower_contact.fetched(&peer.name);
+                    replication.handle_rpc(peer, request)
+                },
             ),
             RpcKind::PROPOSE => self.proposer.answer(peer, request, &self.state.current()),
             RpcKind::BROKER_HEARTBEAT => self.controller.answer(peer, &request),

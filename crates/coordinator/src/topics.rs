@@ -1,19 +1,14 @@
-//! Creating topics: placement, then one command.
+//! Placing the partitions of new and growing topics.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use rivven_core_types::{BrokerId, Durability, Entropy, LogConfig, NodeName, TopicId, TopicName};
-use rivven_metadata::{
-    ClusterState, Command, CommandResult, Rejection, TopicPlacement, TopicRecord,
-};
+use rivven_core_types::{BrokerId, Durability, LogConfig, NodeName, TopicName};
+use rivven_metadata::{ClusterState, TopicRecord};
 use rivven_placement::{PartitionPlacer, PlacementConfig, PlacementError};
 
 use crate::config::TopicDefaults;
 use crate::error::CoordinatorError;
 use crate::layout::populate;
-use crate::proposals::MetadataProposer;
-use crate::state::StateWatch;
 
 /// A topic to be made. What is `None` is taken from [`TopicDefaults`].
 #[derive(Debug, Clone)]
@@ -102,57 +97,4 @@ pub(crate) fn place_more(
         .map(|index| placer.assign_partition(topic.name.as_str(), index, factor))
         .collect::<Result<Vec<_>, _>>()?;
     Ok(numbers(&placed, &ids))
-}
-
-/// What the creation of a topic needs of its node.
-pub(crate) struct TopicCreator<'a> {
-    pub(crate) defaults: &'a TopicDefaults,
-    pub(crate) placement: &'a PlacementConfig,
-    pub(crate) default_min_isr: u32,
-    pub(crate) state: &'a StateWatch,
-    pub(crate) entropy: &'a dyn Entropy,
-    pub(crate) proposer: &'a MetadataProposer,
-}
-
-impl TopicCreator<'_> {
-    /// Creates a topic; returns its id once this node has applied the creation.
-    pub(crate) async fn create(
-        &self,
-        topic: &NewTopic,
-        deadline: Duration,
-    ) -> Result<TopicId, CoordinatorError> {
-        let replicas = place(topic, self.defaults, self.placement, &self.state.current())?;
-        let factor = u32::try_from(replicas.first().map_or(0, Vec::len)).unwrap_or(u32::MAX);
-        let id = TopicId::random(self.entropy);
-        let command = Command::CreateTopic {
-            name: topic.name.clone(),
-            id,
-            replicas,
-            min_isr: topic
-                .min_isr
-                .unwrap_or_else(|| self.default_min_isr.min(factor)),
-            durability: topic.durability,
-            log: topic.log,
-            placement: topic.assignment.is_none().then(|| TopicPlacement {
-                strategy: self.placement.strategy.to_string(),
-                algorithm_version: rivven_placement::ALGORITHM_VERSION,
-            }),
-        };
-        match self
-            .proposer
-            .commit(&command, deadline)
-            .await
-            .map(|committed| committed.result)
-        {
-            Ok(CommandResult::TopicCreated { id }) => Ok(id),
-            Ok(other) => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
-            // Our own first attempt, whose answer was lost on the way.
-            Err(CoordinatorError::Rejected(Rejection::TopicExists { .. }))
-                if self.state.current().topic_by_id(&id).is_some() =>
-            {
-                Ok(id)
-            }
-            Err(error) => Err(error),
-        }
-    }
 }

@@ -1,0 +1,51 @@
+//! Detects that this node leads a partition only in its own, outdated, metadata.
+
+use std::time::Duration;
+
+use rivven_core_types::{BrokerId, PartitionId};
+
+use super::ClusterCoordinator;
+
+/// How often a waiting caller checks again.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+impl ClusterCoordinator {
+    /// Whether this node leads `partition` by its own metadata, but has lost the controller and cannot commit:
+    /// an in-sync follower has stopped fetching, or the ISR is below its minimum. Only the controller could
+    /// change the ISR. Another node has probably been elected, and clients should look for it.
+    pub fn is_isolated_leader(&self, partition: PartitionId) -> bool {
+        let inner = &self.inner;
+        let session = self.session();
+        let Some(local) = session.local.filter(|_| session.is_lost) else {
+            return false;
+        };
+        let state = self.cluster_state();
+        let Some(record) = state
+            .partition(&partition)
+            .filter(|p| p.leader == Some(local.id))
+        else {
+            return false;
+        };
+        let period = inner
+            .config
+            .session
+            .timeout
+            .max(inner.config.replication.fetch_max_wait * 2);
+        let is_silent = |id: &BrokerId| {
+            let follower = state.broker(*id).filter(|_| *id != local.id);
+            follower.is_some_and(|follower| {
+                inner
+                    .follower_contact
+                    .is_silent(&follower.info.name, period)
+            })
+        };
+        record.is_under_min_isr() || record.isr.iter().any(is_silent)
+    }
+
+    /// Waits until [`Self::is_isolated_leader`] holds.
+    pub async fn wait_until_isolated_leader(&self, partition: PartitionId) {
+        while !self.is_isolated_leader(partition) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}

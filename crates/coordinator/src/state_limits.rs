@@ -1,0 +1,98 @@
+//! Limits on the replicated state, which every node holds in memory.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rivven_consumer_groups::DEFAULT_MAX_STATE_BYTES;
+use rivven_metadata::ClusterState;
+
+use crate::error::CoordinatorError;
+
+/// How large the replicated state may grow; see [`crate::ClusterCoordinator::start_with_limits`].
+///
+/// The node that takes a request checks it against its own limits, so all nodes should have the same ones.
+/// State that already exceeds a limit stays usable, but does not grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StateLimits {
+    /// Most partitions of all topics together. Default: 200,000.
+    pub max_partitions: usize,
+    /// Most bytes of consumer groups, their members and their offsets. Default: 256 MiB.
+    pub max_group_state_bytes: usize,
+}
+
+impl Default for StateLimits {
+    fn default() -> Self {
+        Self {
+            max_partitions: 200_000,
+            max_group_state_bytes: DEFAULT_MAX_STATE_BYTES,
+        }
+    }
+}
+
+/// Applies the partition limit to the metadata plus the partitions that this node is still creating.
+#[derive(Debug)]
+pub(crate) struct PartitionQuota {
+    max: usize,
+    creating: AtomicUsize,
+}
+
+/// Counts partitions as being created, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Reserved<'a> {
+    quota: &'a PartitionQuota,
+    count: usize,
+}
+
+impl PartitionQuota {
+    pub(crate) const fn new(max: usize) -> Self {
+        let creating = AtomicUsize::new(0);
+        Self { max, creating }
+    }
+
+    pub(crate) fn reserve(
+        &self,
+        state: &ClusterState,
+        count: usize,
+    ) -> Result<Reserved<'_>, CoordinatorError> {
+        let existing = state.partition_count();
+        let fits = |creating: usize| {
+            let creating = creating.checked_add(count)?;
+            (existing.saturating_add(creating) <= self.max).then_some(creating)
+        };
+        match self
+            .creating
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits)
+        {
+            Ok(_) => Ok(Reserved { quota: self, count }),
+            Err(creating) => Err(CoordinatorError::TooManyPartitions {
+                requested: count,
+                existing: existing + creating,
+                max: self.max,
+            }),
+        }
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        self.quota.creating.fetch_sub(self.count, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_creations_share_the_limit() {
+        let (quota, state) = (PartitionQuota::new(10), ClusterState::default());
+        let first = quota.reserve(&state, 6).unwrap();
+        let refused = quota.reserve(&state, 5).unwrap_err().to_string();
+        assert!(
+            refused.contains("has 6 partitions") && refused.contains("limit of 10"),
+            "{refused}"
+        );
+        drop(first);
+        quota.reserve(&state, 10).unwrap();
+    }
+}
