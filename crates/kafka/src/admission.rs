@@ -1,4 +1,4 @@
-//! How many connections there may be, and how often a refusal is logged.
+//! The limits that all connections share, and how often a refusal is logged.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::config::KafkaConfig;
+use crate::memory::MemoryPool;
 use crate::metrics::OpenConnection;
 
 /// Why a connection was not taken.
@@ -28,8 +29,8 @@ impl Refused {
     }
 }
 
-/// Bytes of records that the answers to all clients may hold together.
-const FETCHED_BYTES: usize = 1024 * 1024 * 1024;
+/// The pool for responses is this many times the pool for requests.
+const RESPONSE_MEMORY_FACTOR: usize = 4;
 /// Least bytes of records that a client may be sent at a time.
 const LEAST_FETCHED_BYTES: usize = 64 * 1024;
 
@@ -42,6 +43,10 @@ pub(crate) struct Admission {
     open: Mutex<Open>,
     /// One for each processor.
     decompressors: Arc<Semaphore>,
+    /// Lets one large response be built at a time.
+    builder: Arc<Semaphore>,
+    pub(crate) requests: Arc<MemoryPool>,
+    pub(crate) responses: Arc<MemoryPool>,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +60,13 @@ impl Admission {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             decompressors: Arc::new(Semaphore::new(processors)),
+            builder: Arc::new(Semaphore::new(1)),
+            requests: MemoryPool::new(config.request_memory_bytes),
+            responses: MemoryPool::new(
+                config
+                    .request_memory_bytes
+                    .saturating_mul(RESPONSE_MEMORY_FACTOR),
+            ),
             max: config.max_connections,
             max_per_source: config.max_connections_per_source,
             open: Mutex::default(),
@@ -65,13 +77,20 @@ impl Admission {
     /// an outage; each has one answer in memory, and a batch that is longer is sent whole.
     pub(crate) fn fetch_share(&self, max_fetch_bytes: usize) -> usize {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let share = FETCHED_BYTES / open.total.max(1);
+        let share = self.responses.capacity() / open.total.max(1);
         share.clamp(LEAST_FETCHED_BYTES, max_fetch_bytes)
     }
 
     /// Waits for the turn to decompress a long batch, which takes a thread and the memory of its plain form.
     pub(crate) async fn decompressor(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.decompressors).acquire_owned().await.ok()
+    }
+
+    /// Waits for the turn to build a large response, and for memory to hold it.
+    pub(crate) async fn builder(&self) -> Option<OwnedSemaphorePermit> {
+        let turn = Arc::clone(&self.builder).acquire_owned().await.ok();
+        self.responses.wait_for_space().await;
+        turn
     }
 
     /// Takes a connection in, until the ticket is dropped.

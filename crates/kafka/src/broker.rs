@@ -1,11 +1,12 @@
 //! What the Kafka port needs of the node behind it.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_coordinator::metadata::TopicChange;
+use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
 use rivven_core_types::{
     BoxFuture, BrokerId, Durability, EpochEnd, LeaderEpoch, LogConfig, Offset, PartitionId,
     ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
@@ -86,6 +87,45 @@ pub trait Broker: Send + Sync + 'static {
         &self,
         request: CreateTopics,
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>>;
+
+    /// As [`Broker::create_topics`], with the options of each topic in the same order. By default the request
+    /// is refused if any topic has options.
+    fn create_topics_with_options(
+        &self,
+        request: CreateTopics,
+        options: Vec<TopicOptions>,
+    ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
+        if options
+            .iter()
+            .all(|options| *options == TopicOptions::default())
+        {
+            return self.create_topics(request);
+        }
+        Box::pin(ready(vec![
+            Err(TopicFailure::no_options());
+            request.topics.len()
+        ]))
+    }
+
+    /// As [`Broker::alter_topic`], and sets options in the same step. By default any option is refused.
+    fn configure_topic(
+        &self,
+        name: TopicName,
+        id: TopicId,
+        (change, options): (TopicChange, Vec<TopicOption>),
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), TopicFailure>> {
+        if options.is_empty() {
+            return self.alter_topic(name, id, change, timeout);
+        }
+        Box::pin(ready(Err(TopicFailure::no_options())))
+    }
+
+    /// Whether this broker leads `partition` by its own metadata, but has lost the controller and cannot
+    /// commit. The port then closes the connections of the partition's clients, so that they ask another broker.
+    fn is_isolated_leader(&self, _partition: PartitionId) -> bool {
+        false
+    }
 
     /// Deletes the topic with this name and id, with all its records.
     fn delete_topic(
@@ -329,6 +369,13 @@ pub struct TopicFailure {
 }
 
 impl TopicFailure {
+    fn no_options() -> Self {
+        Self::new(
+            BrokerError::InvalidConfig,
+            "this broker does not support timestamp limits",
+        )
+    }
+
     pub(crate) fn new(error: BrokerError, message: impl Into<String>) -> Self {
         Self {
             error,

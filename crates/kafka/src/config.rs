@@ -22,8 +22,8 @@ pub struct KafkaConfig {
     pub max_frame_bytes: usize,
     /// Most bytes of records in one Fetch response, whatever the client allows.
     pub max_fetch_bytes: usize,
-    /// Bytes that all requests being received or handled may hold together. A connection that finds
-    /// none left stops reading until there are.
+    /// Bytes that all requests being received or handled may hold together. A connection that has used its
+    /// share is not read. Responses that wait for their clients may hold four times as much.
     pub request_memory_bytes: usize,
     /// Requests of one connection that are handled or wait for their turn to be answered. A connection
     /// that has so many is not read. A request counts once more for each 128 KiB that it has.

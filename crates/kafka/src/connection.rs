@@ -16,12 +16,15 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::admission::LogGate;
+use crate::admission::{Admission, LogGate};
 use crate::api::{ApiKey, Call, FixedHeader};
+use crate::broker::Broker;
+use crate::client::Client;
 use crate::config::KafkaConfig;
-use crate::frame::EncodeError;
+use crate::frame::{EncodeError, Frame};
 use crate::frame_reader::{FrameReader, ReadError, RequestFrame};
 use crate::handlers::{self, Context, Pending};
+use crate::memory::{Grant, Progress};
 use crate::metrics::{self, Moved, Requests};
 use crate::wire::DecodeError;
 
@@ -30,6 +33,8 @@ const HELD_BYTES: usize = 16 * 1024;
 /// A request takes one more of its connection's places for each so many bytes: a deep pipeline is for short
 /// requests, and of long ones it would take the memory that all connections share.
 const PLACE_BYTES: usize = 128 * 1024;
+/// Estimated memory of one decoded array item, charged in addition to the bytes of its request.
+const ITEM_BYTES: usize = 128;
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +52,10 @@ pub(crate) enum Close {
     Unacknowledged,
     #[error("the client takes no response for {0:?}")]
     SlowReader(Duration),
+    #[error("the connection makes no progress while other clients wait for its memory")]
+    Evicted,
+    #[error("this broker has lost the controller and cannot commit; the client should ask another")]
+    Isolated,
     #[error("cannot write: {0}")]
     Write(std::io::Error),
     #[error("cannot encode the {api} response: {error}")]
@@ -67,6 +76,8 @@ impl Close {
             Self::Read(ReadError::Length { .. }) => Some("frame_length"),
             Self::Read(ReadError::Slow(_)) => Some("slow_frame"),
             Self::Read(ReadError::Memory) => Some("memory"),
+            Self::Read(ReadError::Evicted) | Self::Evicted => Some("evicted"),
+            Self::Isolated => Some("isolated"),
             Self::Malformed { .. } => Some("malformed"),
             Self::Unsupported { .. } => Some("unsupported_version"),
             Self::SlowReader(_) => Some("slow_reader"),
@@ -88,8 +99,9 @@ impl Close {
 /// What all connections of a server share.
 #[derive(Clone)]
 pub(crate) struct Shared {
-    pub(crate) context: Context,
-    pub(crate) memory: Arc<Semaphore>,
+    pub(crate) broker: Arc<dyn Broker>,
+    pub(crate) config: Arc<KafkaConfig>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) gate: Arc<LogGate>,
 }
 
@@ -98,7 +110,7 @@ struct Started {
     api: ApiKey,
     at: Instant,
     answer: Pending,
-    _memory: OwnedSemaphorePermit,
+    _memory: Grant,
     _place: OwnedSemaphorePermit,
 }
 
@@ -110,14 +122,19 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
 }
 
 /// Serves one connection to its end.
-pub(crate) async fn serve(mut shared: Shared, stream: TcpStream, stop: watch::Receiver<bool>) {
+pub(crate) async fn serve(shared: Shared, stream: TcpStream, stop: watch::Receiver<bool>) {
     let peer = stream.peer_addr().ok();
-    shared.context.peer = peer.map(|peer| peer.ip());
+    let context = Context {
+        client: Client::new(&shared.admission, peer.map(|peer| peer.ip())),
+        broker: shared.broker,
+        config: shared.config,
+        admission: shared.admission,
+    };
     // Without it a small response may wait 40 ms for the client's delayed ACK.
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(?peer, %error, "cannot set TCP_NODELAY");
     }
-    let close = run(&shared, stream, stop).await;
+    let close = run(&context, stream, stop).await;
     match close.rejection() {
         Some(reason) => {
             metrics::rejected(reason);
@@ -129,13 +146,13 @@ pub(crate) async fn serve(mut shared: Shared, stream: TcpStream, stop: watch::Re
     }
 }
 
-async fn run(shared: &Shared, stream: TcpStream, stop: watch::Receiver<bool>) -> Close {
-    let config = &shared.context.config;
+async fn run(context: &Context, stream: TcpStream, stop: watch::Receiver<bool>) -> Close {
+    let config = &context.config;
     let (input, output) = stream.into_split();
     let (queue, started) = mpsc::channel(config.max_in_flight);
-    let mut writer = pin!(write(config, output, started));
+    let mut writer = pin!(write(context, output, started));
     let close = {
-        let reader = pin!(read(shared, input, queue, stop));
+        let reader = pin!(read(context, input, queue, stop));
         tokio::select! {
             close = reader => close,
             close = &mut writer => return close,
@@ -149,15 +166,20 @@ async fn run(shared: &Shared, stream: TcpStream, stop: watch::Receiver<bool>) ->
 
 /// Reads and starts requests until there are no more.
 async fn read(
-    shared: &Shared,
+    context: &Context,
     input: OwnedReadHalf,
     queue: mpsc::Sender<Started>,
     mut stop: watch::Receiver<bool>,
 ) -> Close {
-    let config = &shared.context.config;
+    let config = &context.config;
     let places = Arc::new(Semaphore::new(config.max_in_flight));
-    let mut frames = FrameReader::new(input, Arc::clone(config), Arc::clone(&shared.memory));
+    let mut frames = FrameReader::new(
+        input,
+        Arc::clone(config),
+        Arc::clone(&context.client.requests),
+    );
     let mut stopped = pin!(stopped(&mut stop));
+    let mut redirected = pin!(context.client.redirected());
     loop {
         let next = async {
             // With all places taken the socket is not read: the client feels it as back-pressure.
@@ -170,11 +192,12 @@ async fn read(
                 let more = Arc::clone(&places).acquire_many_owned(more).await;
                 place.merge(more.map_err(|_| Close::Shutdown)?);
             }
-            start(&shared.context, frame, place).await
+            start(context, frame, place).await
         };
         let started = tokio::select! {
             biased;
             () = &mut stopped => return Close::Shutdown,
+            () = &mut redirected => return Close::Isolated,
             next = next => next,
         };
         match started {
@@ -195,7 +218,7 @@ async fn start(
     place: OwnedSemaphorePermit,
 ) -> Result<Started, Close> {
     let at = Instant::now();
-    let mut rest = frame.bytes;
+    let (mut rest, mut memory) = (frame.bytes, frame.memory);
     let header = FixedHeader::split_from(&mut rest).map_err(|error| Close::Malformed {
         api: "unknown",
         error,
@@ -213,12 +236,14 @@ async fn start(
             version,
             correlation,
         };
-        handlers::start(context, call, rest)
-            .await
-            .map_err(|error| Close::Malformed {
-                api: api.name(),
-                error,
-            })?
+        let malformed = |error| Close::Malformed {
+            api: api.name(),
+            error,
+        };
+        let mut reader = call.open(rest).map_err(malformed)?;
+        let answer = handlers::start(context, call, &mut reader).await;
+        memory.add(reader.items_read() * ITEM_BYTES);
+        answer.map_err(malformed)?
     } else if api == ApiKey::ApiVersions {
         Box::pin(async move { handlers::unsupported_version(correlation) })
     } else {
@@ -228,7 +253,7 @@ async fn start(
         api,
         at,
         answer,
-        _memory: frame.memory,
+        _memory: memory,
         _place: place,
     })
 }
@@ -236,106 +261,138 @@ async fn start(
 /// Awaits and writes the answers in order until no more come or one cannot be written. Short answers
 /// that are there together go out together: a pipeline of small requests costs one call for many.
 async fn write<W: AsyncWrite + Unpin>(
-    config: &KafkaConfig,
+    context: &Context,
     output: W,
     mut queue: mpsc::Receiver<Started>,
 ) -> Close {
-    let mut held = BytesMut::new();
     let mut output = Output {
         io: output,
+        held: BytesMut::new(),
         moved: Moved::new("out"),
-        timeout: config.write_timeout,
+        timeout: context.config.write_timeout,
+        client: &context.client,
     };
     let mut requests = Requests::default();
     loop {
         let next = if let Ok(started) = queue.try_recv() {
             Some(started)
         } else {
-            if let Err(close) = output.write(&mut held).await {
+            if let Err(close) = output.flush().await {
                 return close;
             }
             queue.recv().await
         };
-        let Some(Started {
-            api,
-            at,
-            mut answer,
-            _memory,
-            _place,
-        }) = next
-        else {
+        let Some(started) = next else {
             break;
         };
-        let there = tokio::select! {
-            biased;
-            answer = &mut answer => Some(answer),
-            () = std::future::ready(()) => None,
-        };
-        let answer = if let Some(answer) = there {
-            answer
-        } else {
-            if let Err(close) = output.write(&mut held).await {
-                return close;
-            }
-            answer.await
-        };
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => {
-                requests.done(api, "failed", at.elapsed());
-                let written = output.write(&mut held).await;
-                let api = api.name();
-                return written.err().unwrap_or(Close::Encode { api, error });
-            }
-        };
-        requests.done(api, answer.outcome.name(), at.elapsed());
-        if let Some(mut frame) = answer.frame {
-            if held.len() + frame.remaining() <= HELD_BYTES {
-                held.put(frame);
-            } else {
-                let mut written = output.write(&mut held).await;
-                if written.is_ok() {
-                    written = output.write(&mut frame).await;
-                }
-                if let Err(close) = written {
-                    return close;
-                }
-            }
-        }
-        if answer.close {
-            let written = output.write(&mut held).await;
-            return written.err().unwrap_or(Close::Unacknowledged);
+        if let Err(close) = answer(started, &mut output, &mut requests).await {
+            return close;
         }
     }
     // The client reads the last answers to their end before it sees the connection close.
-    match timeout(config.write_timeout, output.io.shutdown()).await {
+    match timeout(output.timeout, output.io.shutdown()).await {
         Ok(Err(error)) => Close::Write(error),
         Ok(Ok(())) | Err(_) => Close::Drained,
     }
 }
 
-/// The way to the client.
-struct Output<W> {
+/// Awaits one answer and sends it.
+async fn answer<W: AsyncWrite + Unpin>(
+    mut started: Started,
+    output: &mut Output<'_, W>,
+    requests: &mut Requests,
+) -> Result<(), Close> {
+    let api = started.api;
+    let ready = tokio::select! {
+        biased;
+        answer = &mut started.answer => Some(answer),
+        () = std::future::ready(()) => None,
+    };
+    let answer = if let Some(answer) = ready {
+        answer
+    } else {
+        output.flush().await?;
+        // A produce waits for the cluster. A long poll or a join waits because its client asked for that.
+        let (progress, requests) = (Progress::new(), &output.client.requests);
+        tokio::select! {
+            biased;
+            answer = &mut started.answer => answer,
+            () = progress.evicted(|| requests.blocks_others()), if api != ApiKey::Produce => {
+                return Err(Close::Evicted);
+            }
+        }
+    };
+    let outcome = answer
+        .as_ref()
+        .map_or("failed", |answer| answer.outcome.name());
+    requests.done(api, outcome, started.at.elapsed());
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(error) => {
+            output.flush().await?;
+            let api = api.name();
+            return Err(Close::Encode { api, error });
+        }
+    };
+    if let Some(frame) = answer.frame {
+        output.send(frame).await?;
+    }
+    if answer.close {
+        output.flush().await?;
+        return Err(Close::Unacknowledged);
+    }
+    Ok(())
+}
+
+/// The sending half of a connection.
+struct Output<'a, W> {
     io: W,
+    /// Short responses that are not written yet.
+    held: BytesMut,
     moved: Moved,
     /// How long the client may take nothing.
     timeout: Duration,
+    client: &'a Client,
 }
 
-impl<W: AsyncWrite + Unpin> Output<W> {
-    async fn write(&mut self, frame: &mut impl Buf) -> Result<(), Close> {
-        if !frame.has_remaining() {
+impl<W: AsyncWrite + Unpin> Output<'_, W> {
+    async fn send(&mut self, mut frame: Frame) -> Result<(), Close> {
+        let bytes = frame.remaining();
+        if self.held.len() + bytes <= HELD_BYTES {
+            self.held.put(frame);
             return Ok(());
         }
-        self.moved.by(frame.remaining());
-        while frame.has_remaining() {
-            let written = timeout(self.timeout, self.io.write_buf(frame))
-                .await
+        let _memory = self.client.responses.charge(bytes);
+        self.flush().await?;
+        self.write(&mut frame).await
+    }
+
+    async fn flush(&mut self) -> Result<(), Close> {
+        if self.held.is_empty() {
+            return Ok(());
+        }
+        let mut held = std::mem::take(&mut self.held);
+        let written = self.write(&mut held).await;
+        self.held = held;
+        written
+    }
+
+    async fn write(&mut self, bytes: &mut impl Buf) -> Result<(), Close> {
+        self.moved.by(bytes.remaining());
+        let mut progress = Progress::new();
+        while bytes.has_remaining() {
+            let written = tokio::select! {
+                biased;
+                written = timeout(self.timeout, self.io.write_buf(bytes)) => written,
+                () = progress.evicted(|| self.client.blocks_others()) => return Err(Close::Evicted),
+            };
+            let written = written
                 .map_err(|_| Close::SlowReader(self.timeout))?
                 .map_err(Close::Write)?;
             if written == 0 {
                 return Err(Close::Write(std::io::ErrorKind::WriteZero.into()));
             }
+            progress.moved(written);
         }
         Ok(())
     }

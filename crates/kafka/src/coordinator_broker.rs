@@ -1,22 +1,23 @@
 //! The cluster node behind the Kafka port: [`Broker`] on a [`ClusterCoordinator`].
 
 mod errors;
+mod snapshots;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_coordinator::consumer_groups::{
     Group, GroupError, GroupPhase, GroupsState, Request, Response,
 };
-use rivven_coordinator::metadata::{BrokerRecord, ClusterState, TopicChange, TopicRecord};
+use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
 use rivven_coordinator::replication::{
     Fetch, FetchPartition as IsrFetchPartition, OffsetSpec, Produce, ReplicationManager,
 };
 use rivven_coordinator::{ClusterCoordinator, CoordinatorError, ReassignTo, replication};
 use rivven_core_types::{
-    BoxFuture, BrokerId, EpochEnd, FencedState, LeaderEpoch, MonoTime, Offset, PartitionId,
-    PartitionState, ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
+    BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
+    RecordBatch, TopicId, TopicName,
 };
 
 use crate::broker::{
@@ -25,15 +26,11 @@ use crate::broker::{
 };
 use crate::error::BrokerError;
 use crate::group_broker::GroupBroker;
-use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-use crate::topic_config::TopicSettings;
+use crate::snapshot::ClusterSnapshot;
 
 use errors::{admin_failure, broker_error, partitions_failure, topic_error};
+use snapshots::Snapshots;
 
-/// How long clients are still told of a broker that has been fenced: one `metadata.max.age.ms` of the
-/// common clients. A leader that vanishes from the list at once costs librdkafka up to a second more
-/// of failover, and hangs kafka-python.
-const FENCED_STAYS_LISTED: Duration = Duration::from_secs(300);
 /// How long a producer id may take to be allocated.
 const PRODUCER_ID_DEADLINE: Duration = Duration::from_secs(5);
 /// Shortest time that a topic creation is given, whatever the client asks.
@@ -43,86 +40,17 @@ const MIN_CREATE_DEADLINE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct CoordinatorBroker {
     coordinator: ClusterCoordinator,
-    published: Mutex<Published>,
-    /// Never held for long.
-    snapshot: Mutex<Seen>,
-}
-
-/// The snapshot of [`Published`], for those who come while it is made anew.
-#[derive(Debug, Default)]
-struct Seen {
-    cluster: Arc<ClusterSnapshot>,
-    /// When there was nothing newer.
-    seen_at: MonoTime,
-}
-
-/// Of the time no more than one part in so many goes into new snapshots: with tens of thousands of topics one
-/// takes tens of milliseconds, and a broker that comes or goes changes the metadata hundreds of times a second.
-const SNAPSHOT_SHARE: u32 = 10;
-/// Nobody is given a snapshot that was the latest longer ago than this.
-const MAX_SNAPSHOT_AGE: Duration = Duration::from_millis(500);
-
-/// The last snapshot, and what it was made from.
-#[derive(Debug, Default)]
-struct Published {
-    state: Option<Arc<ClusterState>>,
-    made_at: MonoTime,
-    /// How long it took.
-    took: Duration,
-    controller: Option<BrokerId>,
-    topics: BTreeMap<TopicId, Arc<TopicInfo>>,
-    fenced_since: BTreeMap<BrokerId, MonoTime>,
-    snapshot: Arc<ClusterSnapshot>,
+    snapshots: Snapshots,
 }
 
 impl CoordinatorBroker {
     /// Serves clients from `coordinator`.
     pub fn new(coordinator: ClusterCoordinator) -> Self {
-        let broker = Self {
+        let snapshots = Snapshots::new(coordinator.clone());
+        Self {
             coordinator,
-            published: Mutex::default(),
-            snapshot: Mutex::default(),
-        };
-        broker.refresh(true);
-        broker
-    }
-
-    /// Makes a new snapshot if the metadata has changed. If it need not be the `latest`, not while somebody is
-    /// at it, nor too soon after the last.
-    fn refresh(&self, latest: bool) {
-        let asked = self.coordinator.now();
-        let mut published = if latest {
-            self.published
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        } else {
-            match self.published.try_lock() {
-                Ok(published) => published,
-                Err(TryLockError::Poisoned(published)) => published.into_inner(),
-                Err(TryLockError::WouldBlock) => return,
-            }
-        };
-        if latest && self.snapshot().seen_at > asked {
-            // Whoever held the lock has made one that is new enough for all who waited.
-            return;
+            snapshots,
         }
-        let now = self.coordinator.now();
-        let pause = published.took * (SNAPSHOT_SHARE - 1);
-        if !latest && now.since(published.made_at) < pause {
-            return;
-        }
-        let state = self.coordinator.cluster_state();
-        let controller = self.coordinator.controller();
-        if published.refresh(&state, controller, now) {
-            published.took = self.coordinator.now().since(now);
-            let mut snapshot = self.snapshot();
-            snapshot.cluster.clone_from(&published.snapshot);
-        }
-        self.snapshot().seen_at = now;
-    }
-
-    fn snapshot(&self) -> MutexGuard<'_, Seen> {
-        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn replication(&self) -> Result<ReplicationManager, BrokerError> {
@@ -134,15 +62,15 @@ impl CoordinatorBroker {
 
 impl Broker for CoordinatorBroker {
     fn cluster(&self) -> Arc<ClusterSnapshot> {
-        let seen_at = self.snapshot().seen_at;
-        let age = self.coordinator.now().since(seen_at);
-        self.refresh(age > MAX_SNAPSHOT_AGE);
-        Arc::clone(&self.snapshot().cluster)
+        self.snapshots.recent()
     }
 
     fn latest_cluster(&self) -> Arc<ClusterSnapshot> {
-        self.refresh(true);
-        Arc::clone(&self.snapshot().cluster)
+        self.snapshots.latest()
+    }
+
+    fn is_isolated_leader(&self, partition: PartitionId) -> bool {
+        self.coordinator.is_isolated_leader(partition)
     }
 
     fn produce(
@@ -152,6 +80,9 @@ impl Broker for CoordinatorBroker {
         acks: Acks,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
+        if self.is_isolated_leader(partition) {
+            return Box::pin(async { Err(BrokerError::NotLeader { leader: None }) });
+        }
         let manager = match self.replication() {
             Ok(manager) => manager,
             Err(error) => return Box::pin(async move { Err(error) }),
@@ -170,7 +101,13 @@ impl Broker for CoordinatorBroker {
         });
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let written = written.await;
+            let written = tokio::select! {
+                biased;
+                written = written => written,
+                () = coordinator.wait_until_isolated_leader(partition) => {
+                    return Err(BrokerError::NotLeader { leader: None });
+                }
+            };
             let produced = written.map_err(|e| broker_error(e, partition, &coordinator))?;
             Ok(Produced {
                 base_offset: produced.base_offset,
@@ -282,20 +219,33 @@ impl Broker for CoordinatorBroker {
         &self,
         request: CreateTopics,
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
+        let options = vec![TopicOptions::default(); request.topics.len()];
+        self.create_topics_with_options(request, options)
+    }
+
+    fn create_topics_with_options(
+        &self,
+        request: CreateTopics,
+        options: Vec<TopicOptions>,
+    ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
             // One deadline for all: the port waits little longer than the client does.
             let deadline = coordinator.now() + request.timeout.max(MIN_CREATE_DEADLINE);
-            let mut answers = Vec::with_capacity(request.topics.len());
-            for topic in request.topics {
-                let left = deadline.since(coordinator.now());
-                let made = create(&coordinator, topic, request.validate_only, left).await;
-                answers.push(made.map_err(|e| TopicFailure {
-                    message: e.to_string(),
-                    error: topic_error(&e),
-                }));
-            }
-            answers
+            let left = || deadline.since(coordinator.now());
+            let topics = request.topics.into_iter().zip(options).collect();
+            let results = in_turn(topics, left, |(topic, options), left| {
+                create(&coordinator, topic, options, request.validate_only, left)
+            });
+            let failure = |error: CoordinatorError| TopicFailure {
+                message: error.to_string(),
+                error: topic_error(&error),
+            };
+            results
+                .await
+                .into_iter()
+                .map(|made| made.map_err(failure))
+                .collect()
         })
     }
 
@@ -320,9 +270,21 @@ impl Broker for CoordinatorBroker {
         change: TopicChange,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
+        self.configure_topic(name, id, (change, Vec::new()), timeout)
+    }
+
+    fn configure_topic(
+        &self,
+        name: TopicName,
+        id: TopicId,
+        change: (TopicChange, Vec<TopicOption>),
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), TopicFailure>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let altered = coordinator.alter_topic(&name, id, change, timeout).await;
+            let altered = coordinator
+                .configure_topic(&name, id, change, timeout)
+                .await;
             altered.map_err(|e| admin_failure(&e))
         })
     }
@@ -445,19 +407,27 @@ async fn add(
 ) -> Result<(), CoordinatorError> {
     let (topic, total, assignments) = (more.topic, more.total, more.assignments);
     if validate_only {
-        let checked = coordinator.check_partitions(&topic, total, assignments);
-        return checked.map(drop);
+        let checked = coordinator.validate_partitions(topic, total, assignments);
+        return within(deadline, checked).await.map(drop);
     }
     let added = coordinator.add_partitions(&topic, total, assignments, deadline);
     added.await
 }
 
+async fn within<T>(
+    deadline: Duration,
+    work: impl Future<Output = Result<T, CoordinatorError>>,
+) -> Result<T, CoordinatorError> {
+    let done = tokio::time::timeout(deadline, work).await;
+    done.unwrap_or(Err(CoordinatorError::NotYet))
+}
+
 /// Does one after the other, each in the time that is left; those that no time is left for are not begun.
-async fn in_turn<T, F: Future<Output = Result<(), CoordinatorError>>>(
+async fn in_turn<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
     items: Vec<T>,
     left: impl Fn() -> Duration,
     mut one: impl FnMut(T, Duration) -> F,
-) -> Vec<Result<(), CoordinatorError>> {
+) -> Vec<Result<R, CoordinatorError>> {
     let mut results = Vec::with_capacity(items.len());
     for item in items {
         let left = left();
@@ -507,6 +477,7 @@ impl GroupBroker for CoordinatorGroups {
 async fn create(
     coordinator: &ClusterCoordinator,
     topic: NewTopic,
+    options: TopicOptions,
     validate_only: bool,
     deadline: Duration,
 ) -> Result<CreatedTopic, CoordinatorError> {
@@ -521,11 +492,13 @@ async fn create(
         log: topic.log,
     };
     let (partitions, factor, id) = if validate_only {
-        let replicas = coordinator.check_topic(&topic)?;
+        let replicas = within(deadline, coordinator.validate_topic(topic)).await?;
         let factor = replicas.first().map_or(0, Vec::len);
         (replicas.len(), factor, TopicId::from_bytes([0; 16]))
     } else {
-        let id = coordinator.create_topic(&topic, deadline).await?;
+        let id = coordinator
+            .create_topic_with_options(&topic, options.overrides(), deadline)
+            .await?;
         let state = coordinator.cluster_state();
         let made = state.topic_by_id(&id).ok_or_else(|| {
             CoordinatorError::UnexpectedAnswer(format!("topic {name} was deleted at once"))
@@ -542,123 +515,6 @@ async fn create(
         partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
         replication_factor: u16::try_from(factor).unwrap_or(u16::MAX),
     })
-}
-
-impl Published {
-    /// Returns whether there was anything new.
-    fn refresh(
-        &mut self,
-        state: &Arc<ClusterState>,
-        controller: Option<BrokerId>,
-        now: MonoTime,
-    ) -> bool {
-        let same_state = self
-            .state
-            .as_ref()
-            .is_some_and(|before| Arc::ptr_eq(before, state));
-        // A fenced broker's time on the list may run out without any change of the metadata.
-        let aged = now.since(self.made_at) > FENCED_STAYS_LISTED / 10;
-        if same_state && self.controller == controller && !aged {
-            return false;
-        }
-        self.refresh_topics(state);
-        let brokers: Vec<BrokerInfo> = state
-            .brokers()
-            .filter(|b| self.is_listed(b, now))
-            .map(info_of)
-            .collect();
-        let cluster_id = state
-            .cluster_id()
-            .map(|id| id.to_string())
-            .unwrap_or_default();
-        let topics = self.topics.values().cloned();
-        self.snapshot = Arc::new(ClusterSnapshot::new(
-            cluster_id, controller, brokers, topics,
-        ));
-        self.state = Some(Arc::clone(state));
-        self.controller = controller;
-        self.made_at = now;
-        true
-    }
-
-    fn refresh_topics(&mut self, state: &ClusterState) {
-        let availability_changed = self.state.as_ref().is_none_or(|before| {
-            let active = |s: &ClusterState| -> Vec<BrokerId> {
-                s.brokers()
-                    .filter(|b| b.is_active())
-                    .map(|b| b.id)
-                    .collect()
-            };
-            active(before) != active(state)
-        });
-        self.topics.retain(|id, _| state.topic_by_id(id).is_some());
-        let changed: std::collections::BTreeSet<_> = match &self.state {
-            Some(before) if !availability_changed => state
-                .changed_since(before)
-                .into_iter()
-                .map(|id| id.topic)
-                .collect(),
-            _ => state.topics().map(|topic| topic.id).collect(),
-        };
-        for topic in changed.iter().filter_map(|id| state.topic_by_id(id)) {
-            self.topics
-                .insert(topic.id, Arc::new(topic_info(topic, state)));
-        }
-    }
-
-    fn is_listed(&mut self, broker: &BrokerRecord, now: MonoTime) -> bool {
-        if broker.is_active() {
-            self.fenced_since.remove(&broker.id);
-            return true;
-        }
-        // Clients may know it from the brokers that answered them before this node did.
-        let was_listed = match self.state {
-            None => broker.state != FencedState::Removed,
-            Some(_) => self.snapshot.broker(broker.id).is_some(),
-        };
-        let since = *self.fenced_since.entry(broker.id).or_insert(now);
-        was_listed && now.since(since) < FENCED_STAYS_LISTED
-    }
-}
-
-fn info_of(broker: &BrokerRecord) -> BrokerInfo {
-    BrokerInfo {
-        id: broker.id,
-        host: broker.info.client_addr.host().to_owned(),
-        port: broker.info.client_addr.port(),
-        rack: broker.info.rack.clone(),
-    }
-}
-
-fn topic_info(topic: &TopicRecord, state: &ClusterState) -> TopicInfo {
-    let partition = |p: &PartitionState| PartitionInfo {
-        leader: p.leader,
-        leader_epoch: p.leader_epoch,
-        replicas: p.replicas.clone(),
-        isr: p.isr.clone(),
-        offline_replicas: p
-            .replicas
-            .iter()
-            .copied()
-            .filter(|id| !state.is_active(*id))
-            .collect(),
-    };
-    // Thousands of partitions on a few brokers differ in few ways.
-    let mut alike = BTreeMap::new();
-    let partitions = state.partitions_of_topic(topic.id).map(|p| {
-        let known = alike.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));
-        Arc::clone(known.or_insert_with(|| Arc::new(partition(p))))
-    });
-    TopicInfo {
-        name: topic.name.clone(),
-        id: topic.id,
-        partitions: partitions.collect(),
-        settings: TopicSettings {
-            min_isr: topic.min_isr,
-            durability: topic.durability,
-            log: topic.log,
-        },
-    }
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::api::FIXED_HEADER_BYTES;
 use crate::config::KafkaConfig;
+use crate::memory::{Account, Grant, Progress};
 use crate::metrics::Moved;
 
 /// Bytes of the length in front of a frame.
@@ -32,6 +32,8 @@ pub(crate) enum ReadError {
     Length { length: i32, max: usize },
     #[error("the memory for requests is used up")]
     Memory,
+    #[error("the client stalls within a frame while other clients wait for memory")]
+    Evicted,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -40,7 +42,7 @@ pub(crate) enum ReadError {
 #[derive(Debug)]
 pub(crate) struct RequestFrame {
     pub(crate) bytes: Bytes,
-    pub(crate) memory: OwnedSemaphorePermit,
+    pub(crate) memory: Grant,
 }
 
 /// Splits a byte stream into frames.
@@ -49,7 +51,7 @@ pub(crate) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
     config: Arc<KafkaConfig>,
-    memory: Arc<Semaphore>,
+    memory: Arc<Account>,
     waits_for_memory: bool,
     /// Length of the frame before: its bytes have really come.
     last_frame: usize,
@@ -57,7 +59,7 @@ pub(crate) struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(crate) fn new(io: R, config: Arc<KafkaConfig>, memory: Arc<Semaphore>) -> Self {
+    pub(crate) fn new(io: R, config: Arc<KafkaConfig>, memory: Arc<Account>) -> Self {
         Self {
             io,
             buffer: BytesMut::new(),
@@ -77,11 +79,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let idle = self.config.idle_timeout;
         while self.buffer.is_empty() {
             match timeout(idle, self.read_some(LENGTH_BYTES)).await {
-                Ok(read) => read?,
+                Ok(read) => drop(read?),
                 Err(_) if busy() => {}
                 Err(_) => return Err(ReadError::Idle(idle)),
             }
         }
+        self.memory.wait_for_share().await;
         // From its first byte on a frame has a deadline, which bounds how long a client that sends
         // one byte at a time holds memory.
         let limit = self.config.frame_timeout;
@@ -100,57 +103,76 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     async fn rest_of_frame(&mut self) -> Result<RequestFrame, ReadError> {
-        self.fill(LENGTH_BYTES).await?;
+        while self.buffer.len() < LENGTH_BYTES {
+            self.read_some(LENGTH_BYTES).await?;
+        }
         let max = self.config.max_frame_bytes;
         let length = self
             .buffer
             .first_chunk()
             .map_or(0, |b| i32::from_be_bytes(*b));
-        let size = u32::try_from(length)
+        let size = usize::try_from(length)
             .ok()
-            .filter(|size| {
-                usize::try_from(*size).is_ok_and(|s| (FIXED_HEADER_BYTES..=max).contains(&s))
-            })
+            .filter(|size| (FIXED_HEADER_BYTES..=max).contains(size))
             .ok_or(ReadError::Length { length, max })?;
-        // The whole frame is granted at once: if connections took memory bit by bit, they could all
-        // end up waiting for each other. Nothing is allocated for it yet.
-        self.waits_for_memory = true;
-        let memory = Arc::clone(&self.memory)
-            .acquire_many_owned(size)
-            .await
-            .map_err(|_| ReadError::Memory)?;
-        self.waits_for_memory = false;
-        let size = usize::try_from(size).map_err(|_| ReadError::Length { length, max })?;
-        self.fill(LENGTH_BYTES + size).await?;
         self.buffer.advance(LENGTH_BYTES);
+        let mut memory = self.memory.charge(size.min(CHUNK_BYTES));
+        if self.buffer.len() < size {
+            self.receive(size, &mut memory).await?;
+        }
+        memory.add(size - memory.bytes());
         let bytes = self.buffer.split_to(size).freeze();
+        if size > CHUNK_BYTES {
+            // The rest shares the frame's allocation, and would keep it alive on an idle connection.
+            self.buffer = BytesMut::from(self.buffer.as_ref());
+        }
         self.last_frame = size;
         self.moved.by(LENGTH_BYTES + size);
         Ok(RequestFrame { bytes, memory })
     }
 
-    async fn fill(&mut self, needed: usize) -> Result<(), ReadError> {
-        while self.buffer.len() < needed {
-            self.read_some(needed - self.buffer.len()).await?;
+    /// Reads until the buffer holds `size` bytes. Grant and buffer grow by no more than has arrived of this
+    /// frame or of the previous one: a false length costs no memory, and a stream of long frames is not copied
+    /// from buffer to buffer.
+    async fn receive(&mut self, size: usize, memory: &mut Grant) -> Result<(), ReadError> {
+        let account = Arc::clone(&self.memory);
+        let mut progress = Progress::new();
+        while self.buffer.len() < size {
+            let received = self.buffer.len();
+            let step = received.max(self.last_frame).max(CHUNK_BYTES);
+            let target = size.min(received + step);
+            if target > memory.bytes() {
+                self.waits_for_memory = true;
+                let asked = Instant::now();
+                memory.grow(target - memory.bytes()).await;
+                progress.pause(asked.elapsed());
+                self.waits_for_memory = false;
+            }
+            while self.buffer.len() < target {
+                let missing = target - self.buffer.len();
+                let read = tokio::select! {
+                    biased;
+                    read = self.read_some(missing) => read?,
+                    () = progress.evicted(|| account.blocks_others()) => return Err(ReadError::Evicted),
+                };
+                progress.moved(read);
+            }
         }
         Ok(())
     }
 
-    /// Reads once. The buffer grows by no more than has come of this frame or of the one before, so a length
-    /// that is a lie costs no memory, and a stream of long frames is not copied from buffer to buffer.
-    async fn read_some(&mut self, missing: usize) -> Result<(), ReadError> {
-        let proven = self.buffer.len().max(self.last_frame);
-        let room = missing.clamp(CHUNK_BYTES, proven.max(CHUNK_BYTES));
-        if self.buffer.capacity() - self.buffer.len() < room.min(missing) {
-            self.buffer.reserve(room);
+    /// Reads once, with space for at least `missing` bytes, and returns how many came. It reads at most
+    /// `missing` bytes or a chunk, since no more is granted.
+    async fn read_some(&mut self, missing: usize) -> Result<usize, ReadError> {
+        let limit = missing.max(CHUNK_BYTES);
+        if self.buffer.capacity() - self.buffer.len() < missing {
+            self.buffer.reserve(limit);
         }
-        // Not beyond the frame by more than a chunk, since that is not granted.
-        let limit = u64::try_from(missing.max(CHUNK_BYTES)).unwrap_or(u64::MAX);
-        let mut io = (&mut self.io).take(limit);
-        if io.read_buf(&mut self.buffer).await? == 0 {
-            return Err(ReadError::Closed);
+        let mut io = (&mut self.io).take(u64::try_from(limit).unwrap_or(u64::MAX));
+        match io.read_buf(&mut self.buffer).await? {
+            0 => Err(ReadError::Closed),
+            read => Ok(read),
         }
-        Ok(())
     }
 
     /// How much memory the buffer holds, in bytes.

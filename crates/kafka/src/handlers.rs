@@ -21,20 +21,19 @@ mod produce;
 mod reassignments;
 
 use std::future::poll_fn;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
-use rivven_core_types::BoxFuture;
+use rivven_core_types::{BoxFuture, PartitionId};
 
 use crate::admission::Admission;
 use crate::api::{ApiKey, Call};
 use crate::broker::Broker;
+use crate::client::Client;
 use crate::config::KafkaConfig;
 use crate::frame::{EncodeError, Frame};
-use crate::wire::DecodeError;
+use crate::wire::{DecodeError, Reader};
 
 pub(crate) use api_versions::unsupported_version;
 
@@ -44,6 +43,8 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much longer than its time-out a request waits for the broker before the port answers for it.
 const BROKER_GRACE: Duration = Duration::from_secs(5);
+/// A response up to this size is built without waiting for memory.
+const SMALL_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// How a request ended, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,48 +107,72 @@ pub(crate) struct Context {
     pub(crate) broker: Arc<dyn Broker>,
     pub(crate) config: Arc<KafkaConfig>,
     pub(crate) admission: Arc<Admission>,
-    /// Where the client is, if the connection could tell.
-    pub(crate) peer: Option<IpAddr>,
+    pub(crate) client: Arc<Client>,
 }
 
-/// Decodes the request behind the fixed header and starts its handler. Only a Produce whose records
-/// have to be decompressed may wait here.
+impl Context {
+    /// Runs `build`, which makes a response of about `bytes`. A large one waits for memory and is built on
+    /// another thread, one at a time, so that it does not delay the other connections.
+    async fn respond(
+        &self,
+        bytes: usize,
+        build: impl FnOnce() -> Result<Answer, EncodeError> + Send + 'static,
+    ) -> Result<Answer, EncodeError> {
+        if bytes <= SMALL_RESPONSE_BYTES {
+            return build();
+        }
+        let turn = self.admission.builder().await;
+        // The turn comes back with the response, so that the next builder sees its memory charged.
+        let built = tokio::task::spawn_blocking(move || (build(), turn)).await;
+        built
+            .map_err(|error| EncodeError::Message(error.to_string()))?
+            .0
+    }
+
+    /// Sends the client to another broker if this one is the isolated leader of one of `partitions`.
+    fn redirect_if_isolated(&self, mut partitions: impl Iterator<Item = PartitionId>) {
+        if partitions.any(|partition| self.broker.is_isolated_leader(partition)) {
+            self.client.redirect();
+        }
+    }
+}
+
+/// Decodes the request in `reader` and starts its handler. Only a Produce may wait here.
 pub(crate) async fn start(
     context: &Context,
     call: Call,
-    rest: Bytes,
+    reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
-    let mut reader = call.open(rest)?;
     match call.api {
-        ApiKey::Produce => produce::start(context, call, &mut reader).await,
-        ApiKey::Fetch => fetch::start(context, call, &mut reader),
-        ApiKey::ListOffsets => list_offsets::start(context, call, &mut reader),
-        ApiKey::Metadata => metadata::start(context, call, &mut reader),
-        ApiKey::ApiVersions => api_versions::start(call, &mut reader),
-        ApiKey::CreateTopics => create_topics::start(context, call, &mut reader),
-        ApiKey::InitProducerId => init_producer_id::start(context, call, &mut reader),
-        ApiKey::DeleteTopics => delete_topics::start(context, call, &mut reader),
-        ApiKey::DeleteRecords => delete_records::start(context, call, &mut reader),
-        ApiKey::DescribeConfigs => describe_configs::start(context, call, &mut reader),
-        ApiKey::CreatePartitions => create_partitions::start(context, call, &mut reader),
-        ApiKey::ElectLeaders => elect_leaders::start(context, call, &mut reader),
-        ApiKey::AlterPartitionReassignments => reassignments::alter(context, call, &mut reader),
-        ApiKey::ListPartitionReassignments => reassignments::list(context, call, &mut reader),
-        ApiKey::IncrementalAlterConfigs => configs::start(context, call, &mut reader),
-        ApiKey::FindCoordinator => groups::find_coordinator(context, call, &mut reader),
-        ApiKey::JoinGroup => groups::join(context, call, &mut reader),
-        ApiKey::SyncGroup => groups::sync(context, call, &mut reader),
-        ApiKey::Heartbeat => groups::heartbeat(context, call, &mut reader),
-        ApiKey::LeaveGroup => groups::leave(context, call, &mut reader),
-        ApiKey::OffsetCommit => groups::commit(context, call, &mut reader),
-        ApiKey::OffsetFetch => groups::offset_fetch(context, call, &mut reader),
-        ApiKey::OffsetDelete => groups::offset_delete(context, call, &mut reader),
-        ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::start(context, call, &mut reader),
-        ApiKey::ListGroups => groups::list(context, call, &mut reader),
-        ApiKey::DescribeGroups => groups::describe(context, call, &mut reader),
-        ApiKey::DeleteGroups => groups::delete(context, call, &mut reader),
-        ApiKey::ConsumerGroupHeartbeat => groups::consumer_heartbeat(context, call, &mut reader),
-        ApiKey::ConsumerGroupDescribe => groups::consumer_describe(context, call, &mut reader),
+        ApiKey::Produce => produce::start(context, call, reader).await,
+        ApiKey::Fetch => fetch::start(context, call, reader),
+        ApiKey::ListOffsets => list_offsets::start(context, call, reader),
+        ApiKey::Metadata => metadata::start(context, call, reader),
+        ApiKey::ApiVersions => api_versions::start(call, reader),
+        ApiKey::CreateTopics => create_topics::start(context, call, reader),
+        ApiKey::InitProducerId => init_producer_id::start(context, call, reader),
+        ApiKey::DeleteTopics => delete_topics::start(context, call, reader),
+        ApiKey::DeleteRecords => delete_records::start(context, call, reader),
+        ApiKey::DescribeConfigs => describe_configs::start(context, call, reader),
+        ApiKey::CreatePartitions => create_partitions::start(context, call, reader),
+        ApiKey::ElectLeaders => elect_leaders::start(context, call, reader),
+        ApiKey::AlterPartitionReassignments => reassignments::alter(context, call, reader),
+        ApiKey::ListPartitionReassignments => reassignments::list(context, call, reader),
+        ApiKey::IncrementalAlterConfigs => configs::start(context, call, reader),
+        ApiKey::FindCoordinator => groups::find_coordinator(context, call, reader),
+        ApiKey::JoinGroup => groups::join(context, call, reader),
+        ApiKey::SyncGroup => groups::sync(context, call, reader),
+        ApiKey::Heartbeat => groups::heartbeat(context, call, reader),
+        ApiKey::LeaveGroup => groups::leave(context, call, reader),
+        ApiKey::OffsetCommit => groups::commit(context, call, reader),
+        ApiKey::OffsetFetch => groups::offset_fetch(context, call, reader),
+        ApiKey::OffsetDelete => groups::offset_delete(context, call, reader),
+        ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::start(context, call, reader),
+        ApiKey::ListGroups => groups::list(context, call, reader),
+        ApiKey::DescribeGroups => groups::describe(context, call, reader),
+        ApiKey::DeleteGroups => groups::delete(context, call, reader),
+        ApiKey::ConsumerGroupHeartbeat => groups::consumer_heartbeat(context, call, reader),
+        ApiKey::ConsumerGroupDescribe => groups::consumer_describe(context, call, reader),
     }
 }
 

@@ -23,6 +23,7 @@
 mod admission;
 mod api;
 mod broker;
+mod client;
 mod compression;
 mod config;
 mod connection;
@@ -35,12 +36,15 @@ mod frame_reader;
 pub mod fuzzing;
 mod group_broker;
 mod handlers;
+mod memory;
 mod metrics;
+mod quote;
 mod requests;
 mod server;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod timestamps;
 mod topic_config;
 mod wire;
 

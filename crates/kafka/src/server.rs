@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admission::{Admission, LogGate};
@@ -14,7 +14,6 @@ use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::connection::{self, Shared};
 use crate::error::KafkaError;
-use crate::handlers::Context;
 use crate::metrics;
 
 /// Connections that the kernel holds until they are accepted.
@@ -92,14 +91,10 @@ impl KafkaServer {
             .map_err(|source| cannot_bind(local_addr, source))?;
         let (stop, stopped) = watch::channel(false);
         let shared = Shared {
-            memory: Arc::new(Semaphore::new(config.request_memory_bytes)),
+            broker,
+            admission: Arc::new(Admission::new(&config)),
+            config: Arc::new(config),
             gate: Arc::default(),
-            context: Context {
-                broker,
-                admission: Arc::new(Admission::new(&config)),
-                config: Arc::new(config),
-                peer: None,
-            },
         };
         tracing::info!(%local_addr, "the Kafka port listens");
         Ok(Self {
@@ -160,7 +155,7 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
         }
     }
     drop(listener);
-    let limit = shared.context.config.shutdown_grace + STOP_MARGIN;
+    let limit = shared.config.shutdown_grace + STOP_MARGIN;
     let all = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(limit, all).await.is_err() {
         tracing::warn!(left = connections.len(), "cut off Kafka connections");
@@ -175,7 +170,7 @@ fn take(
     (stream, peer): (TcpStream, SocketAddr),
     stop: &watch::Receiver<bool>,
 ) {
-    match shared.context.admission.admit(peer.ip()) {
+    match shared.admission.admit(peer.ip()) {
         Ok(ticket) => {
             let (shared, stop) = (shared.clone(), stop.clone());
             connections.spawn(async move {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::topic_config::TopicSettings;
+use rivven_coordinator::metadata::TopicOptions;
 use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
+use rpds::RedBlackTreeMapSync;
 
 /// A broker that clients may connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,8 +59,10 @@ pub struct ClusterSnapshot {
     cluster_id: String,
     controller: Option<BrokerId>,
     brokers: BTreeMap<BrokerId, BrokerInfo>,
-    topics: BTreeMap<Box<str>, Arc<TopicInfo>>,
-    ids: BTreeMap<TopicId, Arc<TopicInfo>>,
+    // Persistent maps: the next snapshot costs as much as the topics that changed.
+    topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
+    ids: RedBlackTreeMapSync<TopicId, Arc<TopicInfo>>,
+    options: RedBlackTreeMapSync<TopicId, TopicOptions>,
 }
 
 impl ClusterSnapshot {
@@ -70,19 +74,50 @@ impl ClusterSnapshot {
         brokers: impl IntoIterator<Item = BrokerInfo>,
         topics: impl IntoIterator<Item = Arc<TopicInfo>>,
     ) -> Self {
-        let mut snapshot = Self {
-            cluster_id: cluster_id.into(),
-            controller,
-            brokers: brokers.into_iter().map(|b| (b.id, b)).collect(),
-            ..Self::default()
-        };
+        let mut snapshot = Self::default();
+        snapshot.set_brokers(cluster_id.into(), controller, brokers);
         for topic in topics {
-            snapshot.ids.insert(topic.id, Arc::clone(&topic));
-            snapshot
-                .topics
-                .insert(Box::from(topic.name.as_str()), topic);
+            snapshot.put_topic(topic, TopicOptions::default());
         }
         snapshot
+    }
+
+    pub(crate) fn set_brokers(
+        &mut self,
+        cluster_id: String,
+        controller: Option<BrokerId>,
+        brokers: impl IntoIterator<Item = BrokerInfo>,
+    ) {
+        self.cluster_id = cluster_id;
+        self.controller = controller;
+        self.brokers = brokers.into_iter().map(|b| (b.id, b)).collect();
+    }
+
+    /// Adds a topic, or replaces the one with its id or name.
+    pub fn put_topic(&mut self, topic: Arc<TopicInfo>, options: TopicOptions) {
+        let namesake = self.topic(topic.name.as_str()).map(|old| old.id);
+        for id in namesake.into_iter().chain([topic.id]) {
+            self.remove_topic(&id);
+        }
+        if options != TopicOptions::default() {
+            self.options.insert_mut(topic.id, options);
+        }
+        self.ids.insert_mut(topic.id, Arc::clone(&topic));
+        self.topics
+            .insert_mut(Box::from(topic.name.as_str()), topic);
+    }
+
+    pub(crate) fn remove_topic(&mut self, id: &TopicId) {
+        if let Some(topic) = self.ids.get(id) {
+            self.topics.remove_mut(topic.name.as_str());
+            self.ids.remove_mut(id);
+            self.options.remove_mut(id);
+        }
+    }
+
+    /// The options of the topic with `id`.
+    pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
+        self.options.get(id).copied().unwrap_or_default()
     }
 
     /// The cluster's id as clients see it.

@@ -1,8 +1,10 @@
 //! The configurations of a topic under their Kafka names: reading them from text, showing them.
 
-use rivven_coordinator::metadata::TopicChange;
+use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{Durability, LogConfig};
+
+use crate::quote::Quoted;
 
 pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 pub(crate) const DURABILITY: &str = "durability";
@@ -10,6 +12,11 @@ const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
 const SEGMENT_BYTES: &str = "segment.bytes";
 const SEGMENT_MS: &str = "segment.ms";
+pub(crate) const TIMESTAMP_BEFORE_MAX_MS: &str = "message.timestamp.before.max.ms";
+pub(crate) const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
+
+/// Kafka's value for "no limit" in the two timestamp limits.
+const NO_TIMESTAMP_LIMIT: u64 = i64::MAX.unsigned_abs();
 
 /// What `-1` means in a retention.
 const UNLIMITED: &str = "-1";
@@ -56,7 +63,7 @@ pub(crate) struct Shown {
 /// Reads one configuration into `change`; no value stands for the default. The error says what is
 /// wrong.
 pub(crate) fn set(
-    change: &mut TopicChange,
+    (change, options): &mut (TopicChange, Vec<TopicOption>),
     key: &str,
     value: Option<&str>,
     default_min_isr: u32,
@@ -75,7 +82,8 @@ pub(crate) fn set(
                 Some("replicated") => Durability::Replicated,
                 Some(text) => {
                     return Err(format!(
-                        "{key} {text:?} is neither \"fsync\" nor \"replicated\""
+                        "{key} {} is neither \"fsync\" nor \"replicated\"",
+                        Quoted(text)
                     ));
                 }
             });
@@ -86,6 +94,16 @@ pub(crate) fn set(
             change.segment_bytes = Some(number(key, value)?.unwrap_or(default.segment_bytes));
         }
         SEGMENT_MS => change.segment_ms = Some(number(key, value)?.unwrap_or(default.segment_ms)),
+        TIMESTAMP_BEFORE_MAX_MS => {
+            options.push(TopicOption::TimestampBeforeMaxMs(timestamp_limit(
+                key, value,
+            )?));
+        }
+        TIMESTAMP_AFTER_MAX_MS => {
+            options.push(TopicOption::TimestampAfterMaxMs(timestamp_limit(
+                key, value,
+            )?));
+        }
         _ => return fixed(key, value),
     }
     match change.apply_to(default).out_of_range() {
@@ -106,10 +124,13 @@ fn fixed(key: &str, value: Option<&str>) -> Result<(), String> {
                 RETENTION_BYTES,
                 SEGMENT_BYTES,
                 SEGMENT_MS,
+                TIMESTAMP_BEFORE_MAX_MS,
+                TIMESTAMP_AFTER_MAX_MS,
             ];
             let known = known.join(", ");
             Err(format!(
-                "unknown topic configuration {key:?}; known are {known}"
+                "unknown topic configuration {}; known are {known}",
+                Quoted(key)
             ))
         }
     }
@@ -117,12 +138,17 @@ fn fixed(key: &str, value: Option<&str>) -> Result<(), String> {
 
 fn at_least_one(key: &str, text: &str) -> Result<u32, String> {
     let parsed = text.parse().ok().filter(|count| *count >= 1);
-    parsed.ok_or_else(|| format!("{key} {text:?} is not a number of at least 1"))
+    parsed.ok_or_else(|| format!("{key} {} is not a number of at least 1", Quoted(text)))
 }
 
 fn number(key: &str, value: Option<&str>) -> Result<Option<u64>, String> {
     let parsed = value.map(str::parse).transpose();
-    parsed.map_err(|_| format!("{key} {:?} is not a number", value.unwrap_or_default()))
+    parsed.map_err(|_| {
+        format!(
+            "{key} {} is not a number",
+            Quoted(value.unwrap_or_default())
+        )
+    })
 }
 
 /// A retention; unlimited is the default.
@@ -130,7 +156,40 @@ fn limit(key: &str, value: Option<&str>) -> Result<Option<u64>, String> {
     number(key, value.filter(|text| *text != UNLIMITED))
 }
 
-/// All configurations of a topic.
+fn timestamp_limit(key: &str, value: Option<&str>) -> Result<Option<u64>, String> {
+    match number(key, value)? {
+        Some(ms) if ms > NO_TIMESTAMP_LIMIT => {
+            Err(format!("{key} is out of range 0..={NO_TIMESTAMP_LIMIT}"))
+        }
+        ms => Ok(ms.filter(|ms| *ms != NO_TIMESTAMP_LIMIT)),
+    }
+}
+
+/// The configurations that are stored as [`TopicOptions`].
+pub(crate) fn show_options(options: &TopicOptions) -> [Shown; 2] {
+    let shown = |name, limit: Option<u64>, documentation| Shown {
+        name,
+        value: limit.unwrap_or(NO_TIMESTAMP_LIMIT).to_string(),
+        read_only: false,
+        is_default: limit.is_none(),
+        value_type: ValueType::Long,
+        documentation,
+    };
+    [
+        shown(
+            TIMESTAMP_BEFORE_MAX_MS,
+            options.timestamp_before_max_ms,
+            "How far a record's timestamp may lie before the broker's time, in milliseconds.",
+        ),
+        shown(
+            TIMESTAMP_AFTER_MAX_MS,
+            options.timestamp_after_max_ms,
+            "How far a record's timestamp may lie after the broker's time, in milliseconds.",
+        ),
+    ]
+}
+
+/// The configurations that are stored as [`TopicSettings`], and the fixed ones.
 pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown> {
     let shown = |name, value: String, default: String, value_type, documentation| Shown {
         name,
@@ -211,8 +270,8 @@ mod tests {
     use super::*;
 
     fn read(key: &str, value: Option<&str>) -> Result<TopicChange, String> {
-        let mut change = TopicChange::default();
-        set(&mut change, key, value, 2).map(|()| change)
+        let mut change = Default::default();
+        set(&mut change, key, value, 2).map(|()| change.0)
     }
 
     #[test]
@@ -227,11 +286,19 @@ mod tests {
                 segment_ms: 1_000,
             },
         };
-        let mut change = TopicChange::default();
-        for shown in show(&settings, 2).iter().filter(|shown| !shown.read_only) {
+        let options = [
+            TopicOption::TimestampBeforeMaxMs(Some(0)),
+            TopicOption::TimestampAfterMaxMs(Some(7)),
+        ];
+        let mut all = show(&settings, 2);
+        all.extend(show_options(&TopicOptions::default().with(&options)));
+        let mut change = Default::default();
+        for shown in all.iter().filter(|shown| !shown.read_only) {
             assert!(!shown.is_default);
             set(&mut change, shown.name, Some(&shown.value), 2).unwrap();
         }
+        let (change, read_options) = change;
+        assert_eq!(read_options, options);
         assert_eq!(change.min_isr, Some(3));
         assert_eq!(change.durability, Some(Durability::Replicated));
         assert_eq!(change.apply_to(LogConfig::default()), settings.log);
@@ -251,6 +318,8 @@ mod tests {
             ("segment.bytes", "-1"),
             ("segment.bytes", "1000"),
             ("segment.ms", "999"),
+            ("message.timestamp.before.max.ms", "-1"),
+            ("message.timestamp.after.max.ms", "9223372036854775808"),
             ("min.insync.replicas", "0"),
             ("durability", "maybe"),
             ("cleanup.policy", "compact"),

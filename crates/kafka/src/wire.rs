@@ -67,6 +67,11 @@ impl Reader {
         }
     }
 
+    /// How many array items have been read.
+    pub(crate) const fn items_read(&self) -> usize {
+        MAX_ITEMS_PER_REQUEST - self.items_left
+    }
+
     pub(crate) fn set_client_id(&mut self, client_id: Option<StrBytes>) {
         self.client_id = client_id;
     }

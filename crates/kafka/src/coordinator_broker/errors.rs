@@ -114,6 +114,7 @@ pub(super) fn topic_error(error: &CoordinatorError) -> BrokerError {
             PlacementError::InvalidTopic(_) => BrokerError::InvalidTopic,
             _ => BrokerError::InvalidReplicationFactor,
         },
+        CoordinatorError::TooManyPartitions { .. } => BrokerError::PolicyViolation,
         CoordinatorError::InvalidAssignment(_) => BrokerError::InvalidReplicaAssignment,
         CoordinatorError::InvalidRequest(_) => BrokerError::InvalidPartitions,
         _ => BrokerError::TimedOut,

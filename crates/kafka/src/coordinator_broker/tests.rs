@@ -1,4 +1,5 @@
 use std::cell::{Cell, RefCell};
+use std::sync::Mutex;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::IncrementalAlterConfigsResponse;
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use kafka_protocol::protocol::StrBytes;
-use rivven_coordinator::metadata::TopicChange;
+use rivven_coordinator::metadata::{TopicChange, TopicOption};
 use rivven_core_types::{BoxFuture, PartitionId, TopicId, TopicName};
 
 use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within};
@@ -13,6 +13,7 @@ use crate::api::Call;
 use crate::broker::{Reassigning, TopicFailure};
 use crate::error::BrokerError;
 use crate::frame::Frame;
+use crate::quote::Quoted;
 use crate::requests::{AlterResource, IncrementalAlterConfigsRequest};
 use crate::snapshot::ClusterSnapshot;
 use crate::topic_config;
@@ -22,6 +23,9 @@ use crate::wire::{DecodeError, Reader};
 pub(super) const TOPIC: i8 = 2;
 /// The type of a broker as a resource.
 pub(super) const BROKER: i8 = 4;
+
+/// New settings and options of a topic.
+type Change = (TopicChange, Vec<TopicOption>);
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -51,7 +55,7 @@ pub(super) fn start(
                 Ok(((name, id), change)) => {
                     context
                         .broker
-                        .alter_topic(name, id, change, DEFAULT_TIMEOUT)
+                        .configure_topic(name, id, change, DEFAULT_TIMEOUT)
                 }
                 Err(failure) => Box::pin(async move { Err(failure) }),
             });
@@ -87,7 +91,7 @@ fn read(
     resource: &AlterResource,
     once: bool,
     default_min_isr: u32,
-) -> Result<((TopicName, TopicId), TopicChange), TopicFailure> {
+) -> Result<((TopicName, TopicId), Change), TopicFailure> {
     if !once {
         let message = "the resource is named more than once in the request";
         return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
@@ -97,23 +101,26 @@ fn read(
         return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
     }
     let Some(topic) = cluster.topic(&resource.name) else {
-        let message = format!("there is no topic {:?}", resource.name.as_str());
+        let message = format!("there is no topic {}", Quoted(resource.name.as_str()));
         return Err(TopicFailure::new(BrokerError::UnknownPartition, message));
     };
     let first = PartitionId::new(topic.id, 0);
     let replicas = settled_count(cluster, under_way, &first).unwrap_or(0);
     let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
-    let mut change = TopicChange::default();
+    let mut change = Change::default();
     for (key, operation, value) in &resource.changes {
         let value = match (*operation, value) {
             (SET, Some(value)) => Some(value.as_str()),
             (SET, None) => {
-                let message = format!("{:?} is to be set, but has no value", key.as_str());
+                let message = format!("{} is to be set, but has no value", Quoted(key.as_str()));
                 return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
             }
             (DELETE, _) => None,
             (other, _) => {
-                let message = format!("operation {other} is for lists; {:?} is none", key.as_str());
+                let message = format!(
+                    "operation {other} is for lists; {} is none",
+                    Quoted(key.as_str())
+                );
                 return Err(TopicFailure::new(BrokerError::InvalidConfig, message));
             }
         };
@@ -121,7 +128,12 @@ fn read(
             .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
     }
     // What it is already may be said again, as tools do that state the whole configuration.
-    let new_min_isr = change.min_isr.filter(|m| *m != topic.settings.min_isr);
+    let current = cluster.topic_options(&topic.id);
+    if current.with(&change.1) == current {
+        // Restating an option must work before metadata level 3 too.
+        change.1.clear();
+    }
+    let new_min_isr = change.0.min_isr.filter(|m| *m != topic.settings.min_isr);
     if new_min_isr.is_some_and(|min_isr| min_isr > replicas) {
         let message = format!(
             "{} must not exceed the {replicas} replicas",

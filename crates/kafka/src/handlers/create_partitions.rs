@@ -10,6 +10,7 @@ use crate::api::Call;
 use crate::broker::{MorePartitions, TopicFailure};
 use crate::error::BrokerError;
 use crate::frame::Frame;
+use crate::quote::Quoted;
 use crate::requests::{CreatePartitionsRequest, PartitionsRequest};
 use crate::snapshot::ClusterSnapshot;
 use crate::wire::{DecodeError, Reader};
@@ -81,7 +82,7 @@ fn check(
         ));
     }
     let found = cluster.topic(&topic.name).ok_or_else(|| {
-        let message = format!("there is no topic {:?}", topic.name.as_str());
+        let message = format!("there is no topic {}", Quoted(topic.name.as_str()));
         TopicFailure::new(BrokerError::UnknownPartition, message)
     })?;
     // The cluster knows how many there are; here only what is no number of partitions is refused.

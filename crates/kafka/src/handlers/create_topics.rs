@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::CreateTopicsResponse;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::protocol::StrBytes;
-use rivven_coordinator::metadata::TopicChange;
+use rivven_coordinator::metadata::TopicOptions;
 use rivven_core_types::limits::{MAX_PARTITIONS_PER_TOPIC, MAX_REPLICATION_FACTOR};
-use rivven_core_types::{BrokerId, LogConfig, TopicName};
+use rivven_core_types::{BrokerId, InvalidId, LogConfig, TopicName};
 use uuid::Uuid;
 
 use super::{Answer, Context, Outcome, Pending, bounded_timeout, within};
@@ -13,6 +13,7 @@ use crate::api::Call;
 use crate::broker::{CreateTopics, CreatedTopic, NewTopic, TopicFailure};
 use crate::error::BrokerError;
 use crate::frame::Frame;
+use crate::quote::Quoted;
 use crate::requests::{CreateTopicsRequest, TopicRequest};
 use crate::topic_config;
 use crate::wire::{DecodeError, Reader};
@@ -33,10 +34,13 @@ pub(super) fn start(
             *repeats.entry(topic.name.clone()).or_default() += 1;
         }
         let mut slots = Vec::with_capacity(request.topics.len());
-        let mut topics = Vec::new();
+        let (mut topics, mut options) = (Vec::new(), Vec::new());
         for topic in &request.topics {
             let repeated = repeats.get(&topic.name).is_some_and(|count| *count > 1);
-            slots.push(check(topic, repeated).map(|topic| topics.push(topic)));
+            slots.push(check(topic, repeated).map(|(topic, its_options)| {
+                topics.push(topic);
+                options.push(its_options);
+            }));
         }
         let timeout = bounded_timeout(request.timeout_ms);
         let create = CreateTopics {
@@ -47,9 +51,12 @@ pub(super) fn start(
         let mut created = if create.topics.is_empty() {
             Vec::new()
         } else {
-            within(timeout, context.broker.create_topics(create))
-                .await
-                .unwrap_or_default()
+            within(
+                timeout,
+                context.broker.create_topics_with_options(create, options),
+            )
+            .await
+            .unwrap_or_default()
         }
         .into_iter();
         let mut failed = false;
@@ -84,15 +91,25 @@ fn respond(name: StrBytes, result: Result<CreatedTopic, TopicFailure>) -> Creata
 }
 
 /// Checks what can be checked without the cluster.
-fn check(topic: &TopicRequest, repeated: bool) -> Result<NewTopic, TopicFailure> {
+fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions), TopicFailure> {
     if repeated {
         return Err(TopicFailure::new(
             BrokerError::InvalidRequest,
             "the topic is named more than once in the request",
         ));
     }
-    let name = TopicName::new(topic.name.as_str())
-        .map_err(|error| TopicFailure::new(BrokerError::InvalidTopic, error.to_string()))?;
+    let name = TopicName::new(topic.name.as_str()).map_err(|error| {
+        let message = match error {
+            InvalidId::BadCharacter {
+                character, allowed, ..
+            } => {
+                let name = Quoted(&topic.name);
+                format!("topic name {name} has the character {character:?}; allowed are {allowed}")
+            }
+            other => other.to_string(),
+        };
+        TopicFailure::new(BrokerError::InvalidTopic, message)
+    })?;
     let assignments = assignments(topic)?;
     let (partitions, replication_factor) = if assignments.is_empty() {
         (partitions(topic)?, replication_factor(topic)?)
@@ -113,16 +130,17 @@ fn check(topic: &TopicRequest, repeated: bool) -> Result<NewTopic, TopicFailure>
         durability: None,
         log: LogConfig::default(),
     };
-    let mut settings = TopicChange::default();
+    let mut settings = Default::default();
     for (key, value) in topic.configs.iter().filter(|(_, value)| value.is_some()) {
         // Without a value it is the default, which the cluster fills in.
         topic_config::set(&mut settings, key, value.as_deref(), 1)
             .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
     }
+    let (settings, options) = settings;
     new.min_isr = settings.min_isr;
     new.durability = settings.durability;
     new.log = settings.apply_to(new.log);
-    Ok(new)
+    Ok((new, TopicOptions::default().with(&options)))
 }
 
 fn partitions(topic: &TopicRequest) -> Result<Option<u32>, TopicFailure> {

@@ -10,6 +10,7 @@ use crate::api::Call;
 use crate::broker::TopicFailure;
 use crate::error::BrokerError;
 use crate::frame::Frame;
+use crate::quote::Quoted;
 use crate::requests::{DeleteTopic, DeleteTopicsRequest};
 use crate::snapshot::ClusterSnapshot;
 use crate::wire::{DecodeError, Reader};
@@ -84,7 +85,7 @@ fn find(cluster: &ClusterSnapshot, topic: &DeleteTopic) -> Result<(TopicName, To
         }
         let found = cluster.topic(name);
         return found.map(|t| (t.name.clone(), t.id)).ok_or_else(|| {
-            let message = format!("there is no topic {:?}", name.as_str());
+            let message = format!("there is no topic {}", Quoted(name.as_str()));
             (BrokerError::UnknownPartition.code(), message)
         });
     }

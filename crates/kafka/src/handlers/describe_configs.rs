@@ -9,6 +9,7 @@ use super::{Answer, Context, Outcome, Pending};
 use crate::api::Call;
 use crate::error::BrokerError;
 use crate::frame::Frame;
+use crate::quote::Quoted;
 use crate::requests::{DescribeConfigsRequest, DescribeResource};
 use crate::topic_config::{self, Shown};
 use crate::wire::{DecodeError, Reader};
@@ -16,6 +17,8 @@ use crate::wire::{DecodeError, Reader};
 /// Where a value comes from, as DescribeConfigs numbers it.
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const DEFAULT_CONFIG: i8 = 5;
+/// About the bytes of a topic's configs in a response.
+const RESOURCE_BYTES: usize = 2_048;
 
 pub(super) fn start(
     context: &Context,
@@ -23,20 +26,20 @@ pub(super) fn start(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = DescribeConfigsRequest::decode(reader, call.version)?;
-    let context = context.clone();
-    Ok(Box::pin(async move {
+    let (context, bytes) = (context.clone(), request.resources.len() * RESOURCE_BYTES);
+    let builder = context.clone();
+    let build = move || {
         let results: Vec<_> = request
             .resources
             .iter()
-            .map(|resource| describe(&context, &request, resource))
+            .map(|resource| describe(&builder, &request, resource))
             .collect();
         let failed = results.iter().any(|result| result.error_code != 0);
         let response = DescribeConfigsResponse::default().with_results(results);
-        Ok(Answer::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
-    }))
+        let frame = Frame::encode(call, &response)?;
+        Ok(Answer::write(frame, Outcome::of(failed)))
+    };
+    Ok(Box::pin(async move { context.respond(bytes, build).await }))
 }
 
 fn describe(
@@ -63,14 +66,17 @@ fn describe(
     }
     let cluster = context.broker.cluster();
     let Some(topic) = cluster.topic(&resource.name) else {
-        let message = format!("there is no topic {:?}", resource.name.as_str());
+        let message = format!("there is no topic {}", Quoted(resource.name.as_str()));
         return refused(BrokerError::UnknownPartition, message);
     };
     let wanted = |shown: &Shown| {
         let keys = resource.keys.as_ref();
         keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == shown.name))
     };
-    let shown = topic_config::show(&topic.settings, context.broker.default_min_isr());
+    let mut shown = topic_config::show(&topic.settings, context.broker.default_min_isr());
+    shown.extend(topic_config::show_options(
+        &cluster.topic_options(&topic.id),
+    ));
     let configs = shown.into_iter().filter(wanted);
     result
         .with_error_message(None)

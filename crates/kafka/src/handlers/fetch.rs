@@ -3,9 +3,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError as Kafka;
+use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::{Answer, Context, Outcome, Pending, within};
+use super::{Answer, Context, Outcome, Pending, SMALL_RESPONSE_BYTES, within};
 use crate::api::Call;
 use crate::broker::{FetchPartition, FetchRequest as BrokerFetch, Fetched};
 use crate::config::KafkaConfig;
@@ -51,28 +52,62 @@ pub(super) fn start(
             .admission
             .fetch_share(context.config.max_fetch_bytes);
         ask.max_bytes = ask.max_bytes.min(share);
-        let asked = ask.partitions.len();
-        let fetched = if asked == 0 {
-            Vec::new()
-        } else {
-            let wait = ask.max_wait;
-            within(wait, context.broker.fetch(ask))
-                .await
-                .unwrap_or_default()
-        };
-        if fetched.len() != asked {
-            tracing::warn!(
-                asked,
-                answered = fetched.len(),
-                "the broker left a fetch unanswered"
-            );
-        }
+        let fetched = read(&context, ask).await;
         let cluster = context.broker.cluster();
         let response = assemble(&cluster, call, request, slots, fetched);
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let outcome = Outcome::of(partitions.clone().any(|partition| partition.error != 0));
         Ok(Answer::write(response.write(call)?, outcome))
     }))
+}
+
+fn record_bytes(fetched: &Fetched) -> usize {
+    fetched.result.as_ref().map_or(0, |read| read.records.len())
+}
+
+/// Reads without waiting for records, with memory reserved for the response: records are charged only when they
+/// are written, and many consumers that are behind could all read before that. `None` if the fetch must wait.
+async fn read_backlog(context: &Context, ask: &BrokerFetch) -> Option<Vec<Fetched>> {
+    let memory = &context.client.responses;
+    memory.pool().wait_for_space().await;
+    let _reserved = memory.charge(ask.max_bytes.max(MAX_RECORD_BATCH_BYTES));
+    let at_once = BrokerFetch {
+        max_wait: Duration::ZERO,
+        ..ask.clone()
+    };
+    let fetched = within(ask.max_wait, context.broker.fetch(at_once)).await;
+    let fetched = fetched.unwrap_or_default();
+    let is_enough = fetched.iter().map(record_bytes).sum::<usize>() >= ask.min_bytes;
+    (is_enough || ask.max_wait.is_zero()).then_some(fetched)
+}
+
+async fn read(context: &Context, ask: BrokerFetch) -> Vec<Fetched> {
+    if ask.partitions.is_empty() {
+        return Vec::new();
+    }
+    let partitions: Vec<PartitionId> = ask.partitions.iter().map(|p| p.partition).collect();
+    let mut fetched = None;
+    if !context.client.is_caught_up() {
+        fetched = read_backlog(context, &ask).await;
+    }
+    // A long poll reserves nothing: it returns as soon as there are a few records.
+    if fetched.is_none() {
+        fetched = within(ask.max_wait, context.broker.fetch(ask)).await;
+    }
+    let fetched = fetched.unwrap_or_default();
+    if fetched.len() != partitions.len() {
+        let (asked, answered) = (partitions.len(), fetched.len());
+        tracing::warn!(asked, answered, "the broker left a fetch unanswered");
+    }
+    let bytes: usize = fetched.iter().map(record_bytes).sum();
+    context.client.set_caught_up(bytes <= SMALL_RESPONSE_BYTES);
+    // An isolated leader serves the committed records that it has. New ones can only be elsewhere.
+    let at_end = partitions
+        .into_iter()
+        .zip(&fetched)
+        .filter(|(_, fetched)| record_bytes(fetched) == 0);
+    context.redirect_if_isolated(at_end.map(|(partition, _)| partition));
+    fetched
 }
 
 /// Resolves the partitions. Those that cannot be asked for make the broker answer at once: an error is

@@ -39,6 +39,7 @@ pub(super) fn start(
         for topic in &request.topics {
             for partition in &topic.partitions {
                 let id = partition_id(&cluster, &topic.name, partition.index);
+                context.redirect_if_isolated(id.into_iter());
                 asked.push(ask(context.broker.as_ref(), call.version, id, partition));
             }
         }

@@ -1,4 +1,5 @@
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::MetadataResponse;
@@ -9,17 +10,20 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::{BrokerId, LogConfig, TopicId, TopicName};
 use uuid::Uuid;
 
-use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, within};
+use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, SMALL_RESPONSE_BYTES, within};
 use crate::api::Call;
 use crate::broker::{CreateTopics, NewTopic};
 use crate::error::BrokerError;
-use crate::frame::Frame;
+use crate::frame::{EncodeError, Frame};
 use crate::requests::{MetadataRequest, MetadataTopicRequest};
 use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::wire::{DecodeError, Reader};
 
 /// Most topics that one Metadata request creates; those above it stay unknown until asked for again.
 const MAX_AUTO_CREATED: usize = 100;
+/// About the bytes of a topic and of a partition in a response.
+const TOPIC_BYTES: usize = 64;
+const PARTITION_BYTES: usize = 48;
 /// Stands for "no broker".
 const NO_BROKER: i32 = -1;
 
@@ -33,22 +37,51 @@ pub(super) fn start(
     Ok(Box::pin(async move {
         let failures = auto_create(&context, &request).await;
         let cluster = context.broker.latest_cluster();
-        let topics = match &request.topics {
-            None => cluster.topics().map(|t| describe(&cluster, t)).collect(),
-            Some(asked) => lookup(&cluster, call.version, asked, &failures),
+        let size = |topic: &Arc<TopicInfo>| TOPIC_BYTES + topic.partitions.len() * PARTITION_BYTES;
+        let bytes = match &request.topics {
+            // Counting stops early: only the comparison with a small response matters.
+            None => cluster
+                .topics()
+                .take(SMALL_RESPONSE_BYTES / TOPIC_BYTES)
+                .map(size)
+                .sum(),
+            Some(asked) => {
+                let found = asked
+                    .iter()
+                    .map(|topic| find(&cluster, call.version, topic));
+                found.map(|topic| topic.map_or(TOPIC_BYTES, size)).sum()
+            }
         };
-        let failed = topics.iter().any(|topic| topic.error_code != 0);
-        let controller = cluster.controller().map_or(NO_BROKER, BrokerId::get);
-        let response = MetadataResponse::default()
-            .with_brokers(cluster.brokers().map(broker).collect())
-            .with_cluster_id(Some(text(cluster.cluster_id())))
-            .with_controller_id(controller.into())
-            .with_topics(topics);
-        Ok(Answer::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        // A large response may wait for its turn: it is built from the metadata of that moment.
+        let broker = Arc::clone(&context.broker);
+        let cluster = (bytes <= SMALL_RESPONSE_BYTES).then_some(cluster);
+        let build = move || {
+            let cluster = cluster.unwrap_or_else(|| broker.latest_cluster());
+            respond(call, &cluster, &request, &failures)
+        };
+        context.respond(bytes, build).await
     }))
+}
+
+fn respond(
+    call: Call,
+    cluster: &ClusterSnapshot,
+    request: &MetadataRequest,
+    failures: &[(StrBytes, i16)],
+) -> Result<Answer, EncodeError> {
+    let topics = match &request.topics {
+        None => cluster.topics().map(|t| describe(cluster, t)).collect(),
+        Some(asked) => lookup(cluster, call.version, asked, failures),
+    };
+    let failed = topics.iter().any(|topic| topic.error_code != 0);
+    let controller = cluster.controller().map_or(NO_BROKER, BrokerId::get);
+    let response = MetadataResponse::default()
+        .with_brokers(cluster.brokers().map(broker).collect())
+        .with_cluster_id(Some(text(cluster.cluster_id())))
+        .with_controller_id(controller.into())
+        .with_topics(topics);
+    let frame = Frame::encode(call, &response)?;
+    Ok(Answer::write(frame, Outcome::of(failed)))
 }
 
 /// Creates the topics that are named, unknown and may be created; gives the code for each that was
@@ -100,30 +133,44 @@ const fn may_come(error: BrokerError) -> bool {
     error.is_retriable() || matches!(error, BrokerError::TopicExists)
 }
 
+const fn is_by_id(version: i16, topic: &MetadataTopicRequest) -> bool {
+    version >= 12 && u128::from_be_bytes(topic.id) != 0
+}
+
+fn find<'a>(
+    cluster: &'a ClusterSnapshot,
+    version: i16,
+    topic: &MetadataTopicRequest,
+) -> Option<&'a Arc<TopicInfo>> {
+    if is_by_id(version, topic) {
+        cluster.topic_by_id(&TopicId::from_bytes(topic.id))
+    } else {
+        cluster.topic(topic.name.as_ref()?)
+    }
+}
+
 fn lookup(
     cluster: &ClusterSnapshot,
     version: i16,
     asked: &[MetadataTopicRequest],
     failures: &[(StrBytes, i16)],
 ) -> Vec<MetadataResponseTopic> {
-    // Each topic once: a request that repeats a large one would otherwise be answered with gigabytes.
-    let mut seen = BTreeSet::new();
+    // Each topic is described once: a request that repeats a large one would otherwise take minutes.
+    let (mut described, mut unknown) = (BTreeSet::new(), BTreeSet::new());
     let mut topics = Vec::with_capacity(asked.len());
     for topic in asked {
-        let by_id = version >= 12 && topic.id != [0; 16];
+        if let Some(found) = find(cluster, version, topic) {
+            topics.extend(described.insert(found.id).then(|| describe(cluster, found)));
+            continue;
+        }
         let answer = match &topic.name {
-            _ if by_id => cluster
-                .topic_by_id(&TopicId::from_bytes(topic.id))
-                .map_or_else(|| unknown_id(topic.id), |found| describe(cluster, found)),
-            Some(name) => cluster
-                .topic(name)
-                .map_or_else(|| unknown_name(name, failures), |t| describe(cluster, t)),
+            _ if is_by_id(version, topic) => unknown_id(topic.id),
+            Some(name) => unknown_name(name, failures),
             // Before version 12 a null name cannot be answered with one.
             None => MetadataResponseTopic::default()
                 .with_error_code(ResponseError::InvalidRequest.code()),
         };
-        let key = (answer.name.clone(), *answer.topic_id.as_bytes());
-        if seen.insert(key) {
+        if unknown.insert((answer.name.clone(), *answer.topic_id.as_bytes())) {
             topics.push(answer);
         }
     }

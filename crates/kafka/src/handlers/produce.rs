@@ -19,6 +19,7 @@ use crate::error::{BrokerError, CurrentLeader};
 use crate::frame::{EncodeError, Frame};
 use crate::requests::ProduceRequest;
 use crate::snapshot::{BrokerInfo, ClusterSnapshot};
+use crate::timestamps::Timestamps;
 use crate::wire::{DecodeError, Reader};
 
 /// The first version that carries leader hints (KIP-951).
@@ -47,6 +48,14 @@ impl Refusal {
         Self {
             code: kind.code(),
             message: StrBytes::from_static_str(message),
+            leader: None,
+        }
+    }
+
+    fn invalid_timestamp(message: String) -> Self {
+        Self {
+            code: Kafka::InvalidTimestamp.code(),
+            message: StrBytes::from_string(message),
             leader: None,
         }
     }
@@ -113,6 +122,7 @@ pub(super) async fn start(
     let acks = check_request(&request);
     let mut plain_left = MAX_PLAIN_REQUEST_BYTES;
     let mut queued: Vec<BoxFuture<'static, Taken>> = Vec::new();
+    let mut written = Vec::new();
     let mut shape = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut indexes = Vec::with_capacity(topic.partitions.len());
@@ -123,13 +133,17 @@ pub(super) async fn start(
                 let id = partition_id(&cluster, &topic.name, partition.index);
                 let id = id.ok_or(BrokerError::UnknownPartition)?;
                 let batch = check_batch(partition.records.unwrap_or_default(), call.version)?;
-                let newest = check_records(&batch, &mut plain_left, &context.admission).await?;
+                let timestamps = check_records(&batch, &mut plain_left, &context.admission).await?;
+                timestamps
+                    .check(&cluster.topic_options(&id.topic))
+                    .map_err(Refusal::invalid_timestamp)?;
                 // Retention and lookups by time read the header, which some clients do not fill in.
-                Ok((id, batch.with_max_timestamp(newest), acks))
+                Ok((id, batch.with_max_timestamp(timestamps.max()), acks))
             };
             queued.push(match checked.await {
                 Ok((id, batch, acks)) => {
                     let appended = context.broker.produce(id, batch, acks, timeout);
+                    written.push(id);
                     Box::pin(async move { appended.await.map_err(Refusal::from) })
                 }
                 Err(refusal) => Box::pin(async move { Err(refusal) }),
@@ -143,6 +157,9 @@ pub(super) async fn start(
         let late = Err(Refusal::from(BrokerError::TimedOut));
         let taken = all_within(timeout, queued, late).await;
         let outcome = Outcome::of(taken.iter().any(Result::is_err));
+        if outcome == Outcome::Error {
+            context.redirect_if_isolated(written.into_iter());
+        }
         if silent {
             return Ok(Answer {
                 frame: None,
@@ -225,16 +242,16 @@ fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal>
     Ok(batch)
 }
 
-/// Checks the records against their batch's header and returns their greatest timestamp. Decompressed
+/// Checks the records against their batch's header and returns the range of their timestamps. Decompressed
 /// bytes are charged to `plain_left`. Large batches are decompressed on another thread, so that other
 /// connections do not wait.
 async fn check_records(
     batch: &RecordBatch,
     plain_left: &mut usize,
     admission: &Admission,
-) -> Result<i64, Refusal> {
+) -> Result<Timestamps, Refusal> {
     if batch.header().compression() == Compression::None {
-        return Ok(batch.records().max_timestamp()?);
+        return Ok(Timestamps::of(batch.records())?);
     }
     let most = MAX_PLAIN_BYTES.min(*plain_left);
     let mut checked = check_plain(batch, most.min(INLINE_PLAIN_BYTES));
@@ -255,13 +272,13 @@ async fn check_records(
     Ok(verdict?)
 }
 
-/// The length of the plain records, and their greatest timestamp if they are valid.
+/// The length of the plain records, and their timestamps if they are valid.
 fn check_plain(
     batch: &RecordBatch,
     most: usize,
-) -> Result<(usize, Result<i64, BatchError>), CompressionError> {
+) -> Result<(usize, Result<Timestamps, BatchError>), CompressionError> {
     let plain = decompress(batch, most)?;
-    Ok((plain.len(), batch.records_of(&plain).max_timestamp()))
+    Ok((plain.len(), Timestamps::of(batch.records_of(&plain))))
 }
 
 fn respond(

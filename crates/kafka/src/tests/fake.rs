@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::admission::Admission;
 use crate::api::{Call, FixedHeader};
+use crate::client::Client;
 use crate::handlers::{self, Answer, Context};
 use crate::{
     Acks, Broker, BrokerError, BrokerInfo, ClusterSnapshot, CreateTopics, CreatedTopic,
@@ -48,6 +49,7 @@ struct State {
     altered: Vec<TopicChange>,
     auto_create: bool,
     never_answers: bool,
+    is_isolated: bool,
     no_groups: Option<GroupError>,
 }
 
@@ -199,6 +201,10 @@ impl FakeBroker {
         })
     }
 
+    pub(crate) fn isolate(&self) {
+        self.with(|state| state.is_isolated = true);
+    }
+
     /// Waits until so many batches have been appended, in all.
     pub(crate) async fn appended(&self, count: usize) {
         let mut appends = self.appends.subscribe();
@@ -244,6 +250,10 @@ impl FakeBroker {
 }
 
 impl Broker for Arc<FakeBroker> {
+    fn is_isolated_leader(&self, _: PartitionId) -> bool {
+        self.with(|state| state.is_isolated)
+    }
+
     fn cluster(&self) -> Arc<ClusterSnapshot> {
         self.with(|state| Arc::clone(&state.cluster))
     }
@@ -509,11 +519,12 @@ pub(crate) fn decode<M: Request>(version: i16, correlation: i32, mut frame: Byte
 
 pub(crate) fn context(broker: &Arc<FakeBroker>) -> Context {
     let config = KafkaConfig::default();
+    let admission = Arc::new(Admission::new(&config));
     Context {
         broker: Arc::new(Arc::clone(broker)),
-        admission: Arc::new(Admission::new(&config)),
+        client: Client::new(&admission, None),
+        admission,
         config: Arc::new(config),
-        peer: None,
     }
 }
 
@@ -531,7 +542,10 @@ pub(crate) fn open(frame: &Bytes) -> (Call, Bytes) {
 /// What the handlers answer to a request of a client.
 pub(crate) async fn answer<M: Request>(broker: &Arc<FakeBroker>, version: i16, m: &M) -> Answer {
     let (call, rest) = open(&encode(version, 42, m));
-    let pending = handlers::start(&context(broker), call, rest).await.unwrap();
+    let mut reader = call.open(rest).unwrap();
+    let pending = handlers::start(&context(broker), call, &mut reader)
+        .await
+        .unwrap();
     pending.await.unwrap()
 }
 

@@ -18,7 +18,8 @@ fn decode(api: ApiKey, version: i16, rest: Bytes) -> Result<(), DecodeError> {
     };
     let context = context(&FakeBroker::new());
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let started = handlers::start(&context, call, rest);
+    let mut reader = call.open(rest)?;
+    let started = handlers::start(&context, call, &mut reader);
     runtime.unwrap().block_on(started).map(drop)
 }
 

@@ -18,7 +18,7 @@ use crate::{BrokerError, KafkaConfig, KafkaError, KafkaServer};
 /// How long a test waits for what must come.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-async fn serve(config: KafkaConfig) -> (Arc<FakeBroker>, KafkaServer) {
+pub(super) async fn serve(config: KafkaConfig) -> (Arc<FakeBroker>, KafkaServer) {
     let broker = FakeBroker::new();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let served = Arc::new(Arc::clone(&broker));
@@ -26,25 +26,25 @@ async fn serve(config: KafkaConfig) -> (Arc<FakeBroker>, KafkaServer) {
     (broker, server)
 }
 
-struct Client(TcpStream);
+pub(super) struct Client(TcpStream);
 
 impl Client {
-    async fn connect(server: &KafkaServer) -> Self {
+    pub(super) async fn connect(server: &KafkaServer) -> Self {
         Self(TcpStream::connect(server.local_addr()).await.unwrap())
     }
 
-    async fn send_bytes(&mut self, frame: &[u8]) {
+    pub(super) async fn send_bytes(&mut self, frame: &[u8]) {
         let length = i32::try_from(frame.len()).unwrap();
         let bytes = [&length.to_be_bytes(), frame].concat();
         self.0.write_all(&bytes).await.unwrap();
     }
 
-    async fn send<M: Request>(&mut self, version: i16, correlation: i32, message: &M) {
+    pub(super) async fn send<M: Request>(&mut self, version: i16, correlation: i32, message: &M) {
         self.send_bytes(&encode(version, correlation, message))
             .await;
     }
 
-    async fn read_frame(&mut self) -> Bytes {
+    pub(super) async fn read_frame(&mut self) -> Bytes {
         let read = async {
             let length = usize::try_from(self.0.read_i32().await.unwrap()).unwrap();
             let mut frame = vec![0; length];
@@ -54,12 +54,16 @@ impl Client {
         timeout(DEADLINE, read).await.unwrap()
     }
 
-    async fn receive<M: Request>(&mut self, version: i16, correlation: i32) -> M::Response {
+    pub(super) async fn receive<M: Request>(
+        &mut self,
+        version: i16,
+        correlation: i32,
+    ) -> M::Response {
         decode::<M>(version, correlation, self.read_frame().await)
     }
 
     /// Whether the server closes without another byte.
-    async fn is_closed(&mut self) -> bool {
+    pub(super) async fn is_closed(&mut self) -> bool {
         let mut byte = [0];
         let read = timeout(DEADLINE, self.0.read(&mut byte)).await.unwrap();
         // A reset is a close as well: there may have been bytes that the server did not read.

@@ -12,6 +12,7 @@ use super::{client, fresh_id, group_id, instance_id, member_id, text};
 use crate::api::Call;
 use crate::frame::Frame;
 use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::quote::shorten;
 use crate::requests::ConsumerHeartbeatRequest;
 use crate::wire::{DecodeError, Reader};
 
@@ -85,7 +86,7 @@ fn response(outcome: Result<HeartbeatAnswer, GroupError>) -> ConsumerGroupHeartb
     match outcome {
         Err(error) => response
             .with_error_code(error.code())
-            .with_error_message(Some(text(&error.to_string()))),
+            .with_error_message(Some(text(shorten(&error.to_string())))),
         Ok(answer) => {
             let interval = i32::try_from(answer.interval_ms).unwrap_or(i32::MAX);
             let assignment = answer.assignment.map(|partitions| {

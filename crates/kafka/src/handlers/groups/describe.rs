@@ -16,17 +16,20 @@ use rivven_coordinator::consumer_groups::{
 };
 use uuid::Uuid;
 
-use super::{done, group_id, text};
+use super::{done, group_id, size_of_groups, text};
 use crate::api::Call;
 use crate::frame::Frame;
 use crate::group_broker::GroupBroker;
 use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::quote::{Quoted, shorten};
 use crate::requests::{GroupIdsRequest, ListGroupsRequest};
 use crate::snapshot::ClusterSnapshot;
 use crate::wire::{DecodeError, Reader};
 
 /// What a group is called that does not exist.
 const DEAD: &str = "Dead";
+/// About the bytes of a group in a ListGroups response.
+const LISTED_BYTES: usize = 64;
 
 fn is_consumer(group: &Group) -> bool {
     group.consumer().is_some()
@@ -39,32 +42,41 @@ pub(in crate::handlers) fn list(
 ) -> Result<Pending, DecodeError> {
     let request = ListGroupsRequest::decode(reader, call.version)?;
     let groups = context.broker.groups();
+    let context = context.clone();
     Ok(Box::pin(async move {
-        let response = ListGroupsResponse::default();
-        let response = match groups.read().await {
-            // Clients ask every broker; each lists what it coordinates.
-            Err(GroupError::NotCoordinator) => response,
-            Err(error) => response.with_error_code(error.code()),
-            Ok(state) => {
-                let matches = |filter: &[StrBytes], is: &str| {
-                    filter.is_empty() || filter.iter().any(|f| f.eq_ignore_ascii_case(is))
-                };
-                let listed = state.groups().filter_map(|group| {
-                    let phase = groups.phase(group).name();
-                    let kind = if is_consumer(group) {
-                        "consumer"
-                    } else {
-                        "classic"
+        let read = groups.read().await;
+        let bytes = read
+            .as_ref()
+            .map_or(0, |state| state.group_count() * LISTED_BYTES);
+        let build = move || {
+            let response = ListGroupsResponse::default();
+            let response = match read {
+                // Clients ask every broker; each lists what it coordinates.
+                Err(GroupError::NotCoordinator) => response,
+                Err(error) => response.with_error_code(error.code()),
+                Ok(state) => {
+                    let matches = |filter: &[StrBytes], is: &str| {
+                        filter.is_empty() || filter.iter().any(|f| f.eq_ignore_ascii_case(is))
                     };
-                    let wanted = matches(&request.states, phase) && matches(&request.types, kind);
-                    wanted.then(|| listed(call.version, group, phase, kind))
-                });
-                response.with_groups(listed.collect())
-            }
+                    let listed = state.groups().filter_map(|group| {
+                        let phase = groups.phase(group).name();
+                        let kind = if is_consumer(group) {
+                            "consumer"
+                        } else {
+                            "classic"
+                        };
+                        let wanted =
+                            matches(&request.states, phase) && matches(&request.types, kind);
+                        wanted.then(|| listed(call.version, group, phase, kind))
+                    });
+                    response.with_groups(listed.collect())
+                }
+            };
+            let failed = response.error_code != 0;
+            let frame = Frame::encode(call, &response)?;
+            Ok(Answer::write(frame, Outcome::of(failed)))
         };
-        let failed = response.error_code != 0;
-        let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        context.respond(bytes, build).await
     }))
 }
 
@@ -96,19 +108,26 @@ pub(in crate::handlers) fn describe(
 ) -> Result<Pending, DecodeError> {
     let request = GroupIdsRequest::decode(reader, call.version >= 3)?;
     let groups = context.broker.groups();
+    let context = context.clone();
     Ok(Box::pin(async move {
         let read = groups.read().await;
-        let described = request.groups.into_iter().map(|name| {
-            let group = DescribedGroup::default().with_group_id(name.clone().into());
-            match &read {
-                Err(error) => group.with_error_code(error.code()),
-                Ok(state) => describe_one(call.version, group, &name, state, groups.as_ref()),
-            }
-        });
-        let response = DescribeGroupsResponse::default().with_groups(described.collect());
-        let failed = response.groups.iter().any(|g| g.error_code != 0);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        let bytes = read
+            .as_ref()
+            .map_or(0, |state| size_of_groups(state, request.groups.iter()));
+        let build = move || {
+            let described = request.groups.into_iter().map(|name| {
+                let group = DescribedGroup::default().with_group_id(name.clone().into());
+                match &read {
+                    Err(error) => group.with_error_code(error.code()),
+                    Ok(state) => describe_one(call.version, group, &name, state, groups.as_ref()),
+                }
+            });
+            let response = DescribeGroupsResponse::default().with_groups(described.collect());
+            let failed = response.groups.iter().any(|g| g.error_code != 0);
+            let frame = Frame::encode(call, &response)?;
+            Ok(Answer::write(frame, Outcome::of(failed)))
+        };
+        context.respond(bytes, build).await
     }))
 }
 
@@ -128,7 +147,10 @@ fn describe_one(
         }
         return described
             .with_error_code(69)
-            .with_error_message(Some(text(&format!("{name} is not a classic group"))));
+            .with_error_message(Some(text(&format!(
+                "{} is not a classic group",
+                Quoted(name)
+            ))));
     };
     let described = described.with_group_state(text(groups.phase(group).name()));
     let Some(classic) = group.classic() else {
@@ -165,31 +187,39 @@ pub(in crate::handlers) fn consumer_describe(
     let request = GroupIdsRequest::decode(reader, true)?;
     let groups = context.broker.groups();
     let cluster = context.broker.cluster();
+    let context = context.clone();
     Ok(Box::pin(async move {
         let read = groups.read().await;
-        let described = request.groups.into_iter().map(|name| {
-            let described = cgd::DescribedGroup::default().with_group_id(name.clone().into());
-            let found = match &read {
-                Err(error) => Err(error.clone()),
-                Ok(state) => group_id(&name).and_then(|id| {
-                    let group = state.group(&id).filter(|g| is_consumer(g));
-                    group.ok_or(GroupError::GroupNotFound(id))
-                }),
-            };
-            match found {
-                Err(error) => described
-                    .with_error_code(error.code())
-                    .with_error_message(Some(text(&error.to_string()))),
-                Ok(group) => {
-                    let phase = groups.phase(group).name();
-                    consumer_one(call.version, described, group, phase, &cluster)
+        let bytes = read
+            .as_ref()
+            .map_or(0, |state| size_of_groups(state, request.groups.iter()));
+        let build = move || {
+            let described = request.groups.into_iter().map(|name| {
+                let described = cgd::DescribedGroup::default().with_group_id(name.clone().into());
+                let found = match &read {
+                    Err(error) => Err(error.clone()),
+                    Ok(state) => group_id(&name).and_then(|id| {
+                        let group = state.group(&id).filter(|g| is_consumer(g));
+                        group.ok_or(GroupError::GroupNotFound(id))
+                    }),
+                };
+                match found {
+                    Err(error) => described
+                        .with_error_code(error.code())
+                        .with_error_message(Some(text(shorten(&error.to_string())))),
+                    Ok(group) => {
+                        let phase = groups.phase(group).name();
+                        consumer_one(call.version, described, group, phase, &cluster)
+                    }
                 }
-            }
-        });
-        let response = ConsumerGroupDescribeResponse::default().with_groups(described.collect());
-        let failed = response.groups.iter().any(|g| g.error_code != 0);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+            });
+            let response =
+                ConsumerGroupDescribeResponse::default().with_groups(described.collect());
+            let failed = response.groups.iter().any(|g| g.error_code != 0);
+            let frame = Frame::encode(call, &response)?;
+            Ok(Answer::write(frame, Outcome::of(failed)))
+        };
+        context.respond(bytes, build).await
     }))
 }
 

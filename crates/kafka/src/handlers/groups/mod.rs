@@ -8,7 +8,7 @@ mod offsets;
 
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::consumer_groups::{
-    ClientInfo, GroupError, GroupId, InstanceId, MemberId, Response,
+    ClientInfo, Group, GroupError, GroupId, GroupsState, InstanceId, MemberId, Response,
 };
 
 use crate::handlers::Context;
@@ -52,7 +52,10 @@ fn client(context: &Context, reader: &Reader) -> ClientInfo {
     }
     ClientInfo {
         id: id.get(..end).unwrap_or_default().to_owned(),
-        host: context.peer.map_or_else(String::new, |ip| format!("/{ip}")),
+        host: context
+            .client
+            .peer
+            .map_or_else(String::new, |ip| format!("/{ip}")),
     }
 }
 
@@ -81,4 +84,10 @@ fn done(response: Response) -> Result<(), GroupError> {
         // The coordinator answers in the kind of the request.
         _ => Err(GroupError::LoadInProgress),
     }
+}
+
+/// An upper estimate of a response that describes the named groups or their offsets.
+fn size_of_groups<'a>(state: &GroupsState, names: impl Iterator<Item = &'a StrBytes>) -> usize {
+    let groups = names.filter_map(|name| state.group(&group_id(name).ok()?));
+    groups.map(Group::size_bytes).sum()
 }

@@ -21,7 +21,7 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_core_types::{PartitionId, UnixMillis};
 
-use super::{done, group_id, instance_id, member_id, text};
+use super::{done, group_id, instance_id, member_id, size_of_groups, text};
 use crate::api::Call;
 use crate::frame::Frame;
 use crate::handlers::list_offsets::partition_id;
@@ -93,6 +93,7 @@ pub(in crate::handlers) fn commit(
             Err(GroupError::GroupNotFound(_)) if call.version < 9 => {
                 ResponseError::IllegalGeneration.code()
             }
+            Err(GroupError::StateFull(_)) => ResponseError::InvalidCommitOffsetSize.code(),
             Err(error) => error.code(),
         };
         let topics = checked.into_iter().map(|(name, codes)| {
@@ -140,16 +141,23 @@ pub(in crate::handlers) fn fetch(
             Ok(_) => 0,
             Err(_) => ResponseError::CoordinatorLoadInProgress.code(),
         };
-        let found = request.groups.into_iter().map(|(group, asked)| {
-            let found = match &state {
-                Ok(state) => find(state, &cluster, &group, asked),
-                Err(_) => unknown(call.version, asked),
-            };
-            (group, found)
-        });
-        let response = fetch_response(call.version, found.collect(), code);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(code != 0)))
+        let names = request.groups.iter().map(|(group, _)| group);
+        let bytes = state
+            .as_ref()
+            .map_or(0, |state| size_of_groups(state, names));
+        let build = move || {
+            let found = request.groups.into_iter().map(|(group, asked)| {
+                let found = match &state {
+                    Ok(state) => find(state, &cluster, &group, asked),
+                    Err(_) => unknown(call.version, asked),
+                };
+                (group, found)
+            });
+            let response = fetch_response(call.version, found.collect(), code);
+            let frame = Frame::encode(call, &response)?;
+            Ok(Answer::write(frame, Outcome::of(code != 0)))
+        };
+        context.respond(bytes, build).await
     }))
 }
 

@@ -1,0 +1,234 @@
+//! Turns the coordinator's metadata into the snapshots that clients are served from.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::time::Duration;
+
+use rivven_coordinator::ClusterCoordinator;
+use rivven_coordinator::metadata::{BrokerRecord, ClusterState, TopicRecord};
+use rivven_core_types::{BrokerId, FencedState, MonoTime, PartitionState, TopicId};
+
+use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
+use crate::topic_config::TopicSettings;
+
+/// How long clients are still told of a broker that has been fenced: one `metadata.max.age.ms` of the
+/// common clients. A leader that vanishes from the list at once costs librdkafka up to a second more
+/// of failover, and hangs kafka-python.
+const FENCED_STAYS_LISTED: Duration = Duration::from_secs(300);
+
+/// Keeps a snapshot up to date with a coordinator.
+#[derive(Debug)]
+pub(super) struct Snapshots {
+    coordinator: ClusterCoordinator,
+    published: Mutex<Published>,
+    /// Never held for long.
+    snapshot: Mutex<Seen>,
+}
+
+/// The snapshot of [`Published`], for those who come while it is made anew.
+#[derive(Debug, Default)]
+struct Seen {
+    cluster: Arc<ClusterSnapshot>,
+    /// When there was nothing newer.
+    seen_at: MonoTime,
+}
+
+/// Of the time no more than one part in so many goes into new snapshots: with tens of thousands of topics one
+/// takes tens of milliseconds, and a broker that comes or goes changes the metadata hundreds of times a second.
+const SNAPSHOT_SHARE: u32 = 10;
+/// Nobody is given a snapshot that was the latest longer ago than this.
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_millis(500);
+
+/// The last snapshot, and what it was made from.
+#[derive(Debug, Default)]
+struct Published {
+    state: Option<Arc<ClusterState>>,
+    made_at: MonoTime,
+    /// How long it took.
+    took: Duration,
+    controller: Option<BrokerId>,
+    fenced_since: BTreeMap<BrokerId, MonoTime>,
+    snapshot: Arc<ClusterSnapshot>,
+}
+
+impl Snapshots {
+    pub(super) fn new(coordinator: ClusterCoordinator) -> Self {
+        let snapshots = Self {
+            coordinator,
+            published: Mutex::default(),
+            snapshot: Mutex::default(),
+        };
+        snapshots.refresh(true);
+        snapshots
+    }
+
+    /// A snapshot at most [`MAX_SNAPSHOT_AGE`] old.
+    pub(super) fn recent(&self) -> Arc<ClusterSnapshot> {
+        let seen_at = self.snapshot().seen_at;
+        let age = self.coordinator.now().since(seen_at);
+        self.refresh(age > MAX_SNAPSHOT_AGE);
+        Arc::clone(&self.snapshot().cluster)
+    }
+
+    /// A snapshot of all that this node has applied.
+    pub(super) fn latest(&self) -> Arc<ClusterSnapshot> {
+        self.refresh(true);
+        Arc::clone(&self.snapshot().cluster)
+    }
+
+    /// Makes a new snapshot if the metadata has changed. If it need not be the `latest`, not while somebody is
+    /// at it, nor too soon after the last.
+    fn refresh(&self, latest: bool) {
+        let asked = self.coordinator.now();
+        let mut published = if latest {
+            self.published
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        } else {
+            match self.published.try_lock() {
+                Ok(published) => published,
+                Err(TryLockError::Poisoned(published)) => published.into_inner(),
+                Err(TryLockError::WouldBlock) => return,
+            }
+        };
+        if latest && self.snapshot().seen_at > asked {
+            // Whoever held the lock has made one that is new enough for all who waited.
+            return;
+        }
+        let now = self.coordinator.now();
+        let pause = published.took * (SNAPSHOT_SHARE - 1);
+        if !latest && now.since(published.made_at) < pause {
+            return;
+        }
+        let state = self.coordinator.cluster_state();
+        let controller = self.coordinator.controller();
+        if published.refresh(&state, controller, now) {
+            published.took = self.coordinator.now().since(now);
+            let mut snapshot = self.snapshot();
+            snapshot.cluster.clone_from(&published.snapshot);
+        }
+        self.snapshot().seen_at = now;
+    }
+
+    fn snapshot(&self) -> MutexGuard<'_, Seen> {
+        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Published {
+    /// Returns whether there was anything new.
+    fn refresh(
+        &mut self,
+        state: &Arc<ClusterState>,
+        controller: Option<BrokerId>,
+        now: MonoTime,
+    ) -> bool {
+        let same_state = self
+            .state
+            .as_ref()
+            .is_some_and(|before| Arc::ptr_eq(before, state));
+        // A fenced broker's time on the list may run out without any change of the metadata.
+        let aged = now.since(self.made_at) > FENCED_STAYS_LISTED / 10;
+        if same_state && self.controller == controller && !aged {
+            return false;
+        }
+        let mut snapshot = ClusterSnapshot::clone(&self.snapshot);
+        self.refresh_topics(&mut snapshot, state);
+        let brokers: Vec<BrokerInfo> = state
+            .brokers()
+            .filter(|b| self.is_listed(b, now))
+            .map(info_of)
+            .collect();
+        let cluster_id = state
+            .cluster_id()
+            .map(|id| id.to_string())
+            .unwrap_or_default();
+        snapshot.set_brokers(cluster_id, controller, brokers);
+        self.snapshot = Arc::new(snapshot);
+        self.state = Some(Arc::clone(state));
+        self.controller = controller;
+        self.made_at = now;
+        true
+    }
+
+    fn refresh_topics(&self, snapshot: &mut ClusterSnapshot, state: &ClusterState) {
+        let availability_changed = self.state.as_ref().is_none_or(|before| {
+            let active = |s: &ClusterState| -> Vec<BrokerId> {
+                s.brokers()
+                    .filter(|b| b.is_active())
+                    .map(|b| b.id)
+                    .collect()
+            };
+            active(before) != active(state)
+        });
+        let mut changed: BTreeSet<TopicId> = BTreeSet::new();
+        if let Some(before) = &self.state {
+            changed.extend(state.changed_since(before).iter().map(|id| id.topic));
+        }
+        if availability_changed {
+            changed.extend(state.topics().map(|topic| topic.id));
+        }
+        for id in &changed {
+            match state.topic_by_id(id) {
+                Some(topic) => {
+                    snapshot.put_topic(Arc::new(topic_info(topic, state)), state.topic_options(id));
+                }
+                None => snapshot.remove_topic(id),
+            }
+        }
+    }
+
+    fn is_listed(&mut self, broker: &BrokerRecord, now: MonoTime) -> bool {
+        if broker.is_active() {
+            self.fenced_since.remove(&broker.id);
+            return true;
+        }
+        // Clients may know it from the brokers that answered them before this node did.
+        let was_listed = match self.state {
+            None => broker.state != FencedState::Removed,
+            Some(_) => self.snapshot.broker(broker.id).is_some(),
+        };
+        let since = *self.fenced_since.entry(broker.id).or_insert(now);
+        was_listed && now.since(since) < FENCED_STAYS_LISTED
+    }
+}
+
+fn info_of(broker: &BrokerRecord) -> BrokerInfo {
+    BrokerInfo {
+        id: broker.id,
+        host: broker.info.client_addr.host().to_owned(),
+        port: broker.info.client_addr.port(),
+        rack: broker.info.rack.clone(),
+    }
+}
+
+fn topic_info(topic: &TopicRecord, state: &ClusterState) -> TopicInfo {
+    let partition = |p: &PartitionState| PartitionInfo {
+        leader: p.leader,
+        leader_epoch: p.leader_epoch,
+        replicas: p.replicas.clone(),
+        isr: p.isr.clone(),
+        offline_replicas: p
+            .replicas
+            .iter()
+            .copied()
+            .filter(|id| !state.is_active(*id))
+            .collect(),
+    };
+    // Thousands of partitions on a few brokers differ in few ways.
+    let mut alike = BTreeMap::new();
+    let partitions = state.partitions_of_topic(topic.id).map(|p| {
+        let known = alike.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));
+        Arc::clone(known.or_insert_with(|| Arc::new(partition(p))))
+    });
+    TopicInfo {
+        name: topic.name.clone(),
+        id: topic.id,
+        partitions: partitions.collect(),
+        settings: TopicSettings {
+            min_isr: topic.min_isr,
+            durability: topic.durability,
+            log: topic.log,
+        },
+    }
+}

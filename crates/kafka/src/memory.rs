@@ -1,0 +1,218 @@
+//! The memory that all connections share for requests and for responses.
+//!
+//! - A request is granted memory as its bytes arrive, not when its length is announced.
+//! - A connection reads ahead only while it holds less than remains free, so `n` busy connections settle at
+//!   `1 / (n + 1)` of the pool each and a newcomer finds space.
+//! - A small request on an otherwise idle connection, and a small response, never wait.
+//! - While others wait for memory, a connection that holds some and makes no progress is closed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+/// While a pool is exhausted, a connection that holds its memory must move [`MIN_PROGRESS_BYTES`] in this time.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_PROGRESS_BYTES: usize = 128 * 1024;
+/// Closing a connection that holds less than this would not help anyone.
+const MIN_EVICTED_BYTES: usize = 64 * 1024;
+/// How often a stalled connection checks whether others need its memory.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A byte budget. Callers wait until it is not exhausted and then take what they need, so usage can exceed the
+/// capacity by one step of each caller that runs at that moment.
+#[derive(Debug)]
+pub(crate) struct MemoryPool {
+    capacity: usize,
+    used: AtomicUsize,
+    /// Callers in [`Self::wait_for_space`].
+    waiting: AtomicUsize,
+    /// Serves them in order.
+    queue: Mutex<()>,
+    freed: Notify,
+    /// Lets one request complete beyond the capacity. Without it, partly received requests could fill the pool
+    /// and wait for each other.
+    overdraft: Arc<Semaphore>,
+}
+
+/// Counts a caller as waiting until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl MemoryPool {
+    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(Self {
+            capacity,
+            used: AtomicUsize::new(0),
+            waiting: AtomicUsize::new(0),
+            queue: Mutex::new(()),
+            freed: Notify::new(),
+            overdraft: Arc::new(Semaphore::new(1)),
+        })
+    }
+
+    pub(crate) const fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub(crate) fn free(&self) -> usize {
+        self.capacity
+            .saturating_sub(self.used.load(Ordering::SeqCst))
+    }
+
+    fn has_waiters(&self) -> bool {
+        self.waiting.load(Ordering::SeqCst) > 0
+    }
+
+    /// Waits until `condition` holds; it is checked whenever memory is freed.
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
+        while !condition() {
+            let freed = self.freed.notified();
+            if !condition() {
+                freed.await;
+            }
+        }
+    }
+
+    /// Waits, first come first served, until the pool is not exhausted.
+    pub(crate) async fn wait_for_space(&self) {
+        if !self.has_waiters() && self.free() > 0 {
+            return;
+        }
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        let _waiting = Waiting(&self.waiting);
+        let _turn = self.queue.lock().await;
+        self.wait_until(|| self.free() > 0).await;
+    }
+}
+
+/// One connection's use of a pool.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pool: Arc<MemoryPool>,
+    held: AtomicUsize,
+}
+
+impl Account {
+    pub(crate) fn new(pool: &Arc<MemoryPool>) -> Arc<Self> {
+        let (pool, held) = (Arc::clone(pool), AtomicUsize::new(0));
+        Arc::new(Self { pool, held })
+    }
+
+    pub(crate) fn pool(&self) -> &MemoryPool {
+        &self.pool
+    }
+
+    fn held(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+
+    /// Takes `bytes` without waiting.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Grant {
+        let mut grant = Grant {
+            account: Arc::clone(self),
+            bytes: 0,
+            overdraft: None,
+        };
+        grant.add(bytes);
+        grant
+    }
+
+    /// Waits until the connection may read another request: it holds nothing, or less than is free.
+    pub(crate) async fn wait_for_share(&self) {
+        self.pool
+            .wait_until(|| self.held() <= self.pool.free())
+            .await;
+    }
+
+    /// Whether other connections wait for memory that this one holds.
+    pub(crate) fn blocks_others(&self) -> bool {
+        self.held() >= MIN_EVICTED_BYTES && self.pool.has_waiters() && self.pool.free() == 0
+    }
+}
+
+/// Memory that returns to its pool when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Grant {
+    account: Arc<Account>,
+    bytes: usize,
+    overdraft: Option<OwnedSemaphorePermit>,
+}
+
+impl Grant {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds `bytes` without waiting.
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.account.held.fetch_add(bytes, Ordering::Relaxed);
+        self.account.pool.used.fetch_add(bytes, Ordering::SeqCst);
+    }
+
+    /// Adds `bytes` once the pool has space or this grant has got the overdraft.
+    pub(crate) async fn grow(&mut self, bytes: usize) {
+        if self.overdraft.is_none() {
+            let pool = &self.account.pool;
+            self.overdraft = tokio::select! {
+                biased;
+                () = pool.wait_for_space() => None,
+                permit = Arc::clone(&pool.overdraft).acquire_owned() => permit.ok(),
+            };
+        }
+        self.add(bytes);
+    }
+}
+
+impl Drop for Grant {
+    fn drop(&mut self) {
+        self.account.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.account
+            .pool
+            .used
+            .fetch_sub(self.bytes, Ordering::SeqCst);
+        self.account.pool.freed.notify_waiters();
+    }
+}
+
+/// Tracks whether a transfer moves fast enough to keep its memory while others wait for some.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    since: Instant,
+    moved: usize,
+}
+
+impl Progress {
+    pub(crate) fn new() -> Self {
+        let since = Instant::now();
+        Self { since, moved: 0 }
+    }
+
+    pub(crate) fn moved(&mut self, bytes: usize) {
+        self.moved += bytes;
+        if self.moved >= MIN_PROGRESS_BYTES {
+            *self = Self::new();
+        }
+    }
+
+    /// Excuses time in which the transfer waited for the server.
+    pub(crate) fn pause(&mut self, time: Duration) {
+        self.since += time;
+    }
+
+    /// Completes when the transfer has stalled and `blocks_others` holds.
+    pub(crate) async fn evicted(&self, blocks_others: impl Fn() -> bool) {
+        tokio::time::sleep_until(self.since + STALL_TIMEOUT).await;
+        while !blocks_others() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
