@@ -10,6 +10,8 @@
 mod addresses;
 #[path = "processes/cloned.rs"]
 mod cloned;
+#[path = "processes/limits.rs"]
+mod limits;
 #[path = "processes/membership.rs"]
 mod membership;
 #[path = "processes/offline.rs"]

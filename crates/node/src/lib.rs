@@ -11,6 +11,7 @@ mod descriptors;
 mod error;
 mod group;
 pub mod logs;
+mod memory_limit;
 mod node;
 mod placement;
 mod remote;
@@ -25,7 +26,7 @@ use std::path::Path;
 /// fails for good.
 pub fn run(path: &Path) -> Result<(), NodeError> {
     telemetry::install_logging();
-    let options = config::load(path)?;
+    let options = config::load_with_limits(path)?;
     let metrics = rivven_cluster::metrics::install().map_err(NodeError::Metrics)?;
     node::run(options, metrics)
 }

@@ -10,7 +10,7 @@ use rivven_cluster::coordinator::{
     ClusterCoordinator, CoordinatorPorts, RuntimeHooks, SharedEntropy, SocketNetwork,
 };
 use rivven_cluster::metrics::PrometheusHandle;
-use rivven_cluster::transport::{QuicConfig, QuicListen, TransportLimits, TransportRuntimes};
+use rivven_cluster::transport::{QuicConfig, QuicListen, TransportRuntimes};
 use rivven_cluster::types::{Address, OsEntropy, OsVfs, SystemClock};
 use rivven_kafka::{CoordinatorBroker, KafkaServer};
 use tokio::net::TcpListener;
@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::admin::Admin;
-use crate::config::NodeOptions;
+use crate::config::{NodeLimits, NodeOptions};
 use crate::error::NodeError;
 use crate::{descriptors, secrets, telemetry};
 
@@ -30,7 +30,10 @@ const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 const RUNTIME_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs a node until it is told to stop or fails for good.
-pub(crate) fn run(options: NodeOptions, metrics: PrometheusHandle) -> Result<(), NodeError> {
+pub(crate) fn run(
+    options: (NodeOptions, NodeLimits),
+    metrics: PrometheusHandle,
+) -> Result<(), NodeError> {
     let control = runtime("rivven-control", CONTROL_THREADS)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     // No more workers than cores: one that is woken to share the work would only take a core from another.
@@ -51,7 +54,7 @@ fn runtime(name: &str, threads: usize) -> Result<Runtime, NodeError> {
 }
 
 async fn serve(
-    mut options: NodeOptions,
+    (mut options, limits): (NodeOptions, NodeLimits),
     metrics: PrometheusHandle,
     control: &Handle,
     data: &Handle,
@@ -88,7 +91,7 @@ async fn serve(
             quic,
             compression: options.compression,
             security: options.security,
-            limits: TransportLimits::default(),
+            limits: limits.transport,
             runtimes: TransportRuntimes {
                 control: control.clone(),
                 data: data.clone(),
@@ -99,7 +102,8 @@ async fn serve(
         runtime: RuntimeHooks::Production,
         data: data.clone(),
     };
-    let coordinator = ClusterCoordinator::start(options.coordinator, ports).await?;
+    let coordinator =
+        ClusterCoordinator::start_with_limits(options.coordinator, ports, limits.state).await?;
     let takes_clients = Arc::new(AtomicBool::new(false));
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(telemetry::feed(
@@ -124,6 +128,9 @@ async fn serve(
         node = %coordinator.config().node.name,
         clients = %client_listen,
         peers = %cluster_listen,
+        memory_bytes = limits.memory_bytes,
+        max_partitions = limits.state.max_partitions,
+        max_group_state_bytes = limits.state.max_group_state_bytes,
         "started"
     );
     let mut kafka = None;

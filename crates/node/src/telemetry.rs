@@ -49,6 +49,8 @@ pub(crate) async fn feed(
         metrics::gauge!("rivven_broker_failed_logs").set(count(health.failed_local_logs));
         metrics::gauge!("rivven_broker_fenced").set(if health.is_active { 0.0 } else { 1.0 });
         metrics::gauge!("rivven_raft_has_leader").set(f64::from(u8::from(health.has_controller)));
+        let group_state = coordinator.groups().applied_state().size_bytes();
+        metrics::gauge!("rivven_groups_state_bytes").set(group_state as f64);
         recorder.run_upkeep();
         tokio::time::sleep(interval).await;
     }

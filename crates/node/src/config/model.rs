@@ -45,6 +45,8 @@ pub(super) struct Cluster {
     #[serde(default)]
     pub(super) groups: Groups,
     #[serde(default)]
+    pub(super) limits: Limits,
+    #[serde(default)]
     pub(super) topic_defaults: TopicDefaults,
     #[serde(default)]
     pub(super) placement: Placement,
@@ -135,6 +137,14 @@ pub(super) struct Replication {
 }
 
 #[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Limits {
+    pub(super) memory_bytes: Option<Spanned<usize>>,
+    pub(super) max_partitions: Option<Spanned<usize>>,
+    pub(super) max_group_state_bytes: Option<Spanned<usize>>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Clients {
     pub(super) max_connections: Option<Spanned<u32>>,

@@ -97,7 +97,7 @@ impl Place<'_> {
         Ok(address)
     }
 
-    fn in_range<T: PartialOrd + Copy + std::fmt::Display>(
+    pub(super) fn in_range<T: PartialOrd + Copy + std::fmt::Display>(
         &self,
         value: Option<Spanned<T>>,
         key: &'static str,
