@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use rivven_core_types::{
-    AlterPartitionError, AlterPartitionProposal, BrokerId, IsrMember, MonoTime, PartitionState,
-    RecoveryState, ReplicaLog, planted,
+    AlterPartitionError, AlterPartitionProposal, BrokerId, IsrMember, MonoTime, Offset,
+    PartitionState, RecoveryState, ReplicaLog, planted,
 };
 
 use super::partition::{PartitionReplica, Role};
@@ -67,6 +67,28 @@ impl PartitionReplica {
             members.to_mut().push(adds);
         }
         members
+    }
+
+    /// The followers in the committed ISR of a leader in a cluster, each with the end of its log that counts for the
+    /// high watermark, if it has fetched in this leader epoch.
+    pub fn in_sync_followers(&self) -> impl Iterator<Item = (BrokerId, Option<Offset>)> {
+        let remotes = match &self.role {
+            Role::Leader(leader) if !self.standalone => Some(leader.remotes.iter()),
+            Role::Leader(_) | Role::Idle | Role::Follower(_) | Role::Offline(_) => None,
+        };
+        let remotes = remotes.into_iter().flatten();
+        remotes
+            .filter(|(broker, _)| self.state.isr.contains(broker))
+            .map(|(broker, remote)| (broker, remote.counted_end(self.state.durability)))
+    }
+
+    /// Counts a follower as caught up at `at`, for a caller that knows more about its lag than single fetches show.
+    pub fn follower_kept_up(&mut self, broker: BrokerId, at: MonoTime) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(remote) = leader.remotes.get_mut(broker)
+        {
+            remote.caught_up_at(at);
+        }
     }
 
     pub(crate) fn is_caught_up(

@@ -149,7 +149,7 @@ impl PartitionReplica {
         let goes_on =
             self.state.leader_epoch.next() == Some(record.leader_epoch) && !was_standalone;
         let lazy = self.state.durability == Durability::Replicated;
-        self.state = Arc::clone(record);
+        let before = std::mem::replace(&mut self.state, Arc::clone(record));
         if matches!(self.role, Role::Offline(_)) {
             return;
         }
@@ -165,7 +165,12 @@ impl PartitionReplica {
                 let others = record.replicas.iter().filter(|b| **b != self.me);
                 let remotes = others.map(|broker| {
                     let known = leader.remotes.get(*broker).copied();
-                    (*broker, known.unwrap_or_else(|| Remote::new(None)))
+                    let mut remote = known.unwrap_or_else(|| Remote::new(None));
+                    // A follower joins at the high watermark, which may be a full backlog below the log end.
+                    if record.isr.contains(broker) && !before.isr.contains(broker) {
+                        remote.caught_up_at(now);
+                    }
+                    (*broker, remote)
                 });
                 leader.remotes = Remotes::new(remotes);
                 if newer || planted("isr.equal-epoch-settles-a-proposal") {

@@ -47,6 +47,11 @@ impl Remote {
         self.last_fetch = None;
     }
 
+    /// Counts the follower as caught up at `at`.
+    pub(crate) fn caught_up_at(&mut self, at: MonoTime) {
+        self.last_caught_up = self.last_caught_up.max(Some(at));
+    }
+
     /// It will not catch up soon, whatever it had until now.
     pub(crate) const fn give_up(&mut self) {
         self.last_caught_up = None;
@@ -60,7 +65,7 @@ impl Remote {
             .counted_end(durability)
             .is_some_and(|end| end >= leader_end)
         {
-            self.last_caught_up = self.last_caught_up.max(Some(at));
+            self.caught_up_at(at);
         }
     }
 
@@ -85,7 +90,7 @@ impl Remote {
         } else if let Some((at, end)) = self.last_fetch
             && counted >= end
         {
-            self.last_caught_up = self.last_caught_up.max(Some(at));
+            self.caught_up_at(at);
         }
         self.last_fetch = Some((now, leader_end));
         true

@@ -154,6 +154,11 @@ pub(super) enum Command {
         deadline: MonoTime,
         reply: Answer<Produced>,
     },
+    /// `waiter` is dropped when the partition's earlier writes have been appended or refused.
+    AwaitAppend {
+        partition: PartitionId,
+        waiter: oneshot::Sender<()>,
+    },
     Read(ConsumerFetch),
     ListOffset {
         partition: PartitionId,

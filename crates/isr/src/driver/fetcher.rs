@@ -28,6 +28,8 @@ use crate::core::{FetchReply, ReplicaFetched};
 
 /// How much longer than the leader may hold a fetch its answer may take.
 const CALL_SLACK: Duration = Duration::from_secs(5);
+/// After a fetch that came close to its deadline, the next one asks for this many times fewer bytes.
+const SHRINK_FACTOR: usize = 8;
 /// From this many failures in a row on, the operator is warned.
 const WARN_AFTER_FAILURES: u64 = 5;
 /// A warning is repeated after so many further failures.
@@ -100,8 +102,12 @@ impl FollowerFetcher {
     pub(super) async fn run(self) {
         let mut failures = 0u64;
         let mut session = SessionState::default();
+        let mut max_bytes = self.config.fetch_max_bytes;
         loop {
-            match self.round(&mut session).await {
+            let began = self.clock.now();
+            let end = self.round(&mut session, max_bytes).await;
+            max_bytes = self.next_max_bytes(max_bytes, self.clock.now().since(began));
+            match end {
                 RoundEnd::Again => failures = 0,
                 RoundEnd::Stopped => return,
                 RoundEnd::Failed(reason) => {
@@ -121,7 +127,20 @@ impl FollowerFetcher {
         }
     }
 
-    async fn round(&self, session: &mut SessionState) -> RoundEnd {
+    /// Fits the size of fetches to the link: a response that cannot arrive before its deadline would be requested
+    /// again forever.
+    fn next_max_bytes(&self, max_bytes: usize, took: Duration) -> usize {
+        let (most, wait) = (self.config.fetch_max_bytes, self.config.fetch_max_wait);
+        if took >= wait + CALL_SLACK / 2 {
+            (max_bytes / SHRINK_FACTOR).max(most.div_ceil(SHRINK_FACTOR * SHRINK_FACTOR))
+        } else if took < wait + CALL_SLACK / 8 {
+            (max_bytes * 2).min(most)
+        } else {
+            max_bytes
+        }
+    }
+
+    async fn round(&self, session: &mut SessionState, max_bytes: usize) -> RoundEnd {
         // Before the positions, so that nothing is said under a life of the broker that began later.
         let Some(life) = self.table().local_epoch else {
             return RoundEnd::Failed("this broker is not registered".to_owned());
@@ -154,7 +173,8 @@ impl FollowerFetcher {
         let wait = held.map_or(max_wait, |held| held.min(max_wait));
         let sequence = session.next;
         session.next += 1;
-        let mut poll = match self.send(life, positions.entries, Some((session, sequence)), wait) {
+        let fetch = Some((&*session, sequence));
+        let mut poll = match self.send(life, positions.entries, fetch, max_bytes, wait) {
             Ok(poll) => poll,
             Err(reason) => return RoundEnd::Failed(reason),
         };
@@ -189,7 +209,7 @@ impl FollowerFetcher {
                     if positions.entries.is_empty() {
                         continue;
                     }
-                    match self.send(life, positions.entries, None, Duration::ZERO) {
+                    match self.send(life, positions.entries, None, 0, Duration::ZERO) {
                         Ok(call) => report = Some(call),
                         Err(reason) => return RoundEnd::Failed(reason),
                     }
@@ -257,6 +277,7 @@ impl FollowerFetcher {
         life: NodeEpoch,
         entries: Vec<FetchEntry>,
         session: Option<(&SessionState, u64)>,
+        max_bytes: usize,
         max_wait: Duration,
     ) -> Result<InFlight, String> {
         let table = self.table();
@@ -271,11 +292,7 @@ impl FollowerFetcher {
             Some((state, sequence, (id, _))) => {
                 // On a full disk it still has to hear what it may delete.
                 let has_room = self.room.is_for_copies();
-                let max_bytes = if has_room {
-                    self.config.fetch_max_bytes
-                } else {
-                    0
-                };
+                let max_bytes = if has_room { max_bytes } else { 0 };
                 (id, sequence, state.answered, max_bytes)
             }
             None => (NO_SESSION, 0, 0, 0),

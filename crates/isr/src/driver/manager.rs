@@ -37,6 +37,9 @@ const ALTER_QUEUE: usize = 4096;
 /// How much longer than its timeout a call waits for a shard that does not answer.
 const SHARD_GRACE: Duration = Duration::from_secs(5);
 
+/// While a shard has no more than this many bytes to append, callers need not wait for it.
+const UNPACED_BYTES: usize = 4 << 20;
+
 /// Replicates the partitions of one node. Cheap to clone; all clones are the same manager.
 ///
 /// ```
@@ -307,6 +310,9 @@ impl ReplicationManager {
     /// connection's writes are appended in the order of these calls. The future waits for the
     /// acknowledgement; dropping it gives up the answer, not the write.
     ///
+    /// The append waits while the in-sync followers have a full window of records to fetch; see
+    /// [`ReplicationManager::backpressure`].
+    ///
     /// # Errors
     /// See [`ReplicationError::outcome_unknown`] for those after which the record may be in the log.
     pub fn produce(
@@ -322,6 +328,37 @@ impl ReplicationManager {
                 Err(_elapsed) => Err(ReplicationError::RequestTimedOut { waited: timeout }),
             }
         })
+    }
+
+    /// Tells a caller that pipelines writes when to pause. Call it after [`ReplicationManager::produce`], and await the
+    /// future, if there is one, before taking more writes from the same source.
+    ///
+    /// The future completes when the partition's earlier writes have been appended or refused, at the latest after
+    /// `timeout`. A caller that ignores it keeps its order, but its writes may time out in the queue or be refused with
+    /// [`ReplicationError::Overloaded`].
+    pub fn backpressure(
+        &self,
+        partition: PartitionId,
+        timeout: Duration,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let index = shard_of(partition, self.inner.shards.len());
+        let mailbox = self.inner.mailboxes.get(index)?;
+        let waiting = mailbox.queued_bytes.load(Ordering::Relaxed)
+            + mailbox.held_bytes.load(Ordering::Relaxed);
+        if waiting <= UNPACED_BYTES {
+            return None;
+        }
+        let (waiter, appended) = oneshot::channel();
+        let command = Command::AwaitAppend { partition, waiter };
+        self.try_send(partition, command).ok()?;
+        let (clock, called) = (
+            Arc::clone(&self.inner.ports.clock),
+            self.inner.ports.clock.now(),
+        );
+        Some(Box::pin(async move {
+            let left = timeout.saturating_sub(clock.now().since(called));
+            let _appended_or_late = tokio::time::timeout(left, appended).await;
+        }))
     }
 
     fn queue_produce(

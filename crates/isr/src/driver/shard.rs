@@ -26,6 +26,8 @@ use crate::core::{
 };
 use crate::error::ReplicationError;
 use follower_readers::FollowerReaders;
+use held::Held;
+use pacing::Pacer;
 use put_off::PutOff;
 use read_ahead::ReadAhead;
 use tails::Tails;
@@ -34,7 +36,9 @@ use write::QueuedWrite;
 mod apply;
 mod follower_readers;
 mod heal;
+mod held;
 mod keep;
+mod pacing;
 mod put_off;
 mod quota;
 mod read_ahead;
@@ -56,6 +60,8 @@ pub(super) struct Mailbox {
     pub(super) adopt: Mutex<BTreeMap<PartitionId, bool>>,
     /// Record bytes in the queue.
     pub(super) queued_bytes: AtomicUsize,
+    /// Memory of the writes that wait for the followers to make room.
+    pub(super) held_bytes: AtomicUsize,
     /// Moves with each round, and with each partition of a long one.
     pub(super) progress: Progress,
 }
@@ -143,6 +149,8 @@ pub(super) struct Shard {
     next_ack: AckId,
     /// What came in this round and is not appended yet.
     writes: Vec<QueuedWrite>,
+    pacer: Pacer,
+    held: Held,
     next_instance: u64,
     outputs: Vec<Output>,
     /// By leader, the followed partitions that may have moved.
@@ -180,6 +188,8 @@ impl Shard {
         };
         Self {
             settings: Arc::new(settings),
+            pacer: Pacer::new(settings.lag_max_time),
+            held: Held::default(),
             parts,
             partitions: PartitionMap::default(),
             failed: BTreeMap::new(),
@@ -220,6 +230,7 @@ impl Shard {
                 deadline,
                 reply,
             } => self.queue_write(partition, batch, acks, deadline, reply),
+            Command::AwaitAppend { partition, waiter } => self.held.wait(partition, waiter),
             Command::Read(fetch) => self.consumer_fetch(fetch),
             Command::ListOffset {
                 partition,
@@ -244,7 +255,10 @@ impl Shard {
                 let _gone = reply.send(job);
             }
             Command::Scrubbed(done) => self.scrubbed(done),
-            Command::ReplicaRead(read) => self.replica_read(read),
+            Command::ReplicaRead(read) => {
+                self.replica_read(read);
+                self.release_held();
+            }
             Command::LocalFetch {
                 partition,
                 broker,
@@ -334,6 +348,7 @@ impl Shard {
             return;
         };
         let _new = self.touched.insert(partition);
+        self.pacer.observe(now, &mut entry.core);
         for output in outputs.drain(..) {
             match output {
                 Output::Ack { id, result } => {
@@ -442,6 +457,9 @@ impl Shard {
             });
         }
         self.put_off.resume(&self.parts.throttles.leader, now);
+        self.pacer.expire(now);
+        self.release_held();
+        self.expire_held(now);
         self.tails.expire(now);
         self.flush_lazily(now);
         self.retain_some(now);
@@ -533,6 +551,7 @@ impl Shard {
 
     /// Answers everyone, and makes every log durable.
     fn shut_down(&mut self) {
+        self.release_all_held();
         let all: Vec<PartitionId> = self.partitions.keys().collect();
         for partition in all {
             let _known = self.drive(partition, |core, log, view, now, out| {

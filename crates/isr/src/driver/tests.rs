@@ -4,6 +4,7 @@ mod cluster;
 mod damage;
 mod failures;
 mod follower_reads;
+mod pacing;
 mod read_ahead;
 mod room;
 mod sessions;

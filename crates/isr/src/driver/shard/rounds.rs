@@ -101,14 +101,9 @@ impl Shard {
             | Command::DeleteRecords { .. }
             | Command::NextScrub { .. }
             | Command::Shutdown { .. } => true,
-            Command::Tick => self.is_retention_due(self.now()),
-            // The first batch of a log syncs its new files, the first after a rest opens them.
-            Command::Produce { partition, .. } => {
-                let entry = self.partitions.get(partition);
-                entry.is_some_and(|entry| {
-                    entry.log.is_resting() || entry.log.log_end() == Offset::ZERO
-                })
-            }
+            Command::Tick => self.is_retention_due(self.now()) || self.release_may_wait(),
+            Command::ReplicaRead(_) => self.release_may_wait(),
+            Command::Produce { partition, .. } => self.append_may_wait(partition),
             Command::Fetched { replies, .. } => replies
                 .iter()
                 .any(|(partition, _, reply)| self.reply_may_wait(*partition, reply)),
@@ -116,12 +111,22 @@ impl Shard {
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }
             | Command::Scrubbed(_)
-            | Command::ReplicaRead(_)
+            | Command::AwaitAppend { .. }
             | Command::LocalFetch { .. }
             | Command::Positions { .. }
             | Command::AlterAnswered(_)
             | Command::Flushed(_) => false,
         })
+    }
+
+    /// The first batch of a log syncs its new files, and the first after an idle period opens them.
+    fn append_may_wait(&self, partition: &PartitionId) -> bool {
+        let entry = self.partitions.get(partition);
+        entry.is_some_and(|entry| entry.log.is_resting() || entry.log.log_end() == Offset::ZERO)
+    }
+
+    fn release_may_wait(&self) -> bool {
+        self.held.partitions().any(|p| self.append_may_wait(p))
     }
 
     /// Whether a leader's answer brings more than records for open files: a new epoch, which is stored durably

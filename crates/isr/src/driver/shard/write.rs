@@ -9,18 +9,25 @@ use super::Shard;
 use crate::core::{AckId, Acks, ProduceIn};
 use crate::driver::api::Produced;
 use crate::driver::command::Answer;
+use crate::error::ReplicationError;
 
 /// A write that has come in and is not appended yet.
 pub(super) struct QueuedWrite {
     id: AckId,
-    partition: PartitionId,
-    batch: RecordBatch,
-    acks: Acks,
-    deadline: MonoTime,
+    pub(super) partition: PartitionId,
+    pub(super) batch: RecordBatch,
+    pub(super) acks: Acks,
+    pub(super) deadline: MonoTime,
+}
+
+impl QueuedWrite {
+    pub(super) fn bytes(&self) -> u64 {
+        self.batch.bytes().len() as u64
+    }
 }
 
 impl Shard {
-    /// Takes a write in. It is appended before anything else is done.
+    /// Takes a write in. It is appended or held before anything else is done.
     pub(super) fn queue_write(
         &mut self,
         partition: PartitionId,
@@ -43,7 +50,7 @@ impl Shard {
         });
     }
 
-    /// Appends the writes that have come in.
+    /// Appends the writes that have come in, and holds those for which the followers have no room.
     pub(super) fn write_queued(&mut self) {
         if self.writes.is_empty() {
             return;
@@ -51,15 +58,29 @@ impl Shard {
         let mut writes = std::mem::take(&mut self.writes);
         // Those of one partition keep their order.
         writes.sort_by_key(|write| write.partition);
-        for row in writes.chunk_by(|a, b| a.partition == b.partition) {
-            self.write_row(row);
+        let mut rest = writes.drain(..);
+        while let Some(partition) = rest.as_slice().first().map(|write| write.partition) {
+            let all = rest.as_slice();
+            let row = &all[..all.partition_point(|write| write.partition == partition)];
+            let (length, admitted) = (row.len(), self.admissible(partition, row));
+            self.write_row(&row[..admitted]);
+            for write in rest.by_ref().take(length).skip(admitted) {
+                self.hold(write);
+            }
         }
-        writes.clear();
+        drop(rest);
         self.writes = writes;
     }
 
+    /// Answers a write that is not appended.
+    pub(super) fn refuse(&mut self, write: &QueuedWrite, error: ReplicationError) {
+        if let Some(reply) = self.acks.remove(&write.id) {
+            let _gone = reply.send(Err(error));
+        }
+    }
+
     /// Appends writes to one partition.
-    fn write_row(&mut self, row: &[QueuedWrite]) {
+    pub(super) fn write_row(&mut self, row: &[QueuedWrite]) {
         let Some(partition) = row.first().map(|write| write.partition) else {
             return;
         };
@@ -78,25 +99,33 @@ impl Shard {
                 contact,
             });
             let writes: Vec<_> = writes.collect();
-            let base = log.log_end();
+            let (base, size) = (log.log_end(), log.size_bytes());
             core.produce(now, &writes, view, log, out);
             // If one was refused, or a duplicate, only the log knows where the others are.
             let records = row.iter().map(|write| write.batch.record_count()).sum();
             let is_whole = base.checked_add(records) == Some(log.log_end()) && !core.is_offline();
             let is_awaited = core.high_watermark() < log.log_end();
-            (is_whole && is_awaited).then(|| (now, (base, core.record().leader_epoch)))
+            let place = (is_whole && is_awaited).then(|| (base, core.record().leader_epoch));
+            (now, place, log.size_bytes().saturating_sub(size))
         });
-        match done {
-            Ok(Some((now, place))) => {
-                let batches = row.iter().map(|write| &write.batch);
-                self.tails.keep(now, partition, place, batches);
-            }
-            Ok(None) => {}
+        let (now, place, bytes) = match done {
+            Ok(done) => done,
             Err(error) => {
-                for reply in row.iter().filter_map(|write| self.acks.remove(&write.id)) {
-                    let _gone = reply.send(Err(error.clone()));
+                for write in row {
+                    self.refuse(write, error.clone());
                 }
+                return;
             }
+        };
+        if let Some(place) = place {
+            let batches = row.iter().map(|write| &write.batch);
+            self.tails.keep(now, partition, place, batches);
+        }
+        if bytes > 0
+            && let Some(entry) = self.partitions.get(&partition)
+        {
+            let end = entry.log.log_end();
+            self.pacer.appended(now, &entry.core, end, bytes);
         }
     }
 

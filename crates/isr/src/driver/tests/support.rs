@@ -52,6 +52,8 @@ pub(super) struct World {
     pub(super) lose_answers: u32,
     /// How often each broker has registered anew.
     pub(super) lives: BTreeMap<BrokerId, i64>,
+    /// Bytes per second, and latency, of the responses to a follower. Without an entry they take no time.
+    pub(super) links: BTreeMap<BrokerId, (u32, Duration)>,
 }
 
 #[derive(Clone, Default)]
@@ -113,6 +115,12 @@ impl PeerRpc for Side {
                         .unwrap_or(Err(RpcError::Timeout { peer, waited }))
                 }
             };
+            let link = side.net.0.lock().unwrap().links.get(&side.me).copied();
+            if let (Some((rate, latency)), Ok(response)) = (link, &answer) {
+                let bytes = u32::try_from(response.body.len()).unwrap();
+                // sleep-ok: the transfer time, on the paused clock.
+                tokio::time::sleep(latency + Duration::from_secs(1) * bytes / rate).await;
+            }
             // A cut drops answers on their way as well.
             let mut world = side.net.0.lock().unwrap();
             if world.lose_answers > 0 {
