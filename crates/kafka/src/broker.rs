@@ -51,6 +51,16 @@ pub trait Broker: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>>;
 
+    /// Called after [`Broker::produce`]. If it returns a future, the port reads no further request from the connection
+    /// until the future completes, which it must within `timeout`. This slows a producer to the pace of replication.
+    fn produce_backpressure(
+        &self,
+        _partition: PartitionId,
+        _timeout: Duration,
+    ) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
     /// Reads from partitions; one answer per partition, in the order asked.
     ///
     /// Waits until [`FetchRequest::min_bytes`] are there, a partition fails or is to be read elsewhere, or

@@ -145,6 +145,14 @@ impl Broker for CoordinatorBroker {
         Arc::clone(&self.snapshot().cluster)
     }
 
+    fn produce_backpressure(
+        &self,
+        partition: PartitionId,
+        timeout: Duration,
+    ) -> Option<BoxFuture<'static, ()>> {
+        self.replication().ok()?.backpressure(partition, timeout)
+    }
+
     fn produce(
         &self,
         partition: PartitionId,

@@ -113,6 +113,7 @@ pub(super) async fn start(
     let acks = check_request(&request);
     let mut plain_left = MAX_PLAIN_REQUEST_BYTES;
     let mut queued: Vec<BoxFuture<'static, Taken>> = Vec::new();
+    let mut pauses = Vec::new();
     let mut shape = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut indexes = Vec::with_capacity(topic.partitions.len());
@@ -130,12 +131,16 @@ pub(super) async fn start(
             queued.push(match checked.await {
                 Ok((id, batch, acks)) => {
                     let appended = context.broker.produce(id, batch, acks, timeout);
+                    pauses.extend(context.broker.produce_backpressure(id, timeout));
                     Box::pin(async move { appended.await.map_err(Refusal::from) })
                 }
                 Err(refusal) => Box::pin(async move { Err(refusal) }),
             });
         }
         shape.push((topic.name, indexes));
+    }
+    for pause in pauses {
+        pause.await;
     }
     let silent = request.acks == 0;
     let context = context.clone();
