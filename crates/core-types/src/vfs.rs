@@ -120,6 +120,11 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
     /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
 
+    /// The length in bytes; `None` if the file is known to have been deleted since it was opened.
+    fn linked_len(&self) -> io::Result<Option<u64>> {
+        self.len().map(Some)
+    }
+
     /// When the file was last written, by the wall clock; `None` if that is not known.
     fn modified(&self) -> Option<UnixMillis> {
         None
@@ -304,6 +309,20 @@ impl VfsFile for OsFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+
+    fn linked_len(&self) -> io::Result<Option<u64>> {
+        // Without the timestamps: once they have been queried, Linux updates the inode on the next write.
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::fs::{AtFlags, StatxFlags, statx};
+            let wanted = StatxFlags::NLINK | StatxFlags::SIZE;
+            if let Ok(stat) = statx(&self.0, c"", AtFlags::EMPTY_PATH, wanted) {
+                return Ok((stat.stx_nlink > 0).then_some(stat.stx_size));
+            }
+        }
+        let metadata = self.0.metadata()?;
+        Ok((std::os::unix::fs::MetadataExt::nlink(&metadata) > 0).then_some(metadata.len()))
     }
 
     fn modified(&self) -> Option<UnixMillis> {

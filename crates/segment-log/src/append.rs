@@ -65,6 +65,7 @@ impl SegmentLog {
         epoch: LeaderEpoch,
         batches: &[RecordBatch],
     ) -> io::Result<()> {
+        self.check_active_segment()?;
         let lengths = batches.iter().map(|batch| batch.bytes().len());
         let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
         let mut gathered = Gathered {

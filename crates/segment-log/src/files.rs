@@ -160,3 +160,11 @@ pub(crate) fn put_partition(out: &mut Vec<u8>, partition: PartitionId) {
     out.extend_from_slice(partition.topic.as_bytes());
     out.extend_from_slice(&partition.index.get().to_be_bytes());
 }
+
+/// Removes a file unless it is gone already.
+pub(crate) fn remove_if_present(vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
+    match vfs.remove_file(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

@@ -70,6 +70,7 @@ mod inspect;
 mod journal;
 mod log;
 mod meta;
+mod missing;
 mod on_demand;
 mod open_files;
 mod preallocation;

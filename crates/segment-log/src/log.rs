@@ -14,6 +14,7 @@ use crate::durable_mark::DurableMark;
 use crate::epoch_table::EpochTable;
 use crate::journal::Journal;
 use crate::meta::{Meta, Pending};
+use crate::missing;
 use crate::open_files::OpenFiles;
 use crate::recovery;
 use crate::segment::{Boundary, Segment};
@@ -66,6 +67,8 @@ pub struct SegmentLog {
 #[derive(Debug)]
 struct Poison {
     reason: String,
+    /// A file was truncated or deleted; the disk works.
+    is_corrupt: bool,
     /// Stored bytes below are certain.
     readable_end: Offset,
 }
@@ -212,7 +215,11 @@ impl SegmentLog {
     pub(crate) fn poisoned(&self) -> Option<LogError> {
         let poison = self.poison.as_ref()?;
         let text = format!("the log stopped after a failure: {}", poison.reason);
-        Some(LogError::Io(io::Error::other(text)))
+        Some(if poison.is_corrupt {
+            recovery::corrupt(poison.readable_end, &text)
+        } else {
+            LogError::Io(io::Error::other(text))
+        })
     }
 
     /// Fails if the log is poisoned, or its files have lost a write behind its back.
@@ -237,9 +244,10 @@ impl SegmentLog {
             tracing::error!(partition = %self.meta.partition, %error, "the log has failed and stops");
             self.poison = Some(Poison {
                 reason: error.to_string(),
+                is_corrupt: missing::is_missing_data(&error),
                 readable_end,
             });
-            LogError::Io(error)
+            missing::classify(error, readable_end)
         })
     }
 

@@ -11,7 +11,7 @@ use rivven_core_types::{
 
 use crate::cut_record;
 use crate::log::SegmentLog;
-use crate::open_files::nothing_changed;
+use crate::missing::read_error;
 
 impl ReplicaLog for SegmentLog {
     fn log_start(&self) -> Offset {
@@ -157,7 +157,7 @@ impl ReplicaLog for SegmentLog {
         }
         let mut cut_from = end;
         if end < self.end() {
-            let (i, boundary) = self.cut_point(end).map_err(nothing_changed)?;
+            let (i, boundary) = self.cut_point(end).map_err(|e| read_error(e, end))?;
             if boundary.offset < self.log_start() {
                 // The log start lies inside the batch that goes: nothing is left.
                 self.start_afresh(self.log_start())?;
@@ -221,7 +221,7 @@ impl ReplicaLog for SegmentLog {
 
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError> {
         let read = self.read_slice(from, limit, max_bytes);
-        read.map_err(nothing_changed)
+        read.map_err(|error| read_error(error, from))
     }
 
     fn read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
@@ -234,7 +234,7 @@ impl ReplicaLog for SegmentLog {
         limit: Offset,
     ) -> Result<Option<TimestampedOffset>, LogError> {
         let found = self.find_timestamp(timestamp, limit);
-        found.map_err(nothing_changed)
+        found.map_err(|error| read_error(error, self.log_start()))
     }
 
     fn scan(
@@ -243,12 +243,12 @@ impl ReplicaLog for SegmentLog {
         visit: &mut dyn FnMut(&BatchHeader) -> ControlFlow<()>,
     ) -> Result<(), LogError> {
         let scanned = self.scan_headers(from, visit);
-        scanned.map_err(nothing_changed)
+        scanned.map_err(|error| read_error(error, from))
     }
 
     fn max_timestamp(&self, limit: Offset) -> Result<Option<i64>, LogError> {
         let found = self.find_max_timestamp(limit);
-        found.map_err(nothing_changed)
+        found.map_err(|error| read_error(error, self.log_start()))
     }
 
     fn bytes_since_checkpoint(&self) -> u64 {

@@ -7,6 +7,7 @@ use rivven_core_types::{LogError, Offset, ScrubOutcome, ScrubTicket, ScrubbedTo,
 use crate::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
 use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
+use crate::missing::{classify, is_missing_data};
 use crate::reading::follows;
 use crate::recovery::corrupt;
 use crate::segment::Segment;
@@ -34,7 +35,8 @@ impl Piece {
         let mut at = self.first;
         while position < self.length && position - self.position < self.max_bytes {
             // A batch in which the log starts is not a deleted one.
-            let found = reader.batch(position, true)?;
+            let found = reader.batch(position, true);
+            let found = found.map_err(|error| classify(error, at.max(self.log_start)))?;
             let damaged = |what: String| corrupt(at.max(self.log_start), &what);
             let Some(header) = found.map_err(damaged)? else {
                 break;
@@ -88,8 +90,24 @@ impl SegmentLog {
         {
             (position, first) = (kept.position, kept.offset);
         }
-        let file = match next.file.opened() {
+        // Once per round, since it lists the directory.
+        let is_first_piece =
+            from.is_none_or(|to| (next.base, position) < (to.segment, to.position));
+        let named = if is_first_piece {
+            self.check_segment_names()
+        } else {
+            Ok(())
+        };
+        let file = match named.and_then(|()| next.file.opened()) {
             Ok(file) => file,
+            Err(error) if is_missing_data(&error) => {
+                let error = classify(error, first.max(log_start));
+                return Some(ScrubTicket {
+                    generation: self.generation,
+                    bytes: 0,
+                    job: Box::new(move || Err(error)),
+                });
+            }
             Err(error) => {
                 // No piece now; whoever reads the segment meets the same.
                 tracing::warn!(partition = %self.meta.partition, %error, "a segment cannot be opened");

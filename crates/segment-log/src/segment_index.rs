@@ -48,15 +48,12 @@ pub(crate) fn path(segment: &Path) -> PathBuf {
 /// Removes a segment file and its index.
 pub(crate) fn remove_segment(vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
     remove(vfs, segment)?;
-    vfs.remove_file(segment)
+    files::remove_if_present(vfs, segment)
 }
 
 /// Removes the index of a segment, if there is one.
 pub(crate) fn remove(vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
-    match vfs.remove_file(&path(segment)) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    files::remove_if_present(vfs, &path(segment))
 }
 
 impl SegmentIndex {

@@ -20,6 +20,7 @@ mod faults;
 mod journal;
 mod journal_faults;
 mod keeping;
+mod missing;
 mod model;
 mod open_files;
 mod planted;

@@ -281,6 +281,12 @@ impl PartitionReplica {
         out.push(Output::RoleChanged);
     }
 
+    /// Goes offline because of `error`, whatever its kind.
+    pub fn fail(&mut self, error: &LogError, out: &mut Vec<Output>) {
+        self.corrupt |= matches!(error, LogError::Corrupt { .. });
+        self.go_offline(error.to_string(), out);
+    }
+
     /// Turns a log error into the caller's error; a failed or corrupt log goes offline.
     pub(crate) fn on_log_error(
         &mut self,
@@ -353,7 +359,7 @@ impl PartitionReplica {
         } = flushed;
         if let Err(error) = log.finish_flush(end, generation, result) {
             // Whatever it was, a log that cannot become durable is of no use (fail-stop).
-            self.go_offline(error.to_string(), out);
+            self.fail(&error, out);
             return;
         }
         match self.role {

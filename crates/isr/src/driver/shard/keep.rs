@@ -17,7 +17,7 @@ impl Shard {
         let durability = record.durability;
         let _open = self.drive(record.id, |core, log, _view, _now, out| {
             if let Err(error) = log.configure(&config, durability) {
-                core.go_offline(error.to_string(), out);
+                core.fail(&error, out);
             }
         });
     }
