@@ -22,11 +22,10 @@ use crate::log_sizes::{Reporter, SizeReport};
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
 use crate::proposals::MetadataProposer;
 use crate::state::StateWatch;
+use crate::storage_fault::{FaultLog, StorageFault};
 
 /// How long one attempt to register may take.
 const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
-/// Most damaged logs at a time under which the disk still counts as healthy.
-const MAX_DAMAGED_LOGS: usize = 16;
 /// Most lossy logs that one registration names: a command holds no more than 4 MiB.
 const MAX_LOSSY: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
@@ -234,6 +233,7 @@ impl BrokerSession {
     ) {
         let mut told: BTreeSet<PartitionId> = lossy.iter().copied().collect();
         let mut sizes = Reporter::default();
+        let mut faults = FaultLog::default();
         let mut session_ends = self.clock.now() + self.config.timeout;
         loop {
             let failed = replication.failed_logs();
@@ -252,7 +252,9 @@ impl BrokerSession {
             let sent = self.clock.now();
             let is_disk_low = !replication.takes_records();
             let report = sizes.due(sent, is_disk_low, || replication.led_sizes());
-            let pause = match self.beat(local, &replication, &report).await {
+            let fault = self.storage_fault(&replication);
+            faults.update(fault, &self.state.current(), &replication);
+            let pause = match self.beat(local, fault.is_none(), &report).await {
                 Beat::Alive { fenced, may_stop } => {
                     session_ends = sent + self.config.timeout;
                     replication.controller_contact(session_ends);
@@ -293,17 +295,12 @@ impl BrokerSession {
         });
     }
 
-    async fn beat(
-        &self,
-        local: LocalBroker,
-        replication: &ReplicationManager,
-        sizes: &SizeReport,
-    ) -> Beat {
+    async fn beat(&self, local: LocalBroker, disk_healthy: bool, sizes: &SizeReport) -> Beat {
         let request = HeartbeatRequest {
             broker: local.id,
             node_epoch: local.node_epoch,
             applied: self.state.current().applied(),
-            disk_healthy: self.is_disk_healthy(replication),
+            disk_healthy,
             wants_shutdown: self.stopping.load(Ordering::Relaxed),
         };
         let Some((leader, _)) = self.raft.leader() else {
@@ -326,16 +323,13 @@ impl BrokerSession {
         }
     }
 
-    /// One log directory, one fate: a broker with a failed log, or a disk that hangs, asks to be fenced, so that its
-    /// leaderships move to replicas that work (KIP-112 takes a log directory off in the same way). A
-    /// few damaged logs are no failed disk: they are made anew from their leaders.
-    fn is_disk_healthy(&self, replication: &ReplicationManager) -> bool {
-        let failed = replication.failed_logs();
-        let disk_failed = failed.iter().any(|(_, corrupt)| !corrupt);
-        !replication.is_disk_stalled()
-            && !disk_failed
-            && failed.len() <= MAX_DAMAGED_LOGS
-            && self.raft.status().state != RaftState::Failed
+    /// Why this broker asks to be fenced, if it does. A failed log or a stalled disk moves all its leaderships to
+    /// replicas that work, as KIP-112 takes a whole log directory offline. A few corrupt logs do not: they are fetched
+    /// again from their leaders.
+    fn storage_fault(&self, replication: &ReplicationManager) -> Option<StorageFault> {
+        let is_raft_failed = self.raft.status().state == RaftState::Failed;
+        let is_stalled = replication.is_disk_stalled();
+        StorageFault::find(&replication.failed_logs(), is_stalled, is_raft_failed)
     }
 
     async fn call(

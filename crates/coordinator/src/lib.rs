@@ -50,6 +50,7 @@ mod router;
 mod sessions;
 mod startup;
 mod state;
+mod storage_fault;
 mod topics;
 mod voters;
 
