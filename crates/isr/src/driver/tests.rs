@@ -8,6 +8,7 @@ mod pacing;
 mod read_ahead;
 mod room;
 mod sessions;
+mod shutdown;
 mod standalone;
 pub(super) mod support;
 mod threads;

@@ -66,6 +66,18 @@ pub(in crate::driver) async fn run(
     mut queue: mpsc::Receiver<Command>,
     thread: mpsc::Sender<Errand>,
 ) {
+    run_rounds(shard, &mut queue, thread).await;
+    // Dropping the receiver is not enough: a command that is being sent at this moment would stay in the channel,
+    // and its caller would wait forever.
+    queue.close();
+    while queue.recv().await.is_some() {}
+}
+
+async fn run_rounds(
+    shard: Shard,
+    queue: &mut mpsc::Receiver<Command>,
+    thread: mpsc::Sender<Errand>,
+) {
     let mut shard = Box::new(shard);
     let mut round = Vec::with_capacity(MAX_ROUND);
     let mut was_slow = false;
