@@ -20,6 +20,7 @@ use crate::controller::Controller;
 use crate::error::CoordinatorError;
 use crate::log_sizes::{Reporter, SizeReport};
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
+use crate::partition_events;
 use crate::proposals::MetadataProposer;
 use crate::state::StateWatch;
 use crate::storage_fault::{FaultLog, StorageFault};
@@ -222,13 +223,24 @@ impl BrokerSession {
         }
     }
 
-    /// Keeps the session alive for ever; registers again when the controller calls for it.
+    /// Keeps the session alive and reports partition events, forever.
     ///
     /// `lossy` is what the registration has named already.
     pub(crate) async fn run(
         &self,
-        mut local: LocalBroker,
+        local: LocalBroker,
         replication: ReplicationManager,
+        lossy: &[PartitionId],
+    ) {
+        let events = partition_events::run(local.id, &self.state, &replication, &*self.clock);
+        tokio::join!(self.keep_alive(local, &replication, lossy), events);
+    }
+
+    /// Sends heartbeats; registers again when the controller calls for it.
+    async fn keep_alive(
+        &self,
+        mut local: LocalBroker,
+        replication: &ReplicationManager,
         lossy: &[PartitionId],
     ) {
         let mut told: BTreeSet<PartitionId> = lossy.iter().copied().collect();
@@ -252,8 +264,8 @@ impl BrokerSession {
             let sent = self.clock.now();
             let is_disk_low = !replication.takes_records();
             let report = sizes.due(sent, is_disk_low, || replication.led_sizes());
-            let fault = self.storage_fault(&replication);
-            faults.update(fault, &self.state.current(), &replication);
+            let fault = self.storage_fault(replication);
+            faults.update(fault, &self.state.current(), replication);
             let pause = match self.beat(local, fault.is_none(), &report).await {
                 Beat::Alive { fenced, may_stop } => {
                     session_ends = sent + self.config.timeout;

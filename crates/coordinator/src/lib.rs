@@ -40,6 +40,7 @@ mod members;
 mod messages;
 mod network;
 mod operations;
+mod partition_events;
 mod partitions;
 mod producer_ids;
 mod proposals;

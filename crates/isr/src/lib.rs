@@ -38,8 +38,8 @@ pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
     ControllerError, Fetch, FetchPartition, Fetched, FetchedPartition, LocalBroker, LocalLog,
-    MetadataUpdate, PartitionController, PartitionReplication, Produce, Produced,
-    ReplicationManager, ReplicationPorts, TokioExecutor,
+    MetadataUpdate, PartitionController, PartitionReplication, Produce, Produced, ReplicaEvent,
+    ReplicaEvents, ReplicationManager, ReplicationPorts, TokioExecutor, TruncationReason,
 };
 pub use error::ReplicationError;
 pub use mem_log::{MemLog, MemLogStore};

@@ -15,6 +15,7 @@ use super::api::{
     Fetch, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
 };
 use super::command::{Command, ShardUpdate};
+use super::events::{self, ReplicaEvents};
 use super::fetcher::{BrokerTable, SignalTable};
 use super::flusher::{FlushWork, Flusher};
 use super::inner::{Inner, tick};
@@ -129,6 +130,7 @@ impl ReplicationManager {
         } else {
             config
         };
+        events::register_counters();
         let (flush_tx, flush_rx) = mpsc::channel(FLUSH_QUEUE);
         let (alter_tx, alter_rx) = mpsc::channel(ALTER_QUEUE);
         let statuses = StatusTable::default();
@@ -532,6 +534,15 @@ impl ReplicationManager {
     /// disk).
     pub fn failed_logs(&self) -> Vec<(PartitionId, bool)> {
         self.inner.published().failed()
+    }
+
+    /// The truncations and failures of local replicas since the last call, for the caller to log.
+    pub fn take_events(&self) -> ReplicaEvents {
+        let mut all = ReplicaEvents::default();
+        for mailbox in &self.inner.mailboxes {
+            mailbox.events.drain_into(&mut all);
+        }
+        all
     }
 
     /// Answers all waiting calls with [`ReplicationError::Shutdown`], makes every log durable, saves

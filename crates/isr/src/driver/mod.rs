@@ -3,6 +3,7 @@
 mod alter;
 mod api;
 mod command;
+mod events;
 mod fetcher;
 mod flusher;
 #[cfg(feature = "fuzzing")]
@@ -27,5 +28,6 @@ pub use api::{
     ControllerError, Fetch, FetchPartition, Fetched, FetchedPartition, LocalBroker, LocalLog,
     MetadataUpdate, PartitionController, Produce, Produced, ReplicationPorts,
 };
+pub use events::{ReplicaEvent, ReplicaEvents, TruncationReason};
 pub use manager::ReplicationManager;
 pub use seed::{PartitionReplication, TokioExecutor};

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::api::Produced;
 use super::command::{Answer, Command};
+use super::events::EventQueue;
 use super::fetcher::SignalTable;
 use super::flusher::{FlushJob, FlushWork};
 use super::published::Published;
@@ -42,6 +43,7 @@ mod pacing;
 mod put_off;
 mod quota;
 mod read_ahead;
+mod report;
 pub(super) mod rounds;
 mod serve;
 mod tails;
@@ -64,6 +66,7 @@ pub(super) struct Mailbox {
     pub(super) held_bytes: AtomicUsize,
     /// Moves with each round, and with each partition of a long one.
     pub(super) progress: Progress,
+    pub(super) events: EventQueue,
 }
 
 /// What a shard is made of.
@@ -100,6 +103,7 @@ struct Entry {
     cut_bytes: u64,
     /// Whether `cut_bytes` was reported before the registration.
     reported: bool,
+    is_offline_reported: bool,
     /// What the leader was last told, in whatever way.
     told: Option<FetchPosition>,
     /// What it was told in the present session and has not answered.
@@ -412,7 +416,11 @@ impl Shard {
             moved.for_session.insert(partition, ());
             moved.for_report.insert(partition, ());
         }
-        if entry.core.is_corrupt() {
+        let (is_offline, is_corrupt) = (entry.core.is_offline(), entry.core.is_corrupt());
+        if is_offline {
+            self.report_offline(partition);
+        }
+        if is_corrupt {
             self.note_damage(partition);
         }
     }

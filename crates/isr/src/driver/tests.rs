@@ -2,6 +2,7 @@
 
 mod cluster;
 mod damage;
+mod events;
 mod failures;
 mod follower_reads;
 mod pacing;

@@ -8,6 +8,7 @@ use super::{Entry, OpenFailure, Shard};
 use crate::core::{Output, PartitionReplica};
 use crate::driver::api::LocalLog;
 use crate::driver::command::{ShardUpdate, ShardUpdated};
+use crate::driver::events::{ReplicaEvent, TruncationReason};
 use crate::driver::manager::shard_of;
 use crate::error::ReplicationError;
 
@@ -28,6 +29,11 @@ impl Shard {
                         reason: error.to_string(),
                         corrupt: matches!(error, LogError::Corrupt { .. }),
                     };
+                    self.parts.mailbox.events.push(ReplicaEvent::Offline {
+                        partition,
+                        is_corrupt: failure.corrupt,
+                        error: failure.reason.clone(),
+                    });
                     let _previous = self.failed.insert(partition, failure);
                 }
             }
@@ -45,6 +51,15 @@ impl Shard {
         let log = opened.log;
         let settings = Arc::clone(&self.settings);
         let core = PartitionReplica::open(self.parts.me, settings, partition, hint, &*log)?;
+        if opened.cut_bytes > 0 {
+            self.parts.mailbox.events.push(ReplicaEvent::Truncated {
+                partition,
+                reason: TruncationReason::Recovery,
+                old_end: None,
+                new_end: log.log_end(),
+                committed_records: 0,
+            });
+        }
         self.next_instance += 1;
         Ok(Entry {
             core,
@@ -53,6 +68,7 @@ impl Shard {
             flushing: false,
             cut_bytes: opened.cut_bytes,
             reported: false,
+            is_offline_reported: false,
             told: None,
             session_told: None,
             watchers: Vec::new(),

@@ -410,9 +410,13 @@ impl Shard {
             };
             self.count_fetched(partition, &answer);
             let may_ask = is_session && is_without_records(&answer);
+            let before = self.before_truncation(partition, &answer);
             let _unknown = self.drive(partition, |core, log, _view, now, out| {
                 core.fetched(now, &asked, answer, log, out);
             });
+            if let Some(before) = before {
+                self.report_truncation(partition, &before);
+            }
             if may_ask {
                 self.report_if_held(leader, partition);
             }

@@ -1,0 +1,132 @@
+//! What happens to local replicas that an operator should know. It is counted here; the owner of the manager knows the
+//! topic names, and logs it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rivven_core_types::{Offset, PartitionId};
+
+/// Most events that wait to be taken.
+const MAX_EVENTS: usize = 65_536;
+
+const TRUNCATIONS: &str = "rivven_isr_truncations_total";
+const COMMITTED_TRUNCATIONS: &str = "rivven_isr_committed_truncations_total";
+const OFFLINE_REPLICAS: &str = "rivven_isr_offline_replicas_total";
+
+/// Why a replica removed records from its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TruncationReason {
+    /// The leader's log has other records at these offsets, or none.
+    Diverged,
+    /// The leader has deleted the records that follow this log's end.
+    BehindLogStart,
+    /// Recovery after a crash found a torn write, or that unsynced writes may be lost.
+    Recovery,
+}
+
+impl TruncationReason {
+    const ALL: [Self; 3] = [Self::Diverged, Self::BehindLogStart, Self::Recovery];
+
+    /// The reason as a metric label.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Diverged => "diverged",
+            Self::BehindLogStart => "behind_log_start",
+            Self::Recovery => "recovery",
+        }
+    }
+}
+
+/// Something that happened to a local replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicaEvent {
+    /// Records were removed from its log, other than by retention or a client's request.
+    #[non_exhaustive]
+    Truncated {
+        /// The partition.
+        partition: PartitionId,
+        /// Why.
+        reason: TruncationReason,
+        /// The log end before; recovery does not know it.
+        old_end: Option<Offset>,
+        /// The log end after.
+        new_end: Offset,
+        /// How many removed records this replica knew to be committed and the leader lacks. Only an unclean election,
+        /// or the loss of the data of every in-sync replica, makes this more than 0.
+        committed_records: u64,
+    },
+    /// Its log failed or could not be opened.
+    #[non_exhaustive]
+    Offline {
+        /// The partition.
+        partition: PartitionId,
+        /// Whether stored bytes are wrong. Otherwise the disk has failed.
+        is_corrupt: bool,
+        /// The error.
+        error: String,
+    },
+}
+
+/// The result of [`crate::ReplicationManager::take_events`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaEvents {
+    /// Oldest first.
+    pub events: Vec<ReplicaEvent>,
+    /// How many later events were only counted, because too many were waiting.
+    pub dropped: u64,
+}
+
+/// The events of one shard.
+#[derive(Debug, Default)]
+pub(super) struct EventQueue(Mutex<ReplicaEvents>);
+
+impl EventQueue {
+    fn lock(&self) -> MutexGuard<'_, ReplicaEvents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn push(&self, event: ReplicaEvent) {
+        match &event {
+            ReplicaEvent::Truncated {
+                reason,
+                committed_records,
+                ..
+            } => {
+                metrics::counter!(TRUNCATIONS, "reason" => reason.as_str()).increment(1);
+                metrics::counter!(COMMITTED_TRUNCATIONS)
+                    .increment(u64::from(*committed_records > 0));
+            }
+            ReplicaEvent::Offline { is_corrupt, .. } => offline_counter(*is_corrupt).increment(1),
+        }
+        let mut waiting = self.lock();
+        if waiting.events.len() < MAX_EVENTS {
+            waiting.events.push(event);
+        } else {
+            waiting.dropped += 1;
+        }
+    }
+
+    /// Moves the waiting events to `all`.
+    pub(super) fn drain_into(&self, all: &mut ReplicaEvents) {
+        let waiting = std::mem::take(&mut *self.lock());
+        all.events.extend(waiting.events);
+        all.dropped += waiting.dropped;
+    }
+}
+
+fn offline_counter(is_corrupt: bool) -> metrics::Counter {
+    let reason = if is_corrupt { "corrupt" } else { "io_error" };
+    metrics::counter!(OFFLINE_REPLICAS, "reason" => reason)
+}
+
+/// Creates the counters at 0, so that an alert on their increase sees the first event.
+pub(super) fn register_counters() {
+    for reason in TruncationReason::ALL {
+        metrics::counter!(TRUNCATIONS, "reason" => reason.as_str()).increment(0);
+    }
+    metrics::counter!(COMMITTED_TRUNCATIONS).increment(0);
+    offline_counter(true).increment(0);
+    offline_counter(false).increment(0);
+}
