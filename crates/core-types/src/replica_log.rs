@@ -419,8 +419,9 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     /// Removes a partition's log: from now on it is as if it had never been, also after a crash. Its files
     /// may stay until the next [`LogStore::removal_job`].
     fn remove(&self, partition: PartitionId) -> Result<(), LogError>;
-    /// Work that deletes the files of removed logs, which may take seconds each; it may run on any thread.
-    /// `None` if there are none, or while another job deletes them.
+    /// Work that deletes the files of removed logs and segments, which may take seconds each; it may run on any thread.
+    /// `None` if there are none, or while another job deletes them. After the first call the store may leave every
+    /// deletion to this job, so the caller must go on asking for it.
     fn removal_job(&self) -> Option<RemovalJob> {
         None
     }

@@ -91,6 +91,7 @@ mod stored_logs;
 mod sync_gate;
 #[cfg(test)]
 mod tests;
+mod trash;
 
 pub use config::{SegmentLogConfig, SegmentLogError};
 pub use dump::{dump_bytes, dump_bytes_from};

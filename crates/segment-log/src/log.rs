@@ -21,6 +21,7 @@ use crate::segment::{Boundary, Segment};
 use crate::segment_index;
 use crate::store::{Store, partition_dir};
 use crate::sync_gate::SyncGate;
+use crate::trash::Trash;
 
 /// How many ends of earlier reads are remembered: a few followers and consumers at different places.
 const READ_HINTS: usize = 4;
@@ -44,6 +45,7 @@ pub struct SegmentLog {
     pub(crate) gate: SyncGate,
     /// Of all logs of the store.
     pub(crate) journal: Journal,
+    trash: Trash,
     /// All is durable below here, in bytes as [`Segment::before`] counts them: at most where `durable_end` is.
     pub(crate) flushed: u64,
     /// Where the log ended when the last flush began, in both measures.
@@ -158,6 +160,7 @@ impl SegmentLog {
             generation: 0,
             gate: SyncGate::default(),
             journal: store.journal.clone(),
+            trash: store.trash.clone(),
             flushed: 0,
             flushing: (Offset::ZERO, 0),
             unread_from: Cell::new(0),
@@ -317,7 +320,8 @@ impl SegmentLog {
         self.mark.begin_cut(boundary.offset)?;
         let later = self.segments.get(i + 1..).unwrap_or_default();
         for segment in later.iter().rev() {
-            segment_index::remove_segment(self.vfs.as_ref(), segment.file.path())?;
+            self.trash
+                .discard_segment(self.vfs.as_ref(), segment.file.path())?;
         }
         if !later.is_empty() {
             self.vfs.sync_dir(&self.dir)?;
@@ -359,6 +363,10 @@ impl SegmentLog {
             ..self.meta
         };
         self.save_meta(&meta)?;
+        for segment in self.segments.iter().rev() {
+            self.trash
+                .discard_segment(self.vfs.as_ref(), segment.file.path())?;
+        }
         let segment = recovery::start_afresh(
             self.vfs.as_ref(),
             &self.open_files,
@@ -400,7 +408,8 @@ impl SegmentLog {
         let gone = self.segments.iter().take(all_but_last);
         let gone = gone.take_while(|s| s.end <= start).count();
         for segment in self.segments.drain(..gone) {
-            segment_index::remove_segment(self.vfs.as_ref(), segment.file.path())?;
+            self.trash
+                .discard_segment(self.vfs.as_ref(), segment.file.path())?;
         }
         if gone > 0 {
             self.vfs.sync_dir(&self.dir)?;

@@ -10,8 +10,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use rivven_core_types::{LogError, Offset, PartitionId, RemovalJob, Vfs};
 
 use crate::meta::{Meta, Pending};
+use crate::segment::Segment;
 use crate::store::{SegmentLogStore, partition_dir};
 use crate::stored_logs::Entry;
+use crate::trash::Trash;
 
 /// The removed logs whose files are still there; clones share them.
 #[derive(Debug, Clone, Default)]
@@ -90,7 +92,8 @@ impl SegmentLogStore {
 
     /// See [`rivven_core_types::LogStore::removal_job`].
     pub(crate) fn next_removals(&self) -> Option<RemovalJob> {
-        if self.0.removals.logs().is_empty() {
+        self.0.trash.enable();
+        if self.0.removals.logs().is_empty() && self.0.trash.is_empty() {
             return None;
         }
         if self.0.removals.0.has_job.swap(true, Ordering::AcqRel) {
@@ -101,9 +104,10 @@ impl SegmentLogStore {
         Some(Box::new(move || {
             let _over = job;
             let removed: Vec<PartitionId> = store.0.removals.logs().keys().copied().collect();
-            let mut outcome = Ok(());
+            let purge = || Ok(store.0.trash.purge(store.0.vfs.as_ref())?);
+            let mut outcome = purge();
             for partition in removed {
-                if let Err(error) = store.finish_removal(partition) {
+                if let Err(error) = store.finish_removal(partition).and_then(|()| purge()) {
                     outcome = Err(error);
                 }
             }
@@ -111,12 +115,14 @@ impl SegmentLogStore {
         }))
     }
 
-    /// Deletes the files of a log that this process has removed, if that has not been done yet.
+    /// Removes the directory of a log that this process has removed, if that has not been done yet. Its segments go to
+    /// the trash, so that a log that replaces it does not wait for them.
     pub(crate) fn finish_removal(&self, partition: PartitionId) -> Result<(), LogError> {
         if !self.0.removals.begin(partition) {
             return Ok(());
         }
-        let finished = delete_if_removed(self.0.vfs.as_ref(), &self.0.dir, partition);
+        let finished =
+            delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition);
         self.0.removals.end(partition, finished.is_ok());
         finished
     }
@@ -125,6 +131,7 @@ impl SegmentLogStore {
 /// Deletes the files of a log whose `meta` says that it is gone.
 pub(crate) fn delete_if_removed(
     vfs: &dyn Vfs,
+    trash: &Trash,
     store: &Path,
     partition: PartitionId,
 ) -> Result<(), LogError> {
@@ -135,7 +142,7 @@ pub(crate) fn delete_if_removed(
     // A damaged `meta` is reported when the log itself is opened.
     match Meta::load(vfs, &dir, partition) {
         Ok(Some(meta)) if meta.pending == Pending::Remove => {
-            remove_directory(vfs, &dir)?;
+            remove_directory(vfs, trash, &dir)?;
             Ok(vfs.sync_dir(store)?)
         }
         Ok(_) | Err(LogError::Corrupt { .. }) => Ok(()),
@@ -144,7 +151,10 @@ pub(crate) fn delete_if_removed(
 }
 
 /// Removes a directory whose `meta` says so; `meta` goes last.
-fn remove_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+fn remove_directory(vfs: &dyn Vfs, trash: &Trash, dir: &Path) -> io::Result<()> {
+    for (_, path) in Segment::list(vfs, dir)? {
+        trash.discard_segment(vfs, &path)?;
+    }
     for path in vfs.read_dir(dir)? {
         if !Meta::is_meta_file(&path) {
             vfs.remove_file(&path)?;

@@ -20,6 +20,7 @@ use crate::open_files::OpenFiles;
 use crate::removal::{self, Removals};
 use crate::shutdown;
 use crate::stored_logs::{Entry, STORED_LOGS, StoredLogs};
+use crate::trash::Trash;
 
 const CHECKPOINT: &str = "high-watermarks";
 
@@ -41,6 +42,7 @@ pub(crate) struct Store {
     pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
     pub(crate) removals: Removals,
+    pub(crate) trash: Trash,
     /// From [`LogStore::remember_stored`] on.
     stored_logs: Mutex<Option<StoredLogs>>,
 }
@@ -56,8 +58,9 @@ impl SegmentLogStore {
         let dir: Arc<Path> = dir.into().into();
         make_directory(vfs.as_ref(), &dir).map_err(LogError::from)?;
         let unclean = shutdown::may_have_lost_writes(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        let trash = Trash::open(vfs.as_ref(), Arc::clone(&dir)).map_err(LogError::from)?;
         for partition in partitions(vfs.as_ref(), &dir).map_err(LogError::from)? {
-            removal::delete_if_removed(vfs.as_ref(), &dir, partition)?;
+            removal::delete_if_removed(vfs.as_ref(), &trash, &dir, partition)?;
         }
         let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files);
         // After the removals: what is gone does not come back.
@@ -70,6 +73,7 @@ impl SegmentLogStore {
             journal,
             open_files,
             removals: Removals::default(),
+            trash,
             stored_logs: Mutex::default(),
         })))
     }
@@ -87,7 +91,7 @@ impl SegmentLogStore {
     ) -> Result<(SegmentLog, u64), LogError> {
         self.finish_removal(partition)?;
         // One whose removal failed half way, before it was known.
-        removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.dir, partition)?;
+        removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition)?;
         // One that this process has had open before.
         self.0.journal.leave(partition, false)?;
         let (log, mut cut_bytes) = SegmentLog::open(&self.0, partition, beginning)?;

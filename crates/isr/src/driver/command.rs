@@ -132,7 +132,6 @@ pub(super) struct ShardUpdate {
     pub(super) view: Arc<ClusterView>,
     pub(super) changed: Vec<Arc<PartitionState>>,
     pub(super) log_configs: Arc<BTreeMap<TopicId, LogConfig>>,
-    pub(super) removed: Vec<PartitionId>,
 }
 
 /// What an update did.
@@ -194,6 +193,11 @@ pub(super) enum Command {
     Apply {
         update: ShardUpdate,
         reply: oneshot::Sender<ShardUpdated>,
+    },
+    /// Removes deleted partitions. The response names the leaders that they followed.
+    Remove {
+        partitions: Vec<PartitionId>,
+        reply: oneshot::Sender<BTreeSet<BrokerId>>,
     },
     OpenLogs {
         reply: Answer<Vec<LocalLog>>,

@@ -38,6 +38,8 @@ const ALTER_QUEUE: usize = 4096;
 /// How much longer than its timeout a call waits for a shard that does not answer.
 const SHARD_GRACE: Duration = Duration::from_secs(5);
 
+/// Most partitions that a shard removes before it serves its other partitions again; each costs a few syncs.
+const REMOVALS_PER_ROUND: usize = 16;
 /// While a shard has no more than this many bytes to append, callers need not wait for it.
 const UNPACED_BYTES: usize = 4 << 20;
 
@@ -270,7 +272,6 @@ impl ReplicationManager {
                 view: Arc::clone(&view),
                 changed: Vec::new(),
                 log_configs: Arc::clone(&log_configs),
-                removed: Vec::new(),
             })
             .collect();
         for record in update.changed {
@@ -278,13 +279,8 @@ impl ReplicationManager {
                 part.changed.push(record);
             }
         }
-        for partition in update.removed {
-            if let Some(part) = parts.get_mut(shard_of(partition, count)) {
-                part.removed.push(partition);
-            }
-        }
         let mut followed = BTreeSet::new();
-        let mut touched = BTreeSet::new();
+        let mut touched = self.remove(update.removed).await?;
         for (shard, update) in inner.shards.iter().zip(parts) {
             let (reply, answer) = oneshot::channel();
             send(shard, Command::Apply { update, reply }).await?;
@@ -306,6 +302,25 @@ impl ReplicationManager {
         }
         inner.applied.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Removes deleted partitions, and returns the leaders that they followed.
+    async fn remove(
+        &self,
+        partitions: Vec<PartitionId>,
+    ) -> Result<BTreeSet<BrokerId>, ReplicationError> {
+        let shards = &self.inner.shards;
+        let mut leaders = BTreeSet::new();
+        for (index, shard) in shards.iter().enumerate() {
+            let is_owned = |partition: &PartitionId| shard_of(*partition, shards.len()) == index;
+            let owned: Vec<_> = partitions.iter().copied().filter(is_owned).collect();
+            for partitions in owned.chunks(REMOVALS_PER_ROUND).map(<[_]>::to_vec) {
+                let (reply, answer) = oneshot::channel();
+                send(shard, Command::Remove { partitions, reply }).await?;
+                leaders.extend(answer.await.map_err(|_| ReplicationError::Shutdown)?);
+            }
+        }
+        Ok(leaders)
     }
 
     /// Writes a batch. It is queued when this returns, before the future is first polled: a

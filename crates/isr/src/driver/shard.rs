@@ -273,6 +273,9 @@ impl Shard {
                 let updated = self.apply(&update);
                 let _gone = reply.send(updated);
             }
+            Command::Remove { partitions, reply } => {
+                let _gone = reply.send(self.remove_all(&partitions));
+            }
             Command::OpenLogs { reply } => {
                 let opened = self.open_logs();
                 let _gone = reply.send(opened);

@@ -7,6 +7,7 @@ mod failures;
 mod follower_reads;
 mod pacing;
 mod read_ahead;
+mod removal;
 mod room;
 mod sessions;
 mod shutdown;

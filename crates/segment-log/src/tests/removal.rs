@@ -68,3 +68,45 @@ fn a_log_that_begins_anew_is_on_the_list_of_those_stored() {
         assert!(!logs.remembered().unwrap().unwrap().contains(&partition()));
     }
 }
+
+fn trash(vfs: &MemVfs) -> usize {
+    let paths = vfs.read_dir(Path::new(DIR)).unwrap();
+    let is_trash = |path: &&PathBuf| path.to_string_lossy().contains("deleted-");
+    paths.iter().filter(is_trash).count()
+}
+
+/// Unlinking hundreds of gigabytes takes minutes, in which the owner of the log would serve no other log.
+#[test]
+fn no_call_on_a_log_unlinks_segments_once_the_owner_runs_the_removal_job() {
+    type Deletion = fn(&SegmentLogStore, SegmentLog);
+    let deletions: [Deletion; 4] = [
+        |_, mut log| log.trim_start(o(79)).unwrap(),
+        |_, mut log| assert_eq!(log.truncate_to(o(2)).unwrap(), o(2)),
+        |_, mut log| log.reset_to(o(0)).unwrap(),
+        |logs, log| {
+            drop(log);
+            logs.remove(partition()).unwrap();
+            fill(&mut *logs.open(partition()).unwrap().log, 1, 1);
+        },
+    ];
+    for (delete, crashes) in deletions.iter().flat_map(|d| [(d, false), (d, true)]) {
+        let mut vfs = MemVfs::new();
+        let mut logs = store(&vfs);
+        assert!(logs.removal_job().is_none());
+        let (mut log, _) = logs.open_log(partition()).unwrap();
+        fill(&mut log, 0, 40);
+        flush(&mut log);
+        let segments = segment_files(&vfs).len();
+        delete(&logs, log);
+        assert_eq!(segment_files(&vfs).len(), 1);
+        assert!(segments > 5 && trash(&vfs) >= segments - 1);
+        if crashes {
+            vfs = vfs.restart_process();
+            logs = store(&vfs);
+        }
+        logs.removal_job().unwrap()().unwrap();
+        assert_eq!(trash(&vfs), 0);
+        assert!(logs.removal_job().is_none());
+        logs.open_log(partition()).unwrap().0.verify().unwrap();
+    }
+}

@@ -1,5 +1,6 @@
 //! How a shard opens logs and applies metadata.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use rivven_core_types::{BrokerId, LeaderEpoch, LogError, Offset, PartitionId};
@@ -148,12 +149,6 @@ impl Shard {
         let mut updated = ShardUpdated::default();
         let view_changed = *update.view != *self.view;
         self.view = Arc::clone(&update.view);
-        for partition in &update.removed {
-            if let Some(leader) = self.followed(*partition) {
-                let _new = updated.touched.insert(leader);
-            }
-            self.remove(*partition);
-        }
         for record in &update.changed {
             let partition = record.id;
             let here = self.partitions.contains_key(&partition);
@@ -195,6 +190,17 @@ impl Shard {
         self.moved
             .retain(|leader, _| updated.followed.contains(leader));
         updated
+    }
+
+    /// Returns the leaders that the partitions followed.
+    pub(super) fn remove_all(&mut self, partitions: &[PartitionId]) -> BTreeSet<BrokerId> {
+        let mut leaders = BTreeSet::new();
+        for partition in partitions {
+            self.parts.mailbox.progress.step();
+            leaders.extend(self.followed(*partition));
+            self.remove(*partition);
+        }
+        leaders
     }
 
     fn followed(&self, partition: PartitionId) -> Option<BrokerId> {

@@ -109,6 +109,7 @@ impl Shard {
     fn may_wait(&self, round: &[Command]) -> bool {
         round.iter().any(|command| match command {
             Command::Apply { .. }
+            | Command::Remove { .. }
             | Command::OpenLogs { .. }
             | Command::DeleteRecords { .. }
             | Command::NextScrub { .. }

@@ -114,7 +114,6 @@ fn lead_with(
         view: Arc::new(view),
         changed: vec![Arc::new(record)],
         log_configs: Arc::new(BTreeMap::new()),
-        removed: Vec::new(),
     });
 }
 
