@@ -60,6 +60,8 @@ pub struct SegmentLog {
     pub(crate) keeping: LogConfig,
     /// Where the last piece of verification ended.
     pub(crate) scrubbed: Option<ScrubbedTo>,
+    /// Where the present round of verification ends.
+    pub(crate) scrub_until: Option<Offset>,
     /// Where the log ended at the last checkpoint, in bytes as [`Segment::before`] counts them.
     pub(crate) checkpoint: u64,
     hints: RefCell<[Option<Hint>; READ_HINTS]>,
@@ -169,6 +171,7 @@ impl SegmentLog {
             poison: None,
             keeping: LogConfig::default(),
             scrubbed: None,
+            scrub_until: None,
             checkpoint: 0,
             hints: RefCell::new([None; READ_HINTS]),
             next_hint: Cell::new(0),

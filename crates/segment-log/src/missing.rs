@@ -2,13 +2,17 @@
 //! [`LogError::Corrupt`]: the replica is fetched again, whereas an I/O error would fence the whole broker.
 
 use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rivven_core_types::{LogError, Offset};
+use rivven_core_types::{LogError, Offset, OpenMode, Vfs};
 
 use crate::log::SegmentLog;
 use crate::open_files::nothing_changed;
 use crate::recovery::corrupt;
-use crate::segment::Segment;
+
+/// Most segment files whose existence and length one piece of scrubbing checks.
+const SAMPLED_FILES: usize = 64;
 
 /// Whether a file lacks bytes that the log has stored, or is gone.
 pub(crate) fn is_missing_data(error: &io::Error) -> bool {
@@ -36,9 +40,17 @@ pub(crate) fn read_error(error: LogError, at: Offset) -> LogError {
     }
 }
 
-fn deleted(segment: &Segment) -> io::Error {
-    let text = format!("{} does not exist", segment.file.path().display());
+fn deleted(path: &Path) -> io::Error {
+    let text = format!("{} does not exist", path.display());
     io::Error::new(io::ErrorKind::NotFound, text)
+}
+
+fn check_length(path: &Path, found: u64, expected: u64) -> io::Result<()> {
+    if found < expected {
+        let text = format!("{} has {found} of {expected} bytes", path.display());
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+    }
+    Ok(())
 }
 
 impl SegmentLog {
@@ -50,26 +62,51 @@ impl SegmentLog {
         };
         let path = active.file.path();
         match active.file.opened()?.linked_len()? {
-            Some(length) if length < active.length => {
-                let (path, expected) = (path.display(), active.length);
-                let text = format!("{path} has {length} of {expected} bytes");
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, text))
-            }
+            Some(length) => check_length(path, length, active.length),
             // Some file systems count no links.
-            None if !self.vfs.exists(path)? => Err(deleted(active)),
-            Some(_) | None => Ok(()),
+            None if !self.vfs.exists(path)? => Err(deleted(path)),
+            None => Ok(()),
         }
     }
 
-    /// Checks that every segment has its name. One that is open stays readable without it.
-    pub(crate) fn check_segment_names(&self) -> io::Result<()> {
-        let list = |vfs: &dyn rivven_core_types::Vfs| Segment::list(vfs, &self.dir);
-        let found = self.open_files.with_descriptors(list)?;
-        let is_missing = |segment: &&Segment| {
-            let at = found.binary_search_by_key(&segment.base, |(base, _)| *base);
-            at.is_err()
-        };
-        let missing = self.segments.iter().find(is_missing);
-        missing.map_or(Ok(()), |segment| Err(deleted(segment)))
+    /// Some of the segments, to be checked without reading them; successive values of `turn` cover all.
+    pub(crate) fn sample_files(&self, turn: usize) -> FileSample {
+        let stride = self.segments.len().div_ceil(SAMPLED_FILES).max(1);
+        let segments = self.segments.iter().skip(turn % stride).step_by(stride);
+        let stored = segments.filter(|segment| segment.length > 0);
+        FileSample {
+            vfs: Arc::clone(&self.vfs),
+            files: stored
+                .map(|s| (s.file.path().to_owned(), s.length, s.end))
+                .collect(),
+        }
+    }
+}
+
+/// Segment files, each with its expected length and end offset.
+pub(crate) struct FileSample {
+    vfs: Arc<dyn Vfs>,
+    files: Vec<(PathBuf, u64, Offset)>,
+}
+
+impl FileSample {
+    /// Checks that each file exists and is long enough; a deleted one stays readable for as long as it is open. The
+    /// error names the segment's last offset, which is below the log start if retention has removed the file since.
+    pub(crate) fn check(&self) -> Result<(), LogError> {
+        for (path, expected, end) in &self.files {
+            let checked = match self.vfs.open(path, OpenMode::Read) {
+                Ok(file) => file
+                    .len()
+                    .and_then(|found| check_length(path, found, *expected)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Err(deleted(path)),
+                Err(error) => Err(error),
+            };
+            // Other errors are for the reads to find.
+            if let Some(error) = checked.err().filter(is_missing_data) {
+                let last = Offset::new(end.get() - 1).unwrap_or(Offset::ZERO);
+                return Err(classify(error, last));
+            }
+        }
+        Ok(())
     }
 }

@@ -68,7 +68,14 @@ impl SegmentLog {
         }
         let durable = |s: &Segment| s.length.min(self.flushed.saturating_sub(s.before));
         let mut scrubbable = self.segments.iter().filter(|s| durable(s) > 0);
-        let from = self.scrubbed;
+        // A round ends where the log ended when it began: it would never catch up with a log that grows fast.
+        let until = self.scrub_until;
+        let from = self
+            .scrubbed
+            .filter(|to| until.is_none_or(|until| to.next < until));
+        if from.is_none_or(|to| to.segment == Offset::MAX) || until.is_none() {
+            self.scrub_until = Some(self.end());
+        }
         let unfinished = |s: &&Segment| match from {
             Some(to) if s.base == to.segment => durable(s) > to.position,
             Some(to) => s.base > to.segment,
@@ -90,15 +97,7 @@ impl SegmentLog {
         {
             (position, first) = (kept.position, kept.offset);
         }
-        // Once per round, since it lists the directory.
-        let is_first_piece =
-            from.is_none_or(|to| (next.base, position) < (to.segment, to.position));
-        let named = if is_first_piece {
-            self.check_segment_names()
-        } else {
-            Ok(())
-        };
-        let file = match named.and_then(|()| next.file.opened()) {
+        let file = match next.file.opened() {
             Ok(file) => file,
             Err(error) if is_missing_data(&error) => {
                 let error = classify(error, first.max(log_start));
@@ -126,10 +125,13 @@ impl SegmentLog {
             epochs: self.epochs.clone(),
             log_start,
         };
+        let index = self.segments.partition_point(|s| s.base < next.base);
+        let pieces = usize::try_from(position).unwrap_or(0) / max_bytes.max(1);
+        let files = self.sample_files(index + pieces);
         Some(ScrubTicket {
             generation: self.generation,
             bytes: length.saturating_sub(position).min(max_bytes as u64),
-            job: Box::new(move || piece.verify()),
+            job: Box::new(move || files.check().and_then(|()| piece.verify())),
         })
     }
 

@@ -127,3 +127,40 @@ fn deleting_a_segment_that_has_disappeared_is_no_failure() {
     fixture.scrub().unwrap();
     fixture.append().unwrap();
 }
+
+#[test]
+fn one_piece_of_scrubbing_notices_a_missing_file_anywhere_in_the_log() {
+    for fault in [shrink, delete] {
+        let mut fixture = Fixture::new(100);
+        fault(&fixture.segment(2));
+        let ticket = fixture.log.begin_scrub(1).unwrap();
+        assert_corrupt(fixture.log.finish_scrub(ticket.generation, (ticket.job)()));
+    }
+}
+
+#[test]
+fn a_file_that_retention_removes_during_a_piece_of_scrubbing_is_not_missed() {
+    let mut fixture = Fixture::new(100);
+    let ticket = fixture.log.begin_scrub(1).unwrap();
+    fixture.log.trim_start(o(20)).unwrap();
+    let outcome = (ticket.job)();
+    fixture
+        .log
+        .finish_scrub(ticket.generation, outcome)
+        .unwrap();
+}
+
+#[test]
+fn the_scrubber_returns_to_the_start_of_a_log_that_grows_faster_than_it_reads() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    let mut grow_and_scrub = || {
+        fill(&mut log, 0, 9);
+        flush(&mut log);
+        let ticket = log.begin_scrub(usize::MAX).unwrap();
+        log.finish_scrub(ticket.generation, (ticket.job)())
+    };
+    grow_and_scrub().unwrap();
+    vfs.flip_bit(&segment_files(&vfs)[0], 70, 0).unwrap();
+    assert_corrupt((0..10).try_for_each(|_| grow_and_scrub()));
+}
