@@ -232,7 +232,8 @@ impl BrokerSession {
         replication: ReplicationManager,
         lossy: &[PartitionId],
     ) {
-        let events = partition_events::run(local.id, &self.state, &replication, &*self.clock);
+        let events =
+            partition_events::run(local.id, &self.state, &replication, &*self.clock, lossy);
         tokio::join!(self.keep_alive(local, &replication, lossy), events);
     }
 

@@ -25,6 +25,7 @@ const PARTITIONS_PER_YIELD: usize = 512;
 
 const SHRINKS: &str = "rivven_isr_shrinks_total";
 const EXPANDS: &str = "rivven_isr_expands_total";
+const TRUNCATIONS: &str = "rivven_isr_truncations_total";
 const OFFLINE: &str = "rivven_partitions_gone_offline_total";
 
 /// Why a replica left the ISR.
@@ -252,6 +253,16 @@ impl EventLog {
         }
     }
 
+    /// Reports the logs that recovery has truncated or could not open, before replication started.
+    fn recovered(&mut self, now: MonoTime, state: &ClusterState, lossy: &[PartitionId]) {
+        let reason = "recovery";
+        metrics::counter!(TRUNCATIONS, "reason" => reason).increment(lossy.len() as u64);
+        for id in lossy.iter().filter(|_| self.truncations.admit(now)) {
+            let (topic, partition) = (Topic(state, id), id.index.get());
+            tracing::warn!(%topic, partition, reason, "a replica may have lost records before this start");
+        }
+    }
+
     /// The replication manager has counted the event already.
     fn replica_event(&mut self, now: MonoTime, state: &ClusterState, event: &ReplicaEvent) {
         match event {
@@ -265,7 +276,7 @@ impl EventLog {
             } => {
                 let (topic, partition, reason) =
                     (Topic(state, id), id.index.get(), reason.as_str());
-                let (old_end, new_end) = (old_end.map(|end| end.get()), new_end.get());
+                let (old_end, new_end) = (old_end.get(), new_end.get());
                 if *committed_records == 0 {
                     if self.truncations.admit(now) {
                         tracing::warn!(%topic, partition, reason, old_end, new_end, "a replica truncated its log");
@@ -298,10 +309,12 @@ pub(crate) async fn run(
     state: &StateWatch,
     replication: &ReplicationManager,
     clock: &dyn Clock,
+    lossy: &[PartitionId],
 ) {
     let mut log = EventLog::new();
     let mut states = state.subscribe();
     let mut before = Arc::clone(&states.borrow_and_update());
+    log.recovered(clock.now(), &before, lossy);
     loop {
         // The channel stays open while `state` is borrowed.
         let _changed_or_due = tokio::time::timeout(POLL_INTERVAL, states.changed()).await;

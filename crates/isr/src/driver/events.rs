@@ -20,19 +20,16 @@ pub enum TruncationReason {
     Diverged,
     /// The leader has deleted the records that follow this log's end.
     BehindLogStart,
-    /// Recovery after a crash found a torn write, or that unsynced writes may be lost.
-    Recovery,
 }
 
 impl TruncationReason {
-    const ALL: [Self; 3] = [Self::Diverged, Self::BehindLogStart, Self::Recovery];
+    const ALL: [Self; 2] = [Self::Diverged, Self::BehindLogStart];
 
     /// The reason as a metric label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Diverged => "diverged",
             Self::BehindLogStart => "behind_log_start",
-            Self::Recovery => "recovery",
         }
     }
 }
@@ -48,8 +45,8 @@ pub enum ReplicaEvent {
         partition: PartitionId,
         /// Why.
         reason: TruncationReason,
-        /// The log end before; recovery does not know it.
-        old_end: Option<Offset>,
+        /// The log end before.
+        old_end: Offset,
         /// The log end after.
         new_end: Offset,
         /// How many removed records this replica knew to be committed and the leader lacks. Only an unclean election,

@@ -9,7 +9,7 @@ use super::{Entry, OpenFailure, Shard};
 use crate::core::{Output, PartitionReplica};
 use crate::driver::api::LocalLog;
 use crate::driver::command::{ShardUpdate, ShardUpdated};
-use crate::driver::events::{ReplicaEvent, TruncationReason};
+use crate::driver::events::ReplicaEvent;
 use crate::driver::manager::shard_of;
 use crate::error::ReplicationError;
 
@@ -52,15 +52,6 @@ impl Shard {
         let log = opened.log;
         let settings = Arc::clone(&self.settings);
         let core = PartitionReplica::open(self.parts.me, settings, partition, hint, &*log)?;
-        if opened.cut_bytes > 0 {
-            self.parts.mailbox.events.push(ReplicaEvent::Truncated {
-                partition,
-                reason: TruncationReason::Recovery,
-                old_end: None,
-                new_end: log.log_end(),
-                committed_records: 0,
-            });
-        }
         self.next_instance += 1;
         Ok(Entry {
             core,

@@ -48,7 +48,7 @@ impl Shard {
         self.parts.mailbox.events.push(ReplicaEvent::Truncated {
             partition,
             reason: before.reason,
-            old_end: Some(before.end),
+            old_end: before.end,
             new_end,
             committed_records: before.high_watermark.since(new_end.max(before.start)),
         });

@@ -10,7 +10,7 @@ fn diverged(cluster: &Cluster, old_end: i64, new_end: i64, committed_records: u6
     ReplicaEvent::Truncated {
         partition: cluster.partition,
         reason: TruncationReason::Diverged,
-        old_end: Some(at(old_end)),
+        old_end: at(old_end),
         new_end: at(new_end),
         committed_records,
     }
