@@ -91,10 +91,10 @@ pub(crate) async fn take_inventory(
         let partitions = logs.list()?;
         let mut lossy = Vec::new();
         for partition in &partitions {
-            match logs.open(*partition) {
-                Ok(opened) if opened.cut_bytes == 0 => {}
-                Ok(opened) => {
-                    tracing::warn!(%partition, bytes = opened.cut_bytes, "cut a torn tail off a log");
+            match logs.recover(*partition) {
+                Ok(0) => {}
+                Ok(bytes) => {
+                    tracing::warn!(%partition, bytes, "cut a torn tail off a log");
                     lossy.push(*partition);
                 }
                 Err(error) => {

@@ -250,6 +250,12 @@ pub trait ReplicaLog: Debug + Send {
     /// record it need not be durable before its first one: nothing was written under it.
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError>;
 
+    /// As [`ReplicaLog::assign_epoch`], but if all records are durable, the entry need not be durable before the next
+    /// record. Nothing has been written in the epoch until then, so a crash leaves the log as that of a follower.
+    fn assign_epoch_lazily(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
+        self.assign_epoch(epoch, start)
+    }
+
     /// The end of the greatest epoch not above `epoch`: its successor's start, or the log end for
     /// the last one; `None` when there is no such epoch, or `epoch` is above the last (KIP-279).
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd>;
@@ -347,7 +353,7 @@ pub trait ReplicaLog: Debug + Send {
     /// the last call. The log answers as before, and takes again what it needs.
     fn rest(&mut self) {}
 
-    /// Whether the next append has to open files, for which it may wait for the disk.
+    /// Whether the next append has to open or sync files, for which it may wait for the disk.
     fn is_resting(&self) -> bool {
         false
     }
@@ -424,6 +430,11 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     /// deletion to this job, so the caller must go on asking for it.
     fn removal_job(&self) -> Option<RemovalJob> {
         None
+    }
+    /// Recovers a partition's log as [`LogStore::open`] does, and returns [`OpenedLog::cut_bytes`]. The store may keep
+    /// the result for the next `open`.
+    fn recover(&self, partition: PartitionId) -> Result<u64, LogError> {
+        Ok(self.open(partition)?.cut_bytes)
     }
     /// The partitions of which something is stored here.
     fn list(&self) -> Result<Vec<PartitionId>, LogError>;

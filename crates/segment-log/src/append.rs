@@ -66,6 +66,11 @@ impl SegmentLog {
         batches: &[RecordBatch],
     ) -> io::Result<()> {
         self.check_active_segment()?;
+        if self.has_unsaved_epoch {
+            let files = &self.open_files;
+            files.with_descriptors(|vfs| self.epochs.save(vfs, &self.dir))?;
+            self.has_unsaved_epoch = false;
+        }
         let lengths = batches.iter().map(|batch| batch.bytes().len());
         let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
         let mut gathered = Gathered {

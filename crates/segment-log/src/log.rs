@@ -38,6 +38,8 @@ pub struct SegmentLog {
     pub(crate) config: SegmentLogConfig,
     pub(crate) meta: Meta,
     pub(crate) epochs: EpochTable,
+    /// Whether the last epoch is only in memory. It has no records then, and is saved before its first.
+    pub(crate) has_unsaved_epoch: bool,
     /// Never empty; the last one is appended to.
     pub(crate) segments: Vec<Segment>,
     pub(crate) durable_end: Offset,
@@ -157,6 +159,7 @@ impl SegmentLog {
             config: store.config.clone(),
             meta,
             epochs,
+            has_unsaved_epoch: false,
             segments,
             durable_end: meta.log_start,
             generation: 0,
@@ -277,6 +280,7 @@ impl SegmentLog {
         let readable = self.end();
         self.guard(saved, readable)?;
         self.epochs = epochs;
+        self.has_unsaved_epoch = false;
         Ok(())
     }
 
@@ -354,6 +358,7 @@ impl SegmentLog {
         self.flushed = 0;
         self.keep_cached();
         self.epochs = EpochTable::default();
+        self.has_unsaved_epoch = false;
         self.durable_end = start;
         Ok(())
     }

@@ -64,6 +64,19 @@ impl LogOnDemand {
         this
     }
 
+    /// A log that [`crate::resting::RestingLog::pack`] has packed, with its epochs.
+    pub(crate) fn idle(
+        store: SegmentLogStore,
+        partition: PartitionId,
+        (log, epochs): (RestingLog, EpochTable),
+    ) -> Self {
+        Self {
+            idle: Idle::Resting(log),
+            epochs,
+            ..Self::blank(store, partition)
+        }
+    }
+
     fn is_blank(&self) -> bool {
         self.awake.get().is_none() && matches!(self.idle, Idle::Blank(_))
     }
@@ -240,6 +253,14 @@ impl ReplicaLog for LogOnDemand {
         self.change(|log| log.assign_epoch(epoch, start))
     }
 
+    fn assign_epoch_lazily(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
+        if self.is_blank() || self.awake.get().is_some() {
+            return self.assign_epoch(epoch, start);
+        }
+        // A broker may take over thousands of idle partitions at once, and saving costs two syncs for each.
+        self.change(|log| log.assign_epoch_in_memory(epoch, start))
+    }
+
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         self.epochs().end_of(epoch, self.log_end())
     }
@@ -380,7 +401,8 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn is_resting(&self) -> bool {
-        self.awake.get().is_none()
+        // A reader may have woken it, and its next append still syncs.
+        self.awake.get().is_none_or(|log| log.has_unsaved_epoch)
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {

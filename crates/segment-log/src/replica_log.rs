@@ -10,8 +10,55 @@ use rivven_core_types::{
 };
 
 use crate::cut_record;
+use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
 use crate::missing::read_error;
+
+impl SegmentLog {
+    /// The epoch table with this entry; `None` if it needs no change.
+    fn epochs_with(
+        &self,
+        epoch: LeaderEpoch,
+        start: Offset,
+    ) -> Result<Option<EpochTable>, LogError> {
+        self.alive()?;
+        let end = self.end();
+        if self.epochs.contains(epoch, start) {
+            return Ok(None);
+        }
+        if let Some((last, last_start)) = self.epochs.last()
+            && last == epoch
+            && last_start < end
+        {
+            // It has records already, so that its start is settled.
+            return Ok(None);
+        }
+        if start != end {
+            // Anything else would contradict the epochs of stored batches.
+            return Err(self.out_of_range(start));
+        }
+        if let Some(last) = self.epochs.has_records_above(epoch, end) {
+            return Err(LogError::EpochRegression { last, found: epoch });
+        }
+        let mut epochs = self.epochs.clone();
+        epochs.assign(epoch, start);
+        Ok(Some(epochs))
+    }
+
+    /// As [`ReplicaLog::assign_epoch`], but the entry is saved only before the next record. Every record of the log must
+    /// be durable: otherwise the saved entry is what shows recovery that a tail was lost.
+    pub(crate) fn assign_epoch_in_memory(
+        &mut self,
+        epoch: LeaderEpoch,
+        start: Offset,
+    ) -> Result<(), LogError> {
+        if let Some(epochs) = self.epochs_with(epoch, start)? {
+            self.epochs = epochs;
+            self.has_unsaved_epoch = true;
+        }
+        Ok(())
+    }
+}
 
 impl ReplicaLog for SegmentLog {
     fn log_start(&self) -> Offset {
@@ -122,28 +169,9 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
-        self.alive()?;
-        let end = self.end();
-        if self.epochs.contains(epoch, start) {
-            return Ok(());
-        }
-        if let Some((last, last_start)) = self.epochs.last()
-            && last == epoch
-            && last_start < end
-        {
-            // It has records already, so that its start is settled.
-            return Ok(());
-        }
-        if start != end {
-            // Anything else would contradict the epochs of stored batches.
-            return Err(self.out_of_range(start));
-        }
-        if let Some(last) = self.epochs.has_records_above(epoch, end) {
-            return Err(LogError::EpochRegression { last, found: epoch });
-        }
-        let mut epochs = self.epochs.clone();
-        epochs.assign(epoch, start);
-        self.replace_epochs(epochs)
+        let epochs = self.epochs_with(epoch, start)?;
+        let epochs = epochs.or_else(|| self.has_unsaved_epoch.then(|| self.epochs.clone()));
+        epochs.map_or(Ok(()), |epochs| self.replace_epochs(epochs))
     }
 
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {

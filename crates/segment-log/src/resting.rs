@@ -38,6 +38,7 @@ pub(crate) struct RestingLog {
 struct Packed {
     segments: Vec<Segment<()>>,
     lazy: bool,
+    has_unsaved_epoch: bool,
     mark: Option<Offset>,
     owes_a_name: bool,
     generation: u64,
@@ -57,6 +58,7 @@ impl RestingLog {
         let packed = Packed {
             segments: log.segments.iter().map(|s| s.with_file(())).collect(),
             lazy: log.meta.lazy,
+            has_unsaved_epoch: log.has_unsaved_epoch,
             mark: log.mark.value(),
             owes_a_name: log.gate.owes_a_name(),
             generation: log.generation,
@@ -98,6 +100,7 @@ impl RestingLog {
         if packed.owes_a_name {
             log.gate.add_name();
         }
+        log.has_unsaved_epoch = packed.has_unsaved_epoch;
         log.generation = packed.generation;
         log.config.segment_bytes = packed.segment_bytes;
         log.keeping = packed.keeping;

@@ -1,6 +1,6 @@
 //! [`SegmentLogStore`]: all partition logs of one node, in one directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,12 +12,14 @@ use rivven_core_types::{
 
 use crate::config::{SegmentLogConfig, SegmentLogError};
 use crate::cut_record;
+use crate::epoch_table::EpochTable;
 use crate::files::{self, Fields, FileKind};
 use crate::journal::Journal;
 use crate::log::{Beginning, SegmentLog};
 use crate::on_demand::LogOnDemand;
 use crate::open_files::OpenFiles;
 use crate::removal::{self, Removals};
+use crate::resting::RestingLog;
 use crate::shutdown;
 use crate::stored_logs::{Entry, STORED_LOGS, StoredLogs};
 use crate::trash::Trash;
@@ -43,6 +45,8 @@ pub(crate) struct Store {
     pub(crate) open_files: OpenFiles,
     pub(crate) removals: Removals,
     pub(crate) trash: Trash,
+    /// The logs that [`LogStore::recover`] has read, until they are opened or removed.
+    recovered: Mutex<BTreeMap<PartitionId, (RestingLog, EpochTable)>>,
     /// From [`LogStore::remember_stored`] on.
     stored_logs: Mutex<Option<StoredLogs>>,
 }
@@ -74,6 +78,7 @@ impl SegmentLogStore {
             open_files,
             removals: Removals::default(),
             trash,
+            recovered: Mutex::default(),
             stored_logs: Mutex::default(),
         })))
     }
@@ -89,6 +94,7 @@ impl SegmentLogStore {
         partition: PartitionId,
         beginning: &Beginning,
     ) -> Result<(SegmentLog, u64), LogError> {
+        let _stale = self.recovered().remove(&partition);
         self.finish_removal(partition)?;
         // One whose removal failed half way, before it was known.
         removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition)?;
@@ -114,6 +120,19 @@ impl SegmentLogStore {
         Ok(list.add(entry, partition)?)
     }
 
+    fn recovered(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (RestingLog, EpochTable)>> {
+        self.0
+            .recovered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the partition has a log on disk.
+    fn is_stored(&self, partition: PartitionId) -> io::Result<bool> {
+        Ok(!self.0.removals.contains(partition)
+            && self.0.vfs.exists(&partition_dir(&self.0.dir, partition))?)
+    }
+
     fn stored_logs_path(&self) -> PathBuf {
         self.0.dir.with_file_name(STORED_LOGS)
     }
@@ -135,8 +154,14 @@ impl SegmentLogStore {
 
 impl LogStore for SegmentLogStore {
     fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError> {
-        let is_gone = self.0.removals.contains(partition);
-        if is_gone || !self.0.vfs.exists(&partition_dir(&self.0.dir, partition))? {
+        let recovered = self.recovered().remove(&partition);
+        if let Some(recovered) = recovered {
+            return Ok(OpenedLog {
+                log: Box::new(LogOnDemand::idle(self.clone(), partition, recovered)),
+                cut_bytes: 0,
+            });
+        }
+        if !self.is_stored(partition)? {
             return Ok(OpenedLog {
                 log: Box::new(LogOnDemand::blank(self.clone(), partition)),
                 cut_bytes: 0,
@@ -147,6 +172,20 @@ impl LogStore for SegmentLogStore {
             log: Box::new(LogOnDemand::opened(self.clone(), log)),
             cut_bytes,
         })
+    }
+
+    fn recover(&self, partition: PartitionId) -> Result<u64, LogError> {
+        if !self.is_stored(partition)? {
+            return Ok(0);
+        }
+        let (mut log, cut_bytes) = self.open_log(partition)?;
+        if cut_bytes == 0 {
+            log.prepare_to_rest();
+            if let Some(resting) = RestingLog::pack(&log) {
+                let _none = self.recovered().insert(partition, (resting, log.epochs));
+            }
+        }
+        Ok(cut_bytes)
     }
 
     fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError> {
@@ -185,6 +224,7 @@ impl LogStore for SegmentLogStore {
     }
 
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
+        let _stale = self.recovered().remove(&partition);
         self.begin_removal(partition)
     }
 

@@ -28,6 +28,7 @@ mod power_loss;
 mod preallocation;
 mod read_ahead;
 mod removal;
+mod restart;
 mod resting;
 mod rows;
 mod stored_logs;

@@ -225,7 +225,7 @@ impl PartitionReplica {
         }
         let epoch_start = log.log_end();
         // KAFKA-7415: the epoch is assigned even when no record follows.
-        if !again && let Err(error) = log.assign_epoch(epoch, epoch_start) {
+        if !again && let Err(error) = log.assign_epoch_lazily(epoch, epoch_start) {
             let error = self.on_log_error(&error, out);
             waiting.fail(&error, out);
             return;

@@ -281,9 +281,13 @@ impl ReplicationManager {
         }
         let mut followed = BTreeSet::new();
         let mut touched = self.remove(update.removed).await?;
+        let mut answers = Vec::with_capacity(count);
         for (shard, update) in inner.shards.iter().zip(parts) {
             let (reply, answer) = oneshot::channel();
             send(shard, Command::Apply { update, reply }).await?;
+            answers.push(answer);
+        }
+        for answer in answers {
             let updated = answer.await.map_err(|_| ReplicationError::Shutdown)?;
             followed.extend(updated.followed);
             touched.extend(updated.touched);
