@@ -41,6 +41,7 @@ mod members;
 mod messages;
 mod network;
 mod operations;
+mod partition_events;
 mod partitions;
 mod producer_ids;
 mod proposals;
@@ -52,6 +53,7 @@ mod sessions;
 mod startup;
 mod state;
 mod state_limits;
+mod storage_fault;
 mod topics;
 mod voters;
 

@@ -73,6 +73,14 @@ impl Broker for CoordinatorBroker {
         self.coordinator.is_isolated_leader(partition)
     }
 
+    fn produce_backpressure(
+        &self,
+        partition: PartitionId,
+        timeout: Duration,
+    ) -> Option<BoxFuture<'static, ()>> {
+        self.replication().ok()?.backpressure(partition, timeout)
+    }
+
     fn produce(
         &self,
         partition: PartitionId,

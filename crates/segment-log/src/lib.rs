@@ -70,6 +70,7 @@ mod inspect;
 mod journal;
 mod log;
 mod meta;
+mod missing;
 mod on_demand;
 mod open_files;
 mod preallocation;
@@ -90,6 +91,7 @@ mod stored_logs;
 mod sync_gate;
 #[cfg(test)]
 mod tests;
+mod trash;
 
 pub use config::{SegmentLogConfig, SegmentLogError};
 pub use dump::{dump_bytes, dump_bytes_from};

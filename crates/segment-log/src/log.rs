@@ -14,12 +14,14 @@ use crate::durable_mark::DurableMark;
 use crate::epoch_table::EpochTable;
 use crate::journal::Journal;
 use crate::meta::{Meta, Pending};
+use crate::missing;
 use crate::open_files::OpenFiles;
 use crate::recovery;
 use crate::segment::{Boundary, Segment};
 use crate::segment_index;
 use crate::store::{Store, partition_dir};
 use crate::sync_gate::SyncGate;
+use crate::trash::Trash;
 
 /// How many ends of earlier reads are remembered: a few followers and consumers at different places.
 const READ_HINTS: usize = 4;
@@ -36,6 +38,8 @@ pub struct SegmentLog {
     pub(crate) config: SegmentLogConfig,
     pub(crate) meta: Meta,
     pub(crate) epochs: EpochTable,
+    /// Whether the last epoch is only in memory. It has no records then, and is saved before its first.
+    pub(crate) has_unsaved_epoch: bool,
     /// Never empty; the last one is appended to.
     pub(crate) segments: Vec<Segment>,
     pub(crate) durable_end: Offset,
@@ -43,6 +47,7 @@ pub struct SegmentLog {
     pub(crate) gate: SyncGate,
     /// Of all logs of the store.
     pub(crate) journal: Journal,
+    trash: Trash,
     /// All is durable below here, in bytes as [`Segment::before`] counts them: at most where `durable_end` is.
     pub(crate) flushed: u64,
     /// Where the log ended when the last flush began, in both measures.
@@ -57,6 +62,8 @@ pub struct SegmentLog {
     pub(crate) keeping: LogConfig,
     /// Where the last piece of verification ended.
     pub(crate) scrubbed: Option<ScrubbedTo>,
+    /// Where the present round of verification ends.
+    pub(crate) scrub_until: Option<Offset>,
     /// Where the log ended at the last checkpoint, in bytes as [`Segment::before`] counts them.
     pub(crate) checkpoint: u64,
     hints: RefCell<[Option<Hint>; READ_HINTS]>,
@@ -66,6 +73,8 @@ pub struct SegmentLog {
 #[derive(Debug)]
 struct Poison {
     reason: String,
+    /// A file was truncated or deleted; the disk works.
+    is_corrupt: bool,
     /// Stored bytes below are certain.
     readable_end: Offset,
 }
@@ -150,11 +159,13 @@ impl SegmentLog {
             config: store.config.clone(),
             meta,
             epochs,
+            has_unsaved_epoch: false,
             segments,
             durable_end: meta.log_start,
             generation: 0,
             gate: SyncGate::default(),
             journal: store.journal.clone(),
+            trash: store.trash.clone(),
             flushed: 0,
             flushing: (Offset::ZERO, 0),
             unread_from: Cell::new(0),
@@ -163,6 +174,7 @@ impl SegmentLog {
             poison: None,
             keeping: LogConfig::default(),
             scrubbed: None,
+            scrub_until: None,
             checkpoint: 0,
             hints: RefCell::new([None; READ_HINTS]),
             next_hint: Cell::new(0),
@@ -212,7 +224,11 @@ impl SegmentLog {
     pub(crate) fn poisoned(&self) -> Option<LogError> {
         let poison = self.poison.as_ref()?;
         let text = format!("the log stopped after a failure: {}", poison.reason);
-        Some(LogError::Io(io::Error::other(text)))
+        Some(if poison.is_corrupt {
+            recovery::corrupt(poison.readable_end, &text)
+        } else {
+            LogError::Io(io::Error::other(text))
+        })
     }
 
     /// Fails if the log is poisoned, or its files have lost a write behind its back.
@@ -237,9 +253,10 @@ impl SegmentLog {
             tracing::error!(partition = %self.meta.partition, %error, "the log has failed and stops");
             self.poison = Some(Poison {
                 reason: error.to_string(),
+                is_corrupt: missing::is_missing_data(&error),
                 readable_end,
             });
-            LogError::Io(error)
+            missing::classify(error, readable_end)
         })
     }
 
@@ -263,6 +280,7 @@ impl SegmentLog {
         let readable = self.end();
         self.guard(saved, readable)?;
         self.epochs = epochs;
+        self.has_unsaved_epoch = false;
         Ok(())
     }
 
@@ -309,7 +327,8 @@ impl SegmentLog {
         self.mark.begin_cut(boundary.offset)?;
         let later = self.segments.get(i + 1..).unwrap_or_default();
         for segment in later.iter().rev() {
-            segment_index::remove_segment(self.vfs.as_ref(), segment.file.path())?;
+            self.trash
+                .discard_segment(self.vfs.as_ref(), segment.file.path())?;
         }
         if !later.is_empty() {
             self.vfs.sync_dir(&self.dir)?;
@@ -339,6 +358,7 @@ impl SegmentLog {
         self.flushed = 0;
         self.keep_cached();
         self.epochs = EpochTable::default();
+        self.has_unsaved_epoch = false;
         self.durable_end = start;
         Ok(())
     }
@@ -351,6 +371,10 @@ impl SegmentLog {
             ..self.meta
         };
         self.save_meta(&meta)?;
+        for segment in self.segments.iter().rev() {
+            self.trash
+                .discard_segment(self.vfs.as_ref(), segment.file.path())?;
+        }
         let segment = recovery::start_afresh(
             self.vfs.as_ref(),
             &self.open_files,
@@ -392,7 +416,8 @@ impl SegmentLog {
         let gone = self.segments.iter().take(all_but_last);
         let gone = gone.take_while(|s| s.end <= start).count();
         for segment in self.segments.drain(..gone) {
-            segment_index::remove_segment(self.vfs.as_ref(), segment.file.path())?;
+            self.trash
+                .discard_segment(self.vfs.as_ref(), segment.file.path())?;
         }
         if gone > 0 {
             self.vfs.sync_dir(&self.dir)?;

@@ -7,6 +7,7 @@ use rivven_core_types::{LogError, Offset, ScrubOutcome, ScrubTicket, ScrubbedTo,
 use crate::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
 use crate::epoch_table::EpochTable;
 use crate::log::SegmentLog;
+use crate::missing::{classify, is_missing_data};
 use crate::reading::follows;
 use crate::recovery::corrupt;
 use crate::segment::Segment;
@@ -34,7 +35,8 @@ impl Piece {
         let mut at = self.first;
         while position < self.length && position - self.position < self.max_bytes {
             // A batch in which the log starts is not a deleted one.
-            let found = reader.batch(position, true)?;
+            let found = reader.batch(position, true);
+            let found = found.map_err(|error| classify(error, at.max(self.log_start)))?;
             let damaged = |what: String| corrupt(at.max(self.log_start), &what);
             let Some(header) = found.map_err(damaged)? else {
                 break;
@@ -66,7 +68,14 @@ impl SegmentLog {
         }
         let durable = |s: &Segment| s.length.min(self.flushed.saturating_sub(s.before));
         let mut scrubbable = self.segments.iter().filter(|s| durable(s) > 0);
-        let from = self.scrubbed;
+        // A round ends where the log ended when it began: it would never catch up with a log that grows fast.
+        let until = self.scrub_until;
+        let from = self
+            .scrubbed
+            .filter(|to| until.is_none_or(|until| to.next < until));
+        if from.is_none_or(|to| to.segment == Offset::MAX) || until.is_none() {
+            self.scrub_until = Some(self.end());
+        }
         let unfinished = |s: &&Segment| match from {
             Some(to) if s.base == to.segment => durable(s) > to.position,
             Some(to) => s.base > to.segment,
@@ -90,6 +99,14 @@ impl SegmentLog {
         }
         let file = match next.file.opened() {
             Ok(file) => file,
+            Err(error) if is_missing_data(&error) => {
+                let error = classify(error, first.max(log_start));
+                return Some(ScrubTicket {
+                    generation: self.generation,
+                    bytes: 0,
+                    job: Box::new(move || Err(error)),
+                });
+            }
             Err(error) => {
                 // No piece now; whoever reads the segment meets the same.
                 tracing::warn!(partition = %self.meta.partition, %error, "a segment cannot be opened");
@@ -108,10 +125,13 @@ impl SegmentLog {
             epochs: self.epochs.clone(),
             log_start,
         };
+        let index = self.segments.partition_point(|s| s.base < next.base);
+        let pieces = usize::try_from(position).unwrap_or(0) / max_bytes.max(1);
+        let files = self.sample_files(index + pieces);
         Some(ScrubTicket {
             generation: self.generation,
             bytes: length.saturating_sub(position).min(max_bytes as u64),
-            job: Box::new(move || piece.verify()),
+            job: Box::new(move || files.check().and_then(|()| piece.verify())),
         })
     }
 

@@ -1,6 +1,6 @@
 //! [`SegmentLogStore`]: all partition logs of one node, in one directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,14 +12,17 @@ use rivven_core_types::{
 
 use crate::config::{SegmentLogConfig, SegmentLogError};
 use crate::cut_record;
+use crate::epoch_table::EpochTable;
 use crate::files::{self, Fields, FileKind};
 use crate::journal::Journal;
 use crate::log::{Beginning, SegmentLog};
 use crate::on_demand::LogOnDemand;
 use crate::open_files::OpenFiles;
 use crate::removal::{self, Removals};
+use crate::resting::RestingLog;
 use crate::shutdown;
 use crate::stored_logs::{Entry, STORED_LOGS, StoredLogs};
+use crate::trash::Trash;
 
 const CHECKPOINT: &str = "high-watermarks";
 
@@ -41,6 +44,9 @@ pub(crate) struct Store {
     pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
     pub(crate) removals: Removals,
+    pub(crate) trash: Trash,
+    /// The logs that [`LogStore::recover`] has read, until they are opened or removed.
+    recovered: Mutex<BTreeMap<PartitionId, (RestingLog, EpochTable)>>,
     /// From [`LogStore::remember_stored`] on.
     stored_logs: Mutex<Option<StoredLogs>>,
 }
@@ -56,8 +62,9 @@ impl SegmentLogStore {
         let dir: Arc<Path> = dir.into().into();
         make_directory(vfs.as_ref(), &dir).map_err(LogError::from)?;
         let unclean = shutdown::may_have_lost_writes(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        let trash = Trash::open(vfs.as_ref(), Arc::clone(&dir)).map_err(LogError::from)?;
         for partition in partitions(vfs.as_ref(), &dir).map_err(LogError::from)? {
-            removal::delete_if_removed(vfs.as_ref(), &dir, partition)?;
+            removal::delete_if_removed(vfs.as_ref(), &trash, &dir, partition)?;
         }
         let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files);
         // After the removals: what is gone does not come back.
@@ -70,6 +77,8 @@ impl SegmentLogStore {
             journal,
             open_files,
             removals: Removals::default(),
+            trash,
+            recovered: Mutex::default(),
             stored_logs: Mutex::default(),
         })))
     }
@@ -85,9 +94,10 @@ impl SegmentLogStore {
         partition: PartitionId,
         beginning: &Beginning,
     ) -> Result<(SegmentLog, u64), LogError> {
+        let _stale = self.recovered().remove(&partition);
         self.finish_removal(partition)?;
         // One whose removal failed half way, before it was known.
-        removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.dir, partition)?;
+        removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition)?;
         // One that this process has had open before.
         self.0.journal.leave(partition, false)?;
         let (log, mut cut_bytes) = SegmentLog::open(&self.0, partition, beginning)?;
@@ -108,6 +118,19 @@ impl SegmentLogStore {
         };
         list.compact(self.0.vfs.as_ref(), &self.stored_logs_path())?;
         Ok(list.add(entry, partition)?)
+    }
+
+    fn recovered(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (RestingLog, EpochTable)>> {
+        self.0
+            .recovered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the partition has a log on disk.
+    fn is_stored(&self, partition: PartitionId) -> io::Result<bool> {
+        Ok(!self.0.removals.contains(partition)
+            && self.0.vfs.exists(&partition_dir(&self.0.dir, partition))?)
     }
 
     fn stored_logs_path(&self) -> PathBuf {
@@ -131,8 +154,14 @@ impl SegmentLogStore {
 
 impl LogStore for SegmentLogStore {
     fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError> {
-        let is_gone = self.0.removals.contains(partition);
-        if is_gone || !self.0.vfs.exists(&partition_dir(&self.0.dir, partition))? {
+        let recovered = self.recovered().remove(&partition);
+        if let Some(recovered) = recovered {
+            return Ok(OpenedLog {
+                log: Box::new(LogOnDemand::idle(self.clone(), partition, recovered)),
+                cut_bytes: 0,
+            });
+        }
+        if !self.is_stored(partition)? {
             return Ok(OpenedLog {
                 log: Box::new(LogOnDemand::blank(self.clone(), partition)),
                 cut_bytes: 0,
@@ -143,6 +172,20 @@ impl LogStore for SegmentLogStore {
             log: Box::new(LogOnDemand::opened(self.clone(), log)),
             cut_bytes,
         })
+    }
+
+    fn recover(&self, partition: PartitionId) -> Result<u64, LogError> {
+        if !self.is_stored(partition)? {
+            return Ok(0);
+        }
+        let (mut log, cut_bytes) = self.open_log(partition)?;
+        if cut_bytes == 0 {
+            log.prepare_to_rest();
+            if let Some(resting) = RestingLog::pack(&log) {
+                let _none = self.recovered().insert(partition, (resting, log.epochs));
+            }
+        }
+        Ok(cut_bytes)
     }
 
     fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError> {
@@ -181,6 +224,7 @@ impl LogStore for SegmentLogStore {
     }
 
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
+        let _stale = self.recovered().remove(&partition);
         self.begin_removal(partition)
     }
 

@@ -149,7 +149,7 @@ impl PartitionReplica {
         let goes_on =
             self.state.leader_epoch.next() == Some(record.leader_epoch) && !was_standalone;
         let lazy = self.state.durability == Durability::Replicated;
-        self.state = Arc::clone(record);
+        let before = std::mem::replace(&mut self.state, Arc::clone(record));
         if matches!(self.role, Role::Offline(_)) {
             return;
         }
@@ -165,7 +165,12 @@ impl PartitionReplica {
                 let others = record.replicas.iter().filter(|b| **b != self.me);
                 let remotes = others.map(|broker| {
                     let known = leader.remotes.get(*broker).copied();
-                    (*broker, known.unwrap_or_else(|| Remote::new(None)))
+                    let mut remote = known.unwrap_or_else(|| Remote::new(None));
+                    // A follower joins at the high watermark, which may be a full backlog below the log end.
+                    if record.isr.contains(broker) && !before.isr.contains(broker) {
+                        remote.caught_up_at(now);
+                    }
+                    (*broker, remote)
                 });
                 leader.remotes = Remotes::new(remotes);
                 if newer || planted("isr.equal-epoch-settles-a-proposal") {
@@ -220,7 +225,7 @@ impl PartitionReplica {
         }
         let epoch_start = log.log_end();
         // KAFKA-7415: the epoch is assigned even when no record follows.
-        if !again && let Err(error) = log.assign_epoch(epoch, epoch_start) {
+        if !again && let Err(error) = log.assign_epoch_lazily(epoch, epoch_start) {
             let error = self.on_log_error(&error, out);
             waiting.fail(&error, out);
             return;
@@ -274,6 +279,12 @@ impl PartitionReplica {
         self.fail_waiting(&error, out);
         self.role = Role::Offline(reason);
         out.push(Output::RoleChanged);
+    }
+
+    /// Goes offline because of `error`, whatever its kind.
+    pub fn fail(&mut self, error: &LogError, out: &mut Vec<Output>) {
+        self.corrupt |= matches!(error, LogError::Corrupt { .. });
+        self.go_offline(error.to_string(), out);
     }
 
     /// Turns a log error into the caller's error; a failed or corrupt log goes offline.
@@ -348,7 +359,7 @@ impl PartitionReplica {
         } = flushed;
         if let Err(error) = log.finish_flush(end, generation, result) {
             // Whatever it was, a log that cannot become durable is of no use (fail-stop).
-            self.go_offline(error.to_string(), out);
+            self.fail(&error, out);
             return;
         }
         match self.role {

@@ -132,7 +132,6 @@ pub(super) struct ShardUpdate {
     pub(super) view: Arc<ClusterView>,
     pub(super) changed: Vec<Arc<PartitionState>>,
     pub(super) log_configs: Arc<BTreeMap<TopicId, LogConfig>>,
-    pub(super) removed: Vec<PartitionId>,
 }
 
 /// What an update did.
@@ -153,6 +152,11 @@ pub(super) enum Command {
         acks: Acks,
         deadline: MonoTime,
         reply: Answer<Produced>,
+    },
+    /// `waiter` is dropped when the partition's earlier writes have been appended or refused.
+    AwaitAppend {
+        partition: PartitionId,
+        waiter: oneshot::Sender<()>,
     },
     Read(ConsumerFetch),
     ListOffset {
@@ -189,6 +193,11 @@ pub(super) enum Command {
     Apply {
         update: ShardUpdate,
         reply: oneshot::Sender<ShardUpdated>,
+    },
+    /// Removes deleted partitions. The response names the leaders that they followed.
+    Remove {
+        partitions: Vec<PartitionId>,
+        reply: oneshot::Sender<BTreeSet<BrokerId>>,
     },
     OpenLogs {
         reply: Answer<Vec<LocalLog>>,

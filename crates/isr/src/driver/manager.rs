@@ -15,6 +15,7 @@ use super::api::{
     Fetch, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
 };
 use super::command::{Command, ShardUpdate};
+use super::events::{self, ReplicaEvents};
 use super::fetcher::{BrokerTable, SignalTable};
 use super::flusher::{FlushWork, Flusher};
 use super::inner::{Inner, tick};
@@ -36,6 +37,11 @@ const FLUSH_QUEUE: usize = 1024;
 const ALTER_QUEUE: usize = 4096;
 /// How much longer than its timeout a call waits for a shard that does not answer.
 const SHARD_GRACE: Duration = Duration::from_secs(5);
+
+/// Most partitions that a shard removes before it serves its other partitions again; each costs a few syncs.
+const REMOVALS_PER_ROUND: usize = 16;
+/// While a shard has no more than this many bytes to append, callers need not wait for it.
+const UNPACED_BYTES: usize = 4 << 20;
 
 /// Replicates the partitions of one node. Cheap to clone; all clones are the same manager.
 ///
@@ -126,6 +132,7 @@ impl ReplicationManager {
         } else {
             config
         };
+        events::register_counters();
         let (flush_tx, flush_rx) = mpsc::channel(FLUSH_QUEUE);
         let (alter_tx, alter_rx) = mpsc::channel(ALTER_QUEUE);
         let statuses = StatusTable::default();
@@ -265,7 +272,6 @@ impl ReplicationManager {
                 view: Arc::clone(&view),
                 changed: Vec::new(),
                 log_configs: Arc::clone(&log_configs),
-                removed: Vec::new(),
             })
             .collect();
         for record in update.changed {
@@ -273,16 +279,15 @@ impl ReplicationManager {
                 part.changed.push(record);
             }
         }
-        for partition in update.removed {
-            if let Some(part) = parts.get_mut(shard_of(partition, count)) {
-                part.removed.push(partition);
-            }
-        }
         let mut followed = BTreeSet::new();
-        let mut touched = BTreeSet::new();
+        let mut touched = self.remove(update.removed).await?;
+        let mut answers = Vec::with_capacity(count);
         for (shard, update) in inner.shards.iter().zip(parts) {
             let (reply, answer) = oneshot::channel();
             send(shard, Command::Apply { update, reply }).await?;
+            answers.push(answer);
+        }
+        for answer in answers {
             let updated = answer.await.map_err(|_| ReplicationError::Shutdown)?;
             followed.extend(updated.followed);
             touched.extend(updated.touched);
@@ -303,9 +308,31 @@ impl ReplicationManager {
         Ok(())
     }
 
+    /// Removes deleted partitions, and returns the leaders that they followed.
+    async fn remove(
+        &self,
+        partitions: Vec<PartitionId>,
+    ) -> Result<BTreeSet<BrokerId>, ReplicationError> {
+        let shards = &self.inner.shards;
+        let mut leaders = BTreeSet::new();
+        for (index, shard) in shards.iter().enumerate() {
+            let is_owned = |partition: &PartitionId| shard_of(*partition, shards.len()) == index;
+            let owned: Vec<_> = partitions.iter().copied().filter(is_owned).collect();
+            for partitions in owned.chunks(REMOVALS_PER_ROUND).map(<[_]>::to_vec) {
+                let (reply, answer) = oneshot::channel();
+                send(shard, Command::Remove { partitions, reply }).await?;
+                leaders.extend(answer.await.map_err(|_| ReplicationError::Shutdown)?);
+            }
+        }
+        Ok(leaders)
+    }
+
     /// Writes a batch. It is queued when this returns, before the future is first polled: a
     /// connection's writes are appended in the order of these calls. The future waits for the
     /// acknowledgement; dropping it gives up the answer, not the write.
+    ///
+    /// The append waits while the in-sync followers have a full window of records to fetch; see
+    /// [`ReplicationManager::backpressure`].
     ///
     /// # Errors
     /// See [`ReplicationError::outcome_unknown`] for those after which the record may be in the log.
@@ -322,6 +349,37 @@ impl ReplicationManager {
                 Err(_elapsed) => Err(ReplicationError::RequestTimedOut { waited: timeout }),
             }
         })
+    }
+
+    /// Tells a caller that pipelines writes when to pause. Call it after [`ReplicationManager::produce`], and await the
+    /// future, if there is one, before taking more writes from the same source.
+    ///
+    /// The future completes when the partition's earlier writes have been appended or refused, at the latest after
+    /// `timeout`. A caller that ignores it keeps its order, but its writes may time out in the queue or be refused with
+    /// [`ReplicationError::Overloaded`].
+    pub fn backpressure(
+        &self,
+        partition: PartitionId,
+        timeout: Duration,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let index = shard_of(partition, self.inner.shards.len());
+        let mailbox = self.inner.mailboxes.get(index)?;
+        let waiting = mailbox.queued_bytes.load(Ordering::Relaxed)
+            + mailbox.held_bytes.load(Ordering::Relaxed);
+        if waiting <= UNPACED_BYTES {
+            return None;
+        }
+        let (waiter, appended) = oneshot::channel();
+        let command = Command::AwaitAppend { partition, waiter };
+        self.try_send(partition, command).ok()?;
+        let (clock, called) = (
+            Arc::clone(&self.inner.ports.clock),
+            self.inner.ports.clock.now(),
+        );
+        Some(Box::pin(async move {
+            let left = timeout.saturating_sub(clock.now().since(called));
+            let _appended_or_late = tokio::time::timeout(left, appended).await;
+        }))
     }
 
     fn queue_produce(
@@ -495,6 +553,15 @@ impl ReplicationManager {
     /// disk).
     pub fn failed_logs(&self) -> Vec<(PartitionId, bool)> {
         self.inner.published().failed()
+    }
+
+    /// The truncations and failures of local replicas since the last call, for the caller to log.
+    pub fn take_events(&self) -> ReplicaEvents {
+        let mut all = ReplicaEvents::default();
+        for mailbox in &self.inner.mailboxes {
+            mailbox.events.drain_into(&mut all);
+        }
+        all
     }
 
     /// Answers all waiting calls with [`ReplicationError::Shutdown`], makes every log durable, saves

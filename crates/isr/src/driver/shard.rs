@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::api::Produced;
 use super::command::{Answer, Command};
+use super::events::EventQueue;
 use super::fetcher::SignalTable;
 use super::flusher::{FlushJob, FlushWork};
 use super::published::Published;
@@ -26,6 +27,8 @@ use crate::core::{
 };
 use crate::error::ReplicationError;
 use follower_readers::FollowerReaders;
+use held::Held;
+use pacing::Pacer;
 use put_off::PutOff;
 use read_ahead::ReadAhead;
 use tails::Tails;
@@ -34,10 +37,13 @@ use write::QueuedWrite;
 mod apply;
 mod follower_readers;
 mod heal;
+mod held;
 mod keep;
+mod pacing;
 mod put_off;
 mod quota;
 mod read_ahead;
+mod report;
 pub(super) mod rounds;
 mod serve;
 mod tails;
@@ -56,8 +62,11 @@ pub(super) struct Mailbox {
     pub(super) adopt: Mutex<BTreeMap<PartitionId, bool>>,
     /// Record bytes in the queue.
     pub(super) queued_bytes: AtomicUsize,
+    /// Memory of the writes that wait for the followers to make room.
+    pub(super) held_bytes: AtomicUsize,
     /// Moves with each round, and with each partition of a long one.
     pub(super) progress: Progress,
+    pub(super) events: EventQueue,
 }
 
 /// What a shard is made of.
@@ -94,6 +103,7 @@ struct Entry {
     cut_bytes: u64,
     /// Whether `cut_bytes` was reported before the registration.
     reported: bool,
+    is_offline_reported: bool,
     /// What the leader was last told, in whatever way.
     told: Option<FetchPosition>,
     /// What it was told in the present session and has not answered.
@@ -143,6 +153,8 @@ pub(super) struct Shard {
     next_ack: AckId,
     /// What came in this round and is not appended yet.
     writes: Vec<QueuedWrite>,
+    pacer: Pacer,
+    held: Held,
     next_instance: u64,
     outputs: Vec<Output>,
     /// By leader, the followed partitions that may have moved.
@@ -180,6 +192,8 @@ impl Shard {
         };
         Self {
             settings: Arc::new(settings),
+            pacer: Pacer::new(settings.lag_max_time),
+            held: Held::default(),
             parts,
             partitions: PartitionMap::default(),
             failed: BTreeMap::new(),
@@ -220,6 +234,7 @@ impl Shard {
                 deadline,
                 reply,
             } => self.queue_write(partition, batch, acks, deadline, reply),
+            Command::AwaitAppend { partition, waiter } => self.held.wait(partition, waiter),
             Command::Read(fetch) => self.consumer_fetch(fetch),
             Command::ListOffset {
                 partition,
@@ -244,7 +259,10 @@ impl Shard {
                 let _gone = reply.send(job);
             }
             Command::Scrubbed(done) => self.scrubbed(done),
-            Command::ReplicaRead(read) => self.replica_read(read),
+            Command::ReplicaRead(read) => {
+                self.replica_read(read);
+                self.release_held();
+            }
             Command::LocalFetch {
                 partition,
                 broker,
@@ -254,6 +272,9 @@ impl Shard {
             Command::Apply { update, reply } => {
                 let updated = self.apply(&update);
                 let _gone = reply.send(updated);
+            }
+            Command::Remove { partitions, reply } => {
+                let _gone = reply.send(self.remove_all(&partitions));
             }
             Command::OpenLogs { reply } => {
                 let opened = self.open_logs();
@@ -334,6 +355,7 @@ impl Shard {
             return;
         };
         let _new = self.touched.insert(partition);
+        self.pacer.observe(now, &mut entry.core);
         for output in outputs.drain(..) {
             match output {
                 Output::Ack { id, result } => {
@@ -397,7 +419,11 @@ impl Shard {
             moved.for_session.insert(partition, ());
             moved.for_report.insert(partition, ());
         }
-        if entry.core.is_corrupt() {
+        let (is_offline, is_corrupt) = (entry.core.is_offline(), entry.core.is_corrupt());
+        if is_offline {
+            self.report_offline(partition);
+        }
+        if is_corrupt {
             self.note_damage(partition);
         }
     }
@@ -442,6 +468,9 @@ impl Shard {
             });
         }
         self.put_off.resume(&self.parts.throttles.leader, now);
+        self.pacer.expire(now);
+        self.release_held();
+        self.expire_held(now);
         self.tails.expire(now);
         self.flush_lazily(now);
         self.retain_some(now);
@@ -533,6 +562,7 @@ impl Shard {
 
     /// Answers everyone, and makes every log durable.
     fn shut_down(&mut self) {
+        self.release_all_held();
         let all: Vec<PartitionId> = self.partitions.keys().collect();
         for partition in all {
             let _known = self.drive(partition, |core, log, view, now, out| {

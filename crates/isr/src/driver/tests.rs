@@ -2,11 +2,15 @@
 
 mod cluster;
 mod damage;
+mod events;
 mod failures;
 mod follower_reads;
+mod pacing;
 mod read_ahead;
+mod removal;
 mod room;
 mod sessions;
+mod shutdown;
 mod standalone;
 pub(super) mod support;
 mod threads;

@@ -1,5 +1,6 @@
 //! How a shard opens logs and applies metadata.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use rivven_core_types::{BrokerId, LeaderEpoch, LogError, Offset, PartitionId};
@@ -8,6 +9,7 @@ use super::{Entry, OpenFailure, Shard};
 use crate::core::{Output, PartitionReplica};
 use crate::driver::api::LocalLog;
 use crate::driver::command::{ShardUpdate, ShardUpdated};
+use crate::driver::events::ReplicaEvent;
 use crate::driver::manager::shard_of;
 use crate::error::ReplicationError;
 
@@ -28,6 +30,11 @@ impl Shard {
                         reason: error.to_string(),
                         corrupt: matches!(error, LogError::Corrupt { .. }),
                     };
+                    self.parts.mailbox.events.push(ReplicaEvent::Offline {
+                        partition,
+                        is_corrupt: failure.corrupt,
+                        error: failure.reason.clone(),
+                    });
                     let _previous = self.failed.insert(partition, failure);
                 }
             }
@@ -53,6 +60,7 @@ impl Shard {
             flushing: false,
             cut_bytes: opened.cut_bytes,
             reported: false,
+            is_offline_reported: false,
             told: None,
             session_told: None,
             watchers: Vec::new(),
@@ -132,12 +140,6 @@ impl Shard {
         let mut updated = ShardUpdated::default();
         let view_changed = *update.view != *self.view;
         self.view = Arc::clone(&update.view);
-        for partition in &update.removed {
-            if let Some(leader) = self.followed(*partition) {
-                let _new = updated.touched.insert(leader);
-            }
-            self.remove(*partition);
-        }
         for record in &update.changed {
             let partition = record.id;
             let here = self.partitions.contains_key(&partition);
@@ -179,6 +181,17 @@ impl Shard {
         self.moved
             .retain(|leader, _| updated.followed.contains(leader));
         updated
+    }
+
+    /// Returns the leaders that the partitions followed.
+    pub(super) fn remove_all(&mut self, partitions: &[PartitionId]) -> BTreeSet<BrokerId> {
+        let mut leaders = BTreeSet::new();
+        for partition in partitions {
+            self.parts.mailbox.progress.step();
+            leaders.extend(self.followed(*partition));
+            self.remove(*partition);
+        }
+        leaders
     }
 
     fn followed(&self, partition: PartitionId) -> Option<BrokerId> {

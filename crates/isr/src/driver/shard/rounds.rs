@@ -66,6 +66,18 @@ pub(in crate::driver) async fn run(
     mut queue: mpsc::Receiver<Command>,
     thread: mpsc::Sender<Errand>,
 ) {
+    run_rounds(shard, &mut queue, thread).await;
+    // Dropping the receiver is not enough: a command that is being sent at this moment would stay in the channel,
+    // and its caller would wait forever.
+    queue.close();
+    while queue.recv().await.is_some() {}
+}
+
+async fn run_rounds(
+    shard: Shard,
+    queue: &mut mpsc::Receiver<Command>,
+    thread: mpsc::Sender<Errand>,
+) {
     let mut shard = Box::new(shard);
     let mut round = Vec::with_capacity(MAX_ROUND);
     let mut was_slow = false;
@@ -97,18 +109,14 @@ impl Shard {
     fn may_wait(&self, round: &[Command]) -> bool {
         round.iter().any(|command| match command {
             Command::Apply { .. }
+            | Command::Remove { .. }
             | Command::OpenLogs { .. }
             | Command::DeleteRecords { .. }
             | Command::NextScrub { .. }
             | Command::Shutdown { .. } => true,
-            Command::Tick => self.is_retention_due(self.now()),
-            // The first batch of a log syncs its new files, the first after a rest opens them.
-            Command::Produce { partition, .. } => {
-                let entry = self.partitions.get(partition);
-                entry.is_some_and(|entry| {
-                    entry.log.is_resting() || entry.log.log_end() == Offset::ZERO
-                })
-            }
+            Command::Tick => self.is_retention_due(self.now()) || self.release_may_wait(),
+            Command::ReplicaRead(_) => self.release_may_wait(),
+            Command::Produce { partition, .. } => self.append_may_wait(partition),
             Command::Fetched { replies, .. } => replies
                 .iter()
                 .any(|(partition, _, reply)| self.reply_may_wait(*partition, reply)),
@@ -116,12 +124,22 @@ impl Shard {
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }
             | Command::Scrubbed(_)
-            | Command::ReplicaRead(_)
+            | Command::AwaitAppend { .. }
             | Command::LocalFetch { .. }
             | Command::Positions { .. }
             | Command::AlterAnswered(_)
             | Command::Flushed(_) => false,
         })
+    }
+
+    /// The first batch of a log syncs its new files, and the first after an idle period opens them.
+    fn append_may_wait(&self, partition: &PartitionId) -> bool {
+        let entry = self.partitions.get(partition);
+        entry.is_some_and(|entry| entry.log.is_resting() || entry.log.log_end() == Offset::ZERO)
+    }
+
+    fn release_may_wait(&self) -> bool {
+        self.held.partitions().any(|p| self.append_may_wait(p))
     }
 
     /// Whether a leader's answer brings more than records for open files: a new epoch, which is stored durably
