@@ -78,7 +78,16 @@ impl Broker for CoordinatorBroker {
         partition: PartitionId,
         timeout: Duration,
     ) -> Option<BoxFuture<'static, ()>> {
-        self.replication().ok()?.backpressure(partition, timeout)
+        let pause = self.replication().ok()?.backpressure(partition, timeout)?;
+        let coordinator = self.coordinator.clone();
+        Some(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = pause => {}
+                // Its followers will not catch up, and the client has to get its refusal.
+                () = coordinator.wait_until_isolated_leader(partition) => {}
+            }
+        }))
     }
 
     fn produce(
