@@ -136,7 +136,7 @@ impl Core {
     }
 }
 
-fn committed(entry: &crate::types::Entry) -> Option<CommittedEntry> {
+pub(crate) fn committed(entry: &crate::types::Entry) -> Option<CommittedEntry> {
     match &entry.payload {
         EntryPayload::Normal(command) => Some(CommittedEntry {
             index: LogIndex::new(entry.log_id.index),

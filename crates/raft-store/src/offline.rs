@@ -1,30 +1,36 @@
 //! Looking at the store of a node that does not run: what is in it, whether it is sound, and, as a
-//! last resort, making its owner the only voter.
+//! last resort, replacing its voters.
 //!
-//! Everything but [`force_single`] reads alone: the database is copied into memory first, where it is given what
+//! Everything but [`force_single`] and [`force_voters`] reads alone: the database is copied into memory first, where it is given what
 //! only the journal holds, so that not even redb's own repair touches a file.
+
+mod force;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::EntryPayload;
 use rivven_core_types::{
-    Incarnation, LogIndex, NodeName, OpenMode, RaftGroupId, RaftNodeId, Term, Vfs,
+    Incarnation, LogIndex, NodeName, OpenMode, RaftGroupId, RaftNodeId, StateMachine, Term, Vfs,
 };
 
-use crate::db::{Change, Db, SnapshotRecord, database_path};
-use crate::disk_log::{DiskLog, replay};
+pub use self::force::{force_single, force_voters, inspect_before_forcing, times_forced};
+use crate::db::{Db, SnapshotRecord, database_path};
+use crate::disk_log::replay;
 use crate::error::RaftStoreError;
 use crate::identity::Identity;
+use crate::machine::committed;
 use crate::snapshot::SnapshotDir;
 use crate::status::Member;
 use crate::supervisor::member;
-use crate::types::{Entry, LastMembership, LogId, LogIdRecord, Membership, PeerNode};
+use crate::types::{Entry, LastMembership, LogId, Membership};
 
 /// Greatest database that is looked at, in bytes: it is held in memory.
 const MAX_DATABASE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 /// Entries that are read at once.
 const READ_ENTRIES: u64 = 1_024;
+
+const NOT_A_MEMBER: &str = "this node is no member of its group: it was removed";
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -220,7 +226,8 @@ fn inspect_what_a_start_needs(
         // After a crash the log may still hold what the snapshot has replaced.
         let is_newer = covered.is_none_or(|covered| entry.log_id.index > covered);
         if let (EntryPayload::Membership(found), true) = (&entry.payload, is_newer) {
-            if !may_follow(membership.membership(), found) {
+            let is_forced = force::is_forced(*membership.log_id(), entry.log_id);
+            if !is_forced && !may_follow(membership.membership(), found) {
                 let index = entry.log_id.index;
                 problems.push(format!(
                     "entry {index} changes the voters without a joint consensus"
@@ -258,7 +265,8 @@ fn inspect_what_a_start_needs(
 }
 
 /// Whether the majorities of two memberships overlap for certain, since both have one set of voters in common
-/// (the Raft paper, section 6), or the second is the first of a group or the work of [`force_single`].
+/// (the Raft paper, section 6), or the second is the first of a group or a single voter that an
+/// earlier release has forced.
 fn may_follow(before: &Membership, after: &Membership) -> bool {
     let (old, new) = (before.get_joint_config(), after.get_joint_config());
     let is_first = before.voter_ids().next().is_none();
@@ -302,7 +310,7 @@ fn find_problems(report: &mut StoreReport, recorded: Option<&Named>) {
     let is_known = |m: &&Member| m.raft_id == report.raft_id;
     let everybody = report.voters.iter().chain(&report.learners);
     if !report.voters.is_empty() && everybody.clone().all(|m| !is_known(&m)) {
-        problems.push("this node is no member of its group: it was removed".to_owned());
+        problems.push(NOT_A_MEMBER.to_owned());
     }
     report.problems.extend(problems);
 }
@@ -352,68 +360,36 @@ pub fn dump(
     })
 }
 
-/// Makes the owner of this store the only voter of the group, by an entry at the end of its log: the
-/// way back when a majority of the voters is lost for good. Whatever only the lost ones held is lost.
-/// **No other former member may ever be started again with its data directory**: it would be a second
-/// cluster with the same id.
+/// Applies the newest snapshot and the whole log to `blank`, including the entries that are not known to be
+/// committed. The machine publishes its state as it does in a running node.
 ///
 /// # Errors
-/// As [`inspect`]; [`RaftStoreError::MembershipRefused`] when the store is damaged or was never part
-/// of a group. Nothing changed then.
-pub fn force_single(
+/// As [`inspect`]; [`RaftStoreError::StateUnsupported`] if this build does not understand the snapshot or an entry.
+pub fn apply_log(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
     group: RaftGroupId,
-) -> Result<LogPosition, RaftStoreError> {
-    let (report, _previous) = inspect_what_a_start_needs(vfs, data_dir, group)?;
-    let refused = |reason: String| Err(RaftStoreError::MembershipRefused(reason));
-    if let Some(problem) = report.problems.first() {
-        return refused(format!(
-            "the store is not sound: {problem}; if that is its newest snapshot, a start of the node may \
-             fall back on the one before"
-        ));
+    blank: Box<dyn StateMachine>,
+) -> Result<(), RaftStoreError> {
+    let (db, _) = open_copy(&**vfs, data_dir, group)?;
+    let stored = db.load(0)?;
+    let (mut machine, mut begin) = (blank, stored.begin);
+    if let Some(snapshot) = stored.snapshot {
+        let dir = SnapshotDir::existing(Arc::clone(vfs), data_dir, group, u64::MAX);
+        let opened = dir.open_snapshot(&dir.path(Some(snapshot.last)))?;
+        machine = opened.restore(&*machine)?;
+        begin = snapshot.last.index + 1;
     }
-    let own = report
-        .voters
-        .iter()
-        .chain(&report.learners)
-        .find(|m| m.raft_id == report.raft_id);
-    // openraft removes what does not lie beyond the snapshot when it starts, so that the entry goes
-    // behind both.
-    let recorded = report.snapshots.iter().find(|s| s.is_recorded);
-    let covered = recorded.and_then(|s| s.last.clone().ok().flatten());
-    let index = |at: Option<LogPosition>| at.map(|at| at.index);
-    let ahead = covered.filter(|_| index(covered) > index(report.last));
-    let (Some(own), Some(last)) = (own, ahead.or(report.last)) else {
-        return refused("this store was never part of a group".to_owned());
-    };
-    let node = PeerNode {
-        name: own.name.clone(),
-        address: own.address.clone(),
-    };
-    let id = own.raft_id.get();
-    let voters = std::collections::BTreeSet::from([id]);
-    let nodes = std::collections::BTreeMap::from([(id, node)]);
-    let membership = match Membership::new(vec![voters], nodes) {
-        Ok(membership) => membership,
-        Err(error) => return refused(error.to_string()),
-    };
-    let entry = Entry {
-        log_id: LogId::new_term_index(last.term.get(), last.index.get() + 1),
-        payload: EntryPayload::Membership(membership),
-    };
-    let db = Db::open(&**vfs, &database_path(data_dir, group), group)?;
-    let log = DiskLog::open(&**vfs, db, report.incarnation, 0)?;
-    let purge = ahead.map(|at| {
-        Change::Purge(LogIdRecord {
-            term: at.term.get(),
-            index: at.index.get(),
-        })
-    });
-    let changes: Vec<Change> = purge
-        .into_iter()
-        .chain([Change::Append(vec![(&entry).into()])])
-        .collect();
-    log.commit(&changes)?;
-    Ok(entry.log_id.into())
+    machine.installed();
+    let end = stored.last.map_or(0, |id| id.index + 1);
+    let mut applied = Ok(());
+    each_entry(&db, begin..end, |entry| {
+        if let (Ok(()), Some(command)) = (&applied, committed(entry)) {
+            applied = machine.apply(&[command]).map(drop);
+        }
+    })?;
+    applied.map_err(|stop| RaftStoreError::StateUnsupported {
+        path: db.path().to_owned(),
+        reason: stop.to_string(),
+    })
 }

@@ -11,7 +11,9 @@ use rivven_core_types::{ClusterId, Proposer, RaftGroupId, Rng, Term, Vfs};
 use super::world::{DEADLINE, Net, TestNode, config};
 use crate::db::{Change, Db, database_path};
 use crate::disk_log::DiskLog;
-use crate::offline::{LogPosition, dump, force_single, inspect};
+use crate::offline::{
+    LogPosition, apply_log, dump, force_single, force_voters, inspect, times_forced,
+};
 use crate::types::{Entry, LogIdRecord, Membership, PeerNode, Vote};
 use crate::{Identity, KvCommand, RaftState, RaftStoreError};
 
@@ -231,6 +233,32 @@ async fn one_of_three_becomes_a_group_of_its_own_with_everything_it_held() {
     }
     let refused = inspect(&vfs_of(&node.vfs), Path::new("/nowhere"), GROUP);
     assert!(refused.is_err());
+}
+
+/// A lost voter may hold another entry at the index of the forced one.
+#[tokio::test(start_paused = true)]
+async fn forced_voters_begin_a_later_term_and_can_be_corrected_before_the_next_election() {
+    let disk = disks().await.remove(1);
+    let (vfs, at) = (vfs_of(&disk), dir("n2"));
+    let before = inspect(&vfs, &at, GROUP).unwrap();
+    let mut voters = before.voters.clone();
+    voters.sort_by_key(|voter| voter.raft_id != before.raft_id);
+    force_voters(&vfs, &at, GROUP, &voters[1..]).unwrap_err();
+    let forced = force_voters(&vfs, &at, GROUP, &voters[..2]).unwrap();
+    assert_eq!(times_forced(forced.term), 1);
+    let after = inspect(&vfs, &at, GROUP).unwrap();
+    assert_eq!((after.voters.len(), after.problems.len()), (2, 0));
+    assert_eq!(force_single(&vfs, &at, GROUP).unwrap(), forced);
+
+    let machine = crate::KvStateMachine::new();
+    let applied = machine.reader();
+    apply_log(&vfs, &at, GROUP, Box::new(machine)).unwrap();
+    assert_eq!(applied.len(), 400);
+
+    let node = leads_alone(disk, forced).await;
+    node.scope.crash();
+    let again = force_single(&vfs_of(&node.vfs.restart_process()), &at, GROUP).unwrap();
+    assert_eq!(times_forced(again.term), 2);
 }
 
 #[tokio::test(start_paused = true)]
