@@ -1,6 +1,7 @@
 //! One cluster node, wired: the only place that knows all parts.
 
 mod administration;
+mod after_lost_quorum;
 mod registration;
 mod shutdown;
 mod watchers;
@@ -145,6 +146,7 @@ impl ClusterCoordinator {
         let groups_state = GroupsWatch::default();
         let mut groups_node =
             startup::open_groups_raft(&config, &ports, &identity, &gated, &groups_state).await?;
+        let recovery = startup::load_recovery(&config, &ports).await?;
         let logs = startup::open_log_store(&config, &ports).await?;
         let boot = startup::next_boot_id(&config, &ports).await?;
         let generations = startup::load_generations(&config, &ports).await?;
@@ -153,7 +155,7 @@ impl ClusterCoordinator {
         let generations = Generations::new(
             (&config, &ports),
             identity.incarnation,
-            (generations, gate),
+            (generations, recovery, gate),
             [raft_node.handle(), groups_node.handle()],
             state.clone(),
             Arc::clone(&network.rpc),
@@ -354,6 +356,7 @@ impl ClusterCoordinator {
             ClusterMode::Cluster => inner.former.run().await?,
         }
         self.start_membership(boot).await?;
+        after_lost_quorum::resume(inner, &logs).await?;
         self.spawn_control({
             let controller = Arc::clone(&controller);
             async move { controller.run().await }
@@ -363,6 +366,9 @@ impl ClusterCoordinator {
         let local = registration::register(inner, &session, &inventory, &logs).await?;
         let lossy = inventory.lossy.clone();
         let replication = self.start_replication(&session, local, logs, inventory);
+        if inner.generations.recovery().accepts_loss() {
+            self.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));
+        }
         session.run(local, replication, &lossy).await;
         Ok(())
     }

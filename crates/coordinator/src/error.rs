@@ -96,6 +96,23 @@ pub enum CoordinatorError {
         /// The peer that remembers a later generation.
         by: NodeName,
     },
+    /// The cluster was recovered from a loss of quorum without this node, whose data no longer fits it.
+    #[error(
+        "the cluster was recovered from a lost quorum without {name} (says {by}). Do not start it on this data \
+         directory again. To add it as a new node, move the directory away, run `rivven-node cluster remove-node \
+         {name}` against {by}, and start it with an empty one"
+    )]
+    Excluded {
+        /// This node.
+        name: NodeName,
+        /// The survivor that has refused it.
+        by: NodeName,
+    },
+    /// The command that recovers from a loss of quorum has changed only a part of the data directory.
+    #[error(
+        "a recovery of this data directory was interrupted; run `rivven-node recover-quorum` again"
+    )]
+    RecoveryInterrupted,
     /// The command did not get through. See the source for whether it may still be executed.
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -35,6 +35,7 @@ mod layout;
 mod log_sizes;
 #[cfg(test)]
 mod lone_node;
+pub mod lost_quorum;
 mod member_probe;
 mod members;
 mod messages;

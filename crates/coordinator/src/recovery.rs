@@ -27,7 +27,9 @@ use rivven_core_types::{
     RpcKind, RpcRequest, limits, planted,
 };
 use rivven_isr::{ReplicaRole, ReplicationManager};
-use rivven_metadata::{ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim};
+use rivven_metadata::{
+    BrokerRecord, ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim,
+};
 use tokio::time::Instant;
 
 use crate::broker::SessionStatus;
@@ -165,6 +167,14 @@ impl Recovery {
             }
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    /// Whether the broker is active under a registration of its running process.
+    pub(crate) async fn is_serving(&self, broker: &BrokerRecord, state: &ClusterState) -> bool {
+        let partitions = Vec::new();
+        let request = ClaimsRequest { partitions };
+        let reply = self.ask(broker.id, &request, state).await;
+        broker.is_active() && reply.is_ok_and(|reply| reply.node_epoch == broker.node_epoch)
     }
 
     /// What `broker` says of its logs of these partitions.

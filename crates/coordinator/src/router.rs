@@ -62,6 +62,9 @@ impl RpcHandler for Router {
             );
             return Reply::Now(Err(RpcError::Refused(text)));
         }
+        if let Err(lost) = self.generations.recovery().admit(peer) {
+            return Reply::Now(Err(lost));
+        }
         match request.kind {
             RpcKind::REPLICA_FETCH => self.replication.get().map_or_else(
                 || Reply::Now(Err(RpcError::Refused("not registered yet".to_owned()))),

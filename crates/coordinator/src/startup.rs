@@ -14,6 +14,7 @@ use crate::config::{ClusterMode, CoordinatorConfig};
 use crate::coordinator::CoordinatorPorts;
 use crate::error::CoordinatorError;
 use crate::generation::RecordFile;
+use crate::lost_quorum::RecoveryFile;
 use crate::network::BoundNetwork;
 use crate::state::StateWatch;
 
@@ -96,6 +97,17 @@ pub(crate) async fn load_generations(
         RecordFile::load(vfs, &dir)
     });
     file.await?.map_err(CoordinatorError::DataDir)
+}
+
+pub(crate) async fn load_recovery(
+    config: &CoordinatorConfig,
+    ports: &CoordinatorPorts,
+) -> Result<Arc<RecoveryFile>, CoordinatorError> {
+    let (vfs, dir) = (Arc::clone(&ports.vfs), config.data_dir.clone());
+    let file = blocking::run(&ports.io, "rivven-identity", move || {
+        RecoveryFile::load(vfs, &dir)
+    });
+    file.await?.map(Arc::new)
 }
 
 /// Opens the store of Raft group 0, the metadata.

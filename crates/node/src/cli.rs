@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod group;
 pub mod placement;
 pub mod raft;
+pub mod recover;
 
 use std::path::PathBuf;
 
@@ -16,6 +17,7 @@ rivven-node - one node of a Rivven cluster; Kafka clients are its clients
 Usage: rivven-node --config FILE [--check]
        rivven-node cluster COMMAND ...   Show and change a running cluster; see `cluster --help`
        rivven-node raft COMMAND ...      Look at the Raft store of a stopped node; see `raft --help`
+       rivven-node recover-quorum ...    Recover from the loss of most voters; see `recover-quorum --help`
        rivven-node group COMMAND ...     Consumer groups: members, lag, resets; see `group --help`
        rivven-node certs --out DIR --cluster NAME --node NAME [--node NAME]... [--days N]
        rivven-node log inspect|verify DATA_DIR
@@ -92,6 +94,7 @@ pub fn help(command: Option<&str>) -> &'static str {
         Some("cluster") => cluster::HELP,
         Some("raft") => raft::HELP,
         Some("group") => group::HELP,
+        Some(recover::NAME) => recover::HELP,
         _ => HELP,
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rivven_core_types::{LogStore, PartitionId, planted};
 use rivven_isr::LocalBroker;
 
-use super::Inner;
+use super::{Inner, after_lost_quorum};
 use crate::blocking;
 use crate::broker::{BrokerSession, DiskInventory};
 use crate::error::CoordinatorError;
@@ -18,6 +18,7 @@ pub(super) async fn register(
     logs: &Arc<dyn LogStore>,
 ) -> Result<LocalBroker, CoordinatorError> {
     let is_stale = inner.generations.wait_until_checked().await;
+    after_lost_quorum::fence_non_members(inner).await;
     let mut lossy: BTreeSet<PartitionId> = inventory.lossy.iter().copied().collect();
     let state = inner.state.current();
     if is_stale && let Some(own) = state.broker_by_name(&inner.config.node.name) {

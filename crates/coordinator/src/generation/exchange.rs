@@ -1,5 +1,6 @@
 //! Announces this node's generation to the voters, answers their announcements, and leads a stale node
-//! through its quarantine.
+//! through its quarantine. The survivors of a lost quorum go through the same quarantine, which elects the most
+//! up-to-date log among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +21,7 @@ use super::record::{Condition, RecordFile};
 use crate::config::CoordinatorConfig;
 use crate::coordinator::CoordinatorPorts;
 use crate::error::CoordinatorError;
+use crate::lost_quorum::RecoveryFile;
 use crate::network::ClusterNetwork;
 use crate::state::StateWatch;
 use crate::{blocking, messages};
@@ -54,6 +56,7 @@ pub(crate) struct Generations {
     address: Address,
     incarnation: Incarnation,
     file: Arc<RecordFile>,
+    recovery: Arc<RecoveryFile>,
     gate: SharedGate,
     progress: Mutex<Progress>,
     rafts: [RaftHandle; GROUPS],
@@ -65,12 +68,12 @@ pub(crate) struct Generations {
 }
 
 impl Generations {
-    /// Opens the gate for all peers but the voters, unless an earlier process left the node stale. The Raft
+    /// Opens the gate for all peers but the voters, unless the node starts in quarantine. The Raft
     /// nodes must have started.
     pub(crate) fn new(
         (config, ports): (&CoordinatorConfig, &CoordinatorPorts),
         incarnation: Incarnation,
-        (file, gate): (RecordFile, SharedGate),
+        (file, recovery, gate): (RecordFile, Arc<RecoveryFile>, SharedGate),
         rafts: [RaftHandle; GROUPS],
         state: StateWatch,
         network: Arc<dyn ClusterNetwork>,
@@ -91,6 +94,7 @@ impl Generations {
             address: config.node.cluster_addr.clone(),
             incarnation,
             file: Arc::new(file),
+            recovery,
             gate,
             progress: Mutex::new(progress),
             rafts,
@@ -99,10 +103,10 @@ impl Generations {
             network,
             io: Arc::clone(&ports.io),
         };
-        let (voters, is_stale) = (this.other_voters(), this.is_stale());
+        let (voters, is_quarantined) = (this.other_voters(), this.is_quarantined());
         let mut gate = this.gate.lock();
         gate.unchecked = voters;
-        if !is_stale {
+        if !is_quarantined {
             gate.set_all(&Access::Open);
         }
         drop(gate);
@@ -117,8 +121,12 @@ impl Generations {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_stale(&self) -> bool {
-        self.file.record().condition == Condition::Stale
+    pub(crate) const fn recovery(&self) -> &Arc<RecoveryFile> {
+        &self.recovery
+    }
+
+    fn is_quarantined(&self) -> bool {
+        self.file.is_stale() || self.recovery.awaits_survivors()
     }
 
     /// Whether this node's logs may lack committed records because it was restored.
@@ -173,7 +181,12 @@ impl Generations {
             body: Bytes::new(),
             deadline: CALL_DEADLINE,
         };
-        let report: Report = messages::decode(&self.network.call(peer, request).await?.meta)?;
+        let response = self.network.call(peer, request).await;
+        let response = response.inspect_err(|error| self.gate.note_failure(peer, error))?;
+        let mut report: Report = messages::decode(&response.meta)?;
+        if !response.body.is_empty() {
+            report.cohort = Some(messages::decode(&response.body)?);
+        }
         let mut record = self.file.record();
         record.observe(peer, report.incarnation, report.generation);
         Ok(report)
@@ -185,7 +198,7 @@ impl Generations {
         let sent = Announcement {
             generation,
             address: self.address.clone(),
-            is_stale: self.is_stale(),
+            is_stale: self.is_quarantined(),
             is_stopping: false,
         };
         let report = match self.announce(peer, &sent).await {
@@ -244,7 +257,12 @@ impl Generations {
             let compare =
                 async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
             let reports = join_all(peers.iter().cloned().map(compare)).await;
-            let reports: BTreeMap<NodeName, Report> = reports.into_iter().flatten().collect();
+            let mut reports: BTreeMap<NodeName, Report> = reports.into_iter().flatten().collect();
+            let excluded_by = self.gate.lock().excluded_by.clone();
+            if let Some(by) = excluded_by {
+                let name = self.name.clone();
+                return CoordinatorError::Excluded { name, by };
+            }
             self.progress().has_asked_all = true;
             let contradiction = self.progress().contradiction.clone();
             if let Some((witness, seen)) = contradiction {
@@ -260,17 +278,34 @@ impl Generations {
                 }
                 tokio::time::sleep(INTERVAL).await;
             } else {
+                reports.retain(|peer, report| !self.disagrees_on_recovery(peer, report));
                 leaders = self.learn_leaders(&reports);
                 self.steer(&mut quarantines, &reports);
                 round = round.wrapping_add(1);
                 if round.is_multiple_of(REPORT_ROUNDS) {
                     let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));
                     let silent: Vec<&str> = silent.map(NodeName::as_str).collect();
-                    tracing::warn!(?silent, "the restored node waits for the other voters");
+                    if self.recovery.awaits_survivors() {
+                        tracing::warn!(
+                            ?silent,
+                            "waiting for the other survivors; each must run, after recover-quorum with the same --survivors"
+                        );
+                    } else {
+                        tracing::warn!(?silent, "the restored node waits for the other voters");
+                    }
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
+    }
+
+    /// Whether a survivor has not been recovered together with this node. Its log could not be compared.
+    fn disagrees_on_recovery(&self, peer: &NodeName, report: &Report) -> bool {
+        let id = RaftNodeId::derive(peer, &report.incarnation);
+        self.recovery.awaits_survivors()
+            && (self.recovery.is_lost(id)
+                || self.recovery.is_survivor(id)
+                    && report.cohort.as_ref() != Some(self.recovery.cohort()))
     }
 
     /// Tells a clone from a restored backup, and records that this node is stale.
@@ -374,7 +409,7 @@ impl Generations {
             }
             tokio::time::sleep(RETRY_INTERVAL / 2).await;
         }
-        self.is_stale()
+        self.file.is_stale()
     }
 
     /// Records that the stale node has registered its replicas as lossy.
@@ -413,9 +448,11 @@ impl Generations {
     pub(crate) fn answer(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let (this, peer, sent) = (Arc::clone(self), peer.clone(), messages::decode(meta));
         Reply::Later(Box::pin(async move {
+            let report = this.report(&peer, sent?).await;
+            let body = report.cohort.as_ref().map(messages::encode).transpose()?;
             Ok(RpcResponse {
-                meta: messages::encode(&this.report(&peer, sent?).await)?,
-                body: Bytes::new(),
+                meta: messages::encode(&report)?,
+                body: body.unwrap_or_default(),
             })
         }))
     }
@@ -449,6 +486,7 @@ impl Generations {
             generation: self.progress().announced,
             seen,
             groups,
+            cohort: sent.is_stale.then(|| self.recovery.cohort().clone()),
         }
     }
 

@@ -8,6 +8,8 @@ use rivven_core_types::{
 };
 use rivven_raft_store::raft_group_of;
 
+use crate::lost_quorum::is_exclusion;
+
 /// The metadata group and the group of the consumer offsets.
 pub(super) const GROUPS: usize = 2;
 
@@ -33,6 +35,8 @@ pub(super) struct Gate {
     pub(super) access: [Access; GROUPS],
     /// The voters that have not yet compared generations with this process.
     pub(super) unchecked: BTreeSet<NodeName>,
+    /// A peer that was recovered from a lost quorum without this node. The gate then stays closed.
+    pub(super) excluded_by: Option<NodeName>,
 }
 
 impl Gate {
@@ -41,11 +45,12 @@ impl Gate {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.access.iter().all(|access| *access == Access::Open)
+        self.excluded_by.is_none() && self.access.iter().all(|access| *access == Access::Open)
     }
 
     fn admits(&self, peer: &NodeName, group: RaftGroupId, kind: RpcKind, way: Direction) -> bool {
         match &self.access[usize::from(group == RaftGroupId::GROUPS)] {
+            _ if self.excluded_by.is_some() => false,
             Access::Closed => false,
             Access::Open => !self.unchecked.contains(peer),
             Access::Follow(trusted) if trusted != peer => false,
@@ -63,6 +68,17 @@ pub(crate) struct SharedGate(Arc<Mutex<Gate>>);
 impl SharedGate {
     pub(super) fn lock(&self) -> MutexGuard<'_, Gate> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.lock().is_open()
+    }
+
+    /// Closes the gate for good if `peer` has failed a request because it has given this node up.
+    pub(super) fn note_failure(&self, peer: &NodeName, error: &RpcError) {
+        if is_exclusion(error) {
+            self.lock().excluded_by = Some(peer.clone());
+        }
     }
 
     /// Refuses a Raft request that may not pass.
@@ -93,10 +109,12 @@ impl PeerRpc for GatedRpc {
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
-        match self.gate.check(peer, &request, Direction::Outbound) {
-            Ok(()) => self.rpc.call(peer, request),
-            Err(refused) => Box::pin(std::future::ready(Err(refused))),
+        if let Err(refused) = self.gate.check(peer, &request, Direction::Outbound) {
+            return Box::pin(std::future::ready(Err(refused)));
         }
+        let call = self.rpc.call(peer, request);
+        let (gate, peer) = (self.gate.clone(), peer.clone());
+        Box::pin(async move { call.await.inspect_err(|e| gate.note_failure(&peer, e)) })
     }
 }
 

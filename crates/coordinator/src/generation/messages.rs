@@ -3,6 +3,8 @@
 use rivven_core_types::{Address, Incarnation, LogIndex, NodeName, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::lost_quorum::Cohort;
+
 /// The generation of one process's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Generation {
@@ -31,7 +33,7 @@ pub(crate) struct Announcement {
     pub(super) generation: Generation,
     /// Where the sender is now. It cannot register a new address before the leader reaches it there.
     pub(super) address: Address,
-    /// The sender is stale and asks for the state of the receiver's Raft groups.
+    /// The sender is in quarantine and asks for the state of the receiver's Raft groups.
     pub(super) is_stale: bool,
     /// The sender is about to stop. The receiver advances its own generation before it responds.
     pub(super) is_stopping: bool,
@@ -46,6 +48,9 @@ pub(crate) struct Report {
     pub(super) seen: Option<Generation>,
     /// For a stale sender, one entry per Raft group in the order of their ids.
     pub(super) groups: Vec<GroupReport>,
+    /// With `groups`, the responder's last recovery from a lost quorum. It travels in the body of the response.
+    #[serde(skip)]
+    pub(super) cohort: Option<Cohort>,
 }
 
 /// The responder's view of one Raft group.

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rivven_core_types::{Incarnation, NodeName, Vfs};
+use rivven_core_types::{Incarnation, NodeName, OpenMode, UnixMillis, Vfs};
 
 use super::messages::Generation;
 
@@ -156,6 +156,15 @@ impl RecordFile {
             record: Mutex::new(record),
             writing: Mutex::default(),
         })
+    }
+
+    /// When the file was last written. A node advances its generation only while a peer responds, and when it stops.
+    pub(crate) fn modified(&self) -> Option<UnixMillis> {
+        self.vfs.open(&self.path, OpenMode::Read).ok()?.modified()
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        self.record().condition == Condition::Stale
     }
 
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rivven_cluster::coordinator::lost_quorum;
 use rivven_cluster::raft::RaftStoreError;
 use rivven_cluster::raft::offline::{self, LogPosition, StoreReport};
 use rivven_cluster::types::{OsVfs, RaftGroupId, Vfs};
@@ -16,9 +17,9 @@ Commands, for a node that does not run:
   inspect       What the store holds: identity, vote, log, membership, snapshots
   verify        Check every record, checksum and reference; print what is wrong
   dump          One line for each entry of the log
-  force-single  Make this node the only voter of one group: the way back when a majority is lost for good.
-                Run it once for the metadata and once with --group 1. What only the lost ones held is
-                lost. Never start another former member with its old data again
+  force-single  Make this node the only voter of one group. What only the other members held is lost.
+                After the loss of a majority, use `rivven-node recover-quorum`: it shows what may be
+                lost and recovers both groups
 
 Options:
   --data-dir DIR  The node's data directory
@@ -66,6 +67,18 @@ pub enum Place {
     DataDir(PathBuf),
     /// The one that a configuration names.
     Config(PathBuf),
+}
+
+impl Place {
+    pub(super) fn data_dir(&self) -> Result<PathBuf, String> {
+        match self {
+            Self::DataDir(dir) => Ok(dir.clone()),
+            Self::Config(path) => {
+                let options = crate::config::load(path).map_err(|e| e.to_string())?;
+                Ok(options.coordinator.data_dir)
+            }
+        }
+    }
 }
 
 /// What to print, and how the process ends.
@@ -126,13 +139,7 @@ pub(super) fn parse(
 
 /// Runs a command.
 pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
-    let dir = match &command.place {
-        Place::DataDir(dir) => dir.clone(),
-        Place::Config(path) => {
-            let options = crate::config::load(path).map_err(|e| e.to_string())?;
-            options.coordinator.data_dir
-        }
-    };
+    let dir = command.place.data_dir()?;
     let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
     let sound = |text: String| Outcome {
         text,
@@ -170,7 +177,7 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
             }
         }
         Action::ForceSingle => {
-            let done = offline::force_single(&vfs, &dir, command.group);
+            let done = lost_quorum::force_single(&vfs, &dir, command.group);
             let at = done.map_err(|e| e.to_string())?;
             if command.json {
                 let at = json_position(Some(at));

@@ -1,0 +1,198 @@
+//! The file `RECOVERY`: which nodes survived the last loss of quorum, and what remains to be done.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rivven_core_types::{PeerIdentity, RaftNodeId, RpcError, Vfs, wire};
+use serde::{Deserialize, Serialize};
+
+use crate::error::CoordinatorError;
+
+const FILE_NAME: &str = "RECOVERY";
+const VERSION: u8 = 1;
+const MAX_FILE_BYTES: usize = 1 << 20;
+/// The refusal that a lost node gets. The lost node recognises this text, so it is part of the protocol.
+const EXCLUSION: &str = "the cluster was recovered without this node";
+
+/// Whether a peer has refused a request because it was recovered without this node.
+pub(crate) fn is_exclusion(error: &RpcError) -> bool {
+    matches!(error, RpcError::Refused(text) if text.contains(EXCLUSION))
+}
+
+/// Identifies one recovery. All its survivors must agree on it before they elect a leader.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cohort {
+    /// How often the voters of the metadata group have been forced, this time included.
+    pub(super) times_forced: u64,
+    pub(super) survivors: BTreeSet<RaftNodeId>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// The command is changing the Raft stores, or was interrupted.
+    Forcing,
+    /// The survivors have yet to elect leaders and fence the lost brokers.
+    Forced,
+    #[default]
+    Running,
+}
+
+/// The content of the file. The default stands for a node that was never recovered.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) stage: Stage,
+    pub(super) cohort: Cohort,
+    /// The nodes that this recovery or an earlier one has given up.
+    pub(super) lost: BTreeSet<RaftNodeId>,
+    /// The operator has asked for unclean elections, and they have not been held yet.
+    pub(super) accept_loss: bool,
+}
+
+impl Record {
+    pub(super) fn load(vfs: &dyn Vfs, data_dir: &Path) -> Result<Self, CoordinatorError> {
+        let path = data_dir.join(FILE_NAME);
+        let read = || {
+            if !vfs.exists(&path)? {
+                return Ok(Self::default());
+            }
+            let bytes = vfs.read_file(&path, MAX_FILE_BYTES)?;
+            Self::decode(&bytes).map_err(|reason| {
+                let text = format!("cannot read {}: {reason}", path.display());
+                io::Error::new(io::ErrorKind::InvalidData, text)
+            })
+        };
+        read().map_err(CoordinatorError::DataDir)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        match bytes.split_last_chunk() {
+            Some((body, crc)) if u32::from_le_bytes(*crc) == crc32c::crc32c(body) => {
+                wire::decode(VERSION, body, MAX_FILE_BYTES).map_err(|e| e.to_string())
+            }
+            _ => Err("the checksum does not match".to_owned()),
+        }
+    }
+
+    pub(super) fn store(&self, vfs: &dyn Vfs, data_dir: &Path) -> Result<(), CoordinatorError> {
+        let write = || {
+            let body = wire::encode(VERSION, self, MAX_FILE_BYTES).map_err(io::Error::other)?;
+            let bytes = [&body[..], &crc32c::crc32c(&body).to_le_bytes()].concat();
+            vfs.write_file_atomically(&data_dir.join(FILE_NAME), &bytes)
+        };
+        write().map_err(CoordinatorError::DataDir)
+    }
+}
+
+/// The record of a running node. `load` and the `finish_` methods block.
+pub(crate) struct RecoveryFile {
+    vfs: Arc<dyn Vfs>,
+    data_dir: PathBuf,
+    /// These two do not change while the node runs.
+    cohort: Cohort,
+    lost: BTreeSet<RaftNodeId>,
+    record: Mutex<Record>,
+}
+
+impl RecoveryFile {
+    pub(crate) fn load(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Result<Self, CoordinatorError> {
+        let record = Record::load(&*vfs, data_dir)?;
+        if record.stage == Stage::Forcing {
+            return Err(CoordinatorError::RecoveryInterrupted);
+        }
+        Ok(Self {
+            vfs,
+            data_dir: data_dir.to_owned(),
+            cohort: record.cohort.clone(),
+            lost: record.lost.clone(),
+            record: Mutex::new(record),
+        })
+    }
+
+    fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) const fn cohort(&self) -> &Cohort {
+        &self.cohort
+    }
+
+    pub(crate) fn is_survivor(&self, node: RaftNodeId) -> bool {
+        self.cohort.survivors.contains(&node)
+    }
+
+    pub(crate) fn is_lost(&self, node: RaftNodeId) -> bool {
+        self.lost.contains(&node)
+    }
+
+    /// Refuses a peer that a recovery has given up.
+    pub(crate) fn admit(&self, peer: &PeerIdentity) -> Result<(), RpcError> {
+        if self.lost.is_empty() || !self.is_lost(RaftNodeId::derive(&peer.name, &peer.incarnation))
+        {
+            return Ok(());
+        }
+        Err(RpcError::Refused(EXCLUSION.to_owned()))
+    }
+
+    /// Whether the lost brokers have yet to be fenced.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.record().stage == Stage::Forced
+    }
+
+    /// Whether this node must compare its Raft logs with those of other survivors before it votes.
+    pub(crate) fn awaits_survivors(&self) -> bool {
+        self.cohort.survivors.len() > 1 && self.is_pending()
+    }
+
+    pub(crate) fn accepts_loss(&self) -> bool {
+        self.record().accept_loss
+    }
+
+    pub(crate) fn finish_fencing(&self) -> Result<(), CoordinatorError> {
+        self.update(|record| record.stage = Stage::Running)
+    }
+
+    pub(crate) fn finish_elections(&self) -> Result<(), CoordinatorError> {
+        self.update(|record| record.accept_loss = false)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), CoordinatorError> {
+        let mut record = self.record().clone();
+        change(&mut record);
+        record.store(&*self.vfs, &self.data_dir)?;
+        *self.record() = record;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::test_util::MemVfs;
+
+    use super::*;
+
+    #[test]
+    fn the_format_is_stable_and_corruption_is_refused() {
+        let record = Record {
+            stage: Stage::Forced,
+            cohort: Cohort {
+                times_forced: 3,
+                survivors: [RaftNodeId::new(7)].into(),
+            },
+            lost: [8, 9].map(RaftNodeId::new).into(),
+            accept_loss: true,
+        };
+        let (vfs, dir) = (MemVfs::new(), Path::new("/data"));
+        vfs.create_dir_all(dir).unwrap();
+        assert_eq!(Record::load(&vfs, dir).unwrap(), Record::default());
+        record.store(&vfs, dir).unwrap();
+        let path = dir.join(FILE_NAME);
+        let bytes = vfs.read_file(&path, 100).unwrap();
+        assert_eq!(bytes[..bytes.len() - 4], [1, 1, 3, 1, 7, 2, 8, 9, 1]);
+        assert_eq!(Record::load(&vfs, dir).unwrap(), record);
+        vfs.flip_bit(&path, 6, 1).unwrap();
+        let error = Record::load(&vfs, dir).unwrap_err().to_string();
+        assert!(error.contains("/data/RECOVERY"), "{error}");
+    }
+}
