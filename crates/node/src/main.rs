@@ -12,6 +12,19 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let help = cli::help(arguments.first().map(String::as_str));
+    if arguments
+        .first()
+        .is_some_and(|first| first == cli::recover::NAME)
+    {
+        return match cli::recover::parse(arguments.into_iter().skip(1)) {
+            Ok(Some(command)) => match cli::recover::run(&command) {
+                Ok(text) => say(&text),
+                Err(error) => complain(&error, 1),
+            },
+            Ok(None) => say(help),
+            Err(error) => complain(&format!("{error}\n\n{help}"), 2),
+        };
+    }
     match cli::parse(arguments) {
         Ok(Request::Help(text)) => say(text),
         Ok(Request::Raft(command)) => match cli::raft::run(&command) {
