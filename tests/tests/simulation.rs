@@ -12,6 +12,8 @@ mod backups;
 mod disks;
 #[path = "simulation/jepsen.rs"]
 mod jepsen;
+#[path = "simulation/lost_quorum.rs"]
+mod lost_quorum;
 #[path = "simulation/topics.rs"]
 mod topics;
 

@@ -13,8 +13,12 @@ use super::{LIMIT, pass};
 
 /// What the command prints, which must end with this status.
 async fn raft(cluster: &ProcessCluster, node: usize, words: &str, status: i32) -> String {
+    run(cluster, node, &format!("raft {words}"), status).await
+}
+
+async fn run(cluster: &ProcessCluster, node: usize, words: &str, status: i32) -> String {
     let mut command = Command::new(node_binary().await.unwrap());
-    command.arg("raft").args(words.split(' '));
+    command.args(words.split(' '));
     command.arg("--data-dir").arg(cluster.node(node).data_dir());
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(status), "{words}: {output:?}");
@@ -56,6 +60,19 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
     let damage = parsed(&raft(&cluster, lost, "verify --json", 3).await);
     assert!(damage["problems"][0].as_str().unwrap().contains("journal"));
     raft(&cluster, lost, "force-single --yes", 1).await;
+
+    run(&cluster, lost, "recover-quorum --yes", 1).await;
+    run(&cluster, last, "recover-quorum --yes --survivors typo", 1).await;
+    let shown = run(&cluster, last, "recover-quorum", 0).await;
+    for part in ["Raft group 1", "In sync (1)", "  before: 0\n", " UTC"] {
+        assert!(shown.contains(part), "{shown}");
+    }
+    assert_eq!(raft(&cluster, last, "inspect", 0).await, described);
+    run(&cluster, last, "recover-quorum --yes", 0).await;
+    for words in ["inspect --json", "inspect --json --group 1"] {
+        let report = parsed(&raft(&cluster, last, words, 0).await);
+        assert_eq!(report["voters"], json!([report["node"]]));
+    }
 
     raft(&cluster, last, "force-single", 2).await;
     raft(&cluster, last, "force-single --yes --group 1", 0).await;
