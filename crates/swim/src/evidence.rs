@@ -194,7 +194,7 @@ impl Detector {
                 if running.is_ripe(now) || planted("swim.believes-hearsay") {
                     Verdict::Believe
                 } else if hearsay.deadline() < running.deadline() {
-                    Verdict::Hasten(hearsay)
+                    Verdict::Hasten(running.hastened(&hearsay))
                 } else {
                     Verdict::Ignore
                 }

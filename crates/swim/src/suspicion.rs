@@ -28,6 +28,10 @@ pub(crate) struct Suspicion {
     put_off: Micros,
     /// How often the accused is still asked before the end.
     warnings_left: u8,
+    /// From when another member's report of the death is believed.
+    ripe_at: Micros,
+    /// Set by such a report that came earlier: the latest deadline, before `put_off` is added.
+    latest: Option<Micros>,
 }
 
 impl Suspicion {
@@ -40,19 +44,23 @@ impl Suspicion {
             accusers,
             put_off: Micros(0),
             warnings_left: WARNINGS,
+            ripe_at: now + Micros(min.0 / 2),
+            latest: None,
         }
     }
 
     /// A suspicion on the word of somebody for whom the member is dead already: the accused gets twice
     /// the shortest timeout, whoever else accuses.
     pub(crate) fn by_hearsay(now: Micros, min: Micros) -> Self {
+        Self::new(now, min.times(2), 0, Accusers::default())
+    }
+
+    /// This suspicion, ending no later than `hearsay`. Its accusers still count, and further ones shorten it.
+    pub(crate) fn hastened(self, hearsay: &Self) -> Self {
         Self {
-            started: now,
-            min: min.times(2),
-            confirmations_wanted: 0,
-            accusers: Accusers::default(),
-            put_off: Micros(0),
-            warnings_left: WARNINGS,
+            ripe_at: hearsay.ripe_at,
+            latest: Some(hearsay.deadline() - self.put_off),
+            ..self
         }
     }
 
@@ -74,7 +82,8 @@ impl Suspicion {
             _ => 0,
         };
         let shorter = Micros((max - self.min).0 / 1000 * thousandths);
-        self.started + (max - shorter) + self.put_off
+        let end = self.started + (max - shorter);
+        self.latest.map_or(end, |latest| end.min(latest)) + self.put_off
     }
 
     /// When the accused is to be warned, or, once it was, when the suspicion ends.
@@ -103,7 +112,7 @@ impl Suspicion {
 
     /// Whether it has run long enough that another's word that the member is dead is believed.
     pub(crate) fn is_ripe(&self, now: Micros) -> bool {
-        now - self.started >= Micros(self.min.0 / 2)
+        now >= self.ripe_at
     }
 }
 

@@ -88,6 +88,20 @@ fn early_word_of_a_death_cuts_a_suspicion_to_two_windows_and_never_prolongs_it()
 }
 
 #[test]
+fn a_hastened_suspicion_keeps_its_accusers_and_counts_further_ones() {
+    let (mut detector, mut peer) = among(4, config(7));
+    gossip(&mut detector, at(0), &mut peer, &[accuses(1, 2, 0)]);
+    gossip(&mut detector, at(10), &mut peer, &[hints(2, 1, 0, Dead)]);
+    let slot = detector.table.find(endpoint(2, 1).id).unwrap();
+    let accusers = detector.table.suspicion(slot).unwrap().accusers;
+    assert_eq!(accusers.as_slice(), [endpoint(1, 1).id]);
+    for (accuser, until) in [(3, 810), (4, 400)] {
+        gossip(&mut detector, at(20), &mut peer, &[accuses(accuser, 2, 0)]);
+        assert_eq!(suspected_until(&detector, 2), at(until));
+    }
+}
+
+#[test]
 fn neither_a_stranger_nor_the_accused_confirms_a_suspicion() {
     let (mut detector, mut peer) = among(3, config(7));
     for accuser in [1, 2, 9] {
