@@ -16,7 +16,7 @@ use crate::envelope::MAX_SWIM_DATAGRAM_BYTES;
 use crate::error::SwimError;
 use crate::event::{Event, Output};
 use crate::event_log::{EventLog, EventStream};
-use crate::member::MembershipView;
+use crate::member::{MemberState, MembershipView};
 use crate::membership::StreamProbe;
 use crate::profile::Destination;
 use crate::resolver::Resolver;
@@ -290,7 +290,22 @@ impl Driver {
         }
         if !self.events.is_empty() {
             let view = Arc::clone(&self.view.borrow());
+            self.refresh_names(&view);
             self.log.append(self.events.drain(..), &view);
+        }
+    }
+
+    /// Has the names of the members that have changed looked up again.
+    fn refresh_names(&mut self, view: &MembershipView) {
+        for event in &self.events {
+            if let Event::MemberChanged { name, .. } = event
+                && let Some(member) = view.get(name)
+                && let Destination::Name(address) = Destination::from(&member.info.cluster_addr)
+            {
+                let is_alive = member.state == MemberState::Alive;
+                self.resolver
+                    .member_changed(self.clock.now(), &address, is_alive);
+            }
         }
     }
 

@@ -1,18 +1,18 @@
 //! Names to addresses, in the background: a slow name server never holds up a probe.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rivven_core_types::{Address, MonoTime};
 use tokio::task::JoinSet;
 
-/// How long an answer is used before it is asked for again; a peer that moves is found by then.
+/// How long the addresses of a member that is alive are used before they are looked up again.
 const REFRESH: Duration = Duration::from_secs(30);
-/// Pause after a failed lookup.
+/// The same for any other name, which may be moving, and the pause after a failed lookup.
 const RETRY: Duration = Duration::from_secs(1);
 /// Most addresses kept of one name.
-const MAX_ADDRESSES_PER_NAME: usize = 4;
+const MAX_ADDRESSES_PER_NAME: usize = 64;
 /// Most names kept.
 const MAX_NAMES: usize = 16 * 1024;
 /// Most lookups at once.
@@ -26,12 +26,14 @@ struct Cached {
     addresses: Vec<SocketAddr>,
     ask_again_at: MonoTime,
     in_flight: bool,
+    /// Whether a member that is alive advertises this name.
+    is_alive: bool,
 }
 
 /// A cache of names, filled by background lookups.
 #[derive(Debug)]
 pub(crate) struct Resolver {
-    ipv4: bool,
+    local: IpAddr,
     names: BTreeMap<Address, Cached>,
     lookups: JoinSet<Resolved>,
 }
@@ -40,7 +42,7 @@ impl Resolver {
     /// A resolver of addresses that a socket bound to `local` can send to.
     pub(crate) fn new(local: SocketAddr) -> Self {
         Self {
-            ipv4: local.is_ipv4(),
+            local: local.ip(),
             names: BTreeMap::new(),
             lookups: JoinSet::new(),
         }
@@ -49,22 +51,28 @@ impl Resolver {
     /// The addresses known of `to` now. A name not known yet has none: its lookup is started, and
     /// whoever sends will send again.
     pub(crate) fn addresses(&mut self, now: MonoTime, to: &Address) -> Vec<SocketAddr> {
-        if !self.names.contains_key(to) {
-            if self.names.len() >= MAX_NAMES {
-                self.names.pop_first();
-            }
-            self.names.insert(to.clone(), Cached::default());
-        }
-        let Some(cached) = self.names.get_mut(to) else {
-            return Vec::new();
-        };
-        let due = cached.addresses.is_empty() || cached.ask_again_at <= now;
-        let allowed = !cached.in_flight && cached.ask_again_at <= now;
-        if due && allowed && self.lookups.len() < MAX_LOOKUPS {
+        let has_capacity = self.lookups.len() < MAX_LOOKUPS;
+        let cached = self.entry(to);
+        let addresses = cached.addresses.clone();
+        if has_capacity && !cached.in_flight && cached.ask_again_at <= now {
             cached.in_flight = true;
-            self.lookups.spawn(look_up(to.clone(), self.ipv4));
+            self.lookups.spawn(look_up(to.clone(), self.local));
         }
-        cached.addresses.clone()
+        addresses
+    }
+
+    /// The member at `name` has restarted or changed its state. It may have moved, so the name is looked up again.
+    pub(crate) fn member_changed(&mut self, now: MonoTime, name: &Address, is_alive: bool) {
+        let cached = self.entry(name);
+        (cached.is_alive, cached.ask_again_at) = (is_alive, now);
+        drop(self.addresses(now, name));
+    }
+
+    fn entry(&mut self, name: &Address) -> &mut Cached {
+        if self.names.len() >= MAX_NAMES && !self.names.contains_key(name) {
+            self.names.pop_first();
+        }
+        self.names.entry(name.clone()).or_default()
     }
 
     /// The next finished lookup; never, while none runs. Cancel safe.
@@ -86,24 +94,61 @@ impl Resolver {
         };
         cached.in_flight = false;
         let failed = addresses.is_empty();
-        cached.ask_again_at = now + if failed { RETRY } else { REFRESH };
+        let is_settled = cached.is_alive && !failed;
+        cached.ask_again_at = now + if is_settled { REFRESH } else { RETRY };
         if !failed {
             cached.addresses = addresses;
         }
     }
 }
 
-async fn look_up(name: Address, ipv4: bool) -> Resolved {
-    let host = name.host().to_owned();
-    let found = tokio::net::lookup_host((host.as_str(), name.port())).await;
-    let mut addresses: Vec<SocketAddr> = Vec::new();
-    match found {
-        Ok(found) => addresses.extend(
-            found
-                .filter(|address| address.is_ipv4() == ipv4)
-                .take(MAX_ADDRESSES_PER_NAME),
-        ),
-        Err(error) => tracing::debug!(%name, %error, "cannot resolve a peer"),
+async fn look_up(name: Address, local: IpAddr) -> Resolved {
+    let found = system_lookup(&name).await.unwrap_or_else(|error| {
+        tracing::debug!(%name, %error, "cannot resolve a peer");
+        Vec::new()
+    });
+    let mut addresses = Vec::new();
+    for mut address in found {
+        address.set_ip(address.ip().to_canonical());
+        let is_usable = reaches(local, address.ip()) && !addresses.contains(&address);
+        if is_usable && addresses.len() < MAX_ADDRESSES_PER_NAME {
+            addresses.push(address);
+        }
     }
     (name, addresses)
+}
+
+async fn system_lookup(name: &Address) -> std::io::Result<Vec<SocketAddr>> {
+    #[cfg(test)]
+    if let Some(found) = crate::tests::names::lookup(name) {
+        return Ok(found);
+    }
+    let found = tokio::net::lookup_host((name.host(), name.port())).await;
+    found.map(Iterator::collect)
+}
+
+/// Whether a socket bound to `local` can send to the canonical address `remote`. The IPv6 wildcard reaches both
+/// families, and an IPv4-mapped address reaches IPv4 (ipv6(7)).
+fn reaches(local: IpAddr, remote: IpAddr) -> bool {
+    (local.is_ipv6() && local.is_unspecified())
+        || local.to_canonical().is_ipv4() == remote.is_ipv4()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_is_given_the_families_that_it_can_send_to() {
+        for (local, expected) in [
+            ("::", [true, true]),
+            ("::1", [false, true]),
+            ("::ffff:127.0.0.1", [true, false]),
+            ("0.0.0.0", [true, false]),
+        ] {
+            let reached =
+                ["127.0.0.1", "::1"].map(|to| reaches(local.parse().unwrap(), to.parse().unwrap()));
+            assert_eq!(reached, expected, "{local}");
+        }
+    }
 }

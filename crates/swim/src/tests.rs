@@ -4,6 +4,8 @@ mod coming_and_going;
 mod evidence;
 mod keys;
 mod lattice;
+#[cfg(feature = "tokio")]
+pub(crate) mod names;
 mod peer;
 mod post;
 mod probes;

@@ -1,13 +1,16 @@
 //! The operating system's UDP behind the datagram port.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use rivven_core_types::{BoxFuture, Datagram};
 use tokio::net::UdpSocket;
 
 /// A bound UDP socket.
 #[derive(Debug)]
-pub struct UdpDatagram(UdpSocket);
+pub struct UdpDatagram {
+    socket: UdpSocket,
+    is_ipv6: bool,
+}
 
 impl UdpDatagram {
     /// Binds `address`; port 0 takes a free one.
@@ -15,7 +18,10 @@ impl UdpDatagram {
     /// # Errors
     /// The operating system's.
     pub async fn bind(address: SocketAddr) -> std::io::Result<Self> {
-        UdpSocket::bind(address).await.map(Self)
+        Ok(Self {
+            socket: UdpSocket::bind(address).await?,
+            is_ipv6: address.is_ipv6(),
+        })
     }
 }
 
@@ -23,19 +29,27 @@ impl Datagram for UdpDatagram {
     fn send_to<'a>(
         &'a self,
         payload: &'a [u8],
-        to: SocketAddr,
+        mut to: SocketAddr,
     ) -> BoxFuture<'a, std::io::Result<()>> {
-        Box::pin(async move { self.0.send_to(payload, to).await.map(drop) })
+        // A socket takes an IPv4 address only in the form of its own family.
+        if let IpAddr::V4(ip) = to.ip().to_canonical() {
+            to.set_ip(if self.is_ipv6 {
+                ip.to_ipv6_mapped().into()
+            } else {
+                ip.into()
+            });
+        }
+        Box::pin(async move { self.socket.send_to(payload, to).await.map(drop) })
     }
 
     fn recv_from<'a>(
         &'a self,
         buffer: &'a mut [u8],
     ) -> BoxFuture<'a, std::io::Result<(usize, SocketAddr)>> {
-        Box::pin(self.0.recv_from(buffer))
+        Box::pin(self.socket.recv_from(buffer))
     }
 
     fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.socket.local_addr()
     }
 }

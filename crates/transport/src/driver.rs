@@ -1,6 +1,7 @@
 //! The TCP driver: sockets, tasks and timers around the pure codec and handshake.
 
 mod accept;
+mod addresses;
 mod admission;
 mod answers;
 mod bodies;

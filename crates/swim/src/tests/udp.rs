@@ -15,7 +15,7 @@ use crate::{
 /// How long a condition may take on a loaded machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-fn node(name: &str, address: &str) -> NodeInfo {
+pub(super) fn node(name: &str, address: &str) -> NodeInfo {
     let client = "127.0.0.1:9092".parse().unwrap();
     NodeInfo::new(
         NodeName::new(name).unwrap(),
@@ -24,7 +24,11 @@ fn node(name: &str, address: &str) -> NodeInfo {
     )
 }
 
-async fn start(name: &str, address: &str, boot_id: u64) -> (Membership, watch::Sender<bool>) {
+pub(super) async fn start(
+    name: &str,
+    address: &str,
+    boot_id: u64,
+) -> (Membership, watch::Sender<bool>) {
     let (stop, shutdown_rx) = watch::channel(false);
     let config = SwimConfig {
         security: secret(),
@@ -35,7 +39,7 @@ async fn start(name: &str, address: &str, boot_id: u64) -> (Membership, watch::S
     (membership.await.unwrap(), stop)
 }
 
-async fn until(membership: &Membership, condition: impl Fn(&MembershipView) -> bool) {
+pub(super) async fn until(membership: &Membership, condition: impl Fn(&MembershipView) -> bool) {
     let mut events = membership.events();
     let reached = events.wait_for(|view| condition(view));
     let reached = tokio::time::timeout(DEADLINE, reached).await;

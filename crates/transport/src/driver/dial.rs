@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use rivven_core_types::{Address, Lane, NodeName, RpcError, limits};
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+use super::addresses::{first_success, resolve};
 use super::client::Connection;
 use super::lifecycle::Shared;
 use super::link::{Link, Socket};
@@ -109,30 +110,58 @@ impl Target<'_> {
         Ok(shaken)
     }
 
+    /// Tries every address of the name, until one leads to the expected peer.
     async fn over(&self, carried: Carried, address: &Address) -> Result<Shaken, Failed> {
+        let limit = self.shared.limits().connect_timeout;
+        let remotes = match timeout(limit, resolve(address)).await {
+            Ok(found) => found.map_err(|e| e.to_string()),
+            Err(_) => Err(format!("the name was not resolved within {limit:?}")),
+        };
+        let remotes = remotes.map_err(|reason| self.not_connected(carried, address, &reason))?;
+        let attempts = remotes
+            .into_iter()
+            .map(|to| self.attempt(carried, address, to));
+        first_success(attempts.collect()).await.map_err(|failures| {
+            let worst = failures.into_iter().max_by_key(Failed::weight);
+            worst.unwrap_or_else(|| self.not_connected(carried, address, "the name has no address"))
+        })
+    }
+
+    fn unreachable(&self, address: &Address, reason: &str) -> RpcError {
+        RpcError::Unreachable {
+            peer: self.label.clone(),
+            reason: format!("{address}: {reason}"),
+        }
+    }
+
+    fn not_connected(&self, carried: Carried, address: &Address, reason: &str) -> Failed {
+        super::metrics::connected(self.lane, carried.name(), "unreachable");
+        Failed {
+            error: self.unreachable(address, reason),
+            silent: false,
+        }
+    }
+
+    /// Connects to `remote`, one address of the name `address`, and shakes hands.
+    async fn attempt(
+        &self,
+        carried: Carried,
+        address: &Address,
+        remote: SocketAddr,
+    ) -> Result<Shaken, Failed> {
         let Self {
             shared,
             expected,
             label,
             lane,
         } = *self;
-        let unreachable = |reason: String| RpcError::Unreachable {
-            peer: label.clone(),
-            reason: format!("{address}: {reason}"),
-        };
         let limits = shared.limits();
         let began = Instant::now();
-        let failed = |outcome| super::metrics::connected(lane, carried.name(), outcome);
-        let found = timeout(limits.connect_timeout, way(shared, carried, address)).await;
-        let (way, remote) = found
-            .map_err(|_| unreachable(format!("no connection within {:?}", limits.connect_timeout)))
-            .and_then(|found| found.map_err(|e| unreachable(e.to_string())))
-            .inspect_err(|_| failed("unreachable"))
-            .map_err(|error| Failed {
-                error,
-                #[cfg(feature = "quic")]
-                silent: false,
-            })?;
+        let way = match timeout(limits.connect_timeout, way(shared, carried, remote)).await {
+            Ok(way) => way.map_err(|e| e.to_string()),
+            Err(_) => Err(format!("no connection within {:?}", limits.connect_timeout)),
+        };
+        let way = way.map_err(|reason| self.not_connected(carried, address, &reason))?;
         let shaken = timeout(limits.handshake_timeout, async {
             let secured = match way {
                 Way::Tcp(stream) => secure_outgoing(shared, stream).await?,
@@ -157,9 +186,8 @@ impl Target<'_> {
         {
             quic.forget(remote);
         }
-        failed(error.name());
+        super::metrics::connected(lane, carried.name(), error.name());
         shared.handshake_failed("dialled", &format!("{label} at {remote}"), &error);
-        #[cfg(feature = "quic")]
         let silent = error == HandshakeError::Timeout;
         let error = match error {
             HandshakeError::Refused(reason) => RpcError::Handshake {
@@ -170,13 +198,9 @@ impl Target<'_> {
             | HandshakeError::Malformed(_)
             | HandshakeError::Frame(_)
             | HandshakeError::Io(_)
-            | HandshakeError::Timeout) => unreachable(other.to_string()),
+            | HandshakeError::Timeout) => self.unreachable(address, &other.to_string()),
         };
-        Err(Failed {
-            error,
-            #[cfg(feature = "quic")]
-            silent,
-        })
+        Err(Failed { error, silent })
     }
 }
 
@@ -184,8 +208,17 @@ impl Target<'_> {
 struct Failed {
     error: RpcError,
     /// The handshake was not over in its time.
-    #[cfg(feature = "quic")]
     silent: bool,
+}
+
+impl Failed {
+    /// Of the failures at the addresses of one name, the caller gets the one that says most.
+    const fn weight(&self) -> (bool, bool) {
+        (
+            matches!(self.error, RpcError::Handshake { .. }),
+            self.silent,
+        )
+    }
 }
 
 /// What to connect over.
@@ -214,39 +247,16 @@ enum Way {
     Quic,
 }
 
-async fn way(
-    shared: &Shared,
-    carried: Carried,
-    address: &Address,
-) -> std::io::Result<(Way, SocketAddr)> {
-    #[cfg(feature = "quic")]
-    if carried == Carried::Quic {
-        let mut found = lookup_host((address.host(), address.port())).await?;
-        let remote = found.next().ok_or_else(no_address)?;
-        return Ok((Way::Quic, remote));
-    }
-    #[cfg(not(feature = "quic"))]
-    let Carried::Tcp = carried;
-    let (stream, remote) = connect(shared, address).await?;
-    Ok((Way::Tcp(stream), remote))
-}
-
-fn no_address() -> std::io::Error {
-    std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address")
-}
-
-async fn connect(shared: &Shared, address: &Address) -> std::io::Result<(TcpStream, SocketAddr)> {
-    let mut last = no_address();
-    for candidate in lookup_host((address.host(), address.port())).await? {
-        match TcpStream::connect(candidate).await {
-            Ok(stream) => {
-                socket::configure(&stream, shared.limits().write_stall)?;
-                return Ok((stream, candidate));
-            }
-            Err(e) => last = e,
+async fn way(shared: &Shared, carried: Carried, remote: SocketAddr) -> std::io::Result<Way> {
+    match carried {
+        Carried::Tcp => {
+            let stream = TcpStream::connect(remote).await?;
+            socket::configure(&stream, shared.limits().write_stall)?;
+            Ok(Way::Tcp(stream))
         }
+        #[cfg(feature = "quic")]
+        Carried::Quic => Ok(Way::Quic),
     }
-    Err(last)
 }
 
 /// A link, and what it has proved about the peer.

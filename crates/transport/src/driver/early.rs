@@ -21,11 +21,11 @@ use rustls::client::Resumption;
 use rustls::server::ServerSessionMemoryCache;
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::net::lookup_host;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
+use super::addresses::resolve;
 use super::client::Answer;
 use super::dial::{Shaken, handshake_frame};
 use super::lifecycle::{Phase, Shared, lock};
@@ -163,7 +163,7 @@ pub(super) async fn call(
     };
     let patience = deadline.min(Instant::now() + shared.limits().connect_timeout);
     let asked = async {
-        let remote = resolve(&address).await?;
+        let remote = known_address(shared, quic, &address, peer).await?;
         let (connection, settling) = begin(shared, quic, remote, peer)?;
         let lane = request.lane;
         tokio::spawn(settling.follow(Arc::clone(shared), peer.clone(), lane, deadline));
@@ -180,9 +180,17 @@ pub(super) async fn call(
     }
 }
 
-async fn resolve(address: &Address) -> Option<SocketAddr> {
-    let mut found = lookup_host((address.host(), address.port())).await.ok()?;
-    found.next()
+/// The address of the name at which `peer` has been met. If there are several, a normal dial finds one that works.
+async fn known_address(
+    shared: &Shared,
+    quic: &Quic,
+    address: &Address,
+    peer: &NodeName,
+) -> Option<SocketAddr> {
+    let mut remotes = resolve(address).await.ok()?;
+    let tls = shared.tls.as_ref()?.current();
+    remotes.retain(|remote| quic.acquaintances.trusts(&tls, *remote, peer));
+    remotes.pop().filter(|_| remotes.is_empty())
 }
 
 /// A connection whose handshake is under way, and the shelf that waits for it.

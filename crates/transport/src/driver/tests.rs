@@ -7,6 +7,7 @@ mod hostile;
 mod lifecycle;
 mod logs;
 mod memory;
+pub(super) mod names;
 mod order;
 mod parts;
 #[cfg(feature = "quic")]
