@@ -433,3 +433,29 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::test_util::MemVfs;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_sent_while_the_writer_ends_is_refused() {
+        let store = crate::tests::store::open(&MemVfs::new()).await.unwrap();
+        let slot = store.log.queue.reserve().await.unwrap();
+        let late = async {
+            store.log.queue.closed().await;
+            let (done, reply) = oneshot::channel();
+            slot.send(Op::Write {
+                change: None,
+                committed: None,
+                done: Done::Reply(done),
+                generation: 0,
+            });
+            tokio::time::timeout(Duration::from_secs(60), reply).await
+        };
+        let ((), reply) = tokio::join!(store.close(), late);
+        assert!(matches!(reply, Ok(Err(_))), "{reply:?}");
+    }
+}

@@ -9,6 +9,6 @@ mod lease;
 mod membership;
 mod node;
 mod offline;
-mod store;
+pub(crate) mod store;
 mod versions;
 mod world;

@@ -33,6 +33,13 @@ fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the Raft store is closed")
 }
 
+/// Refuses further messages and drops the queued ones. Dropping the receiver is not enough: a message that is being
+/// sent at that moment would stay in the channel, and its sender would wait for the reply for ever.
+pub(crate) async fn close_and_drain<T>(mut queue: mpsc::Receiver<T>) {
+    queue.close();
+    while queue.recv().await.is_some() {}
+}
+
 impl<S: Send + Sync + 'static> Worker<S> {
     pub(crate) fn spawn(io: &Arc<dyn IoExecutor>, name: &str, state: S) -> Self {
         let (tx, mut rx) = mpsc::channel::<Job<S>>(MAX_QUEUED_JOBS);
@@ -47,7 +54,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
                     }
                     Job::Close(done) => {
                         drop(state);
-                        drop(rx);
+                        close_and_drain(rx).await;
                         done.send(()).unwrap_or_default();
                         return;
                     }
@@ -83,5 +90,29 @@ impl<S: Send + Sync + 'static> Worker<S> {
         if self.0.send(Job::Close(tx)).await.is_ok() {
             rx.await.unwrap_or_default();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::InlineExecutor;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_sent_while_the_loop_ends_is_refused() {
+        let io: Arc<dyn IoExecutor> = Arc::new(InlineExecutor);
+        let worker = Worker::spawn(&io, "worker", ());
+        // A send reserves its slot first and fills it afterwards.
+        let slot = worker.0.reserve().await.unwrap();
+        let late = async {
+            worker.0.closed().await;
+            let (done, reply) = oneshot::channel();
+            slot.send(Job::Close(done));
+            tokio::time::timeout(Duration::from_secs(60), reply).await
+        };
+        let ((), reply) = tokio::join!(worker.close(), late);
+        assert!(matches!(reply, Ok(Err(_))), "{reply:?}");
     }
 }

@@ -17,7 +17,7 @@ use crate::log_store::{Memory, lock};
 use crate::observe;
 use crate::runtime::{RaftInstant, sync_delay, timeout};
 use crate::types::{LogIdRecord, TypeConfig};
-use crate::worker::Worker;
+use crate::worker::{Worker, close_and_drain};
 
 /// Most operations that are made durable at once.
 const MAX_BATCH_OPS: usize = 4096;
@@ -125,7 +125,7 @@ impl Writer {
             if let Some(closed) = closed {
                 self.settler.close().await;
                 drop(self);
-                drop(queue);
+                close_and_drain(queue).await;
                 closed.send(()).unwrap_or_default();
                 return;
             }

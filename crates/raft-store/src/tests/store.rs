@@ -38,7 +38,7 @@ pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
     }))
 }
 
-pub(super) async fn open(vfs: &MemVfs) -> Result<Store, RaftStoreError> {
+pub(crate) async fn open(vfs: &MemVfs) -> Result<Store, RaftStoreError> {
     context(vfs)?.open().await
 }
 
