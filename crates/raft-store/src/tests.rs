@@ -5,6 +5,7 @@ mod cluster;
 mod conformance;
 mod crash;
 mod determinism;
+mod failed_sync;
 mod lease;
 mod membership;
 mod node;

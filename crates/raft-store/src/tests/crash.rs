@@ -22,7 +22,7 @@ use crate::{KvCommand, KvStateMachine, RaftStoreError};
 
 /// One step of a store's life: it is on the disk whole or not at all.
 #[derive(Debug, Clone, Copy)]
-enum Step {
+pub(super) enum Step {
     Vote(u64),
     /// Term and indexes.
     Append(u64, u64, u64),
@@ -35,7 +35,7 @@ enum Step {
 }
 
 /// All kinds of steps, in the orders in which Raft takes them.
-const LIFE: [Step; 43] = [
+pub(super) const LIFE: [Step; 43] = [
     Step::Vote(1),
     Step::Append(1, 0, 20),
     Step::Append(1, 20, 21),
@@ -87,7 +87,7 @@ const JOURNALS: [usize; 3] = [0, 4 * 1024, 1 << 20];
 
 /// What a store holds, as it is found after a start.
 #[derive(Debug, Clone, PartialEq)]
-struct Seen {
+pub(super) struct Seen {
     vote: Option<Vote>,
     purged: Option<LogId>,
     entries: Vec<Entry>,
@@ -108,7 +108,7 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-async fn look(store: &Store) -> Seen {
+pub(super) async fn look(store: &Store) -> Seen {
     let mut log = store.log.clone();
     let snapshot = store.machine.clone().get_current_snapshot().await.unwrap();
     Seen {
@@ -164,7 +164,7 @@ pub(super) async fn install(store: &Store, last: LogId) -> std::io::Result<()> {
 }
 
 /// Takes one step and waits until it is durable.
-async fn take(store: &Store, step: Step) -> std::io::Result<()> {
+pub(super) async fn take(store: &Store, step: Step) -> std::io::Result<()> {
     let mut log = store.log.clone();
     match step {
         Step::Vote(term) => log.save_vote(&Vote::new(term, 1)).await,
@@ -194,7 +194,7 @@ async fn take(store: &Store, step: Step) -> std::io::Result<()> {
 }
 
 /// What is found after so many steps and an orderly stop, for each number of steps.
-async fn expected() -> Vec<Seen> {
+pub(super) async fn expected() -> Vec<Seen> {
     let mut vfs = MemVfs::new();
     let mut seen = Vec::new();
     for step in [None].into_iter().chain(LIFE.map(Some)) {
@@ -213,7 +213,10 @@ async fn expected() -> Vec<Seen> {
     seen
 }
 
-fn with_journal(vfs: &MemVfs, journal_bytes: usize) -> Result<Arc<Context>, RaftStoreError> {
+pub(super) fn with_journal(
+    vfs: &MemVfs,
+    journal_bytes: usize,
+) -> Result<Arc<Context>, RaftStoreError> {
     let mut context = context(vfs)?;
     let limits = &mut Arc::get_mut(&mut context).unwrap().options.limits;
     limits.journal_bytes = journal_bytes;
@@ -221,7 +224,7 @@ fn with_journal(vfs: &MemVfs, journal_bytes: usize) -> Result<Arc<Context>, Raft
 }
 
 /// Lives until something fails; returns how many steps were acknowledged.
-async fn live(vfs: &MemVfs, journal_bytes: usize) -> usize {
+pub(super) async fn live(vfs: &MemVfs, journal_bytes: usize) -> usize {
     let Ok(context) = with_journal(vfs, journal_bytes) else {
         return 0;
     };
@@ -236,7 +239,7 @@ async fn live(vfs: &MemVfs, journal_bytes: usize) -> usize {
     LIFE.len()
 }
 
-fn check(expected: &[Seen], done: usize, found: &Seen, at: &str) {
+pub(super) fn check(expected: &[Seen], done: usize, found: &Seen, at: &str) {
     let may_be = expected.iter().skip(done).take(2);
     assert!(
         may_be.into_iter().any(|seen| seen == found),
