@@ -14,6 +14,8 @@ mod disks;
 mod isolation;
 #[path = "simulation/jepsen.rs"]
 mod jepsen;
+#[path = "simulation/lost_quorum.rs"]
+mod lost_quorum;
 #[path = "simulation/topics.rs"]
 mod topics;
 
