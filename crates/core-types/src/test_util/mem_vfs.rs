@@ -1,12 +1,17 @@
 //! An in-memory disk. It keeps what a real one would keep: after a power loss, only synced bytes and
 //! synced names are certain, and each later write may be there, missing or torn.
 
+mod file;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use self::file::MemFile;
+use crate::clock::{Clock, UnixMillis};
 use crate::entropy::Rng;
 use crate::vfs::{OpenMode, Vfs, VfsFile};
 
@@ -45,6 +50,17 @@ struct Inode {
     damaged: BTreeSet<usize>,
     /// Whether a read would wait for the disk: nobody has read it since the caches were dropped.
     cold: bool,
+    modified: Option<UnixMillis>,
+}
+
+/// The source of modification times.
+#[derive(Clone)]
+struct WallClock(Arc<dyn Clock>);
+
+impl fmt::Debug for WallClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WallClock")
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -68,6 +84,10 @@ struct Disk {
     open_files: usize,
     /// Most files that can be open at a time.
     descriptors: Option<usize>,
+    /// A part of a path, and how many syncs of such files succeed before one fails.
+    failing_sync: Option<(String, u64)>,
+    failed_syncs: u64,
+    clock: Option<WallClock>,
 }
 
 /// The disk of one simulated node. Clones share it.
@@ -77,29 +97,12 @@ pub struct MemVfs {
     life: u64,
 }
 
-#[derive(Debug)]
-struct MemFile {
-    disk: Arc<Mutex<Disk>>,
-    inode: u64,
-    life: u64,
-    path: PathBuf,
-    writable: bool,
-    /// The file's losses that this handle has heard of.
-    heard: AtomicU64,
-}
-
 fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
     disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What an open says when the process has no descriptor left.
 const EMFILE: i32 = 24;
-
-impl Drop for MemFile {
-    fn drop(&mut self) {
-        lock(&self.disk).open_files -= 1;
-    }
-}
 
 fn dead() -> io::Error {
     io::Error::other("the simulated process that opened this file is dead")
@@ -184,6 +187,23 @@ impl MemVfs {
         lock(&self.disk).faults.push((pattern.to_owned(), fault));
     }
 
+    /// Fails one sync of a file whose path contains `pattern`, after `syncs` of them have succeeded. Only syncs
+    /// that have something to write count. As on Linux, the writes stay readable in the page cache, and no later
+    /// sync makes them durable.
+    pub fn fail_sync_after(&self, pattern: &str, syncs: u64) {
+        lock(&self.disk).failing_sync = Some((pattern.to_owned(), syncs));
+    }
+
+    /// How often [`MemVfs::fail_sync_after`] has taken effect.
+    pub fn failed_syncs(&self) -> u64 {
+        lock(&self.disk).failed_syncs
+    }
+
+    /// Gives files that are written from now on a modification time from `clock`.
+    pub fn set_clock(&self, clock: Arc<dyn Clock>) {
+        lock(&self.disk).clock = Some(WallClock(clock));
+    }
+
     /// Lets `operations` more writes and syncs succeed and fails everything after them: the power goes
     /// in the midst of whatever is under way. Follow it with [`MemVfs::lose_power`].
     pub fn blow_after(&self, operations: u64) {
@@ -204,6 +224,7 @@ impl MemVfs {
     pub fn heal(&self) {
         let mut disk = lock(&self.disk);
         disk.faults.clear();
+        disk.failing_sync = None;
         disk.fuse = None;
         disk.sync_fuse = None;
     }
@@ -502,10 +523,6 @@ impl Vfs for MemVfs {
     }
 }
 
-fn lost() -> io::Error {
-    io::Error::other("unsynced writes were lost")
-}
-
 impl Inode {
     fn sync(&mut self) {
         for change in std::mem::take(&mut self.since_sync) {
@@ -529,101 +546,12 @@ impl Inode {
         self.losses += u64::from(!self.since_sync.is_empty());
         self.since_sync.clear();
     }
-}
 
-impl MemFile {
-    fn with<T>(
-        &self,
-        faults: &[DiskFault],
-        run: impl FnOnce(&mut Inode) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let mut disk = lock(&self.disk);
-        if disk.life != self.life {
-            return Err(dead());
-        }
-        disk.fault(&self.path, faults)?;
-        if faults.contains(&DiskFault::FailSync) {
-            disk.digest(b's', &self.path, [0; 2]);
-            disk.syncs += 1;
-        }
-        // A removed file stays readable and writable through its handle, as on POSIX.
-        let inode = disk
-            .inodes
-            .get_mut(&self.inode)
-            .ok_or(io::ErrorKind::NotFound)?;
-        run(inode)
-    }
-
-    fn change(&self, change: Change) -> io::Result<()> {
-        if !self.writable {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        let detail = match &change {
-            Change::Write { offset, bytes } => [*offset as u64, u64::from(crc32c::crc32c(bytes))],
-            Change::SetLen(length) => [*length as u64, u64::MAX],
-        };
-        lock(&self.disk).digest(b'w', &self.path, detail);
-        self.with(&[DiskFault::FailWrite, DiskFault::Full], |inode| {
-            inode.mend(&change);
-            apply(&mut inode.cache, &change, None);
-            inode.since_sync.push(change);
-            Ok(())
-        })
-    }
-}
-
-fn position(offset: u64) -> io::Result<usize> {
-    usize::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput.into())
-}
-
-impl VfsFile for MemFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let offset = position(offset)?;
-        self.with(&[DiskFault::FailRead], |inode| {
-            let available = inode.cache.get(offset..).unwrap_or_default();
-            let n = available.len().min(buffer.len());
-            buffer[..n].copy_from_slice(&available[..n]);
-            inode.cold = false;
-            Ok(n)
-        })
-    }
-
-    /// Of the whole file, as [`MemVfs::drop_caches`].
-    fn evict(&self, _bytes: std::ops::Range<u64>) {
-        let _gone = self.with(&[], |inode| {
-            inode.cold = true;
-            Ok(())
-        });
-    }
-
-    fn is_at_hand(&self, _offset: u64) -> bool {
-        self.with(&[], |inode| Ok(!inode.cold)).unwrap_or(true)
-    }
-
-    fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize> {
-        self.change(Change::Write {
-            offset: position(offset)?,
-            bytes: buffer.to_vec(),
-        })?;
-        Ok(buffer.len())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.with(&[DiskFault::FailSync], |inode| {
-            inode.sync();
-            if self.heard.swap(inode.losses, Ordering::Relaxed) < inode.losses {
-                return Err(lost());
-            }
-            Ok(())
-        })
-    }
-
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.change(Change::SetLen(position(length)?))
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.with(&[], |inode| Ok(inode.cache.len() as u64))
+    /// Writing back the data fails. Changes of the length are metadata, which the next sync still stores.
+    fn lose_data(&mut self) {
+        self.losses += 1;
+        self.since_sync
+            .retain(|change| matches!(change, Change::SetLen(_)));
     }
 }
 

@@ -101,6 +101,49 @@ fn a_write_that_is_lost_when_it_is_written_back_is_reported_once_to_each_open_fi
 }
 
 #[test]
+fn a_failed_sync_leaves_its_writes_in_the_page_cache_only() {
+    let vfs = MemVfs::new();
+    vfs.create_dir_all(Path::new("/d")).unwrap();
+    write(&vfs, "/d/a", b"abc", true);
+    vfs.sync_dir(Path::new("/d")).unwrap();
+    let open = |vfs: &MemVfs| vfs.open(Path::new("/d/a"), OpenMode::ReadWrite).unwrap();
+    vfs.fail_sync_after("/d/a", 1);
+    write(&vfs, "/d/other", b"abc", true);
+    let file = open(&vfs);
+    file.write_all_at(b"a", 0).unwrap();
+    file.sync_data().unwrap();
+    file.sync_data().unwrap();
+    file.write_all_at(b"AB", 0).unwrap();
+    assert!(file.sync_data().is_err());
+    assert_eq!(vfs.failed_syncs(), 1);
+
+    let vfs = vfs.restart_process();
+    let file = open(&vfs);
+    file.write_all_at(b"C", 2).unwrap();
+    file.sync_data().unwrap();
+    assert_eq!(vfs.read_file(Path::new("/d/a"), 100).unwrap(), b"ABC");
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    assert_eq!(vfs.read_file(Path::new("/d/a"), 100).unwrap(), b"abC");
+}
+
+#[test]
+fn a_file_has_the_time_of_its_last_write_once_the_disk_has_a_clock() {
+    let (vfs, clock) = (
+        MemVfs::new(),
+        Arc::new(crate::test_util::ManualClock::default()),
+    );
+    vfs.create_dir_all(Path::new("/d")).unwrap();
+    write(&vfs, "/d/a", b"abc", false);
+    let open = |vfs: &MemVfs| vfs.open(Path::new("/d/a"), OpenMode::ReadWrite).unwrap();
+    assert_eq!(open(&vfs).modified(), None);
+    vfs.set_clock(clock.clone());
+    clock.step_wall(5);
+    open(&vfs).write_all_at(b"d", 3).unwrap();
+    clock.step_wall(5);
+    assert_eq!(open(&vfs.restart_process()).modified(), Some(UnixMillis(5)));
+}
+
+#[test]
 fn a_process_restart_loses_nothing() {
     let vfs = MemVfs::new();
     vfs.create_dir_all(Path::new("/d")).unwrap();
