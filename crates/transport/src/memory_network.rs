@@ -57,13 +57,15 @@ mod host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rivven_core_types::{
-    NodeName, PeerIdentity, Rng, RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse,
+    Lane, NodeName, PeerIdentity, Rng, RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse,
 };
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 pub use datagram::MemoryDatagram;
 pub use host::MemoryHost;
@@ -168,6 +170,12 @@ struct World {
     traffic: Traffic,
     /// Hosts that stand still, each with the messages that wait for it.
     paused: BTreeMap<SocketAddr, Vec<oneshot::Sender<()>>>,
+    /// Bytes per second of each lane in each direction.
+    bandwidth: Option<NonZeroU64>,
+    /// When each lane will have transmitted what it has queued.
+    busy_until: BTreeMap<(SocketAddr, SocketAddr, Lane), Instant>,
+    /// Messages that waited behind another one.
+    queued: u64,
 }
 
 impl World {
@@ -178,6 +186,19 @@ impl World {
     fn latency(&mut self) -> Duration {
         let spread = self.weather.latency_spread_micros;
         Duration::from_micros(MIN_LATENCY_MICROS + self.rng.below(spread))
+    }
+
+    /// Queues a message on a lane, and returns the time until its last byte is transmitted.
+    fn transmit(&mut self, lane: (SocketAddr, SocketAddr, Lane), bytes: usize) -> Duration {
+        let Some(bandwidth) = self.bandwidth else {
+            return Duration::ZERO;
+        };
+        let now = Instant::now();
+        let busy_until = self.busy_until.entry(lane).or_insert(now);
+        self.queued += u64::from(*busy_until > now);
+        let micros = (bytes as u64).saturating_mul(1_000_000) / bandwidth;
+        *busy_until = now.max(*busy_until) + Duration::from_micros(micros);
+        *busy_until - now
     }
 }
 
@@ -205,6 +226,9 @@ impl MemoryNetwork {
             weather: Weather::default(),
             traffic: Traffic::default(),
             paused: BTreeMap::new(),
+            bandwidth: None,
+            busy_until: BTreeMap::new(),
+            queued: 0,
         };
         Self {
             world: Arc::new(Mutex::new(world)),
@@ -241,6 +265,9 @@ impl MemoryNetwork {
     /// Takes the host at `address` off the network: calls in flight get no answer.
     pub fn kill(&self, address: SocketAddr) {
         self.resume(address);
+        self.world()
+            .busy_until
+            .retain(|(from, to, _), _| *from != address && *to != address);
         let old = self.world().hosts.get_mut(&address).map(|host| {
             let generation = host.generation + 1;
             let next = Host {
@@ -277,6 +304,22 @@ impl MemoryNetwork {
     /// Sets how the links behave from now on.
     pub fn set_weather(&self, weather: Weather) {
         self.world().weather = weather;
+    }
+
+    /// Limits requests and responses to so many bytes per second, or lifts the limit. Each lane of each direction
+    /// of a link has this rate and its own queue, as it has its own connection in the real transport. Datagrams
+    /// are not limited.
+    pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
+        let mut world = self.world();
+        world.bandwidth = bytes_per_second;
+        if bytes_per_second.is_none() {
+            world.busy_until.clear();
+        }
+    }
+
+    /// How many messages have waited behind another one because of the bandwidth limit.
+    pub fn queued_messages(&self) -> u64 {
+        self.world().queued
     }
 
     /// What the network has done so far.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{
-    Address, BoxFuture, ClusterId, NodeName, PeerIdentity, PeerRpc, Reply, RpcError, RpcHandler,
-    RpcRequest, RpcResponse,
+    Address, BoxFuture, ClusterId, HandshakeRefusal, NodeName, PeerIdentity, PeerRpc, Reply,
+    RpcError, RpcHandler, RpcRequest, RpcResponse,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -16,6 +16,16 @@ use super::{Host, MemoryEvent, MemoryNetwork};
 
 /// As far as a deadline reaches on the wire.
 const LONGEST_WAIT: Duration = Duration::from_millis(u32::MAX as u64);
+
+/// Whom a call is for.
+#[derive(Clone)]
+struct Callee {
+    address: SocketAddr,
+    /// The name in errors.
+    name: NodeName,
+    /// Whether a host of another name is refused.
+    checks_name: bool,
+}
 
 type Answer = Result<(PeerIdentity, RpcResponse), RpcError>;
 
@@ -88,8 +98,30 @@ impl MemoryHost {
         Box::pin(async move {
             let to = to.map_err(|_| RpcError::Malformed("not a socket address".to_owned()))?;
             let unnamed = NodeName::new("unnamed").map_err(|e| RpcError::Refused(e.to_string()))?;
-            this.deliver(to, unnamed, request).await
+            let callee = Callee {
+                address: to,
+                name: unnamed,
+                checks_name: false,
+            };
+            this.deliver(callee, request).await
         })
+    }
+
+    /// Calls `peer` at `address`, for a caller that keeps its own address book. As in the real handshake, the
+    /// call fails with [`HandshakeRefusal::WrongNode`] if a host of another name is there.
+    pub fn call_at(
+        &self,
+        peer: &NodeName,
+        address: SocketAddr,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        let callee = Callee {
+            address,
+            name: peer.clone(),
+            checks_name: true,
+        };
+        let this = self.clone();
+        Box::pin(async move { Ok(this.deliver(callee, request).await?.1) })
     }
 
     /// Takes it off the network.
@@ -100,12 +132,12 @@ impl MemoryHost {
         }
     }
 
-    async fn deliver(self, to: SocketAddr, peer: NodeName, request: RpcRequest) -> Answer {
+    async fn deliver(self, callee: Callee, request: RpcRequest) -> Answer {
         let waited = request.deadline;
         let deadline = Instant::now() + waited.min(LONGEST_WAIT);
         if self.network.is_alive(self.address, self.generation) {
             let (answer, answered) = oneshot::channel();
-            let message = self.clone().carry(to, peer.clone(), request, answer);
+            let message = self.clone().carry(callee.clone(), request, answer);
             drop(tokio::spawn(message));
             if let Ok(Ok(outcome)) = tokio::time::timeout_at(deadline, answered).await {
                 return outcome;
@@ -113,17 +145,13 @@ impl MemoryHost {
         }
         // Silence is only known for what it is when the time is over.
         tokio::time::sleep_until(deadline).await;
+        let peer = callee.name;
         Err(RpcError::Timeout { peer, waited })
     }
 
     /// One message and its answer. Says nothing when either is lost.
-    async fn carry(
-        self,
-        to: SocketAddr,
-        peer: NodeName,
-        request: RpcRequest,
-        answer: oneshot::Sender<Answer>,
-    ) {
+    async fn carry(self, callee: Callee, request: RpcRequest, answer: oneshot::Sender<Answer>) {
+        let (to, peer) = (callee.address, callee.name);
         let from = self.identity();
         let weather = {
             let mut world = self.network.world();
@@ -137,7 +165,12 @@ impl MemoryHost {
         let Some(latency) = self.network.send(here, to, lost, stalled) else {
             return;
         };
-        tokio::time::sleep(latency).await;
+        let bytes = request.meta.len() + request.body.len();
+        let transfer = self
+            .network
+            .world()
+            .transmit((here, to, request.lane), bytes);
+        tokio::time::sleep(latency + transfer).await;
         self.network.until_resumed(to).await;
         if self.network.is_cut(here, to) {
             return;
@@ -153,6 +186,10 @@ impl MemoryHost {
             drop(answer.send(Err(RpcError::Unreachable { peer, reason })));
             return;
         };
+        if callee.checks_name && identity.name != peer {
+            drop(answer.send(Err(wrong_node(peer, identity.name))));
+            return;
+        }
         let patience = request.deadline;
         let response = match handler.handle(&from, request.clone()) {
             Reply::Now(response) => response,
@@ -167,7 +204,12 @@ impl MemoryHost {
             return;
         }
         if let Some(latency) = self.network.send(to, here, weather.lost_answers, 0) {
-            tokio::time::sleep(latency).await;
+            let bytes = response.as_ref().map_or(0, |r| r.meta.len() + r.body.len());
+            let transfer = self
+                .network
+                .world()
+                .transmit((to, here, request.lane), bytes);
+            tokio::time::sleep(latency + transfer).await;
             self.network.until_resumed(here).await;
             if !self.network.is_cut(to, here) {
                 let event = MemoryEvent::Answered(&request, &response);
@@ -194,19 +236,23 @@ impl MemoryHost {
     }
 }
 
+fn wrong_node(expected: NodeName, found: NodeName) -> RpcError {
+    RpcError::Handshake {
+        peer: expected.clone(),
+        reason: HandshakeRefusal::WrongNode { expected, found },
+    }
+}
+
 impl PeerRpc for MemoryHost {
     fn call(
         &self,
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
-        let (this, peer) = (self.clone(), peer.clone());
-        let to = self.network.world().addresses.get(&peer).copied();
-        Box::pin(async move {
-            let to = to.ok_or_else(|| RpcError::UnknownPeer { peer: peer.clone() })?;
-            this.deliver(to, peer, request)
-                .await
-                .map(|(_, response)| response)
-        })
+        let Some(address) = self.network.world().addresses.get(peer).copied() else {
+            let peer = peer.clone();
+            return Box::pin(async { Err(RpcError::UnknownPeer { peer }) });
+        };
+        self.call_at(peer, address, request)
     }
 }

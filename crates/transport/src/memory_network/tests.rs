@@ -246,3 +246,38 @@ async fn a_paused_host_neither_answers_nor_hears_until_it_goes_on() {
     next.serve(Arc::<Counter>::clone(&pair.counter));
     asked.await.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_to_an_address_where_another_node_listens_is_refused() {
+    let pair = pair(1);
+    let refused = pair.a.call_at(&name("c"), at(2), request(1000)).await;
+    assert!(matches!(refused, Err(RpcError::Handshake { .. })));
+    assert_eq!(pair.counter.run(), 0);
+    let answered = pair.a.call_at(&name("b"), at(2), request(1000)).await;
+    assert_eq!(answered.unwrap().meta, "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bandwidth_limit_queues_the_messages_of_each_lane() {
+    let pair = pair(1);
+    pair.network.set_bandwidth(NonZeroU64::new(10_000));
+    let tenths_of_a_second = async |lane, bytes| {
+        let began = Instant::now();
+        let body = Bytes::from(vec![0; bytes]);
+        let request = RpcRequest {
+            lane,
+            body,
+            ..request(10_000)
+        };
+        pair.a.call(&name("b"), request).await.unwrap();
+        began.elapsed().as_millis() / 100
+    };
+    let took = tokio::join!(
+        tenths_of_a_second(Lane::Bulk, 10_000),
+        tenths_of_a_second(Lane::Bulk, 5_000),
+        tenths_of_a_second(Lane::Control, 100),
+    );
+    assert_eq!((took, pair.network.queued_messages()), ((10, 15, 0), 1));
+    pair.network.set_bandwidth(None);
+    assert_eq!(tenths_of_a_second(Lane::Bulk, 10_000).await, 0);
+}
