@@ -7,13 +7,16 @@
 //! [`SimCluster`] is the cluster for a test that plays its own scenario; [`run_swarm`] plays a seed:
 //! clients, faults drawn from the seed, recovery, and a check of every invariant.
 
+mod addresses;
 mod administrator;
 mod backups;
 mod classic_members;
 mod clients;
 mod clock;
+mod clones;
 mod copies;
 mod disk_thread;
+mod failed_syncs;
 mod group_history;
 mod group_seat;
 mod history;
@@ -23,13 +26,16 @@ mod members;
 mod nemesis;
 mod network;
 mod observer;
+mod operational;
 mod panics;
 mod plan;
 mod readers;
 mod shrink;
+mod slow_links;
 mod staff;
 mod stage;
 mod swarm;
+mod timestamps;
 mod trace;
 mod views;
 mod world;
@@ -40,4 +46,5 @@ pub use network::{SimNetwork, Traffic, Weather};
 pub use shrink::{Shrunk, shrink};
 pub use stage::Violation;
 pub use swarm::{SwarmOptions, SwarmReport, run_swarm};
+pub use timestamps::Timestamps;
 pub use world::{Boot, SimCluster, SimNode};

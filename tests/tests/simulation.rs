@@ -6,12 +6,22 @@
     reason = "a test says by panicking what it found"
 )]
 
+#[path = "simulation/addresses.rs"]
+mod addresses;
 #[path = "simulation/backups.rs"]
 mod backups;
+#[path = "simulation/clones.rs"]
+mod clones;
 #[path = "simulation/disks.rs"]
 mod disks;
+#[path = "simulation/failed_syncs.rs"]
+mod failed_syncs;
 #[path = "simulation/jepsen.rs"]
 mod jepsen;
+#[path = "simulation/slow_links.rs"]
+mod slow_links;
+#[path = "simulation/timestamps.rs"]
+mod timestamps;
 #[path = "simulation/topics.rs"]
 mod topics;
 
@@ -21,7 +31,7 @@ use std::time::Duration;
 
 use rivven_coordinator::{ClusterCoordinator, NewTopic};
 use rivven_core_types::{
-    BatchBuilder, FencedState, Offset, PartitionId, ProducerEpoch, ProducerId,
+    BatchBuilder, FencedState, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch,
 };
 use rivven_isr::{Acks, Fetch, FetchPartition, Produce};
 use rivven_metadata::BrokerRecord;
@@ -36,13 +46,21 @@ fn all_active(cluster: &SimCluster) -> bool {
     })
 }
 
-/// Writes one idempotent record, trying every living node until one has acknowledged it; returns its offset.
-async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, value: &str) -> Offset {
-    let batch = BatchBuilder::new(0)
+/// A batch of one idempotent record.
+fn batch(sequence: i32, value: &str) -> RecordBatch {
+    BatchBuilder::new(0)
         .producer(ProducerId::new(7_000), ProducerEpoch::new(0), sequence)
         .record(0, None, Some(value.as_bytes()))
         .build()
-        .unwrap();
+        .unwrap()
+}
+
+/// Writes one idempotent record, trying every living node until one has acknowledged it; returns its offset.
+async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, value: &str) -> Offset {
+    write_batch(cluster, partition, batch(sequence, value)).await
+}
+
+async fn write_batch(cluster: &SimCluster, partition: PartitionId, batch: RecordBatch) -> Offset {
     for _ in 0..2_000 {
         for node in cluster.living() {
             let Some(replication) = node.replication() else {
@@ -63,7 +81,7 @@ async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, valu
         // In simulated time; a retry of a real client.
         cluster.wait(Duration::from_millis(10), |_| false).await;
     }
-    panic!("{value} was never acknowledged");
+    panic!("{:?} was never acknowledged", batch.header());
 }
 
 /// Reads everything below the high watermark from the leader.

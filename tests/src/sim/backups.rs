@@ -28,14 +28,18 @@ fn generation(disk: &MemVfs, prefix: &str) -> Option<u64> {
     line.rsplit(' ').next()?.parse().ok()
 }
 
+/// The generation of node `n` that another node has stored on `disk`.
+pub(super) fn remembered_generation(disk: &MemVfs, n: usize) -> Option<u64> {
+    generation(disk, &format!("peer = node-{} ", n + 1))
+}
+
 /// Whether every other node durably remembers a later generation of node `n` than the backup has. The
 /// cluster promises to recognise a backup only then.
-fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool {
+pub(super) fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool {
     let cluster = stage.cluster();
     let copied = generation(backup, "generation = ").unwrap_or(0);
-    let peer = format!("peer = node-{} ", n + 1);
     // The newest value may not be durable yet, but the one before it is.
-    let remembers = |disk| generation(disk, &peer).is_some_and(|seen| seen > copied + 1);
+    let remembers = |disk| remembered_generation(disk, n).is_some_and(|seen| seen > copied + 1);
     let others = cluster.nodes.iter().enumerate();
     let mut others = others.filter(|(other, node)| *other != n && node.in_service);
     let identity = read(backup, "IDENTITY");

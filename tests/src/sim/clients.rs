@@ -28,7 +28,7 @@ struct Pending {
 }
 
 /// The leader as a client knows it: never one of an older epoch than it has heard of (KIP-320).
-struct Route {
+pub(super) struct Route {
     partition: PartitionId,
     epoch: LeaderEpoch,
     leader: Option<Node>,
@@ -37,7 +37,7 @@ struct Route {
 }
 
 impl Route {
-    const fn new(partition: PartitionId) -> Self {
+    pub(super) const fn new(partition: PartitionId) -> Self {
         Self {
             partition,
             epoch: LeaderEpoch::new(-1),
@@ -47,7 +47,7 @@ impl Route {
     }
 
     /// Asks a random living node for the leader.
-    fn refresh(&mut self, stage: &Stage, rng: &mut Rng) {
+    pub(super) fn refresh(&mut self, stage: &Stage, rng: &mut Rng) {
         let living = stage.living();
         let Some(asked) = pick(rng, &living) else {
             self.leader = None;
@@ -64,7 +64,7 @@ impl Route {
         self.leader = record.leader.and_then(|id| node_of(&living, id));
     }
 
-    fn target(&self) -> Option<(Node, ReplicationManager)> {
+    pub(super) fn target(&self) -> Option<(Node, ReplicationManager)> {
         let leader = self.leader.clone()?;
         let replication = leader.coordinator.replication()?;
         Some((leader, replication))
@@ -107,17 +107,25 @@ pub(super) struct Producer {
     pub(super) acks: Acks,
     pub(super) in_flight: usize,
     pub(super) think_millis: u64,
+    /// Each record is padded with fewer bytes than this.
+    pub(super) max_padding: u64,
+    /// Whether it ends once its first batches are acknowledged.
+    pub(super) writes_once: bool,
 }
 
 impl Producer {
     pub(super) async fn run(self, stage: Arc<Stage>) {
-        let mut rng = stage.fork_rng();
+        let rng = stage.fork_rng();
+        self.run_with(stage, rng).await;
+    }
+
+    pub(super) async fn run_with(self, stage: Arc<Stage>, mut rng: Rng) {
         let mut route = Route::new(self.partition);
         let mut window: VecDeque<Pending> = VecDeque::new();
         let mut next = 0;
         while stage.violation().is_none() {
             // Nothing new overtakes what has to be sent again: a broker remembers the last five batches.
-            let fresh = window.is_empty();
+            let fresh = window.is_empty() && !(self.writes_once && next > 0);
             while fresh && window.len() < self.in_flight && !stage.is_draining() {
                 let records = 1 + i32::try_from(rng.below(3)).unwrap_or(0);
                 if let Some(batch) = self.batch(&stage, &mut rng, next, records) {
@@ -156,7 +164,7 @@ impl Producer {
                 sequence,
             };
             stage.history().seen(self.partition).sent.insert(value);
-            let padding = usize::try_from(rng.below(200)).unwrap_or(0);
+            let padding = usize::try_from(rng.below(self.max_padding)).unwrap_or(0);
             batch = batch.record(now, None, Some(value.encode(padding).as_bytes()));
         }
         batch.build().ok()

@@ -175,7 +175,9 @@ pub(super) fn durable_ends(stage: &Stage, n: usize) -> Vec<(PartitionId, Offset)
     let replication = node.and_then(|node| node.coordinator.replication());
     let statuses = replication.map(|r| r.statuses()).unwrap_or_default();
     let serving = statuses.iter().filter(|s| s.role != ReplicaRole::Offline);
-    serving.map(|s| (s.partition, s.durable_end)).collect()
+    // Retention may have deleted all that was durable.
+    let holding = serving.filter(|s| s.durable_end > s.log_start);
+    holding.map(|s| (s.partition, s.durable_end)).collect()
 }
 
 /// What a node called durable is on its disk when its power is gone.

@@ -73,6 +73,20 @@ pub enum Mark {
     BitFlipped,
     /// A damaged log was made anew.
     DamageHealed,
+    /// A node registered another address than before.
+    AddressChanged,
+    /// A node registered an address that another node had before.
+    AddressSwapped,
+    /// A second process on a copy of a data directory exited as a clone.
+    CloneRefused,
+    /// Retention deleted a batch with a missing or wrong timestamp.
+    WrongTimestampExpired,
+    /// Records of a burst were acknowledged while messages queued on slow links.
+    BurstQueued,
+    /// A node restarted after a failed sync of its Raft store.
+    RaftSyncFailed,
+    /// A node restarted after a failed sync of its partition logs.
+    LogSyncFailed,
     /// A blank node joined.
     NodeJoined,
     /// A node left for good.
@@ -85,7 +99,7 @@ pub enum Mark {
 
 impl Mark {
     /// All marks that a campaign must hit.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 42] = [
         Self::AloneInSync,
         Self::Leaderless,
         Self::Eligible,
@@ -121,6 +135,13 @@ impl Mark {
         Self::CommitFenced,
         Self::BitFlipped,
         Self::DamageHealed,
+        Self::AddressChanged,
+        Self::AddressSwapped,
+        Self::CloneRefused,
+        Self::WrongTimestampExpired,
+        Self::BurstQueued,
+        Self::RaftSyncFailed,
+        Self::LogSyncFailed,
     ];
 
     /// Those that a campaign in which nodes come and go must hit as well.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rivven_coordinator::{
@@ -26,6 +28,7 @@ pub struct SimNetwork {
     network: MemoryNetwork,
     delivered: Delivered,
     trace: Trace,
+    uses_address_books: Arc<AtomicBool>,
 }
 
 /// A node's address as a word of the trace.
@@ -85,6 +88,7 @@ impl SimNetwork {
             network,
             delivered,
             trace,
+            uses_address_books: Arc::default(),
         }
     }
 
@@ -92,7 +96,18 @@ impl SimNetwork {
     /// Only one life may use it: [`Self::kill`] and the next factory make it useless.
     /// What it answers it works out in `scope`.
     pub fn factory(&self, address: SocketAddr, scope: NodeScope) -> Arc<dyn NetworkFactory> {
-        Arc::new(SimFactory(self.network.host(address), scope))
+        Arc::new(SimRpc {
+            host: self.network.host(address),
+            scope,
+            address_book: Arc::default(),
+            uses_address_book: Arc::clone(&self.uses_address_books),
+        })
+    }
+
+    /// From now on a process reaches a peer only at the address that it has learnt, as in the real transport.
+    /// Until then every name has one address, and the network resolves it.
+    pub(super) fn use_address_books(&self) {
+        self.uses_address_books.store(true, Ordering::Relaxed);
     }
 
     /// Takes the node at `address` off the network: calls in flight get no answer.
@@ -130,6 +145,16 @@ impl SimNetwork {
         self.network.set_weather(weather);
     }
 
+    /// Limits each lane of each link to so many bytes per second, or lifts the limit.
+    pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
+        self.network.set_bandwidth(bytes_per_second);
+    }
+
+    /// How many messages have waited behind another one because of the bandwidth limit.
+    pub fn queued_messages(&self) -> u64 {
+        self.network.queued_messages()
+    }
+
     /// What the network has done so far.
     pub fn traffic(&self) -> Traffic {
         self.network.traffic()
@@ -153,16 +178,14 @@ impl SimNetwork {
     }
 }
 
-struct SimFactory(MemoryHost, NodeScope);
-
-impl NetworkFactory for SimFactory {
+impl NetworkFactory for SimRpc {
     fn bind(
         &self,
         identity: NetworkIdentity,
     ) -> BoxFuture<'static, Result<BoundNetwork, CoordinatorError>> {
-        let (host, scope) = (self.0.clone(), self.1.clone());
+        let rpc = self.clone();
         Box::pin(async move {
-            let datagram = host.bind(PeerIdentity {
+            let datagram = rpc.host.bind(PeerIdentity {
                 name: identity.name,
                 incarnation: identity.incarnation,
                 cluster: identity.cluster,
@@ -171,16 +194,19 @@ impl NetworkFactory for SimFactory {
                 |_| CoordinatorError::InvalidRequest("the simulated process is dead".to_owned());
             Ok(BoundNetwork {
                 datagram: Arc::new(datagram.map_err(dead)?),
-                rpc: Arc::new(SimRpc { host, scope }),
+                rpc: Arc::new(rpc),
             })
         })
     }
 }
 
 /// A host as the coordinator knows it.
+#[derive(Clone)]
 struct SimRpc {
     host: MemoryHost,
     scope: NodeScope,
+    address_book: Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>,
+    uses_address_book: Arc<AtomicBool>,
 }
 
 /// Answers as `handler` does, but not while its node stands still.
@@ -204,7 +230,14 @@ impl PeerRpc for SimRpc {
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
-        self.host.call(peer, request)
+        if !self.uses_address_book.load(Ordering::Relaxed) {
+            return self.host.call(peer, request);
+        }
+        let Some(address) = locked(&self.address_book).get(peer).copied() else {
+            let peer = peer.clone();
+            return Box::pin(async { Err(RpcError::UnknownPeer { peer }) });
+        };
+        self.host.call_at(peer, address, request)
     }
 }
 
@@ -214,8 +247,10 @@ impl ClusterNetwork for SimRpc {
         self.host.serve(Arc::new(Paused { handler, scope }));
     }
 
-    fn add_peer(&self, _name: NodeName, _address: Address) {
-        // Names are resolved by the network itself.
+    fn add_peer(&self, name: NodeName, address: Address) {
+        if let Ok(address) = address.to_string().parse() {
+            locked(&self.address_book).insert(name, address);
+        }
     }
 
     fn set_cluster_id(&self, cluster: ClusterId) {

@@ -220,6 +220,11 @@ impl Stage {
             .unwrap_or_else(PoisonError::into_inner) = node;
     }
 
+    /// Whether the time of the faults is over.
+    pub(super) fn is_calm(&self) -> bool {
+        self.healing.load(Ordering::Relaxed) || self.overtime.load(Ordering::Relaxed)
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
     }

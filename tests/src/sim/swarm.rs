@@ -13,6 +13,7 @@ use rivven_isr::Acks;
 use rivven_segment_log::dump_bytes_from;
 use tokio::task::JoinSet;
 
+use super::addresses::check_addresses;
 use super::administrator::{Administrator, move_replicas};
 use super::classic_members::ClassicConsumer;
 use super::clients::{Consumer, Producer, records};
@@ -24,11 +25,13 @@ use super::members::Member;
 use super::nemesis::Nemesis;
 use super::network::Weather;
 use super::observer::{OBSERVE, observe, watch_in_sync_sets};
+use super::operational::{OperationalFault, OperationalNemesis};
 use super::panics::Collector;
 use super::plan::Plan;
 use super::readers::Reader;
 use super::staff::{Staff, staffed};
 use super::stage::{Stage, Violation};
+use super::timestamps::RetainedTopic;
 use super::views::{diagnose, level, replicated, whole};
 use super::world::SimCluster;
 
@@ -179,11 +182,17 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         plan.durability = Durability::Fsync;
     }
     plan.members_change &= options.members && options.power_lost_after_syncs.is_none();
+    let has_faults = options.faults && options.power_lost_after_syncs.is_none();
+    let mut operational = OperationalFault::draw(seed, plan.durability);
+    operational.retain(|_| has_faults);
     let spare = u16::from(plan.members_change);
     let mut cluster = SimCluster::configured(NODES, spare, seed, plan.settings);
     cluster.only_synced_counts = plan.durability == Durability::Fsync;
     for (node, ppm) in cluster.nodes.iter().zip(&plan.drift_ppm) {
         node.scope.set_clock_rate_ppm(*ppm);
+    }
+    if operational.contains(&OperationalFault::WrongTimestamps) {
+        cluster.synchronise_wall_clocks();
     }
     let stage = Stage::new(cluster, seed, options.story, plan.durability);
     let mut actors = JoinSet::new();
@@ -197,6 +206,11 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
     }
     let mut recovery_millis = 0;
     if let Some(partitions) = form(&stage, &plan).await {
+        let retained = if operational.contains(&OperationalFault::WrongTimestamps) {
+            RetainedTopic::start(&stage, seed, &mut actors).await
+        } else {
+            None
+        };
         let mut producers = JoinSet::new();
         start_clients(&stage, &partitions, &mut producers, &mut actors);
         if plan.members_change {
@@ -206,27 +220,21 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
             actors.spawn(move_replicas(Arc::clone(&stage), partitions.clone()));
         }
         actors.spawn(Administrator::new(Arc::clone(&stage), plan.clone()).run());
-        let trouble = (options.faults && boundary.is_none()).then(|| {
-            let nemesis = Nemesis::new(Arc::clone(&stage), plan, options.only.as_deref());
-            tokio::spawn(nemesis.run())
-        });
-        let over = |stage: &Stage| boundary.is_some() && has_lost_power(stage);
-        stage.wait(Duration::from_secs(options.seconds), over).await;
-        let enough = |stage: &Stage| trouble.is_none() || has_enough(stage);
-        if !enough(&stage) {
-            stage.overtime.store(true, Ordering::Relaxed);
-            undo_faults(&stage);
-            goes_on(&stage, &partitions).await;
+        let (mut nemeses, only) = (JoinSet::new(), options.only.as_deref());
+        if has_faults {
+            nemeses.spawn(Nemesis::new(Arc::clone(&stage), plan, only).run());
+            let nemesis = OperationalNemesis::new(&stage, seed, operational, &partitions, only);
+            nemeses.spawn(nemesis.run());
         }
-        let most = Duration::from_secs(options.seconds * MOST_OVERTIME);
-        stage.wait(most, enough).await;
-        if let Some(trouble) = trouble {
-            trouble.abort();
-        }
+        wait_out_faults(&stage, &partitions, options, has_faults).await;
+        nemeses.abort_all();
         if stage.violation().is_none() {
             let ended = stage.millis();
             recover(&stage, &partitions).await;
             recovery_millis = stage.millis() - ended;
+        }
+        if let Some(retained) = retained {
+            retained.wait_until_expired(&stage, RECOVERY_LIMIT).await;
         }
         if stage.violation().is_none() {
             check(&stage, &partitions);
@@ -236,8 +244,28 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
     // Nodes and network hold each other: without this no world would ever be freed.
     let mut cluster = stage.cluster();
     (0..cluster.nodes.len()).for_each(|n| cluster.kill(n));
+    cluster.kill_clone();
     drop(cluster);
     report
+}
+
+/// Waits for the planned time, and longer if too little has happened by then.
+async fn wait_out_faults(
+    stage: &Stage,
+    partitions: &[PartitionId],
+    options: &SwarmOptions,
+    has_faults: bool,
+) {
+    let over = |stage: &Stage| options.power_lost_after_syncs.is_some() && has_lost_power(stage);
+    stage.wait(Duration::from_secs(options.seconds), over).await;
+    let enough = |stage: &Stage| !has_faults || has_enough(stage);
+    if !enough(stage) {
+        stage.overtime.store(true, Ordering::Relaxed);
+        undo_faults(stage);
+        goes_on(stage, partitions).await;
+    }
+    let most = Duration::from_secs(options.seconds * MOST_OVERTIME);
+    stage.wait(most, enough).await;
 }
 
 /// Without faults every partition is written again: the time beyond the end must not hide one that is not.
@@ -288,7 +316,7 @@ async fn form(stage: &Arc<Stage>, plan: &Plan) -> Option<Vec<PartitionId>> {
 }
 
 /// Creates a topic as a patient administrator does: whom he has asked may die, before or after it is done.
-async fn create(stage: &Stage, topic: &NewTopic) -> Option<TopicId> {
+pub(super) async fn create(stage: &Stage, topic: &NewTopic) -> Option<TopicId> {
     let until = stage.millis() + u64::try_from(RECOVERY_LIMIT.as_millis()).unwrap_or(0);
     let mut last = "no node lives".to_owned();
     while stage.millis() < until && stage.violation().is_none() {
@@ -327,6 +355,8 @@ fn start_clients(
             acks,
             in_flight: 1 + usize::try_from(rng.below(5)).unwrap_or(0),
             think_millis,
+            max_padding: 200,
+            writes_once: false,
         };
         producers.spawn(producer.run(Arc::clone(stage)));
     };
@@ -373,6 +403,7 @@ fn undo_faults(stage: &Stage) {
     let cluster = stage.cluster();
     cluster.network.restore_links();
     cluster.network.set_weather(Weather::default());
+    cluster.network.set_bandwidth(None);
     for (n, node) in cluster.nodes.iter().enumerate() {
         node.slow_disk(0);
         node.disk.heal();
@@ -434,6 +465,7 @@ async fn recover(stage: &Arc<Stage>, partitions: &[PartitionId]) {
 
 /// The checks at the end, straight from the disks.
 fn check(stage: &Stage, partitions: &[PartitionId]) {
+    check_addresses(stage);
     for partition in partitions {
         if let Err((invariant, detail)) = check_partition(stage, *partition) {
             stage.violate(invariant, detail);

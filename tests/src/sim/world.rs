@@ -18,13 +18,14 @@ use rivven_coordinator::{
 use rivven_core_types::test_util::{MemVfs, SeededEntropy};
 use rivven_core_types::{
     Address, BrokerId, Durability, InvalidId, LogConfig, NodeInfo, NodeName, Rng, TopicName,
+    UnixMillis,
 };
 use rivven_isr::ReplicationConfig;
 use rivven_swim::{SwimConfig, SwimSecurity};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::clock::SimClock;
+use super::clock::{SimClock, synchronised_wall};
 use super::disk_thread::{DiskPace, DiskThreads};
 use super::network::SimNetwork;
 use super::plan::Settings;
@@ -35,6 +36,9 @@ pub(super) const LOG_JOURNAL_BYTES: usize = 64 << 10;
 const POLL: Duration = Duration::from_millis(5);
 /// How long the remains of a dead node may take to go away.
 const CLEANUP: Duration = Duration::from_secs(30);
+
+/// The port of the first node; all later addresses count up from it.
+const FIRST_PORT: u16 = 9000;
 
 /// A node that runs or has run.
 #[derive(Debug)]
@@ -59,6 +63,35 @@ pub struct SimNode {
 }
 
 impl SimNode {
+    /// Machine number `n` of a cluster, with a blank disk.
+    fn new(n: u16, seed: u64) -> Self {
+        let pace = Arc::new(DiskPace::new(seed ^ (u64::from(n) << 32)));
+        let scope = NodeScope::new(seed.wrapping_mul(31) + u64::from(n));
+        Self {
+            address: address_of(n),
+            disk: MemVfs::new(),
+            coordinator: None,
+            life: 0,
+            lost_power_in_change: false,
+            in_service: false,
+            starting: false,
+            threads: Arc::new(DiskThreads::new(Arc::clone(&pace), scope.clone())),
+            scope,
+            pace,
+        }
+    }
+
+    /// Ends its process where it stands.
+    fn end_process(&mut self, network: &SimNetwork) {
+        self.starting = false;
+        network.kill(self.address);
+        self.scope.crash();
+        self.threads.kill();
+        if let Some(dead) = self.coordinator.take() {
+            bury(dead);
+        }
+    }
+
     /// Whether it lives or is about to.
     pub const fn is_up(&self) -> bool {
         self.starting || self.coordinator.is_some()
@@ -68,6 +101,10 @@ impl SimNode {
     pub fn slow_disk(&self, millis: u64) {
         self.pace.set(millis);
     }
+}
+
+fn address_of(machine: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + machine))
 }
 
 /// A start that is under way: the node's configuration and its ports.
@@ -93,6 +130,8 @@ impl Boot {
 pub struct SimCluster {
     /// The nodes; number `n` is called `node-{n + 1}`.
     pub nodes: Vec<SimNode>,
+    /// A second process on a copy of one node's disk. It is not among the nodes.
+    pub clone: Option<SimNode>,
     /// The network between them.
     pub network: SimNetwork,
     /// Whether all topics promise only what is synced, so that any power may go at any time.
@@ -102,6 +141,10 @@ pub struct SimCluster {
     /// How many nodes form the cluster; others may join it.
     founders: usize,
     lives: u64,
+    /// How many addresses have been handed out.
+    machines: u16,
+    /// When the wall clocks were synchronised.
+    wall_origin: Option<Instant>,
     rng: Rng,
 }
 
@@ -114,30 +157,21 @@ impl SimCluster {
 
     /// So many nodes that form the cluster, and so many others.
     pub(super) fn configured(count: u16, spare: u16, seed: u64, settings: Settings) -> Self {
-        let nodes = (0..count + spare).map(|n| {
-            let pace = Arc::new(DiskPace::new(seed ^ (u64::from(n) << 32)));
-            let scope = NodeScope::new(seed.wrapping_mul(31) + u64::from(n));
-            SimNode {
-                address: SocketAddr::from(([127, 0, 0, 1], 9000 + n)),
-                disk: MemVfs::new(),
-                coordinator: None,
-                life: 0,
-                lost_power_in_change: false,
-                in_service: n < count,
-                starting: false,
-                threads: Arc::new(DiskThreads::new(Arc::clone(&pace), scope.clone())),
-                scope,
-                pace,
-            }
+        let nodes = (0..count + spare).map(|n| SimNode {
+            in_service: n < count,
+            ..SimNode::new(n, seed)
         });
         Self {
             nodes: nodes.collect(),
+            clone: None,
             network: SimNetwork::new(seed),
             only_synced_counts: false,
             seed,
             settings,
             founders: usize::from(count),
             lives: 0,
+            machines: count + spare,
+            wall_origin: None,
             rng: Rng::new(seed ^ 0x5eed),
         }
     }
@@ -172,33 +206,99 @@ impl SimCluster {
     /// Begins a start of node `n`, which must be down.
     pub fn begin_boot(&mut self, n: usize) -> Result<Boot, CoordinatorError> {
         self.lives += 1;
-        let config = self
-            .config(n)
-            .map_err(|e| CoordinatorError::InvalidRequest(e.to_string()))?;
         let node = &mut self.nodes[n];
         node.life = self.lives;
         node.starting = true;
         node.scope = node.scope.next_life();
         let threads = DiskThreads::new(Arc::clone(&node.pace), node.scope.clone());
         node.threads = Arc::new(threads);
+        self.boot_on(&self.nodes[n], n)
+    }
+
+    /// The start of a process on `machine` with the name of node `n`.
+    fn boot_on(&self, machine: &SimNode, n: usize) -> Result<Boot, CoordinatorError> {
+        let config = self
+            .config(n, machine.address.into())
+            .map_err(|e| CoordinatorError::InvalidRequest(e.to_string()))?;
+        let scope = machine.scope.clone();
+        let clock = Arc::new(SimClock::new(scope.clone()).with_wall_origin(self.wall_origin));
+        if self.wall_origin.is_some() {
+            machine.disk.set_clock(clock.clone());
+        }
         let ports = CoordinatorPorts {
-            vfs: Arc::new(node.disk.clone()),
-            clock: Arc::new(SimClock::new(node.scope.clone())),
+            vfs: Arc::new(machine.disk.clone()),
+            clock,
             entropy: Arc::new(SeededEntropy::new(
-                self.seed.wrapping_mul(1000) + self.lives,
+                self.seed.wrapping_mul(1000) + machine.life,
             )),
-            io: node.threads.clone(),
-            network: self.network.factory(node.address, node.scope.clone()),
+            io: machine.threads.clone(),
+            network: self.network.factory(machine.address, scope.clone()),
             control: Handle::current(),
-            runtime: RuntimeHooks::Simulated(node.scope.clone()),
+            runtime: RuntimeHooks::Simulated(scope.clone()),
             data: Handle::current(),
         };
         Ok(Boot {
-            life: node.life,
-            scope: node.scope.clone(),
+            life: machine.life,
+            scope,
             config,
             ports,
         })
+    }
+
+    /// Gives all processes that start from now on one wall clock, and their files modification times.
+    pub fn synchronise_wall_clocks(&mut self) {
+        self.wall_origin = Some(Instant::now());
+    }
+
+    /// What the wall clocks show, if they are synchronised.
+    pub fn wall(&self) -> Option<UnixMillis> {
+        self.wall_origin.map(synchronised_wall)
+    }
+
+    /// An address that has never been used.
+    pub fn new_address(&mut self) -> SocketAddr {
+        self.machines += 1;
+        address_of(self.machines - 1)
+    }
+
+    /// Gives node `n`, which must be down, another address. Every node's configuration has it from its next
+    /// start.
+    pub fn move_node(&mut self, n: usize, address: SocketAddr) {
+        self.network.use_address_books();
+        self.nodes[n].address = address;
+    }
+
+    /// Begins the start of a clone: a process on `disk` with the name of node `n` and a new address. It
+    /// replaces any earlier clone.
+    pub fn begin_clone(&mut self, n: usize, disk: MemVfs) -> Result<Boot, CoordinatorError> {
+        self.kill_clone();
+        self.network.use_address_books();
+        self.lives += 1;
+        self.machines += 1;
+        let clone = SimNode {
+            disk,
+            life: self.lives,
+            ..SimNode::new(self.machines - 1, self.seed)
+        };
+        let boot = self.boot_on(&clone, n);
+        self.clone = Some(clone);
+        boot
+    }
+
+    /// Takes the outcome of a clone's start.
+    pub fn end_clone_boot(&mut self, started: ClusterCoordinator) {
+        match &mut self.clone {
+            Some(clone) => clone.coordinator = Some(started),
+            None => bury(started),
+        }
+    }
+
+    /// Kills the clone, if there is one.
+    pub fn kill_clone(&mut self) {
+        if let Some(mut clone) = self.clone.take() {
+            drop(clone.disk.restart_process());
+            clone.end_process(&self.network);
+        }
     }
 
     /// Takes the outcome of a start; false if the node was killed meanwhile.
@@ -248,13 +348,7 @@ impl SimCluster {
         self.lives += 1;
         let node = &mut self.nodes[n];
         node.life = self.lives;
-        node.starting = false;
-        self.network.kill(node.address);
-        node.scope.crash();
-        node.threads.kill();
-        if let Some(dead) = node.coordinator.take() {
-            bury(dead);
-        }
+        node.end_process(&self.network);
     }
 
     /// Stops the process of node `n` as SIGSTOP does: time goes on, it does not.
@@ -320,7 +414,7 @@ impl SimCluster {
         })
     }
 
-    fn config(&self, n: usize) -> Result<CoordinatorConfig, InvalidId> {
+    fn config(&self, n: usize, own: Address) -> Result<CoordinatorConfig, InvalidId> {
         let name = |n: usize| NodeName::new(format!("node-{}", n + 1));
         let address = |n: usize| Address::from(self.nodes[n].address);
         let members = (0..self.founders).filter(|other| *other != n).map(|other| {
@@ -334,7 +428,7 @@ impl SimCluster {
             ..SwimConfig::default()
         };
         Ok(CoordinatorConfig {
-            node: NodeInfo::new(name(n)?, address(n), address(n)),
+            node: NodeInfo::new(name(n)?, own.clone(), own),
             mode: ClusterMode::Cluster,
             data_dir: "/data".into(),
             members: members.collect::<Result<_, InvalidId>>()?,

@@ -6,14 +6,14 @@ use rivven_core_types::test_util::MemVfs;
 use super::*;
 
 /// A cluster with one topic, and how many records each of its partitions has acknowledged.
-struct Scene {
-    cluster: SimCluster,
-    partitions: Vec<PartitionId>,
-    written: i32,
+pub(super) struct Scene {
+    pub(super) cluster: SimCluster,
+    pub(super) partitions: Vec<PartitionId>,
+    pub(super) written: i32,
 }
 
 impl Scene {
-    async fn new(nodes: u16, replicas: u32, min_isr: u32) -> Self {
+    pub(super) async fn new(nodes: u16, replicas: u32, min_isr: u32) -> Self {
         let cluster = SimCluster::start(nodes, 24).await.unwrap();
         assert!(cluster.wait(LIMIT, all_active).await);
         let topic = NewTopic {
@@ -32,7 +32,7 @@ impl Scene {
         scene
     }
 
-    async fn write(&mut self, count: i32) {
+    pub(super) async fn write(&mut self, count: i32) {
         for sequence in self.written..self.written + count {
             for partition in &self.partitions {
                 write(&self.cluster, *partition, sequence, &sequence.to_string()).await;
@@ -41,28 +41,28 @@ impl Scene {
         self.written += count;
     }
 
-    async fn pass(&self, seconds: u64) {
+    pub(super) async fn pass(&self, seconds: u64) {
         let time = Duration::from_secs(seconds);
         self.cluster.wait(time, |_| false).await;
     }
 
-    async fn stop(&mut self, n: usize) {
+    pub(super) async fn stop(&mut self, n: usize) {
         let node = self.cluster.nodes[n].coordinator.clone().unwrap();
         node.shutdown().await;
         self.cluster.kill(n);
     }
 
-    fn back_up(&self, n: usize) -> MemVfs {
+    pub(super) fn back_up(&self, n: usize) -> MemVfs {
         self.cluster.nodes[n].disk.copy().restart_process()
     }
 
-    async fn restore(&mut self, n: usize, backup: MemVfs) {
+    pub(super) async fn restore(&mut self, n: usize, backup: MemVfs) {
         self.cluster.nodes[n].disk = backup;
         self.cluster.boot(n).await.unwrap();
     }
 
     /// Waits until all nodes are active and all replicas are in sync.
-    async fn wait_healthy(&self) {
+    pub(super) async fn wait_healthy(&self) {
         let is_healthy = |cluster: &SimCluster| {
             let in_sync = |node: &ClusterCoordinator| {
                 let state = node.cluster_state();
@@ -83,7 +83,7 @@ impl Scene {
     }
 
     /// The cluster heals, has every acknowledged record, and takes new ones.
-    async fn assert_nothing_lost(&mut self) {
+    pub(super) async fn assert_nothing_lost(&mut self) {
         self.wait_healthy().await;
         self.write(1).await;
         let expected: Vec<String> = (0..self.written).map(|n| n.to_string()).collect();

@@ -1,0 +1,78 @@
+//! A sync that fails, a restart of the process, and then a loss of power.
+
+use super::backups::Scene;
+use super::*;
+
+fn topic(name: &str) -> NewTopic {
+    NewTopic {
+        replication_factor: Some(1),
+        min_isr: Some(1),
+        ..SimCluster::topic(name, 1).unwrap()
+    }
+}
+
+/// Makes the only node sync each of its files: for records, for a metadata command, and at a start.
+async fn cause_syncs(scene: &mut Scene) {
+    let (node, timeout) = (
+        scene.cluster.living().next().unwrap(),
+        Duration::from_secs(1),
+    );
+    let produced = scene.partitions.iter().map(|&partition| {
+        node.replication().unwrap().produce(Produce {
+            partition,
+            batch: batch(scene.written, &scene.written.to_string()),
+            acks: Acks::All,
+            timeout,
+        })
+    });
+    // All are sent before the first is awaited, so that they share a sync of the journal.
+    let responses: Vec<_> = produced.collect();
+    for response in responses {
+        drop(response.await);
+    }
+    drop(node.create_topic(&topic("during"), timeout).await);
+    if scene.cluster.nodes[0].disk.failed_syncs() == 0 {
+        scene.cluster.kill(0);
+        drop(scene.cluster.boot(0).await);
+        scene.pass(1).await;
+    }
+}
+
+/// Fails each of the first `count` syncs in turn. On a single node, so that no replica makes up for a loss.
+async fn survives_failed_syncs(pattern: &str, count: u64) {
+    for syncs in 0..count {
+        let case = format!("{pattern} fails after {syncs} syncs");
+        let mut scene = Scene::new(1, 1, 1).await;
+        scene.cluster.nodes[0].disk.fail_sync_after(pattern, syncs);
+        cause_syncs(&mut scene).await;
+        assert_eq!(scene.cluster.nodes[0].disk.failed_syncs(), 1, "{case}");
+
+        scene.cluster.kill(0);
+        scene.cluster.boot(0).await.unwrap();
+        scene.assert_nothing_lost().await;
+        let (node, after) = (scene.cluster.living().next().unwrap(), topic("after"));
+        node.create_topic(&after, LIMIT).await.unwrap();
+
+        scene.cluster.lose_power(0);
+        scene.cluster.boot(0).await.unwrap();
+        scene.assert_nothing_lost().await;
+        let state = scene.cluster.living().next().unwrap().cluster_state();
+        assert!(state.topic(&after.name).is_some(), "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_sync_of_a_partition_log_loses_nothing_acknowledged() {
+    survives_failed_syncs(".log", 3).await;
+    survives_failed_syncs("/data/logs/journal", 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_sync_of_the_raft_journal_loses_nothing_acknowledged() {
+    survives_failed_syncs("raft/log.journal", 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_sync_of_the_raft_database_loses_nothing_acknowledged() {
+    survives_failed_syncs("raft/log.redb", 8).await;
+}
