@@ -48,3 +48,21 @@ async fn a_clone_of_a_running_or_stopped_node_is_refused() {
         assert_refused(&mut scene, n, &clone).await;
     }
 }
+
+/// A peer that does not respond is no evidence that the original has stopped.
+#[tokio::test(start_paused = true)]
+async fn a_clone_that_loses_contact_with_its_peers_for_a_while_is_refused() {
+    let mut scene = Scene::new(3, 3, 2).await;
+    let copy = scene.back_up(0);
+    scene.pass(3).await;
+    let clone = start_clone(&mut scene, 0, copy).await;
+    scene.pass(1).await;
+    let cluster = &scene.cluster;
+    for peer in &cluster.nodes {
+        let here = cluster.clone.as_ref().unwrap().address;
+        cluster.network.set_link(here, peer.address, false);
+    }
+    scene.pass(4).await;
+    cluster.network.restore_links();
+    assert_refused(&mut scene, 0, &clone).await;
+}

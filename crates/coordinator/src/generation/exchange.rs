@@ -210,6 +210,13 @@ impl Generations {
         Some(report)
     }
 
+    /// The reports of those `peers` that respond.
+    async fn compare_with_all(&self, peers: &BTreeSet<NodeName>) -> BTreeMap<NodeName, Report> {
+        let compare = async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
+        let reports = join_all(peers.iter().cloned().map(compare)).await;
+        reports.into_iter().flatten().collect()
+    }
+
     /// Compares generations with every voter as soon as it can be reached.
     pub(crate) async fn check_voters(&self) {
         let is_unchecked = |voter: &NodeName| self.gate.lock().unchecked.contains(voter);
@@ -241,13 +248,14 @@ impl Generations {
         let mut round = 0u32;
         loop {
             let peers = &self.witnesses() | &leaders;
-            let compare =
-                async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
-            let reports = join_all(peers.iter().cloned().map(compare)).await;
-            let reports: BTreeMap<NodeName, Report> = reports.into_iter().flatten().collect();
+            let reports = self.compare_with_all(&peers).await;
             self.progress().has_asked_all = true;
             let contradiction = self.progress().contradiction.clone();
             if let Some((witness, seen)) = contradiction {
+                if let Some(by) = self.find_original((&witness, seen), &reports).await {
+                    let name = self.name.clone();
+                    return CoordinatorError::Cloned { name, by };
+                }
                 if let Err(error) = self.become_stale(witness, seen).await {
                     return error;
                 }
@@ -273,14 +281,45 @@ impl Generations {
         }
     }
 
-    /// Tells a clone from a restored backup, and records that this node is stale.
-    async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
-        tokio::time::sleep(CLONE_CHECK).await;
-        let name = self.name.clone();
-        let latest = self.compare_with(&by).await.and_then(|report| report.seen);
-        if latest.is_some_and(|latest| latest.current > seen.current) {
-            return Err(CoordinatorError::Cloned { name, by });
+    /// Tells a clone from a restored backup: returns a peer that sees another process advance this node's
+    /// generation. Silence proves nothing, so it waits until a peer has responded twice.
+    async fn find_original(
+        &self,
+        (witness, seen): (&NodeName, Generation),
+        reports: &BTreeMap<NodeName, Report>,
+    ) -> Option<NodeName> {
+        let own = self.progress().announced.process;
+        let of_original = |report: &Report| {
+            let seen = report.seen.filter(|seen| seen.process != own);
+            seen.map(|seen| seen.current)
+        };
+        let earlier = reports.iter();
+        let mut earlier: BTreeMap<_, _> = earlier
+            .map(|(peer, r)| (peer.clone(), of_original(r)))
+            .collect();
+        earlier.entry(witness.clone()).or_insert(Some(seen.current));
+        let mut peers = self.witnesses();
+        peers.insert(witness.clone());
+        loop {
+            tokio::time::sleep(CLONE_CHECK).await;
+            let mut is_decided = false;
+            for (peer, report) in self.compare_with_all(&peers).await {
+                let latest = of_original(&report);
+                match earlier.insert(peer.clone(), latest) {
+                    Some(before) if latest > before => return Some(peer),
+                    Some(_) => is_decided = true,
+                    None => {}
+                }
+            }
+            if is_decided {
+                return None;
+            }
         }
+    }
+
+    /// Records that this node is stale.
+    async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
+        let name = self.name.clone();
         let skipped = {
             let mut record = self.file.record();
             let last = record.generation.max(seen.current);
