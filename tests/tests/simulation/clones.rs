@@ -49,6 +49,18 @@ async fn a_clone_of_a_running_or_stopped_node_is_refused() {
     }
 }
 
+/// Such a copy has the original's newest generation, so no peer remembers a later one.
+#[tokio::test(start_paused = true)]
+async fn a_clone_that_starts_right_after_it_was_copied_is_refused() {
+    let mut scene = Scene::new(3, 3, 2).await;
+    for n in 0..3 {
+        scene.pass(2).await;
+        let copy = scene.back_up(n);
+        let clone = start_clone(&mut scene, n, copy).await;
+        assert_refused(&mut scene, n, &clone).await;
+    }
+}
+
 /// A peer that does not respond is no evidence that the original has stopped.
 #[tokio::test(start_paused = true)]
 async fn a_clone_that_loses_contact_with_its_peers_for_a_while_is_refused() {

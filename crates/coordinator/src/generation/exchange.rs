@@ -31,6 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
 /// A process that is running announces a new generation within this time.
 const CLONE_CHECK: Duration = Duration::from_millis(2_500);
+/// How long a peer's earlier process gets to respond when a new one appears at another address.
+const ORIGINAL_DEADLINE: Duration = Duration::from_millis(500);
 /// How often a waiting stale node says so, in rounds.
 const REPORT_ROUNDS: u32 = 50;
 /// A stale node skips this many generations, more than any peer that is down can have seen of it.
@@ -186,7 +188,7 @@ impl Generations {
             generation,
             address: self.address.clone(),
             is_stale: self.is_stale(),
-            is_stopping: false,
+            asks_to_advance: false,
         };
         let report = match self.announce(peer, &sent).await {
             Ok(report) => report,
@@ -431,12 +433,7 @@ impl Generations {
         }
         let exchange = async {
             self.advance().await;
-            let sent = Announcement {
-                generation: self.progress().announced,
-                address: self.address.clone(),
-                is_stale: false,
-                is_stopping: true,
-            };
+            let sent = self.request_to_advance();
             join_all(witnesses.iter().map(|peer| self.announce(peer, &sent))).await;
             self.advance().await;
         };
@@ -445,6 +442,35 @@ impl Generations {
             .is_err()
         {
             tracing::debug!("stopping without a last exchange of generations");
+        }
+    }
+
+    fn request_to_advance(&self) -> Announcement {
+        Announcement {
+            generation: self.progress().announced,
+            address: self.address.clone(),
+            is_stale: false,
+            asks_to_advance: true,
+        }
+    }
+
+    /// A clone that starts right after it was copied has the original's newest generation. So before a new
+    /// process at a new address is accepted, the earlier one is asked to advance. If that one still runs, the
+    /// new process is then an older copy.
+    async fn let_original_advance(&self, peer: &PeerIdentity, sent: &Announcement) {
+        let seen = self.file.record().seen(&peer.name, peer.incarnation);
+        let is_successor = seen.is_some_and(|seen| {
+            seen.process != sent.generation.process && !sent.generation.is_older_copy_than(seen)
+        });
+        let state = self.state.current();
+        let registered = state.broker_by_name(&peer.name);
+        let has_moved = registered.is_some_and(|broker| broker.info.cluster_addr != sent.address);
+        if is_successor && has_moved && !sent.asks_to_advance {
+            let request = self.request_to_advance();
+            // It fails if the node has really moved.
+            drop(
+                tokio::time::timeout(ORIGINAL_DEADLINE, self.announce(&peer.name, &request)).await,
+            );
         }
     }
 
@@ -460,6 +486,7 @@ impl Generations {
     }
 
     async fn report(&self, peer: &PeerIdentity, sent: Announcement) -> Report {
+        self.let_original_advance(peer, &sent).await;
         let (is_new_process, seen) = {
             let mut record = self.file.record();
             let is_new = record.observe(&peer.name, peer.incarnation, sent.generation);
@@ -469,9 +496,9 @@ impl Generations {
         if seen.is_some_and(|seen| seen.process == sent.generation.process) {
             self.network.add_peer(peer.name.clone(), sent.address);
         }
-        if sent.is_stopping && self.progress().announced.has_advanced() {
+        if sent.asks_to_advance && self.progress().announced.has_advanced() {
             self.advance().await;
-        } else if (is_new_process || sent.is_stopping)
+        } else if (is_new_process || sent.asks_to_advance)
             && let Err(error) = self.save().await
         {
             tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");

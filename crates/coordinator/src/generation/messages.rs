@@ -33,8 +33,9 @@ pub(crate) struct Announcement {
     pub(super) address: Address,
     /// The sender is stale and asks for the state of the receiver's Raft groups.
     pub(super) is_stale: bool,
-    /// The sender is about to stop. The receiver advances its own generation before it responds.
-    pub(super) is_stopping: bool,
+    /// The receiver advances its own generation before it responds. Set by a sender that is about to stop, or
+    /// that has heard from another process with the receiver's name.
+    pub(super) asks_to_advance: bool,
 }
 
 /// The response.
