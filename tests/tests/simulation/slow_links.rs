@@ -42,3 +42,32 @@ async fn a_leader_that_dies_during_a_burst_over_slow_links_loses_no_acknowledged
     assert_eq!(first.get(), i64::from(scene.written));
     assert!(read(&scene.cluster, partition).await == expected);
 }
+
+/// The burst takes twice the lag time to replicate.
+#[tokio::test(start_paused = true)]
+async fn a_burst_over_slow_links_keeps_the_isr_whole() {
+    let scene = Scene::new(3, 3, 2).await;
+    let (cluster, partition) = (&scene.cluster, scene.partitions[0]);
+    let any = cluster.living().next().unwrap();
+    let record = || any.cluster_state().partition(&partition).unwrap().clone();
+    let before = record();
+    let leader = cluster.node_of(before.leader.unwrap()).unwrap();
+    let leader = cluster.nodes[leader].coordinator.as_ref().unwrap();
+    let replication = leader.replication().unwrap();
+    cluster.network.set_bandwidth(NonZeroU64::new(512 << 10));
+    let (began, value) = (tokio::time::Instant::now(), "x".repeat(256 << 10));
+    let responses = (scene.written..).take(42).map(|sequence| {
+        replication.produce(Produce {
+            partition,
+            batch: batch(sequence, &value),
+            acks: Acks::All,
+            timeout: LIMIT,
+        })
+    });
+    let responses: Vec<_> = responses.collect();
+    for (offset, response) in (i64::from(scene.written)..).zip(responses) {
+        assert_eq!(response.await.unwrap().base_offset.get(), offset);
+    }
+    assert_eq!(record(), before);
+    assert!(began.elapsed() > leader.config().replication.replica_lag_max_time * 2);
+}
