@@ -62,7 +62,7 @@ impl Scene {
     }
 
     /// Waits until all nodes are active and all replicas are in sync.
-    async fn wait_healthy(&self) {
+    pub(super) async fn wait_healthy(&self) {
         let is_healthy = |cluster: &SimCluster| {
             let in_sync = |node: &ClusterCoordinator| {
                 let state = node.cluster_state();

@@ -33,6 +33,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
 /// A process that is running announces a new generation within this time.
 const CLONE_CHECK: Duration = Duration::from_millis(2_500);
+/// How long a peer's earlier process gets to respond when a new one appears at another address.
+const ORIGINAL_DEADLINE: Duration = Duration::from_millis(500);
 /// How often a waiting stale node says so, in rounds.
 const REPORT_ROUNDS: u32 = 50;
 /// A stale node skips this many generations, more than any peer that is down can have seen of it.
@@ -199,7 +201,7 @@ impl Generations {
             generation,
             address: self.address.clone(),
             is_stale: self.is_quarantined(),
-            is_stopping: false,
+            asks_to_advance: false,
         };
         let report = match self.announce(peer, &sent).await {
             Ok(report) => report,
@@ -221,6 +223,13 @@ impl Generations {
             self.gate.lock().unchecked.remove(peer);
         }
         Some(report)
+    }
+
+    /// The reports of those `peers` that respond.
+    async fn compare_with_all(&self, peers: &BTreeSet<NodeName>) -> BTreeMap<NodeName, Report> {
+        let compare = async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
+        let reports = join_all(peers.iter().cloned().map(compare)).await;
+        reports.into_iter().flatten().collect()
     }
 
     /// Compares generations with every voter as soon as it can be reached.
@@ -254,10 +263,7 @@ impl Generations {
         let mut round = 0u32;
         loop {
             let peers = &self.witnesses() | &leaders;
-            let compare =
-                async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
-            let reports = join_all(peers.iter().cloned().map(compare)).await;
-            let mut reports: BTreeMap<NodeName, Report> = reports.into_iter().flatten().collect();
+            let mut reports = self.compare_with_all(&peers).await;
             let excluded_by = self.gate.lock().excluded_by.clone();
             if let Some(by) = excluded_by {
                 let name = self.name.clone();
@@ -266,6 +272,10 @@ impl Generations {
             self.progress().has_asked_all = true;
             let contradiction = self.progress().contradiction.clone();
             if let Some((witness, seen)) = contradiction {
+                if let Some(by) = self.find_original((&witness, seen), &reports).await {
+                    let name = self.name.clone();
+                    return CoordinatorError::Cloned { name, by };
+                }
                 if let Err(error) = self.become_stale(witness, seen).await {
                     return error;
                 }
@@ -308,14 +318,45 @@ impl Generations {
                     && report.cohort.as_ref() != Some(self.recovery.cohort()))
     }
 
-    /// Tells a clone from a restored backup, and records that this node is stale.
-    async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
-        tokio::time::sleep(CLONE_CHECK).await;
-        let name = self.name.clone();
-        let latest = self.compare_with(&by).await.and_then(|report| report.seen);
-        if latest.is_some_and(|latest| latest.current > seen.current) {
-            return Err(CoordinatorError::Cloned { name, by });
+    /// Tells a clone from a restored backup: returns a peer that sees another process advance this node's
+    /// generation. Silence proves nothing, so it waits until a peer has responded twice.
+    async fn find_original(
+        &self,
+        (witness, seen): (&NodeName, Generation),
+        reports: &BTreeMap<NodeName, Report>,
+    ) -> Option<NodeName> {
+        let own = self.progress().announced.process;
+        let of_original = |report: &Report| {
+            let seen = report.seen.filter(|seen| seen.process != own);
+            seen.map(|seen| seen.current)
+        };
+        let earlier = reports.iter();
+        let mut earlier: BTreeMap<_, _> = earlier
+            .map(|(peer, r)| (peer.clone(), of_original(r)))
+            .collect();
+        earlier.entry(witness.clone()).or_insert(Some(seen.current));
+        let mut peers = self.witnesses();
+        peers.insert(witness.clone());
+        loop {
+            tokio::time::sleep(CLONE_CHECK).await;
+            let mut is_decided = false;
+            for (peer, report) in self.compare_with_all(&peers).await {
+                let latest = of_original(&report);
+                match earlier.insert(peer.clone(), latest) {
+                    Some(before) if latest > before => return Some(peer),
+                    Some(_) => is_decided = true,
+                    None => {}
+                }
+            }
+            if is_decided {
+                return None;
+            }
         }
+    }
+
+    /// Records that this node is stale.
+    async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
+        let name = self.name.clone();
         let skipped = {
             let mut record = self.file.record();
             let last = record.generation.max(seen.current);
@@ -427,12 +468,7 @@ impl Generations {
         }
         let exchange = async {
             self.advance().await;
-            let sent = Announcement {
-                generation: self.progress().announced,
-                address: self.address.clone(),
-                is_stale: false,
-                is_stopping: true,
-            };
+            let sent = self.request_to_advance();
             join_all(witnesses.iter().map(|peer| self.announce(peer, &sent))).await;
             self.advance().await;
         };
@@ -441,6 +477,35 @@ impl Generations {
             .is_err()
         {
             tracing::debug!("stopping without a last exchange of generations");
+        }
+    }
+
+    fn request_to_advance(&self) -> Announcement {
+        Announcement {
+            generation: self.progress().announced,
+            address: self.address.clone(),
+            is_stale: false,
+            asks_to_advance: true,
+        }
+    }
+
+    /// A clone that starts right after it was copied has the original's newest generation. So before a new
+    /// process at a new address is accepted, the earlier one is asked to advance. If that one still runs, the
+    /// new process is then an older copy.
+    async fn let_original_advance(&self, peer: &PeerIdentity, sent: &Announcement) {
+        let seen = self.file.record().seen(&peer.name, peer.incarnation);
+        let is_successor = seen.is_some_and(|seen| {
+            seen.process != sent.generation.process && !sent.generation.is_older_copy_than(seen)
+        });
+        let state = self.state.current();
+        let registered = state.broker_by_name(&peer.name);
+        let has_moved = registered.is_some_and(|broker| broker.info.cluster_addr != sent.address);
+        if is_successor && has_moved && !sent.asks_to_advance {
+            let request = self.request_to_advance();
+            // It fails if the node has really moved.
+            drop(
+                tokio::time::timeout(ORIGINAL_DEADLINE, self.announce(&peer.name, &request)).await,
+            );
         }
     }
 
@@ -458,6 +523,7 @@ impl Generations {
     }
 
     async fn report(&self, peer: &PeerIdentity, sent: Announcement) -> Report {
+        self.let_original_advance(peer, &sent).await;
         let (is_new_process, seen) = {
             let mut record = self.file.record();
             let is_new = record.observe(&peer.name, peer.incarnation, sent.generation);
@@ -467,9 +533,9 @@ impl Generations {
         if seen.is_some_and(|seen| seen.process == sent.generation.process) {
             self.network.add_peer(peer.name.clone(), sent.address);
         }
-        if sent.is_stopping && self.progress().announced.has_advanced() {
+        if sent.asks_to_advance && self.progress().announced.has_advanced() {
             self.advance().await;
-        } else if (is_new_process || sent.is_stopping)
+        } else if (is_new_process || sent.asks_to_advance)
             && let Err(error) = self.save().await
         {
             tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");
