@@ -155,6 +155,7 @@ impl LogOnDemand {
         }
         let mut log = self.load()?;
         let changed = change(&mut log);
+        log.record_oldest_arrival();
         self.awake = log.into();
         self.rest_if_settled();
         changed

@@ -122,17 +122,21 @@ impl SegmentLog {
             && !self.segments.iter().any(|s| s.file.is_unsynced())
     }
 
+    /// Only the arrival time of the oldest segment shows whether its timestamps lie in the future.
+    pub(crate) fn record_oldest_arrival(&mut self) {
+        if self.keeping.retention_ms.is_some()
+            && let Some(oldest) = self.segments.first_mut()
+        {
+            oldest.record_arrival(None);
+        }
+    }
+
     /// Gives blocks back and leaves long indexes to their files, if nothing else keeps the log from resting.
     pub(crate) fn prepare_to_rest(&mut self) {
         if !self.is_settled() {
             return;
         }
-        if self.keeping.retention_ms.is_some()
-            && let Some(oldest) = self.segments.first_mut()
-        {
-            // Only its arrival time shows whether its timestamps lie in the future.
-            oldest.record_arrival(None);
-        }
+        self.record_oldest_arrival();
         self.release_preallocated();
         if self.segments.iter().any(Segment::has_long_index) {
             self.file_indexes(self.segments.len());

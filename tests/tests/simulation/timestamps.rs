@@ -7,7 +7,7 @@ use super::*;
 
 const RETENTION: Duration = Duration::from_secs(8);
 
-/// Each kind has its own partition.
+/// Each kind has its own partition. All nodes restart in between, so that the age comes from the disk.
 #[tokio::test(start_paused = true)]
 async fn batches_with_wrong_timestamps_are_kept_for_the_retention_time_and_then_deleted() {
     let mut cluster = SimCluster::stopped(3, 1);
@@ -31,6 +31,11 @@ async fn batches_with_wrong_timestamps_are_kept_for_the_retention_time_and_then_
     for (index, kind) in (0..).zip(&kinds) {
         let batch = kind.batch(cluster.wall().unwrap()).unwrap();
         write_batch(&cluster, PartitionId::new(id, index), batch).await;
+    }
+    cluster.wait(Duration::from_secs(1), |_| false).await;
+    for n in 0..3 {
+        cluster.kill(n);
+        cluster.boot(n).await.unwrap();
     }
     // The kind of each replica that has deleted its record.
     let emptied = |cluster: &SimCluster| -> Vec<Timestamps> {
