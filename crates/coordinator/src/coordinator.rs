@@ -385,7 +385,17 @@ impl ClusterCoordinator {
             }
             ClusterMode::Cluster => inner.former.run().await?,
         }
-        self.start_membership(boot).await?;
+        let membership = self.start_membership(boot);
+        futures_util::future::try_join(membership, self.run_broker(controller, logs)).await?;
+        Ok(())
+    }
+
+    async fn run_broker(
+        &self,
+        controller: Arc<Controller>,
+        logs: Arc<dyn LogStore>,
+    ) -> Result<(), CoordinatorError> {
+        let inner = &self.inner;
         after_lost_quorum::resume(inner, &logs).await?;
         self.spawn_control({
             let controller = Arc::clone(&controller);
@@ -408,6 +418,8 @@ impl ClusterCoordinator {
         if inner.config.mode == ClusterMode::Standalone {
             return Ok(());
         }
+        // The boot id of a clone would supersede the original's, and peers would hold the original for dead.
+        inner.generations.wait_until_uncontradicted().await;
         let mut config = inner.config.swim.clone();
         config.boot_id = Some(boot);
         config.cluster = inner

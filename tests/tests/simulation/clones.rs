@@ -25,6 +25,10 @@ async fn assert_refused(scene: &mut Scene, n: usize, clone: &ClusterCoordinator)
     let is_refused = matches!(refusal.as_deref(), Some(CoordinatorError::Cloned { .. }));
     assert!(is_refused, "{refusal:?}");
     assert_eq!(clone.session().local, None);
+    assert!(
+        clone.membership().is_none(),
+        "SWIM would take the clone for the original's restart"
+    );
     scene.cluster.kill_clone();
     scene.assert_nothing_lost().await;
     assert_eq!(original.session().local, registration);

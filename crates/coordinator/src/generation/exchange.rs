@@ -436,6 +436,14 @@ impl Generations {
         }
     }
 
+    /// Waits until every voter has been asked and any quarantine is over. Unlike
+    /// [`Self::wait_until_checked`] it needs no quorum.
+    pub(crate) async fn wait_until_uncontradicted(&self) {
+        while !(self.progress().has_asked_all && self.gate.lock().is_open()) {
+            tokio::time::sleep(RETRY_INTERVAL / 2).await;
+        }
+    }
+
     /// Waits until every voter has been asked, any quarantine is over, and the metadata is current. Returns
     /// true if the node is stale: all its replicas must then be registered as lossy.
     pub(crate) async fn wait_until_checked(&self) -> bool {
