@@ -22,6 +22,11 @@ use crate::state::StateWatch;
 const ALTER_DEADLINE: Duration = Duration::from_secs(5);
 /// Pause before metadata is offered again to a replication manager that could not take it.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Most new partitions in one update. Shards serve no records while they apply an update, and followers name
+/// each new partition in their next fetch, so a huge topic is handed over in steps.
+const NEW_PARTITIONS_PER_STEP: usize = 1_000;
+/// The pause after such a step is this many times as long as the step.
+const STEP_PAUSE_FACTOR: u32 = 3;
 
 /// Sends ISR proposals to the controller, with this broker's id and epoch.
 pub(crate) struct AlterPartitions {
@@ -80,7 +85,10 @@ pub(crate) async fn feed(
 ) {
     let mut states = state.subscribe();
     let mut applied: Option<(LocalBroker, Arc<ClusterState>)> = None;
+    // New partitions that replication has not been given yet.
+    let mut deferred = BTreeSet::new();
     loop {
+        let mut pause = None;
         let current = Arc::clone(&states.borrow_and_update());
         let registered = *local.borrow_and_update();
         // Before its own registration is applied a broker must not act on anything: the metadata
@@ -88,16 +96,27 @@ pub(crate) async fn feed(
         let ready = registered.filter(|l| is_current(*l, &current));
         if let Some(local) = ready {
             let update = match &applied {
-                Some((before, earlier)) if *before == local => changes(local, earlier, &current),
+                Some((before, earlier)) if *before == local => {
+                    changes(local, earlier, &current, &mut deferred)
+                }
                 earlier => {
+                    deferred.clear();
                     let earlier = earlier.as_ref().map(|(_, state)| state.as_ref());
                     everything(local, &current, &on_disk, earlier)
                 }
             };
             let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
             report_unclean_elections(&update, earlier);
+            let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
+            let began = tokio::time::Instant::now();
             match replication.apply(update).await {
-                Ok(()) => applied = Some((local, current)),
+                Ok(()) => {
+                    applied = Some((local, current));
+                    for id in &given {
+                        deferred.remove(id);
+                    }
+                    pause = (!deferred.is_empty()).then(|| began.elapsed() * STEP_PAUSE_FACTOR);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "replication could not take the metadata; again");
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -109,6 +128,7 @@ pub(crate) async fn feed(
             biased;
             changed = states.changed() => changed.is_ok(),
             changed = local.changed() => changed.is_ok(),
+            () = async { tokio::time::sleep(pause.unwrap_or_default()).await }, if pause.is_some() => true,
         };
         if !changed {
             return;
@@ -158,20 +178,32 @@ fn everything(
     update(local, state, changed, removed)
 }
 
-fn changes(local: LocalBroker, earlier: &ClusterState, state: &ClusterState) -> MetadataUpdate {
+/// What has changed since `earlier`, and the next step of the `deferred` partitions. New partitions join
+/// `deferred`; the caller removes those of the update once it is applied.
+fn changes(
+    local: LocalBroker,
+    earlier: &ClusterState,
+    state: &ClusterState,
+    deferred: &mut BTreeSet<PartitionId>,
+) -> MetadataUpdate {
     let mut changed = Vec::new();
     let mut removed = Vec::new();
     for id in state.changed_since(earlier) {
-        match state.shared_partition(&id) {
-            Some(partition) if partition.is_replica(local.id) => changed.push(partition),
-            // Reassigned elsewhere: replication gives the copy up on the word of the record.
-            Some(partition) if is_replica(earlier, &id, local.id) => {
-                changed.push(partition);
-            }
-            Some(_) => {}
-            None => removed.push(id),
+        let Some(partition) = state.shared_partition(&id) else {
+            deferred.remove(&id);
+            removed.push(id);
+            continue;
+        };
+        let is_held = partition.is_replica(local.id);
+        if is_held && (earlier.partition(&id).is_none() || deferred.contains(&id)) {
+            deferred.insert(id);
+        } else if is_held || is_replica(earlier, &id, local.id) {
+            // If it was reassigned elsewhere, the record makes replication delete its copy.
+            changed.push(partition);
         }
     }
+    let step = deferred.iter().take(NEW_PARTITIONS_PER_STEP);
+    changed.extend(step.filter_map(|id| state.shared_partition(id)));
     update(local, state, changed, removed)
 }
 
@@ -215,10 +247,7 @@ mod tests {
     use super::*;
     use crate::builds::Builds;
 
-    /// A log that is blank has no directory when the process starts.
-    #[test]
-    fn what_was_deleted_before_a_new_registration_is_removed_though_it_was_not_on_disk_at_the_start()
-     {
+    fn one_broker() -> (Builds, LocalBroker) {
         let mut builds = Builds::new();
         builds.register(1, 1, 1);
         let broker = builds.state().brokers().next().unwrap();
@@ -230,16 +259,61 @@ mod tests {
             broker: local.id,
             node_epoch: local.node_epoch,
         });
-        let (name, id) = (TopicName::new("t").unwrap(), TopicId::from_bytes([7; 16]));
+        (builds, local)
+    }
+
+    fn create(
+        builds: &mut Builds,
+        local: LocalBroker,
+        n: u8,
+        partitions: usize,
+    ) -> (TopicName, TopicId) {
+        let (name, id) = (
+            TopicName::new(format!("t{n}")).unwrap(),
+            TopicId::from_bytes([n; 16]),
+        );
         builds.apply(&Command::CreateTopic {
             name: name.clone(),
             id,
-            replicas: vec![vec![local.id]],
+            replicas: vec![vec![local.id]; partitions],
             min_isr: 1,
             durability: Durability::Fsync,
             log: LogConfig::default(),
             placement: None,
         });
+        (name, id)
+    }
+
+    #[test]
+    fn a_huge_topic_is_handed_over_in_steps_and_other_changes_do_not_wait_for_it() {
+        let (mut builds, local) = one_broker();
+        let (name, small) = create(&mut builds, local, 9, 1);
+        let mut earlier = builds.state().clone();
+        let (_, huge) = create(&mut builds, local, 1, NEW_PARTITIONS_PER_STEP * 5 / 2);
+        let (mut deferred, mut given) = (BTreeSet::new(), Vec::new());
+        let mut step = |state: &ClusterState| {
+            let update = changes(local, &earlier, state, &mut deferred);
+            earlier = state.clone();
+            given.extend(update.changed.iter().map(|record| record.id));
+            deferred.retain(|id| given.binary_search(id).is_err());
+            (update.changed.len(), update.removed)
+        };
+        assert_eq!(step(builds.state()), (NEW_PARTITIONS_PER_STEP, vec![]));
+        builds.apply(&Command::DeleteTopic { name });
+        let removed = vec![PartitionId::new(small, 0)];
+        assert_eq!(step(builds.state()), (NEW_PARTITIONS_PER_STEP, removed));
+        assert_eq!(step(builds.state()), (NEW_PARTITIONS_PER_STEP / 2, vec![]));
+        assert_eq!(step(builds.state()), (0, vec![]));
+        let all = builds.state().topic_by_id(&huge).unwrap().partition_ids();
+        assert!(all.eq(given));
+    }
+
+    /// A log that is blank has no directory when the process starts.
+    #[test]
+    fn what_was_deleted_before_a_new_registration_is_removed_though_it_was_not_on_disk_at_the_start()
+     {
+        let (mut builds, local) = one_broker();
+        let (name, id) = create(&mut builds, local, 7, 1);
         let before = builds.state().clone();
         builds.apply(&Command::DeleteTopic { name });
         builds.register(1, 1, 1);

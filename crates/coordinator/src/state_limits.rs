@@ -14,7 +14,7 @@ use crate::error::CoordinatorError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateLimits {
-    /// Most partitions of all topics together. Default: 200,000.
+    /// Most partitions of all topics together. Default: 100,000.
     pub max_partitions: usize,
     /// Most bytes of consumer groups, their members and their offsets. Default: 256 MiB.
     pub max_group_state_bytes: usize,
@@ -23,7 +23,7 @@ pub struct StateLimits {
 impl Default for StateLimits {
     fn default() -> Self {
         Self {
-            max_partitions: 200_000,
+            max_partitions: 100_000,
             max_group_state_bytes: DEFAULT_MAX_STATE_BYTES,
         }
     }
