@@ -351,6 +351,7 @@ impl ClusterCoordinator {
             let members = Arc::clone(&inner.members);
             self.spawn_control(async move { members.run().await });
             self.spawn_control(watchers::watch_standing(Arc::clone(inner)));
+            self.spawn_control(watchers::rediscover_peers(Arc::clone(inner)));
         }
     }
 

@@ -32,6 +32,9 @@ const CALL_DEADLINE: Duration = Duration::from_secs(2);
 const JOIN_DEADLINE: Duration = Duration::from_secs(10);
 /// Pause between two looks whether the cluster still knows this node, while it is not in session.
 const STANDING_INTERVAL: Duration = Duration::from_secs(2);
+/// How often, and how many times at most, a restarted node asks the seeds where its peers are.
+const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+const REDISCOVERY_ROUNDS: u32 = 20;
 /// How many members a node that is not in session asks to be let in again, each time; they ask the controller.
 const MAX_ASKED: usize = 3;
 /// How often the log says for whom we wait.
@@ -242,6 +245,20 @@ impl Former {
                 && let Err(error) = self.ask_to_join(&some).await
             {
                 return error;
+            }
+        }
+    }
+
+    /// Asks the seeds where the peers are until this node is in session. Once is not enough: replaying the
+    /// metadata after a restart brings back addresses from before a move.
+    pub(crate) async fn rediscover_peers(&self, is_in_session: impl Fn() -> bool) {
+        for _ in 0..REDISCOVERY_ROUNDS {
+            tokio::time::sleep(REDISCOVERY_INTERVAL).await;
+            if is_in_session() {
+                return;
+            }
+            if self.raft.is_initialized() {
+                self.learn_addresses(&self.probe_all(self.seeds()).await);
             }
         }
     }

@@ -52,6 +52,12 @@ pub(super) async fn follow_addresses(inner: Arc<Inner>) {
     }
 }
 
+/// Finds peers that have moved while this node was down.
+pub(super) async fn rediscover_peers(inner: Arc<Inner>) {
+    let is_in_session = || inner.session.borrow().is_active();
+    inner.former.rediscover_peers(is_in_session).await;
+}
+
 /// Ends the node when this life of it has been removed: by what it has applied, or by what the others
 /// say while it is cut off.
 pub(super) async fn watch_standing(inner: Arc<Inner>) {
