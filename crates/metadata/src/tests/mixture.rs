@@ -265,6 +265,14 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
     }
+    // Few histories upgrade every broker by chance, so half of them start at the newest level.
+    if draws[0].is_multiple_of(2) {
+        for broker in 1..=4 {
+            cluster.ok(&upgrade(broker, 1, 1, 3));
+            cluster.unfence(broker);
+        }
+        cluster.ok(&raise(1, 3));
+    }
     cluster.topic(1, &[1, 2, 3], 2);
     cluster.topic(2, &[2, 1], 1);
     let mut accepted = BTreeSet::new();
