@@ -28,6 +28,9 @@ use crate::core::{FetchReply, ReplicaFetched};
 
 /// How much longer than the leader may hold a fetch its answer may take.
 const CALL_SLACK: Duration = Duration::from_secs(5);
+/// The partitions of an interrupted long poll are named again. A fetch that repeats more than this many asks for
+/// an immediate response: under a stream of metadata changes, each fetch would otherwise repeat all earlier ones.
+const MAX_REPEATED_IN_POLL: usize = 64;
 /// After a fetch that came close to its deadline, the next one asks for this many times fewer bytes.
 const SHRINK_FACTOR: usize = 8;
 /// From this many failures in a row on, the operator is warned.
@@ -146,6 +149,7 @@ impl FollowerFetcher {
             return RoundEnd::Failed("this broker is not registered".to_owned());
         };
         let is_open = session.open.is_some_and(|(_, opened_in)| opened_in == life);
+        let is_poll = session.again.len() <= MAX_REPEATED_IN_POLL;
         let wanted = if is_open {
             Wanted::Session(std::mem::take(&mut session.again))
         } else {
@@ -169,7 +173,7 @@ impl FollowerFetcher {
         }
         // Given up when the quota grants something, the poll might have data in sync on their way: it
         // is asked to end by then instead.
-        let max_wait = self.config.fetch_max_wait;
+        let max_wait = self.config.fetch_max_wait * u32::from(is_poll);
         let wait = held.map_or(max_wait, |held| held.min(max_wait));
         let sequence = session.next;
         session.next += 1;
@@ -214,7 +218,7 @@ impl FollowerFetcher {
                         Err(reason) => return RoundEnd::Failed(reason),
                     }
                 }
-                () = self.signals.changed.notified() => break,
+                () = self.signals.changed.notified(), if is_poll => break,
                 () = &mut retry => break,
             }
         }

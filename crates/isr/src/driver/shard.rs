@@ -159,6 +159,8 @@ pub(super) struct Shard {
     outputs: Vec<Output>,
     /// By leader, the followed partitions that may have moved.
     moved: BTreeMap<BrokerId, Moved>,
+    /// The leaders that partitions followed after the last metadata update, and perhaps former ones.
+    leaders: BTreeSet<BrokerId>,
     /// Partitions whose published state may be old.
     touched: BTreeSet<PartitionId>,
     /// Partitions with bytes that should become durable.
@@ -211,6 +213,7 @@ impl Shard {
             next_instance: 0,
             outputs: Vec::new(),
             moved: BTreeMap::new(),
+            leaders: BTreeSet::new(),
             touched: BTreeSet::new(),
             unflushed: BTreeSet::new(),
             held_flushes: VecDeque::new(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
-use rivven_core_types::{BrokerId, LeaderEpoch, LogError, Offset, PartitionId};
+use rivven_core_types::{BrokerId, LeaderEpoch, LogError, Offset, PartitionId, PartitionState};
 
 use super::{Entry, OpenFailure, Shard};
 use crate::core::{Output, PartitionReplica};
@@ -140,6 +140,8 @@ impl Shard {
         let mut updated = ShardUpdated::default();
         let view_changed = *update.view != *self.view;
         self.view = Arc::clone(&update.view);
+        let is_new = |record: &Arc<PartitionState>| !self.partitions.contains_key(&record.id);
+        let only_adds = !update.changed.is_empty() && update.changed.iter().all(is_new);
         for record in &update.changed {
             let partition = record.id;
             let here = self.partitions.contains_key(&partition);
@@ -176,8 +178,17 @@ impl Shard {
         if view_changed {
             self.on_view_changed();
         }
-        let followed = self.partitions.values().filter_map(|e| e.core.follows());
-        updated.followed = followed.collect();
+        if only_adds {
+            // A new topic costs as much as its own partitions.
+            self.leaders.extend(&updated.touched);
+        } else {
+            self.leaders = self
+                .partitions
+                .values()
+                .filter_map(|e| e.core.follows())
+                .collect();
+        }
+        updated.followed.clone_from(&self.leaders);
         self.moved
             .retain(|leader, _| updated.followed.contains(leader));
         updated

@@ -81,6 +81,25 @@ async fn a_fetch_costs_what_has_changed_and_not_what_there_is() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn partitions_that_are_added_one_by_one_are_not_named_in_every_fetch() {
+    let cluster = Cluster::start(Durability::Fsync, 2).await;
+    let base = cluster.record();
+    for index in 1..=PARTITIONS {
+        let id = PartitionId::new(base.id.topic, index);
+        let record = PartitionState { id, ..base.clone() };
+        for node in 1..=3 {
+            let update = update(broker(node), vec![record.clone()]);
+            cluster.node(node).apply(update).await.unwrap();
+        }
+        // Far shorter than a long poll.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    // An entry has about 34 bytes. Repeating all earlier ones would take 8.5 MB for the two followers.
+    let bytes = fetch_bytes(&cluster);
+    assert!(bytes < 1_500_000, "{bytes} bytes of positions");
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_answers_lose_nothing_and_only_time() {
     let (cluster, ids) = with_many().await;
     for lost in 1..6 {
