@@ -3,6 +3,7 @@
 use std::process::Command as Process;
 
 use crate::args::Args;
+use crate::background::Background;
 use crate::process::{cargo, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
@@ -13,9 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
-        Runs fmt, tidy, lint, clippy, deny, doc, test, sim (fixed seeds and every regression seed),\n\
+        Runs fmt, tidy, lint, deny, test, sim (fixed seeds and every regression seed),\n\
         fuzz (the stored inputs and a fixed seed) and one demo. Stops at the first failure and prints\n\
-        how long each step took. `cargo xtask soak` is the long run.\n\
+        how long each step took. Clippy and rustdoc run in the background and report last.\n\
+        `cargo xtask soak` is the long run.\n\
         REQUIRE=kcat,confluent,kafka-python,deny,linters makes a missing tool a failure.",
     passes_on: false,
     run,
@@ -23,24 +25,14 @@ pub(crate) const COMMAND: Command = Command {
 
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
-/// The quickest steps come first.
-const STEPS: [Step; 10] = [
+/// The quickest steps come first. Clippy and rustdoc run beside them, on the CPU time that they leave idle.
+const STEPS: [Step; 8] = [
     ("fmt", || {
         check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
     }),
     ("tidy", || tidy::run(&Args::default())),
     ("lint", || lint::run(&Args::default())),
-    ("clippy", || {
-        let mut clippy = cargo(&root()?);
-        clippy.args(["clippy", "--locked", "--workspace", "--all-targets"]);
-        check("clippy", clippy.args(["--quiet", "--", "-D", "warnings"]))
-    }),
     ("deny", || deny::check(deny::Scope::Repeatable)),
-    ("doc", || {
-        let mut doc = cargo(&root()?);
-        doc.args(["doc", "--workspace", "--no-deps", "--quiet"]);
-        check("doc", doc.env("RUSTDOCFLAGS", "-D warnings"))
-    }),
     ("test", || test::run(&Args::default())),
     ("sim", sim::fixed_seeds),
     ("fuzz", fuzz::fixed_inputs),
@@ -53,14 +45,34 @@ fn check(name: &'static str, command: &mut Process) -> Result<Report, Failure> {
 
 fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
-    Ok(run_steps(&STEPS))
+    let root = root()?;
+    // A target directory of their own, since cargo locks it for a whole build.
+    let target = root.join("target/lints");
+    let lint = |arguments: &str| {
+        let mut command = cargo(&root);
+        command
+            .args(arguments.split(' '))
+            .env("CARGO_TARGET_DIR", &target);
+        command
+    };
+    let clippy = lint("clippy --locked --workspace --all-targets --quiet -- -D warnings");
+    let mut doc = lint("doc --workspace --no-deps --quiet");
+    doc.env("RUSTDOCFLAGS", "-D warnings");
+    let background = vec![
+        (
+            "clippy",
+            Background::start(&clippy, target.join("clippy.log"))?,
+        ),
+        ("doc", Background::start(&doc, target.join("doc.log"))?),
+    ];
+    Ok(run_steps(&STEPS, background))
 }
 
-fn run_steps(steps: &[Step]) -> Report {
+fn run_steps(steps: &[Step], background: Vec<(&'static str, Background)>) -> Report {
     let mut summary = Summary::default();
-    for (name, step) in steps {
-        if !summary.run(name, step) {
-            break;
+    if steps.iter().all(|(name, step)| summary.run(name, step)) {
+        for (name, job) in background {
+            summary.run(name, || Ok(Report::single(name, job.finish()?)));
         }
     }
     summary.finish("ci")
@@ -76,27 +88,42 @@ mod tests {
     }
 
     #[test]
+    fn a_background_job_that_fails_fails_the_gate() {
+        let log =
+            |name| std::env::temp_dir().join(format!("xtask-{}-{name}.log", std::process::id()));
+        let job = |name| {
+            (
+                name,
+                Background::start(&Process::new(name), log(name)).unwrap(),
+            )
+        };
+        let report = run_steps(&[], vec![job("true"), job("false")]);
+        assert_eq!(
+            cases(&report),
+            [("true", Some(true)), ("false", Some(false))]
+        );
+    }
+
+    #[test]
     fn the_gate_stops_at_the_first_failure() {
         let pass: Step = ("pass", || Ok(Report::single("pass", true)));
         let fail: Step = ("fail", || Ok(Report::single("fail", false)));
         let broken: Step = ("broken", || Err(Failure::new("cannot start")));
-        let report = run_steps(&[pass, fail, pass]);
+        let report = run_steps(&[pass, fail, pass], Vec::new());
         assert_eq!(
             cases(&report),
             [("pass", Some(true)), ("fail", Some(false))]
         );
         assert_eq!(
-            cases(&run_steps(&[broken, pass])),
+            cases(&run_steps(&[broken, pass], Vec::new())),
             [("broken", Some(false))]
         );
-        assert!(run_steps(&[pass, pass]).is_ok());
+        assert!(run_steps(&[pass, pass], Vec::new()).is_ok());
     }
 
     #[test]
     fn the_order_of_the_steps_is_fixed() {
-        let expected = [
-            "fmt", "tidy", "lint", "clippy", "deny", "doc", "test", "sim", "fuzz", "demo",
-        ];
+        let expected = ["fmt", "tidy", "lint", "deny", "test", "sim", "fuzz", "demo"];
         assert_eq!(STEPS.map(|(name, _)| name), expected);
     }
 }

@@ -7,6 +7,7 @@
 )]
 
 mod args;
+mod background;
 mod bench;
 mod build;
 mod certs;
