@@ -11,7 +11,7 @@ use super::validate::{NodeOptions, Place};
 const MIB: usize = 1024 * 1024;
 /// The least memory that the budgets are computed for.
 const MIN_MEMORY_BYTES: usize = 512 * MIB;
-/// Memory per partition that the default partition limit allows for. A written replica takes about a quarter of it.
+/// Memory per partition that the default partition limit allows for.
 const BYTES_PER_PARTITION: usize = 32 * 1024;
 /// Memory per client connection that the default connection limit allows for.
 const BYTES_PER_CONNECTION: usize = 256 * 1024;
