@@ -6,7 +6,7 @@ use std::time::Duration;
 use kafka_protocol::messages as kp;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::protocol::StrBytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, timeout};
 
 use super::fake::{FakeBroker, TOPIC, TOPIC_ID, call, cluster, context, encode, open, topic};
 use super::handlers::{fetch, produce};
@@ -74,7 +74,7 @@ async fn clients_that_never_read_are_evicted_when_another_needs_their_memory() {
     for _ in 0..8 {
         stuck.send(12, 1, &fetch(12, 0, 0)).await;
     }
-    sleep(Duration::from_millis(200)).await;
+    stuck.wait_for_response().await;
     client.send(12, 2, &fetch(12, 8, 0)).await;
     let response = client.receive::<kp::FetchRequest>(12, 2).await;
     assert!(
@@ -84,6 +84,11 @@ async fn clients_that_never_read_are_evicted_when_another_needs_their_memory() {
             .unwrap()
             .len()
             > 1_000_000
+    );
+    let received = stuck.read_to_close().await;
+    assert!(
+        received < 9_000_000,
+        "its first response is complete: {received} bytes"
     );
 }
 
@@ -96,7 +101,12 @@ async fn an_isolated_leader_answers_and_then_closes_the_connections_that_it_cann
     );
     producer.send(9, 1, &produce("committed", -1)).await;
     producer.receive::<kp::ProduceRequest>(9, 1).await;
-    sleep(Duration::from_millis(1_100)).await;
+    consumer.send(12, 1, &fetch(12, 0, 0)).await;
+    consumer.receive::<kp::FetchRequest>(12, 1).await;
+    // Both connections become old enough to be redirected.
+    time::pause();
+    time::advance(Duration::from_secs(1)).await;
+    time::resume();
     broker.isolate();
     // It still serves the records that it has.
     for offset in [0, 0, 1] {

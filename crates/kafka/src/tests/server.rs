@@ -62,6 +62,23 @@ impl Client {
         decode::<M>(version, correlation, self.read_frame().await)
     }
 
+    /// Waits for the first byte of a response, without taking it.
+    pub(super) async fn wait_for_response(&self) {
+        let peeked = timeout(DEADLINE, self.0.peek(&mut [0])).await;
+        assert_eq!(peeked.unwrap().unwrap(), 1);
+    }
+
+    /// How many bytes come before the server closes or resets the connection.
+    pub(super) async fn read_to_close(&mut self) -> usize {
+        let mut bytes = Vec::new();
+        drop(
+            timeout(DEADLINE, self.0.read_to_end(&mut bytes))
+                .await
+                .unwrap(),
+        );
+        bytes.len()
+    }
+
     /// Whether the server closes without another byte.
     pub(super) async fn is_closed(&mut self) -> bool {
         let mut byte = [0];
