@@ -39,6 +39,8 @@
 //! KIP-848 (the consumer protocol), KIP-62, KIP-134, KIP-345 (static members), KIP-394 (member ids),
 //! KIP-429 (cooperative rebalancing), KIP-792 (generations of claims), KIP-814, KIP-211 (expiry of
 //! offsets), KIP-320 (leader epochs), KAFKA-12890, KAFKA-18688.
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 mod assignor;
 mod command;

@@ -14,6 +14,8 @@
 //!
 //! # Sources
 //! KIP-500, KIP-631 (broker registration and heartbeats), KIP-730 (producer ids), KIP-841.
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 mod administration;
 mod blocking;

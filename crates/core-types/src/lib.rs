@@ -13,6 +13,8 @@
 //! assert_eq!(stored.header().end_offset(), Some(Offset::new(43)?));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 #[cfg(feature = "compression")]
 pub mod compression;

@@ -19,6 +19,8 @@
 //! # Sources
 //! KIP-16, KIP-98, KIP-101, KIP-207, KIP-227, KIP-279, KIP-320, KIP-392, KIP-497, KIP-595 (truncation on
 //! fetch), KIP-841, KIP-903, KIP-966.
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 mod config;
 mod core;

@@ -19,6 +19,7 @@
 //! The Kafka protocol guide; KIP-35 and KIP-511 (ApiVersions), KIP-98 (batches, producer ids), KIP-227
 //! (fetch sessions, declined), KIP-320 (leader epochs), KIP-482 (flexible versions), KIP-516 (topic
 //! ids), KIP-951 (leader hints).
+#![deny(clippy::print_stdout)]
 
 mod admission;
 mod api;

@@ -35,6 +35,7 @@
 //! # Sources
 //! KIP-455 (reassignment), KIP-497 (AlterPartition), KIP-841 and KIP-903 (fencing, broker epochs), KIP-966 (eligible leader
 //! replicas), KIP-516 (topic ids), KIP-584 and KIP-778 (levels), KAFKA-13173, KAFKA-14154, KAFKA-18106.
+#![deny(clippy::print_stdout)]
 
 mod apply;
 mod assignments;

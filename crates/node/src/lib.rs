@@ -2,6 +2,7 @@
 //! node with its Kafka port between them.
 //!
 //! It holds no protocol: it shows that the facade's public API suffices to run a broker.
+#![deny(clippy::print_stdout)]
 
 mod admin;
 pub mod certs;

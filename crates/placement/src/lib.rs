@@ -30,6 +30,7 @@
 //! Karger et al., "Consistent Hashing and Random Trees" (STOC 1997); Mirrokni, Thorup and
 //! Zadimoghaddam, "Consistent Hashing with Bounded Loads" (SODA 2018, arXiv 1608.01350); KIP-36
 //! (rack-aware replica assignment).
+#![deny(clippy::print_stdout)]
 
 mod config;
 mod error;

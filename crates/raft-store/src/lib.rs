@@ -38,6 +38,8 @@
 //! Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014), sections 5, 7
 //! and 8; Ongaro's thesis (2014), sections 3.10 (leadership transfer), 6.4 (ReadIndex) and 9.6
 //! (pre-vote); Rebello et al., "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 mod backend;
 mod config;

@@ -77,6 +77,8 @@ async fn coordinate(
 Requests go to `ConsumerCoordinator::call`; committed offsets are read from the `GroupsWatch`.
 "#
 )]
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 pub use rivven_consumer_groups as consumer_groups;
 #[cfg(feature = "coordinator")]

@@ -53,6 +53,7 @@
 //! assert_eq!(log.durable_end(), appended.end);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+#![deny(clippy::print_stdout)]
 
 mod append;
 mod batch_reader;

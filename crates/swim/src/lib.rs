@@ -46,6 +46,8 @@
 //! # Ok(())
 //! # }
 //! ```
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 mod check;
 mod codec;

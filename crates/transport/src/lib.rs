@@ -43,6 +43,8 @@
 //! ```
 //!
 //! [`RpcError`]: rivven_core_types::RpcError
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
 
 mod answer;
 #[cfg(feature = "tokio")]

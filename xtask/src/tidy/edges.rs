@@ -15,6 +15,8 @@ const SIBLINGS: [&str; 8] = [
     "rivven-metadata",
     "rivven-segment-log",
 ];
+/// The siblings that another sibling may use in its examples and tests.
+const EXAMPLE_PARTS: [&str; 3] = ["rivven-transport", "rivven-segment-log", "rivven-raft-store"];
 /// Runs node processes and reads their log files. The demo builds it, so it stays small.
 const HARNESS: &str = "rivven-harness";
 /// The simulator, the fuzzer and the benchmarks, which may depend on everything.
@@ -65,8 +67,10 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
             }
             // The facade declares the test of three node processes, which the harness carries out.
             let harnessed = name == "rivven-cluster" && other == HARNESS;
-            let tests_only =
-                dependency.kind == Kind::Dev && (harnessed || (other == CORE && name != CORE));
+            // A sibling's examples need a real network and a real log.
+            let for_examples = SIBLINGS.contains(&name) && EXAMPLE_PARTS.contains(&other);
+            let tests_only = dependency.kind == Kind::Dev
+                && (harnessed || for_examples || (other == CORE && name != CORE));
             if !tests_only && may_see(name, other) != Some(true) {
                 let kind = match dependency.kind {
                     Kind::Normal => "depends on",
@@ -158,6 +162,13 @@ mod tests {
         assert_eq!(found("rivven-cluster", Kind::Dev), 0);
         assert_eq!(found("rivven-cluster", Kind::Normal), 1);
         assert_eq!(found("rivven-coordinator", Kind::Dev), 1);
+    }
+
+    #[test]
+    fn a_sibling_sees_the_transport_in_its_examples_only() {
+        let found = |kind| check_one("rivven-isr", "rivven-transport", kind, &[]);
+        assert_eq!(found(Kind::Dev), 0);
+        assert_eq!(found(Kind::Normal), 1);
     }
 
     #[test]
