@@ -28,6 +28,7 @@ mod cluster;
 mod entropy;
 mod epochs;
 mod ids;
+mod network;
 mod node;
 mod partition_map;
 mod planted;
@@ -43,6 +44,7 @@ pub use batch::{
     BatchBuilder, BatchError, BatchHeader, Compression, HEADER_BYTES, LENGTH_PREFIX_BYTES, Record,
     RecordBatch, RecordIter, split_batches,
 };
+pub use bytes::Bytes;
 pub use clock::{Clock, MonoTime, SystemClock, UnixMillis};
 pub use cluster::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, Durability, FencedState,
@@ -54,6 +56,7 @@ pub use ids::{
     BrokerId, ClusterId, Incarnation, InvalidId, LogDirId, NodeName, PartitionId, PartitionIndex,
     ProducerEpoch, ProducerId, RackId, RaftGroupId, RaftNodeId, TopicId, TopicName,
 };
+pub use network::{Bind, BindError, Endpoint};
 pub use node::{Address, NodeInfo};
 pub use partition_map::{PartitionGroup, PartitionMap};
 pub use planted::{PLANTED_BUGS, PlantedBug, planted};

@@ -76,6 +76,10 @@ rpc_kinds! {
     RAFT_READ_INDEX = 0x0106, "raft_read_index";
     /// A follower keeps a call to its leader open, to learn at once when the leader's process ends.
     RAFT_WATCH_LEADER = 0x0107, "raft_watch_leader";
+    /// A member of a Raft group forwards a proposal to the group's leader.
+    RAFT_PROPOSE = 0x0108, "raft_propose";
+    /// The initial members of a Raft group exchange their identities to form the group.
+    RAFT_BOOTSTRAP = 0x0109, "raft_bootstrap";
     /// A follower's fetch of records from a partition leader.
     REPLICA_FETCH = 0x0201, "replica_fetch";
     /// A proposal forwarded to the Raft leader.
@@ -99,9 +103,38 @@ rpc_kinds! {
     GENERATION = 0x0309, "generation";
     /// A node that does not follow Raft group 1 asks who leads it.
     GROUP_LEADER = 0x0401, "group_leader";
+    /// An in-process client calls the group coordinator on another node.
+    CLIENT_GROUP = 0x0501, "client_group";
+    /// An in-process client appends to a partition that another node leads.
+    CLIENT_PRODUCE = 0x0502, "client_produce";
+    /// An in-process client reads from a partition that another node leads.
+    CLIENT_FETCH = 0x0503, "client_fetch";
 }
 
 impl RpcKind {
+    /// A kind for an application's own requests. These 256 kinds never collide with a built-in one.
+    pub const fn user(number: u8) -> Self {
+        Self(0x8000 + number as u16)
+    }
+
+    /// Whether this is a request between the members of a Raft group.
+    pub const fn is_raft(self) -> bool {
+        self.0 >> 8 == 0x01
+    }
+
+    /// Whether this is a request between the replicas of a partition.
+    pub const fn is_replication(self) -> bool {
+        self.0 >> 8 == 0x02
+    }
+
+    /// Whether a peer that belongs to no cluster yet may send this request to a cluster member.
+    pub const fn is_bootstrap(self) -> bool {
+        matches!(
+            self,
+            Self::BOOTSTRAP_PROBE | Self::BOOTSTRAP_COMMIT | Self::RAFT_BOOTSTRAP
+        )
+    }
+
     /// Whether a request of this kind asks and changes nothing, so that it may be run again, at any later
     /// time and by whoever has recorded it. Only such a request may come before the handshake is over
     /// (QUIC's 0-RTT: RFC 9001, section 9.2). A heartbeat is none: it prolongs a session. Neither is a

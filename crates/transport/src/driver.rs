@@ -14,6 +14,7 @@ mod early;
 mod flight;
 mod lifecycle;
 mod link;
+mod listener;
 mod memory;
 mod metrics;
 mod peers;
@@ -28,6 +29,7 @@ mod socket;
 mod transport;
 mod writer;
 
+pub use listener::Listener;
 pub use metrics::describe_metrics;
 #[cfg(feature = "quic")]
 pub(crate) use socket::bind_udp;

@@ -68,7 +68,7 @@ pub use answer::{FailedAnswer, decode_answer, encode_failure};
 pub use compression::{COMPRESS_FROM_BYTES, MAX_COMPRESSION_RATIO};
 pub use config::{Compression, Security, SecurityMode, TransportConfig, TransportLimits};
 #[cfg(feature = "tokio")]
-pub use driver::{Transport, TransportRuntimes, describe_metrics};
+pub use driver::{Listener, Transport, TransportRuntimes, describe_metrics};
 pub use error::{FrameError, HandshakeError, TransportError};
 pub use frame::{
     Assembler, Frame, FrameDecoder, FrameEncoder, FrameHeader, FrameSeal, FrameType,
