@@ -1,5 +1,8 @@
 //! Settings of the store, and why it could not be opened.
 
+use std::io;
+use std::path::PathBuf;
+
 use rivven_core_types::{HEADER_BYTES, LogError};
 
 /// Greatest allowed segment size, in bytes.
@@ -101,4 +104,18 @@ pub enum SegmentLogError {
     /// The directory could not be prepared.
     #[error(transparent)]
     Log(#[from] LogError),
+    /// Another store, in this process or another, has the data directory open. Nothing changed.
+    #[error("{} is in use by another log store; drop that store and its logs first", .dir.display())]
+    Locked {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// The data directory could not be created or locked.
+    #[error("cannot use {} as a data directory: {source}", .dir.display())]
+    DataDir {
+        /// The data directory.
+        dir: PathBuf,
+        /// The error from the file system.
+        source: io::Error,
+    },
 }

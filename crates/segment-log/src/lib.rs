@@ -61,6 +61,7 @@ mod checkpoint;
 mod config;
 mod cut_record;
 mod damage;
+mod data_dir;
 mod dump;
 mod durable_mark;
 mod epoch_table;

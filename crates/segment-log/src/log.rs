@@ -48,6 +48,8 @@ pub struct SegmentLog {
     /// Of all logs of the store.
     pub(crate) journal: Journal,
     trash: Trash,
+    /// Keeps the store's directory locked while this log can write to it.
+    _lock: Option<Arc<dyn VfsFile>>,
     /// All is durable below here, in bytes as [`Segment::before`] counts them: at most where `durable_end` is.
     pub(crate) flushed: u64,
     /// Where the log ended when the last flush began, in both measures.
@@ -166,6 +168,7 @@ impl SegmentLog {
             gate: SyncGate::default(),
             journal: store.journal.clone(),
             trash: store.trash.clone(),
+            _lock: store.lock.clone(),
             flushed: 0,
             flushing: (Offset::ZERO, 0),
             unread_from: Cell::new(0),

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::{
     DiskRoom, JournalJob, LogError, LogStore, Offset, OpenedLog, PartitionId, RemovalJob, Vfs,
+    VfsFile,
 };
 
 use crate::config::{SegmentLogConfig, SegmentLogError};
@@ -45,6 +46,8 @@ pub(crate) struct Store {
     pub(crate) open_files: OpenFiles,
     pub(crate) removals: Removals,
     pub(crate) trash: Trash,
+    /// The locked file that keeps other users out, if [`SegmentLogStore::open_dir`] took one.
+    pub(crate) lock: Option<Arc<dyn VfsFile>>,
     /// The logs that [`LogStore::recover`] has read, until they are opened or removed.
     recovered: Mutex<BTreeMap<PartitionId, (RestingLog, EpochTable)>>,
     /// From [`LogStore::remember_stored`] on.
@@ -59,7 +62,15 @@ impl SegmentLogStore {
         config: SegmentLogConfig,
     ) -> Result<Self, SegmentLogError> {
         config.validate()?;
-        let dir: Arc<Path> = dir.into().into();
+        Self::open_validated(dir.into().into(), vfs, config, None)
+    }
+
+    pub(crate) fn open_validated(
+        dir: Arc<Path>,
+        vfs: Arc<dyn Vfs>,
+        config: SegmentLogConfig,
+        lock: Option<Arc<dyn VfsFile>>,
+    ) -> Result<Self, SegmentLogError> {
         make_directory(vfs.as_ref(), &dir).map_err(LogError::from)?;
         let unclean = shutdown::may_have_lost_writes(vfs.as_ref(), &dir).map_err(LogError::from)?;
         let trash = Trash::open(vfs.as_ref(), Arc::clone(&dir)).map_err(LogError::from)?;
@@ -78,6 +89,7 @@ impl SegmentLogStore {
             open_files,
             removals: Removals::default(),
             trash,
+            lock,
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
         })))
@@ -297,7 +309,7 @@ fn decode_checkpoint(bytes: &[u8]) -> Result<Vec<(PartitionId, Offset)>, String>
 }
 
 /// Makes the directory of a store, durably.
-fn make_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+pub(crate) fn make_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.create_dir_all(dir)?;
     let parent = dir.parent().filter(|p| !p.as_os_str().is_empty());
     parent.map_or(Ok(()), |parent| vfs.sync_dir(parent))

@@ -13,6 +13,7 @@ use crate::{SegmentLog, SegmentLogConfig, SegmentLogStore};
 mod blank;
 mod checkpoint;
 mod damage;
+mod data_dir;
 mod epochs;
 mod everyday;
 mod eviction;
