@@ -34,6 +34,7 @@ mod partition_map;
 mod planted;
 mod replica_log;
 mod rpc;
+mod rpc_helpers;
 mod sector_journal;
 mod state_machine;
 #[cfg(feature = "test-util")]

@@ -53,7 +53,7 @@ macro_rules! rpc_kinds {
             pub const fn name(self) -> &'static str {
                 match self.0 {
                     $($number => $label,)*
-                    _ => "unknown",
+                    _ => crate::rpc_helpers::other_kind_name(self),
                 }
             }
         }
