@@ -17,6 +17,7 @@ const MAX_REASON_BYTES: usize = 1024;
 /// A failure on the wire. Variants are only ever added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum FailedAnswer {
     /// No handler for the kind. Not executed.
     UnknownKind(RpcKind),
@@ -82,11 +83,13 @@ fn truncated(text: &str) -> String {
 }
 
 /// Encodes a failure for a failure frame.
+#[doc(hidden)]
 pub fn encode_failure(failure: &FailedAnswer) -> Result<Bytes, WireError> {
     wire::encode(ANSWER_VERSION, failure, limits::MAX_RPC_META_BYTES)
 }
 
 /// Decodes the message part of a failure frame from `peer`.
+#[doc(hidden)]
 pub fn decode_answer(peer: &NodeName, meta: &[u8]) -> RpcError {
     wire::decode::<FailedAnswer>(ANSWER_VERSION, meta, limits::MAX_RPC_META_BYTES).map_or_else(
         // The peer did answer, in words of a later version: nothing says that it did not execute.

@@ -26,6 +26,14 @@ pub enum Security {
 }
 
 impl Security {
+    /// [`Security::SharedSecret`] with `secret`, which all nodes must share. Use 32 random bytes.
+    ///
+    /// # Errors
+    /// [`TransportError::SecretLength`] unless the secret has 16 to 1,024 bytes.
+    pub fn shared_secret(secret: impl AsRef<[u8]>) -> Result<Self, TransportError> {
+        Secret::new(secret).map(Self::SharedSecret)
+    }
+
     /// The mode, without its secrets.
     pub const fn mode(&self) -> SecurityMode {
         match self {

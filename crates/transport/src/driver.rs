@@ -5,6 +5,7 @@ mod addresses;
 mod admission;
 mod answers;
 mod bodies;
+mod builder;
 #[cfg(feature = "tls")]
 mod certificates;
 mod client;
@@ -29,6 +30,7 @@ mod socket;
 mod transport;
 mod writer;
 
+pub use builder::TransportBuilder;
 pub use listener::Listener;
 pub use metrics::describe_metrics;
 #[cfg(feature = "quic")]

@@ -45,12 +45,24 @@ pub enum TransportError {
         /// What it must satisfy.
         requirement: &'static str,
     },
+    /// A name, an address or another value given to a builder cannot be used.
+    #[error("invalid {setting} {value:?}: {reason}")]
+    #[non_exhaustive]
+    InvalidSetting {
+        /// The setting, such as `listen address`.
+        setting: &'static str,
+        /// The value that was given.
+        value: String,
+        /// What is wrong with the value.
+        reason: String,
+    },
 }
 
 /// Why received bytes are not an acceptable frame. The connection is closed: after a bad header the
 /// boundary of the next frame is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum FrameError {
     /// The first two bytes are not the protocol's magic number.
     #[error("not this protocol: the magic number is {0:#06x}")]
@@ -107,6 +119,7 @@ impl FrameError {
 /// Why a handshake ended without a session. The connection is closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum HandshakeError {
     /// One side refused the other; a person has to mend the configuration.
     #[error("{0}")]

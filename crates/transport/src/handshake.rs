@@ -47,6 +47,7 @@ const RESPONDER: &[u8] = b"rivven transport 1 responder";
 
 /// Who this node is, as it tells a peer.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct LocalIdentity {
     /// Its name.
     pub name: NodeName,
@@ -60,6 +61,7 @@ pub struct LocalIdentity {
 
 /// What a build can do with the frames of a peer. Told in the handshake, as bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[doc(hidden)]
 pub struct Abilities(u32);
 
 impl Abilities {
@@ -82,6 +84,7 @@ impl Abilities {
 
 /// What the channel below has proved about the peer before the first message: its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct ProvenPeer {
     /// The node that the certificate is for.
     pub name: NodeName,
@@ -91,6 +94,7 @@ pub struct ProvenPeer {
 
 /// What a finished handshake has settled.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Established {
     /// The other side.
     pub peer: PeerIdentity,
@@ -108,6 +112,7 @@ pub struct Established {
 
 /// What the initiator does next.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum InitiatorStep {
     /// Send these bytes as a handshake frame and wait for the next one.
     Send(Bytes),
@@ -116,6 +121,7 @@ pub enum InitiatorStep {
 }
 
 /// The message before a request that comes along with it; see the head of this module.
+#[doc(hidden)]
 pub fn early_claim(
     local: &LocalIdentity,
     expected: &NodeName,
@@ -144,6 +150,7 @@ fn claim_of(local: &LocalIdentity, expected: Option<NodeName>) -> Claim {
 
 /// What the responder does next.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum ResponderStep {
     /// Send these bytes as a handshake frame and wait for the next one.
     Send(Bytes),
@@ -165,6 +172,7 @@ const AUTHENTICATION: HandshakeError = HandshakeError::Refused(HandshakeRefusal:
 
 /// The side that dials.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Initiator {
     local: LocalIdentity,
     security: Security,
@@ -305,6 +313,7 @@ impl Initiator {
 
 /// The side that accepted the connection.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Responder {
     local: LocalIdentity,
     security: Security,

@@ -48,6 +48,8 @@
 
 mod answer;
 #[cfg(feature = "tokio")]
+mod bootstrap;
+#[cfg(feature = "tokio")]
 mod compression;
 mod config;
 #[cfg(feature = "tokio")]
@@ -59,34 +61,51 @@ mod handshake;
 mod memory_network;
 #[cfg(feature = "quic")]
 mod quic;
+mod router;
 mod secret;
 #[cfg(feature = "tls")]
 mod tls;
 
-pub use answer::{FailedAnswer, decode_answer, encode_failure};
+pub use rivven_core_types::{
+    Address, Bind, BindError, BoxFuture, Bytes, ClusterId, Datagram, Endpoint, Entropy,
+    HandshakeRefusal, Incarnation, InvalidId, Lane, NodeName, OsEntropy, PeerIdentity, PeerRpc,
+    Reply, RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse,
+};
+
 #[cfg(feature = "tokio")]
 pub use compression::{COMPRESS_FROM_BYTES, MAX_COMPRESSION_RATIO};
 pub use config::{Compression, Security, SecurityMode, TransportConfig, TransportLimits};
 #[cfg(feature = "tokio")]
-pub use driver::{Listener, Transport, TransportRuntimes, describe_metrics};
-pub use error::{FrameError, HandshakeError, TransportError};
-pub use frame::{
-    Assembler, Frame, FrameDecoder, FrameEncoder, FrameHeader, FrameSeal, FrameType,
-    GROWTH_STEP_BYTES, HEADER_BYTES, MAX_OPEN_BODIES, MAX_SLICES, PART_BYTES, SEAL_BYTES,
-    WriteBatch, lane_limit,
-};
-pub use handshake::{
-    Abilities, Established, Initiator, InitiatorStep, LocalIdentity, MAX_VERSION, MIN_VERSION,
-    ProvenPeer, Responder, ResponderStep, SessionKeys, early_claim,
-};
+pub use driver::{Listener, Transport, TransportBuilder, TransportRuntimes, describe_metrics};
+pub use error::TransportError;
+pub use frame::lane_limit;
+pub use handshake::{MAX_VERSION, MIN_VERSION};
 #[cfg(feature = "test-util")]
 pub use memory_network::{
     MemoryDatagram, MemoryEvent, MemoryHost, MemoryNetwork, MemoryObserver, Traffic, Weather,
 };
 #[cfg(feature = "quic")]
 pub use quic::{Congestion, QuicConfig, QuicListen, QuicTransport};
+pub use router::Router;
 pub use secret::{MAX_SECRET_BYTES, MIN_SECRET_BYTES, Secret};
 #[cfg(feature = "tls")]
 pub use tls::{
     CertificateAuthority, CertificateIdentity, ClusterName, IssuedCertificate, TlsConfig, TlsFiles,
+};
+
+// Internals of the wire protocol, public for the fuzzer, the benchmarks and the format tests.
+#[doc(hidden)]
+pub use answer::{FailedAnswer, decode_answer, encode_failure};
+#[doc(hidden)]
+pub use error::{FrameError, HandshakeError};
+#[doc(hidden)]
+pub use frame::{
+    Assembler, Frame, FrameDecoder, FrameEncoder, FrameHeader, FrameSeal, FrameType,
+    GROWTH_STEP_BYTES, HEADER_BYTES, MAX_OPEN_BODIES, MAX_SLICES, PART_BYTES, SEAL_BYTES,
+    WriteBatch,
+};
+#[doc(hidden)]
+pub use handshake::{
+    Abilities, Established, Initiator, InitiatorStep, LocalIdentity, ProvenPeer, Responder,
+    ResponderStep, SessionKeys, early_claim,
 };

@@ -372,7 +372,7 @@ pub(super) async fn answer(
         let span = tracing::debug_span!(
             "rpc.server", peer = %peer.name, kind = kind.name(), lane = lane.name(), early = true
         );
-        let result = match span.in_scope(|| handler.handle(&peer, request)) {
+        let result = match span.in_scope(|| shared.handle(&*handler, &peer, request)) {
             Reply::Now(result) => result,
             Reply::Later(answer) => match timeout_at(deadline, answer.instrument(span)).await {
                 Ok(result) => result,

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rivven_core_types::{Address, ClusterId, Entropy, Lane, Rng};
+use rivven_core_types::{
+    Address, ClusterId, Entropy, Lane, PeerIdentity, Reply, Rng, RpcHandler, RpcRequest,
+};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -16,6 +18,7 @@ use super::peers::Peers;
 #[cfg(feature = "quic")]
 use super::quic::Quic;
 use super::transport::TransportRuntimes;
+use crate::bootstrap::handle_if_allowed;
 #[cfg(feature = "tls")]
 use crate::config::Security;
 use crate::config::{TransportConfig, TransportLimits};
@@ -141,6 +144,16 @@ impl Shared {
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         *lock(&self.cluster)
+    }
+
+    /// Passes a request to `handler`, or refuses it if `peer` needs a cluster id to send it.
+    pub(super) fn handle(
+        &self,
+        handler: &dyn RpcHandler,
+        peer: &PeerIdentity,
+        request: RpcRequest,
+    ) -> Reply {
+        handle_if_allowed(handler, || self.cluster(), peer, request)
     }
 
     pub(super) fn set_cluster(&self, cluster: ClusterId) {

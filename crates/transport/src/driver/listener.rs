@@ -4,40 +4,45 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rivven_core_types::{
-    Address, Bind, BindError, BoxFuture, ClusterId, Endpoint, NodeName, OsEntropy, PeerIdentity,
-    RpcHandler,
+    Address, Bind, BindError, BoxFuture, ClusterId, Endpoint, NodeName, PeerIdentity, RpcHandler,
 };
 
-use super::transport::{Transport, TransportRuntimes};
-use crate::config::{Compression, Security, TransportConfig, TransportLimits};
+use super::builder::{Settings, transport_options};
+use super::transport::Transport;
+use crate::config::Security;
 use crate::error::TransportError;
-use crate::secret::Secret;
 
-/// A listen address and a security mode, for a component that binds its own transport.
+/// The settings of a transport for a component that binds it itself, such as a Raft node.
+///
+/// It has the options of [`TransportBuilder`](crate::TransportBuilder), but the component supplies the
+/// node's name and incarnation through [`Bind::bind`]. That call reports the errors of
+/// [`TransportBuilder::bind`](crate::TransportBuilder::bind) as a boxed [`TransportError`]. It also
+/// fails if the component has a cluster id that differs from [`cluster_id`](Self::cluster_id). Leave
+/// that option unset for a component that forms a cluster and chooses the id itself.
 #[derive(Debug, Clone)]
 pub struct Listener {
-    listen: String,
-    security: Security,
+    settings: Settings,
 }
 
 impl Listener {
-    /// Listens on `listen` (`ip:port`) over TCP.
+    /// Listens on `listen` (`host:port`) over TCP. [`Transport::builder`] describes the address.
     pub fn new(listen: impl ToString, security: Security) -> Self {
-        let listen = listen.to_string();
-        Self { listen, security }
+        let settings = Settings::new(listen.to_string(), security);
+        Self { settings }
     }
 
-    /// Listens on `listen` (`ip:port`) over TCP and authenticates peers with a shared secret.
+    /// Listens on `listen` (`host:port`) over TCP and authenticates peers with a shared secret.
     ///
     /// # Errors
-    /// The secret is too short or too long; see [`Secret::new`].
+    /// The secret is too short or too long; see [`Security::shared_secret`].
     pub fn with_secret(
         listen: impl ToString,
         secret: impl AsRef<[u8]>,
     ) -> Result<Self, TransportError> {
-        let security = Security::SharedSecret(Secret::new(secret)?);
-        Ok(Self::new(listen, security))
+        Ok(Self::new(listen, Security::shared_secret(secret)?))
     }
+
+    transport_options!();
 }
 
 impl Bind for Listener {
@@ -45,21 +50,8 @@ impl Bind for Listener {
         &self,
         identity: PeerIdentity,
     ) -> BoxFuture<'static, Result<Arc<dyn Endpoint>, BindError>> {
-        let Self { listen, security } = self.clone();
-        Box::pin(async move {
-            let config = TransportConfig {
-                name: identity.name,
-                incarnation: identity.incarnation,
-                cluster_id: identity.cluster,
-                listen: listen.parse()?,
-                security,
-                compression: Compression::None,
-                limits: TransportLimits::default(),
-            };
-            let runtimes = TransportRuntimes::current();
-            let transport = Transport::bind(config, runtimes, Arc::new(OsEntropy)).await?;
-            Ok(Arc::new(transport) as Arc<dyn Endpoint>)
-        })
+        let settings = self.settings.clone();
+        Box::pin(async move { Ok(Arc::new(settings.bind(identity).await?) as Arc<dyn Endpoint>) })
     }
 }
 

@@ -476,6 +476,15 @@ mod tests {
     }
 
     #[test]
+    fn user_kinds_are_counted_separately() {
+        let mut served = ServedHere::on(Lane::Rpc);
+        for kind in [RpcKind::user(1), RpcKind::user(2), RpcKind(1), RpcKind(2)] {
+            served.of(kind);
+        }
+        assert!(served.kinds.keys().eq(&[0, 0x8001, 0x8002]));
+    }
+
+    #[test]
     fn two_connections_to_one_peer_are_counted_together() {
         let gauges = Gauges::default();
         metrics::with_local_recorder(&gauges, || {

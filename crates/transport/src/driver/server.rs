@@ -364,7 +364,7 @@ impl Serve {
         let span = tracing::debug_span!(
             "rpc.server", peer = %self.peer.name, kind = kind.name(), lane = lane.name(), correlation
         );
-        match span.in_scope(|| self.handler.handle(&self.peer, request)) {
+        match span.in_scope(|| self.shared.handle(&*self.handler, &self.peer, request)) {
             Reply::Now(result) => {
                 here.now = Instant::now();
                 times.answered(here.now.duration_since(began));

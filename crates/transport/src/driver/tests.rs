@@ -1,5 +1,6 @@
 //! Scenarios over real loopback sockets. Every wait has a deadline; ports are chosen by the kernel.
 
+mod builder;
 mod calls;
 #[cfg(feature = "quic")]
 mod early;

@@ -250,6 +250,24 @@ impl Transport {
         self.shared.peers.reconnect_all();
     }
 
+    /// Calls the peer named `peer` and returns its response. This is [`PeerRpc::call`] with the name as a
+    /// string. Dropping the future cancels the call.
+    ///
+    /// # Errors
+    /// [`RpcError::UnknownPeer`] if the peer has not been added, and [`RpcError::Malformed`] if `peer` is
+    /// not a valid node name. The transport does not retry a request that it has sent:
+    /// [`RpcError::maybe_executed`] says whether the peer may have executed it.
+    pub fn send(
+        &self,
+        peer: impl AsRef<str>,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        match NodeName::new(peer) {
+            Ok(peer) => self.call(&peer, request),
+            Err(error) => Box::pin(async move { Err(RpcError::Malformed(error.to_string())) }),
+        }
+    }
+
     /// Calls whoever listens at `address`, on a connection of its own that is closed afterwards: for
     /// bootstrap through seeds, whose names are not known. In errors the peer goes by its address
     /// until it has told its name.

@@ -11,16 +11,19 @@ use super::seal::{FrameSeal, SEAL_BYTES};
 use crate::error::FrameError;
 
 /// A receive buffer grows by at most this much ahead of the bytes that have arrived.
+#[doc(hidden)]
 pub const GROWTH_STEP_BYTES: usize = 256 * 1024;
 /// Longest body of one frame; a longer one goes in parts of this length, and others go in between.
 /// Measured on one shared connection: a heartbeat behind bodies of 1 MiB waits 12 ms (27 ms on TLS) at
 /// the 99th percentile, behind parts of this length 2 ms (2.7 ms).
+#[doc(hidden)]
 pub const PART_BYTES: usize = 64 * 1024;
 /// A receive buffer always has about this much room, so that one read takes many small frames.
 const READ_ROOM_BYTES: usize = 32 * 1024;
 /// Bodies up to this length are copied next to their header; longer ones are a slice of their own.
 const COPY_BODY_BYTES: usize = 8 * 1024;
 /// Most slices of one vectored write.
+#[doc(hidden)]
 pub const MAX_SLICES: usize = 64;
 
 /// The longest message plus body of a frame on `lane`, in bytes; header and seal come on top.
@@ -34,6 +37,7 @@ pub const fn lane_limit(lane: Lane) -> usize {
 
 /// A received frame. Its parts share memory with the receive buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Frame {
     /// The header.
     pub header: FrameHeader,
@@ -45,6 +49,7 @@ pub struct Frame {
 
 /// Cuts a stream of bytes into frames.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct FrameDecoder {
     version: u8,
     max_payload: usize,
@@ -170,6 +175,7 @@ fn check_lengths(meta: usize, body: usize, max_payload: usize) -> Result<(), Fra
 
 /// Turns frames into bytes, sealing them in the order in which they are written.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct FrameEncoder {
     version: u8,
     max_payload: usize,
@@ -254,6 +260,7 @@ impl FrameEncoder {
 
 /// Bytes waiting for one or more vectored writes.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct WriteBatch {
     segments: VecDeque<Bytes>,
     small: BytesMut,

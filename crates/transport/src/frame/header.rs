@@ -6,6 +6,7 @@
 use crate::error::FrameError;
 
 /// Length of the header, in bytes.
+#[doc(hidden)]
 pub const HEADER_BYTES: usize = 24;
 
 /// "RV".
@@ -22,6 +23,7 @@ const KNOWN_FLAGS: u16 = FLAG_SEALED | FLAG_IN_PARTS | FLAG_COMPRESSED;
 /// What a frame is. Numbers are part of the wire protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum FrameType {
     /// A step of the handshake.
     Handshake,
@@ -77,6 +79,7 @@ impl FrameType {
 
 /// A decoded header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct FrameHeader {
     /// Protocol version of the connection; 0 during the handshake.
     pub version: u8,

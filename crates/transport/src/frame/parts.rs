@@ -8,10 +8,12 @@ use crate::error::FrameError;
 
 /// Bodies in parts that one direction of a connection may have begun and not ended. The sender begins
 /// no more, so that the receiver's memory is bounded by this many of the lane's longest.
+#[doc(hidden)]
 pub const MAX_OPEN_BODIES: usize = 4;
 
 /// Puts bodies together that come in parts. `T` is what the receiver holds for the memory of one.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Assembler<T> {
     open: Vec<Assembly<T>>,
 }

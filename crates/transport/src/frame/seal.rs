@@ -14,6 +14,7 @@ use ghash::{Block, GHash};
 use crate::error::FrameError;
 
 /// Length of a seal, in bytes.
+#[doc(hidden)]
 pub const SEAL_BYTES: usize = 16;
 
 /// Seals or checks the frames of one direction of one connection.
@@ -23,6 +24,7 @@ pub const SEAL_BYTES: usize = 16;
 ///
 /// GMAC holds as long as a nonce is never used twice under one key. A key belongs to one direction of one
 /// connection, to which both sides have given fresh random bytes, and the counter only grows.
+#[doc(hidden)]
 pub struct FrameSeal {
     cipher: Aes256,
     hash: GHash,

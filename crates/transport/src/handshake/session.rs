@@ -61,6 +61,7 @@ pub(super) fn verify(
 }
 
 /// The keys of the frame seals of one connection: one per direction. Wiped when dropped.
+#[doc(hidden)]
 pub struct SessionKeys {
     send: Zeroizing<[u8; 32]>,
     receive: Zeroizing<[u8; 32]>,

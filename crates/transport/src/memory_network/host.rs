@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::datagram::{DATAGRAM_QUEUE, MemoryDatagram};
 use super::{Host, MemoryEvent, MemoryNetwork};
+use crate::bootstrap::handle_if_allowed;
 
 /// As far as a deadline reaches on the wire.
 const LONGEST_WAIT: Duration = Duration::from_millis(u32::MAX as u64);
@@ -191,13 +192,14 @@ impl MemoryHost {
             return;
         }
         let patience = request.deadline;
-        let response = match handler.handle(&from, request.clone()) {
-            Reply::Now(response) => response,
-            Reply::Later(response) => match tokio::time::timeout(patience, response).await {
-                Ok(response) => response,
-                Err(_elapsed) => return,
-            },
-        };
+        let response =
+            match handle_if_allowed(&*handler, || identity.cluster, &from, request.clone()) {
+                Reply::Now(response) => response,
+                Reply::Later(response) => match tokio::time::timeout(patience, response).await {
+                    Ok(response) => response,
+                    Err(_elapsed) => return,
+                },
+            };
         self.network.until_resumed(to).await;
         // A dead host answers nobody.
         if !self.network.is_alive(to, generation) {

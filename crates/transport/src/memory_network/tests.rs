@@ -281,3 +281,17 @@ async fn a_bandwidth_limit_queues_the_messages_of_each_lane() {
     pair.network.set_bandwidth(None);
     assert_eq!(tenths_of_a_second(Lane::Bulk, 10_000).await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_host_without_a_cluster_id_may_only_bootstrap() {
+    let pair = pair(1);
+    let cluster = rivven_core_types::ClusterId::from_bytes([1; 16]);
+    let call = |kind| pair.a.call(&name("b"), RpcRequest::new(kind, ""));
+    pair.b.set_cluster_id(cluster);
+    let refused = call(RpcKind::PROPOSE).await;
+    assert!(matches!(refused, Err(RpcError::Refused(_))), "{refused:?}");
+    assert_eq!(pair.counter.run(), 0);
+    call(RpcKind::BOOTSTRAP_PROBE).await.unwrap();
+    pair.a.set_cluster_id(cluster);
+    call(RpcKind::PROPOSE).await.unwrap();
+}

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use zeroize::Zeroizing;
 
-use super::config::{Source, TlsConfig, TlsFiles};
+use super::config::{Pem, Source, TlsConfig, TlsFiles};
 use super::identity::CertificateIdentity;
 use super::issue::{certificates, private_key};
 use super::validity::not_after;
@@ -54,6 +54,7 @@ impl TlsBundle {
     pub(crate) fn load(config: &TlsConfig, node: &NodeName) -> Result<Self, TransportError> {
         let material = match &config.0 {
             Source::Files(files) => from_files(files)?,
+            Source::Pem(pem) => from_pem(pem)?,
             Source::Ephemeral { authority, .. } => {
                 let issued = authority.issue(node, EPHEMERAL_LEAF_DAYS)?;
                 let fail = TransportError::Certificate;
@@ -140,6 +141,21 @@ fn settings(
     // Nodes have names and no host names.
     client.enable_sni = false;
     Ok((server, client))
+}
+
+fn from_pem(pem: &Pem) -> Result<Material, TransportError> {
+    let failed = |text: &'static str| {
+        move |reason: String| {
+            TransportError::Certificate(format!("the PEM text of {text}: {reason}"))
+        }
+    };
+    Ok(Material {
+        authorities: certificates(pem.ca.as_bytes()).map_err(failed("the CA"))?,
+        chain: certificates(pem.certificate.as_bytes()).map_err(failed("the certificate"))?,
+        key: private_key(pem.key.as_bytes()).map_err(failed("the key"))?,
+        denied: Denied::default(),
+        label: "the node's certificate".to_owned(),
+    })
 }
 
 fn from_files(files: &TlsFiles) -> Result<Material, TransportError> {

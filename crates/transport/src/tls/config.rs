@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rivven_core_types::NodeName;
+use zeroize::Zeroizing;
 
 use super::issue::CertificateAuthority;
 use crate::error::TransportError;
@@ -23,6 +24,22 @@ pub struct TlsFiles {
     pub denied: Option<PathBuf>,
 }
 
+impl TlsFiles {
+    /// The paths of the trusted CAs, the node's certificate and its private key, without a deny list.
+    pub fn new(
+        ca: impl Into<PathBuf>,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        Self {
+            ca: ca.into(),
+            certificate: certificate.into(),
+            key: key.into(),
+            denied: None,
+        }
+    }
+}
+
 /// A node's side of mutual TLS.
 #[derive(Clone)]
 pub struct TlsConfig(pub(super) Source);
@@ -30,13 +47,34 @@ pub struct TlsConfig(pub(super) Source);
 #[derive(Clone)]
 pub(super) enum Source {
     Files(TlsFiles),
+    Pem(Arc<Pem>),
     Ephemeral {
         authority: Arc<CertificateAuthority>,
         node: Option<NodeName>,
     },
 }
 
+/// The contents of [`TlsFiles`], held in memory.
+pub(super) struct Pem {
+    pub(super) ca: String,
+    pub(super) certificate: String,
+    pub(super) key: Zeroizing<String>,
+}
+
 impl TlsConfig {
+    /// Uses PEM texts held in memory, for example from a secret store: the trusted CAs, the node's
+    /// certificate chain (leaf first), and its private key.
+    ///
+    /// The texts are checked when the transport binds, or by [`Self::check`]. Unlike files, they cannot be
+    /// replaced while the transport runs.
+    pub fn from_pem(ca: &str, certificate: &str, key: &str) -> Self {
+        Self(Source::Pem(Arc::new(Pem {
+            ca: ca.to_owned(),
+            certificate: certificate.to_owned(),
+            key: Zeroizing::new(key.to_owned()),
+        })))
+    }
+
     /// The identity in files.
     pub const fn files(files: TlsFiles) -> Self {
         Self(Source::Files(files))
@@ -75,6 +113,8 @@ impl TlsConfig {
     pub(crate) fn node(&self) -> Result<Option<NodeName>, TransportError> {
         match &self.0 {
             Source::Files(files) => super::bundle::node_of(files).map(Some),
+            Source::Pem(pem) => super::CertificateIdentity::from_pem(&pem.certificate)
+                .map(|identity| Some(identity.node)),
             Source::Ephemeral { node, .. } => Ok(node.clone()),
         }
     }
@@ -87,6 +127,7 @@ impl fmt::Debug for TlsConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Source::Files(files) => f.debug_tuple("TlsConfig").field(files).finish(),
+            Source::Pem(_) => f.write_str("TlsConfig(redacted)"),
             Source::Ephemeral { node, .. } => f
                 .debug_struct("TlsConfig")
                 .field("self_signed_for", node)

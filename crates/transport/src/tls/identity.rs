@@ -7,6 +7,8 @@ use rivven_core_types::{ClusterId, NodeName};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
+use crate::error::TransportError;
+
 /// Longest name of a cluster in a certificate, in bytes.
 const MAX_CLUSTER_NAME_BYTES: usize = 63;
 const SCHEME: &str = "rivven://";
@@ -65,6 +67,18 @@ impl CertificateIdentity {
         format!("{SCHEME}{}{NODE}{}", self.cluster, self.node)
     }
 
+    /// Reads the identity from the first certificate in a PEM text, without verifying the certificate.
+    ///
+    /// # Errors
+    /// The text has no certificate, or the certificate does not have exactly one valid `rivven://` URI.
+    pub fn from_pem(certificate_pem: &str) -> Result<Self, TransportError> {
+        let read = || {
+            let chain = super::issue::certificates(certificate_pem.as_bytes())?;
+            Self::of(chain.first().ok_or("no certificate")?)
+        };
+        read().map_err(|reason| TransportError::Certificate(format!("the PEM text: {reason}")))
+    }
+
     fn from_uri(uri: &str) -> Option<Self> {
         let (cluster, node) = uri.strip_prefix(SCHEME)?.split_once(NODE)?;
         Some(Self {
@@ -75,6 +89,7 @@ impl CertificateIdentity {
 
     /// Reads the one `rivven://` URI of a certificate. None, or more than one, is an error: a holder
     /// has one name.
+    #[doc(hidden)]
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, String> {
         let parsed = EndEntityCert::try_from(certificate)
             .map_err(|e| format!("the certificate cannot be read: {e}"))?;

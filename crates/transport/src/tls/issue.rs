@@ -12,6 +12,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
+use super::config::TlsConfig;
 use super::identity::{CertificateIdentity, ClusterName};
 use crate::error::TransportError;
 
@@ -126,6 +127,21 @@ impl CertificateAuthority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         self.issue_for(node, days, roles)
+    }
+
+    /// Issues a certificate for `node`, valid for `days` from now, and returns TLS settings that present it
+    /// and trust this CA. The settings do not contain the CA's private key.
+    ///
+    /// # Errors
+    /// `node` is not a valid node name, or `days` is not in 1 to 36,500.
+    pub fn tls_config(
+        &self,
+        node: impl AsRef<str>,
+        days: u32,
+    ) -> Result<TlsConfig, TransportError> {
+        let issued = self.issue(&NodeName::new(node).map_err(failed)?, days)?;
+        let (certificate, key) = (&issued.certificate_pem, &issued.key_pem);
+        Ok(TlsConfig::from_pem(&self.certificate_pem, certificate, key))
     }
 
     fn issue_for(

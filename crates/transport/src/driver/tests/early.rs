@@ -374,3 +374,18 @@ async fn without_the_setting_quic_resumes_nothing() {
     let outcome = a.call("b", request(RpcKind(0x7fff), Lane::Rpc, b"")).await;
     assert!(matches!(outcome, Err(RpcError::UnknownKind { .. })));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_early_request_of_a_peer_without_a_cluster_id_is_refused() {
+    let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
+    let (a, b) = (
+        quic("a", &tls, true, None).await,
+        quic("b", &tls, true, None).await,
+    );
+    let path = Path::to(b.transport.local_addr()).await;
+    meet_and_part(&a, &path).await;
+    b.transport.set_cluster_id(cluster(1));
+    let outcome = a.call("b", request(PROBE, Lane::Rpc, b"")).await;
+    assert!(matches!(outcome, Err(RpcError::Refused(_))), "{outcome:?}");
+    assert_eq!(probes(&b), 0);
+}

@@ -57,6 +57,8 @@ async fn talk(a: TransportConfig, b: TransportConfig) -> String {
             );
         }
     }
+    let user = a.call("b", request(RpcKind::user(7), Lane::Rpc, b"")).await;
+    assert!(user.is_err());
     a.knows(&b, "somebody");
     let refused = a
         .call("somebody", request(ECHO, Lane::Rpc, b"a-word-of-meta"))
@@ -79,6 +81,7 @@ async fn logs_name_peers_and_calls_and_never_a_secret_or_a_body() {
         "peer=b",
         "peer=a",
         "correlation=",
+        "user_007",
     ] {
         assert!(log.contains(said), "{said} is missing in:\n{log}");
     }

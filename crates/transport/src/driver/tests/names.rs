@@ -16,7 +16,7 @@ pub(in crate::driver) fn lookup(name: &Address) -> Option<Vec<SocketAddr>> {
     HOSTS.lock().unwrap().get(name.host()).cloned()
 }
 
-fn publish(host: &str, addresses: &[SocketAddr]) -> Address {
+pub(super) fn publish(host: &str, addresses: &[SocketAddr]) -> Address {
     let mut hosts = HOSTS.lock().unwrap();
     hosts.insert(host.to_owned(), addresses.to_vec());
     Address::new(host, 1).unwrap()

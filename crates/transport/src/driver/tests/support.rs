@@ -19,8 +19,8 @@ pub(super) const ECHO: RpcKind = RpcKind(0x7001);
 pub(super) const GATED: RpcKind = RpcKind(0x7002);
 /// Panics in its future.
 pub(super) const PANIC: RpcKind = RpcKind(0x7003);
-/// Answers with the caller's identity.
-pub(super) const WHO: RpcKind = RpcKind(0x7004);
+/// Answers with the caller's identity. A bootstrap kind, so that a peer without a cluster id may ask.
+pub(super) const WHO: RpcKind = RpcKind::RAFT_BOOTSTRAP;
 /// Answers with a body one byte too long for the control lane.
 pub(super) const TOO_MUCH: RpcKind = RpcKind(0x7005);
 
