@@ -1,14 +1,13 @@
 //! The keys that authenticate datagrams, and their rotation.
 
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
+use hmac::Mac;
 use zeroize::Zeroizing;
 
 use crate::codec::Reader;
 use crate::config::{ClusterTag, MAX_SECRETS, SharedSecret};
 use crate::error::SwimError;
 use crate::event::DropReason;
-use crate::mac::{MacKey, TAG_BYTES};
+use crate::mac::{MacKey, TAG_BYTES, keyed};
 use crate::micros::Micros;
 use crate::profile::MemberId;
 
@@ -228,8 +227,4 @@ impl Key {
             removed_until: None,
         }
     }
-}
-
-fn keyed(key: &[u8]) -> Hmac<Sha256> {
-    <Hmac<Sha256> as KeyInit>::new_from_slice(key).expect("HMAC takes keys of any length")
 }

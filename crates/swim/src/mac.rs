@@ -1,122 +1,88 @@
-//! HMAC-SHA256 (RFC 2104, over FIPS 180-4) of what all datagrams are: short, and under a key that stays.
-//!
-//! The general one of crate `hmac` copies two hashers with their buffers for each tag; with the blocks
-//! laid out here the two (for a ping: the only two) compressions remain. The tests hold it against that
-//! crate's.
+//! The authentication tag of a datagram: HMAC-SHA256 (RFC 2104), truncated to 128 bits.
 
-use ctutils::CtEq;
-use sha2::block_api::compress256;
-use zeroize::Zeroizing;
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
 
-/// Bytes of a tag: HMAC-SHA256 truncated to 128 bits, half the output (RFC 2104, section 5).
+/// Length of a tag in bytes: half of the HMAC-SHA256 output (RFC 2104, section 5).
 pub(crate) const TAG_BYTES: usize = 16;
-/// Bytes that follow each message: the receiver's id.
-const SUFFIX_BYTES: usize = 8;
 
-const BLOCK_BYTES: usize = 64;
-const LENGTH_BYTES: usize = 8;
-/// The first byte of the padding.
-const PADDING: u8 = 0x80;
-const INNER_PAD: u8 = 0x36;
-const OUTER_PAD: u8 = 0x5c;
-/// The initial hash value of SHA-256 (FIPS 180-4, section 5.3.3).
-const INITIAL: [u32; 8] = [
-    0x6a09_e667,
-    0xbb67_ae85,
-    0x3c6e_f372,
-    0xa54f_f53a,
-    0x510e_527f,
-    0x9b05_688c,
-    0x1f83_d9ab,
-    0x5be0_cd19,
-];
-
-/// A key, as the two states of SHA-256 after its padded block: wiped from memory when dropped.
-pub(crate) struct MacKey {
-    inner: Zeroizing<[u32; 8]>,
-    outer: Zeroizing<[u32; 8]>,
-}
+/// An HMAC key, stored as the inner and outer SHA-256 states. Both are zeroized on drop.
+pub(crate) struct MacKey(Hmac<Sha256>);
 
 impl MacKey {
     pub(crate) fn new(key: &[u8; 32]) -> Self {
-        let state = |pad: u8| {
-            let mut block = Zeroizing::new([pad; BLOCK_BYTES]);
-            for (padded, byte) in block.iter_mut().zip(key) {
-                *padded ^= byte;
-            }
-            let mut state = Zeroizing::new(INITIAL);
-            compress256(&mut state, std::slice::from_ref(&*block));
-            state
-        };
-        Self {
-            inner: state(INNER_PAD),
-            outer: state(OUTER_PAD),
-        }
+        Self(keyed(key))
     }
 
-    /// Whether it is the same key, in constant time.
+    /// Returns whether both keys are equal, by comparing their MACs of the empty message in
+    /// constant time.
     pub(crate) fn is(&self, other: &Self) -> bool {
-        let inner = (*self.inner).ct_eq(&*other.inner);
-        (inner & (*self.outer).ct_eq(&*other.outer)).to_bool()
+        self.0.clone().finalize() == other.0.clone().finalize()
     }
 
-    /// The tag of the message with this number behind it.
+    /// Computes the tag of `message` followed by the big-endian `suffix`, the receiver's id.
     pub(crate) fn tag(&self, message: &[u8], suffix: u64) -> [u8; TAG_BYTES] {
-        let mut state = *self.inner;
-        let (blocks, rest) = message.as_chunks::<BLOCK_BYTES>();
-        compress256(&mut state, blocks);
-        let mut tail = [[0; BLOCK_BYTES]; 2];
-        let used = 1 + usize::from(rest.len() + SUFFIX_BYTES + 1 + LENGTH_BYTES > BLOCK_BYTES);
-        let flat = tail.as_flattened_mut();
-        let bits = 8 * (BLOCK_BYTES + message.len() + SUFFIX_BYTES) as u64;
-        put(flat, 0, rest);
-        put(flat, rest.len(), &suffix.to_be_bytes());
-        put(flat, rest.len() + SUFFIX_BYTES, &[PADDING]);
-        put(flat, used * BLOCK_BYTES - LENGTH_BYTES, &bits.to_be_bytes());
-        compress256(&mut state, tail.get(..used).unwrap_or_default());
-
-        let mut block = [0; BLOCK_BYTES];
-        for (place, word) in block.chunks_exact_mut(4).zip(state) {
-            place.copy_from_slice(&word.to_be_bytes());
-        }
-        let digest = 4 * state.len();
-        put(&mut block, digest, &[PADDING]);
-        let bits = 8 * (BLOCK_BYTES + digest) as u64;
-        put(&mut block, BLOCK_BYTES - LENGTH_BYTES, &bits.to_be_bytes());
-        let mut state = *self.outer;
-        compress256(&mut state, &[block]);
+        let output = self.over(message, suffix).finalize();
         let mut tag = [0; TAG_BYTES];
-        for (place, word) in tag.chunks_exact_mut(4).zip(state) {
-            place.copy_from_slice(&word.to_be_bytes());
-        }
+        tag.copy_from_slice(&output.as_bytes()[..TAG_BYTES]);
         tag
     }
 
-    /// Whether that is the tag, in constant time.
+    /// Verifies `tag` in constant time.
     pub(crate) fn verify(&self, message: &[u8], suffix: u64, tag: &[u8; TAG_BYTES]) -> bool {
-        self.tag(message, suffix).ct_eq(tag).to_bool()
+        self.over(message, suffix)
+            .verify_truncated_left(tag)
+            .is_ok()
+    }
+
+    fn over(&self, message: &[u8], suffix: u64) -> Hmac<Sha256> {
+        let mut mac = self.0.clone();
+        mac.update(message);
+        mac.update(&suffix.to_be_bytes());
+        mac
     }
 }
 
-/// Puts bytes at a place; there is always room.
-fn put(block: &mut [u8], at: usize, bytes: &[u8]) {
-    if let Some(place) = block.get_mut(at..at + bytes.len()) {
-        place.copy_from_slice(bytes);
-    }
+/// Creates an HMAC-SHA256 instance from a key of any length.
+pub(crate) fn keyed(key: &[u8]) -> Hmac<Sha256> {
+    <Hmac<Sha256> as KeyInit>::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
 #[cfg(test)]
 mod tests {
-    use hmac::{Hmac, KeyInit, Mac};
     use proptest::prelude::*;
-    use sha2::Sha256;
+    use sha2::Digest;
+    use zeroize::ZeroizeOnDrop;
 
     use super::*;
 
+    /// HMAC by its definition in RFC 2104, section 2.
     fn reference(key: &[u8; 32], message: &[u8], suffix: u64) -> Vec<u8> {
-        let mac = <Hmac<Sha256> as KeyInit>::new_from_slice(key).unwrap();
-        let mac = mac.chain_update(message).chain_update(suffix.to_be_bytes());
-        mac.finalize().into_bytes()[..TAG_BYTES].to_vec()
+        let padded = |pad: u8| {
+            let block: [u8; 64] = std::array::from_fn(|i| key.get(i).unwrap_or(&0) ^ pad);
+            Sha256::new_with_prefix(block)
+        };
+        let inner = padded(0x36).chain_update(message);
+        let inner = inner.chain_update(suffix.to_be_bytes()).finalize();
+        padded(0x5c).chain_update(inner).finalize()[..TAG_BYTES].to_vec()
+    }
+
+    /// The expected tag comes from Python's `hmac` module.
+    #[test]
+    fn a_tag_equals_that_of_another_implementation() {
+        let mac = MacKey::new(&std::array::from_fn(|i| u8::try_from(i).unwrap()));
+        let tag = mac.tag(b"a datagram", 0x0102_0304_0506_0708);
+        assert_eq!(
+            u128::from_be_bytes(tag),
+            0x0fff_5602_4107_3c45_113e_6fd8_fca4_112c
+        );
+    }
+
+    /// Fails to compile without the `zeroize` feature of `sha2`.
+    #[test]
+    fn the_hash_states_that_hold_a_key_are_wiped_on_drop() {
+        fn is_wiped<T: ZeroizeOnDrop>() {}
+        is_wiped::<<Sha256 as hmac::EagerHash>::Core>();
     }
 
     /// Every place where the padding may begin, and every length of a datagram.
