@@ -164,6 +164,7 @@ impl Detector {
     ///
     /// # Errors
     /// As [`Detector::new`].
+    #[doc(hidden)]
     pub fn sharing(
         local: NodeInfo,
         config: SwimConfig,

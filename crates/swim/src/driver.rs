@@ -149,6 +149,8 @@ impl Driver {
                 () = tokio::time::sleep(wait) => {}
             }
         }
+        // Release the socket first, so that the caller of `leave` can bind the address again.
+        drop(self.datagram);
         for waiter in self.leave_waiters.drain(..).filter(|_| left) {
             // Whoever asked may have gone.
             let _gone = waiter.send(());

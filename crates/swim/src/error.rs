@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{Address, InvalidId};
+use rivven_core_types::{Address, InvalidId, NodeName};
 
 /// Why membership could not do what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -85,12 +85,30 @@ pub enum SwimError {
     /// cannot help.
     #[error("membership has stopped")]
     Stopped,
+    /// `Membership::wait_for_members` timed out. The node keeps
+    /// contacting its seeds, so waiting longer may succeed.
+    #[error(
+        "waited {waited:?} for {wanted} live members and found only {live:?}: check that the others \
+         run, that the seeds are reachable over UDP, and that secret and cluster name are equal"
+    )]
+    #[non_exhaustive]
+    TooFewMembers {
+        /// The number of live members waited for.
+        wanted: usize,
+        /// The members that were live at the timeout, including this node.
+        live: Vec<NodeName>,
+        /// The timeout.
+        waited: Duration,
+    },
 }
 
 impl SwimError {
     /// Whether the same call may succeed later.
     pub const fn is_retriable(&self) -> bool {
-        matches!(self, Self::Bind { .. } | Self::NoSeedAnswered { .. })
+        matches!(
+            self,
+            Self::Bind { .. } | Self::NoSeedAnswered { .. } | Self::TooFewMembers { .. }
+        )
     }
 
     pub(crate) fn config(field: &'static str, reason: impl Into<String>) -> Self {

@@ -105,7 +105,13 @@ impl EventStream {
         }
     }
 
-    fn take(&mut self) -> Option<Delivery> {
+    /// Returns the view after the newest event in the log.
+    pub(crate) fn view(&self) -> Arc<MembershipView> {
+        Arc::clone(&lock(&self.log).view)
+    }
+
+    /// Returns the next delivery if one is ready.
+    pub(crate) fn take(&mut self) -> Option<Delivery> {
         let log = lock(&self.log);
         let kept = self.next.and_then(|next| next.checked_sub(log.first));
         let Some(at) = kept else {

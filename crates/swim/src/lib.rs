@@ -1,51 +1,8 @@
-//! SWIM membership and failure detection (Das, Gupta, Motivala: "SWIM", DSN 2002).
-//!
-//! [`Detector`] is the protocol, free of sockets, clocks and random sources: it takes the time and an
-//! [`Input`] and appends [`Output`]s. [`Membership`] (feature `tokio`) drives one over UDP.
-//!
-//! It is a hint for whoever asks "is that node there?", never a proof: safety rests on epochs, not on
-//! this crate.
-//!
-//! # Invariants
-//! - Evidence about a member is ordered by (boot id, incarnation, state): what is held only ever
-//!   grows, therefore gossip may arrive in any order, twice, or from before a restart.
-//! - Only the member itself raises its incarnation; that is how it refutes a suspicion.
-//! - Nothing of a datagram is decoded before its MAC, its receiver and its sequence are checked. A
-//!   datagram is bound to one life of one receiver, so that a capture is worthless elsewhere and after
-//!   a restart of the receiver. The one unbound message, the join request, changes no state.
-//! - A member is dead for an observer only after a whole suspicion window in which that observer, or
-//!   the one that it believes, could have heard a refutation.
-//!
-//! # Example
-//! ```
-//! # #[cfg(feature = "tokio")]
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use std::time::Duration;
-//! use rivven_core_types::{NodeInfo, NodeName};
-//! use rivven_swim::{Membership, SwimConfig};
-//!
-//! let local_node = NodeInfo::new(
-//!     NodeName::new("node-1")?,
-//!     "127.0.0.1:9092".parse()?,
-//!     "127.0.0.1:9093".parse()?,
-//! );
-//! let (_shutdown, shutdown_rx) = tokio::sync::watch::channel(false);
-//! let config = SwimConfig {
-//!     ping_interval: Duration::from_millis(100),
-//!     ping_timeout: Duration::from_millis(50),
-//!     indirect_probes: 3,
-//!     suspicion_multiplier: 3,
-//!     ..Default::default()
-//! };
-//! let seeds = vec!["127.0.0.1:9193".to_owned()];
-//! let membership = Membership::new(local_node, config, shutdown_rx).await?;
-//! membership.join(&seeds).await?;
-//! for member in membership.members() {
-//!     println!("{} is {}", member.info.name, member.state);
-//! }
-//! # Ok(())
-//! # }
-//! ```
+#![cfg_attr(feature = "tokio", doc = include_str!("../README.md"))]
+#![cfg_attr(
+    not(feature = "tokio"),
+    doc = "SWIM membership and failure detection as a state machine without I/O: see [`Detector`]."
+)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 
@@ -59,6 +16,7 @@ mod error;
 mod event;
 mod evidence;
 #[cfg(feature = "fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 mod keyring;
 mod letter;
@@ -79,9 +37,13 @@ mod table;
 mod user_event;
 
 #[cfg(feature = "tokio")]
+mod builder;
+#[cfg(feature = "tokio")]
 mod driver;
 #[cfg(feature = "tokio")]
 mod event_log;
+#[cfg(feature = "tokio")]
+mod member_events;
 #[cfg(feature = "tokio")]
 mod membership;
 #[cfg(feature = "tokio")]
@@ -99,6 +61,7 @@ mod udp;
     clippy::as_conversions,
     reason = "a simulation stops at its own mistakes"
 )]
+#[doc(hidden)]
 pub mod sim;
 
 #[cfg(test)]
@@ -117,10 +80,21 @@ pub use event::{DropReason, Event, Output, ProbeOutcome};
 pub use member::{Change, Member, MemberState, MembershipView};
 pub use message::MAX_EVENT_BYTES;
 pub use profile::{Destination, MAX_METADATA_BYTES};
+#[doc(hidden)]
 pub use registry::Registry;
 
+pub use bytes::Bytes;
+pub use rivven_core_types::{
+    Address, BoxFuture, Clock, ClusterId, Datagram, Entropy, InvalidId, MonoTime, NodeInfo,
+    NodeName, OsEntropy, RackId, SystemClock,
+};
+
+#[cfg(feature = "tokio")]
+pub use builder::MembershipBuilder;
 #[cfg(feature = "tokio")]
 pub use event_log::{Delivery, EventStream};
+#[cfg(feature = "tokio")]
+pub use member_events::{MemberEvent, MemberEvents};
 #[cfg(feature = "tokio")]
 pub use membership::{Membership, StreamProbe, SwimPorts};
 #[cfg(feature = "tokio")]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rivven_core_types::{MonoTime, NodeInfo, NodeName};
+use rivven_core_types::{Address, MonoTime, NodeInfo, NodeName};
 
 /// What is believed of a member. The order is that of precedence among evidence of equal boot id and
 /// incarnation.
@@ -61,6 +61,18 @@ pub struct Member {
     pub metadata: Bytes,
     /// Since when it is in this state here, on this node's own clock, to 65 ms.
     pub since: MonoTime,
+}
+
+impl Member {
+    /// Returns the member's name.
+    pub fn name(&self) -> &NodeName {
+        &self.info.name
+    }
+
+    /// Returns the SWIM address that the member advertises.
+    pub fn addr(&self) -> &Address {
+        &self.info.cluster_addr
+    }
 }
 
 /// The whole membership at one moment, this node included. A reader that misses some views has missed

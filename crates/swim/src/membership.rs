@@ -11,6 +11,7 @@ use rivven_core_types::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::builder::MembershipBuilder;
 use crate::config::{SharedSecret, SwimConfig};
 use crate::contact::MAX_SEEDS;
 use crate::detector::Detector;
@@ -18,6 +19,7 @@ use crate::driver::{Command, Driver, Saving};
 use crate::error::SwimError;
 use crate::event_log::{EventLog, EventStream};
 use crate::member::{Member, MemberState, MembershipView};
+use crate::member_events::MemberEvents;
 use crate::message::MAX_EVENT_BYTES;
 use crate::profile::{Destination, MAX_METADATA_BYTES};
 use crate::resolver::Resolver;
@@ -47,6 +49,18 @@ pub trait StreamProbe: Send + Sync + 'static {
     fn probe(&self, member: NodeName, boot_id: u64, to: Destination) -> BoxFuture<'static, bool>;
 }
 
+impl SwimPorts {
+    /// Combines a socket with the system clock and the operating system's entropy.
+    pub(crate) fn system(datagram: UdpDatagram) -> Self {
+        Self {
+            datagram: Arc::new(datagram),
+            clock: Arc::new(SystemClock::default()),
+            entropy: Arc::new(OsEntropy),
+            stream: None,
+        }
+    }
+}
+
 impl std::fmt::Debug for SwimPorts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SwimPorts").finish_non_exhaustive()
@@ -66,9 +80,19 @@ pub struct Membership {
     view: watch::Receiver<Arc<MembershipView>>,
     /// Where the members of the last life were.
     remembered: Arc<[Address]>,
+    /// An unread stream that [`Membership::member_events`] clones.
+    stream: EventStream,
 }
 
 impl Membership {
+    /// Returns a builder for a member called `name` that binds UDP on `addr` (`host:port`).
+    ///
+    /// The name must be unique in the cluster. Port 0 picks a free port, which
+    /// [`Membership::local_addr`] reports. [`MembershipBuilder::start`] validates both arguments.
+    pub fn builder(name: impl AsRef<str>, addr: impl Display) -> MembershipBuilder {
+        MembershipBuilder::new(name.as_ref().to_owned(), addr.to_string())
+    }
+
     /// Binds UDP on `config.bind_addr`, or else on the node's `cluster_addr`, and starts. With port 0
     /// the node advertises the port that it got. `shutdown_rx` turning true stops it; its sender may
     /// be dropped.
@@ -83,24 +107,9 @@ impl Membership {
         config.validate_for(&local_node)?;
         let datagram = match config.bind_addr {
             Some(address) => bind(address.to_string(), &[address]).await?,
-            None => {
-                let address = &local_node.cluster_addr;
-                let found = tokio::net::lookup_host((address.host(), address.port())).await;
-                let found: Vec<SocketAddr> = found
-                    .map_err(|source| SwimError::Bind {
-                        address: address.to_string(),
-                        source,
-                    })?
-                    .collect();
-                bind(address.to_string(), &found).await?
-            }
+            None => resolve_and_bind(&local_node.cluster_addr).await?,
         };
-        let ports = SwimPorts {
-            datagram: Arc::new(datagram),
-            clock: Arc::new(SystemClock::default()),
-            entropy: Arc::new(OsEntropy),
-            stream: None,
-        };
+        let ports = SwimPorts::system(datagram);
         Self::with_ports(local_node, config, ports, shutdown_rx).await
     }
 
@@ -145,6 +154,7 @@ impl Membership {
         let detector = Detector::new(local_node, config, seed, ports.clock.now())?;
         let first = Arc::new(detector.view());
         let log = EventLog::new(Arc::clone(&first));
+        let stream = log.reader();
         let (view_tx, view) = watch::channel(first);
         let (commands, commands_rx) = mpsc::channel(COMMAND_QUEUE);
         let driver = Driver {
@@ -171,6 +181,7 @@ impl Membership {
             commands,
             view,
             remembered: saved.peers.into(),
+            stream,
         })
     }
 
@@ -183,27 +194,13 @@ impl Membership {
     /// [`SwimError::InvalidSeed`], [`SwimError::InvalidConfig`] for more than 64 seeds,
     /// [`SwimError::NoSeedAnswered`] after `join_timeout` (retriable), [`SwimError::Stopped`].
     pub async fn join<S: Display>(&self, seeds: &[S]) -> Result<(), SwimError> {
-        let mut addresses = Vec::new();
-        for seed in seeds {
-            let seed = seed.to_string();
-            let address = seed.parse::<Address>();
-            addresses.push(address.map_err(|source| SwimError::InvalidSeed { seed, source })?);
-        }
+        let mut addresses = parse_seeds(seeds)?;
         addresses.retain(|address| *address != self.local);
         if addresses.is_empty() {
             return Ok(());
         }
-        if addresses.len() > MAX_SEEDS {
-            let reason = format!("{} given; at most {MAX_SEEDS} are allowed", addresses.len());
-            return Err(SwimError::config("seeds", reason));
-        }
-        let (contacted, heard) = oneshot::channel();
-        let mut seeds = addresses.clone();
-        seeds.extend(self.remembered.iter().cloned());
-        seeds.truncate(MAX_SEEDS);
-        let command = Command::Join { seeds, contacted };
-        let sent = self.commands.send(command).await;
-        sent.map_err(|_| SwimError::Stopped)?;
+        check_seed_count(&addresses)?;
+        let heard = self.contact(addresses.clone()).await?;
         match tokio::time::timeout(self.join_timeout, heard).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(SwimError::Stopped),
@@ -212,6 +209,55 @@ impl Membership {
                 waited: self.join_timeout,
             }),
         }
+    }
+
+    /// Starts contacting `seeds` and the members in the state file. The receiver completes on the
+    /// first reply.
+    pub(crate) async fn contact(
+        &self,
+        mut seeds: Vec<Address>,
+    ) -> Result<oneshot::Receiver<()>, SwimError> {
+        let (contacted, heard) = oneshot::channel();
+        seeds.extend(self.remembered.iter().cloned());
+        seeds.truncate(MAX_SEEDS);
+        let sent = self.commands.send(Command::Join { seeds, contacted }).await;
+        sent.map(|()| heard).map_err(|_| SwimError::Stopped)
+    }
+
+    /// Returns the members that are alive or suspected, including this node, sorted by name.
+    pub fn live_members(&self) -> Vec<Member> {
+        self.view().live().cloned().collect()
+    }
+
+    /// Waits until at least `count` members, including this node, are alive or suspected, and
+    /// returns them sorted by name.
+    ///
+    /// # Errors
+    /// [`SwimError::TooFewMembers`] after `timeout`, or [`SwimError::Stopped`].
+    pub async fn wait_for_members(
+        &self,
+        count: usize,
+        timeout: Duration,
+    ) -> Result<Vec<Member>, SwimError> {
+        let mut views = self.view.clone();
+        let reached = views.wait_for(|view| view.live().count() >= count);
+        match tokio::time::timeout(timeout, reached).await {
+            Ok(Ok(view)) => Ok(view.live().cloned().collect()),
+            Ok(Err(_)) => Err(SwimError::Stopped),
+            Err(_) => Err(SwimError::TooFewMembers {
+                wanted: count,
+                live: self.view().live().map(|m| m.name().clone()).collect(),
+                waited: timeout,
+            }),
+        }
+    }
+
+    /// Subscribes to joins, suspicions, failures and departures of the other members.
+    ///
+    /// The stream starts with [`MemberEvent::Joined`](crate::MemberEvent::Joined) for each member
+    /// that is live now, and includes every change after this call.
+    pub fn member_events(&self) -> MemberEvents {
+        MemberEvents::new(self.stream.clone())
     }
 
     /// All members by name: this node, and those that are dead or gone but remembered, included.
@@ -355,6 +401,34 @@ fn restore(config: &mut SwimConfig, clock: &dyn Clock) -> Result<SavedState, Swi
         saved.store(path).map_err(failed(path))?;
     }
     Ok(saved)
+}
+
+pub(crate) fn parse_seeds<S: Display>(seeds: &[S]) -> Result<Vec<Address>, SwimError> {
+    let parse = |seed: String| {
+        let address = seed.parse::<Address>();
+        address.map_err(|source| SwimError::InvalidSeed { seed, source })
+    };
+    seeds.iter().map(S::to_string).map(parse).collect()
+}
+
+pub(crate) fn check_seed_count(seeds: &[Address]) -> Result<(), SwimError> {
+    if seeds.len() > MAX_SEEDS {
+        let reason = format!("{} given; at most {MAX_SEEDS} are allowed", seeds.len());
+        return Err(SwimError::config("seeds", reason));
+    }
+    Ok(())
+}
+
+/// Binds the first usable IP address that `address` resolves to.
+pub(crate) async fn resolve_and_bind(address: &Address) -> Result<UdpDatagram, SwimError> {
+    let found = tokio::net::lookup_host((address.host(), address.port())).await;
+    let found: Vec<SocketAddr> = found
+        .map_err(|source| SwimError::Bind {
+            address: address.to_string(),
+            source,
+        })?
+        .collect();
+    bind(address.to_string(), &found).await
 }
 
 async fn bind(address: String, candidates: &[SocketAddr]) -> Result<UdpDatagram, SwimError> {

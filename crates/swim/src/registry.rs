@@ -60,6 +60,7 @@ struct Inner {
 
 /// The members that the detectors of this process know. A detector makes one for itself; those that
 /// are simulated together share one.
+#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Registry(Mutex<Inner>);
 

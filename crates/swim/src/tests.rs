@@ -1,5 +1,7 @@
 mod anti_entropy;
 mod attacks;
+#[cfg(feature = "tokio")]
+mod builder;
 mod coming_and_going;
 mod evidence;
 mod keys;
