@@ -98,4 +98,7 @@ pub enum PlacementError {
         /// Greatest number allowed.
         max: u16,
     },
+    /// A node name or rack name is not valid. Not retriable.
+    #[error(transparent)]
+    InvalidNode(InvalidId),
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{NodeInfo, NodeName, RackId, TopicName};
+use rivven_core_types::{NodeName, RackId, TopicName};
 
 use crate::table::Table;
 
@@ -153,22 +153,27 @@ impl Ledger {
     }
 
     /// Adds or replaces a node. Returns whether anything that places partitions changed.
-    pub(crate) fn put_member(&mut self, node: &NodeInfo) -> bool {
-        match self.members.binary_search_by(|m| m.name.cmp(&node.name)) {
+    pub(crate) fn put_member(
+        &mut self,
+        name: &NodeName,
+        rack: Option<&RackId>,
+        weight: u32,
+    ) -> bool {
+        match self.members.binary_search_by(|m| m.name.cmp(name)) {
             Ok(at) => {
                 let member = &mut self.members[at];
-                let changed = member.rack != node.rack || member.weight != node.weight;
-                member.rack.clone_from(&node.rack);
-                member.weight = node.weight;
+                let changed = member.rack.as_ref() != rack || member.weight != weight;
+                member.rack = rack.cloned();
+                member.weight = weight;
                 changed
             }
             Err(at) => {
-                let slot = self.slot(&node.name);
+                let slot = self.slot(name);
                 self.totals.add(self.loads(slot).all);
                 let member = Member {
-                    name: node.name.clone(),
-                    rack: node.rack.clone(),
-                    weight: node.weight,
+                    name: name.clone(),
+                    rack: rack.cloned(),
+                    weight,
                     slot,
                 };
                 self.members.insert(at, member);
@@ -288,6 +293,13 @@ impl Ledger {
             .ok()
             .and_then(|topic| self.topics.get(&topic));
         table.map_or(&[], |table| table.partitions.get(partition))
+    }
+
+    /// Returns the assignment table of every topic, sorted by topic name.
+    pub(crate) fn tables(&self) -> BTreeMap<&TopicName, &Table> {
+        let focus = self.focus.iter().map(|(name, table)| (name, table));
+        let all = self.topics.iter().chain(focus);
+        all.map(|(name, table)| (name, &table.partitions)).collect()
     }
 
     /// Every distinct set of replicas in the table whose nodes are all members, as sorted positions.

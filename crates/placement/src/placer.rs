@@ -1,7 +1,7 @@
 //! The placer: nodes in, replicas out.
 
 use rivven_core_types::limits::{MAX_PARTITIONS_PER_TOPIC, MAX_REPLICATION_FACTOR};
-use rivven_core_types::{NodeInfo, NodeName, TopicName};
+use rivven_core_types::{NodeInfo, NodeName, RackId, TopicName};
 
 use crate::config::{PlacementConfig, PlacementOptions, PlacementStrategy, RackMode};
 use crate::error::PlacementError;
@@ -15,6 +15,13 @@ use crate::strategy::copyset::Copysets;
 use crate::strategy::{consistent_hash, scan};
 use crate::table::Held;
 use crate::topology::Topology;
+
+mod rebalance;
+
+pub use rebalance::{Reassignment, Rebalance};
+
+/// The weight of a node added without one, as in [`NodeInfo::new`].
+const DEFAULT_WEIGHT: u32 = 100;
 
 /// Decides which nodes hold a partition and which of them leads it.
 ///
@@ -58,6 +65,13 @@ impl Derived {
     }
 }
 
+impl Default for PartitionPlacer {
+    /// Creates a placer with the default [`PlacementConfig`] and no nodes.
+    fn default() -> Self {
+        Self::new(PlacementConfig::default())
+    }
+}
+
 impl PartitionPlacer {
     /// A placer without nodes. An invalid configuration is reported by the first assignment; call
     /// [`PlacementConfig::validate`] to learn of it earlier.
@@ -79,9 +93,52 @@ impl PartitionPlacer {
     /// Adds a node, or replaces what is known of one of that name. A node of weight 0 (one that is
     /// being drained, say) keeps what it has and is given nothing new.
     pub fn add_node(&mut self, node: &NodeInfo) {
-        if self.ledger.put_member(node) {
+        self.put(&node.name, node.rack.as_ref(), node.weight);
+    }
+
+    /// Adds a node of weight 100 by name, or updates the node with that name.
+    ///
+    /// `rack` is a `&str`, or `None` for a node without a rack.
+    ///
+    /// # Errors
+    /// [`PlacementError::InvalidNode`] if the name or the rack is not valid.
+    pub fn add_named<'a>(
+        &mut self,
+        name: impl AsRef<str>,
+        rack: impl Into<Option<&'a str>>,
+    ) -> Result<(), PlacementError> {
+        self.add_weighted(name, rack, DEFAULT_WEIGHT)
+    }
+
+    /// Like [`Self::add_named`], with a relative capacity.
+    ///
+    /// A node of weight 200 receives twice as many replicas as a node of weight 100. A node of
+    /// weight 0 keeps its replicas and receives no new ones.
+    ///
+    /// # Errors
+    /// [`PlacementError::InvalidNode`] if the name or the rack is not valid.
+    pub fn add_weighted<'a>(
+        &mut self,
+        name: impl AsRef<str>,
+        rack: impl Into<Option<&'a str>>,
+        weight: u32,
+    ) -> Result<(), PlacementError> {
+        let name = NodeName::new(name).map_err(PlacementError::InvalidNode)?;
+        let rack = rack.into().map(RackId::new).transpose();
+        let rack = rack.map_err(PlacementError::InvalidNode)?;
+        self.put(&name, rack.as_ref(), weight);
+        Ok(())
+    }
+
+    fn put(&mut self, name: &NodeName, rack: Option<&RackId>, weight: u32) {
+        if self.ledger.put_member(name, rack, weight) {
             self.derived.forget_members();
         }
+    }
+
+    /// Like [`Self::remove_node`], with the name as a string.
+    pub fn remove_named(&mut self, name: impl AsRef<str>) -> bool {
+        NodeName::new(name).is_ok_and(|name| self.remove_node(&name))
     }
 
     /// Removes a node, which is given nothing from now on. The table still names it: ask for the

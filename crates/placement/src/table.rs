@@ -63,6 +63,11 @@ impl Table {
         }
     }
 
+    /// Iterates over the partitions and their replicas in index order.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (u32, &[Slot])> {
+        self.rows.iter().map(|row| (row.0, row.1.as_slice()))
+    }
+
     pub(crate) fn replicas(&self) -> impl Iterator<Item = &[Slot]> {
         self.rows.iter().map(|row| row.1.as_slice())
     }

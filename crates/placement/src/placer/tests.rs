@@ -1,10 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use rivven_core_types::{Address, RackId};
+use rivven_core_types::Address;
 
 use super::*;
 
+mod named;
 mod strategies;
 
 fn name(text: &str) -> NodeName {
