@@ -1,5 +1,6 @@
-//! What an append with a sync costs at the end of a file, in space that was reserved, and in space that
-//! was written before: the measurement behind docs/decisions/0014.
+//! Measures an append followed by a sync in three cases: at the end of a file, in preallocated
+//! space, and in space that was written before. The results are in
+//! docs/decisions/0014-preallocation.md.
 //!
 //! `cargo run --release -p rivven-segment-log --example preallocation -- DIR`
 
@@ -16,11 +17,11 @@ const ROUNDS: usize = 4;
 
 #[derive(Debug, Clone, Copy)]
 enum Space {
-    /// None: each append makes the file longer.
+    /// No preallocation: each append extends the file.
     Extended,
-    /// Reserved blocks behind the end of the file.
+    /// Blocks preallocated beyond the end of the file.
     Reserved,
-    /// Zeros that are on the disk.
+    /// Zeros written to the disk in advance.
     Written,
 }
 
@@ -43,7 +44,7 @@ fn file_with(space: Space, path: &Path, bytes: usize) -> io::Result<File> {
     Ok(file)
 }
 
-/// The median time of one append with its sync.
+/// The median time of one append and its sync.
 fn median(space: Space, dir: &Path, batch: usize, count: usize) -> io::Result<Duration> {
     let path = dir.join("preallocation.tmp");
     let file = file_with(space, &path, batch * count)?;

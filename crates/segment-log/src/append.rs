@@ -1,4 +1,4 @@
-//! The way of batches to the end of the log.
+//! Writes batches to the end of the log.
 
 use std::io::{self, IoSlice};
 
@@ -11,18 +11,18 @@ use crate::log::SegmentLog;
 use crate::open_files::lacks_descriptor;
 use crate::segment::Segment;
 
-/// Batches up to this length are copied one behind the other; a longer one is written from where it is.
-/// In bytes.
+/// Batches of up to this many bytes are copied into one write buffer. Larger batches are written
+/// from their own memory.
 const COALESCE_BYTES: usize = 16 << 10;
-/// Most that is copied for one write, in bytes.
+/// Maximum number of bytes copied for one write.
 const GATHER_BYTES: usize = 64 << 10;
 
 /// Batches to be written together at the end of the active segment.
 struct Gathered {
     bytes: Vec<u8>,
-    /// What is not copied, each with the place in `bytes` where it belongs.
+    /// The batch bodies that are not copied, each with its insertion point in `bytes`.
     long: Vec<(usize, Bytes)>,
-    /// Bytes of both.
+    /// Total number of bytes in `bytes` and `long`.
     length: usize,
     headers: Vec<BatchHeader>,
 }
@@ -41,8 +41,8 @@ impl Gathered {
 }
 
 impl SegmentLog {
-    /// Writes batches one behind the other, the first at `base`, and moves the end over those that are
-    /// written. Offsets and epoch have been checked.
+    /// Writes consecutive batches, starting at offset `base`, and advances the log end past those
+    /// that were written. The caller has validated the offsets and the epoch.
     pub(crate) fn write(
         &mut self,
         base: Offset,
@@ -50,7 +50,8 @@ impl SegmentLog {
         batches: &[RecordBatch],
     ) -> Result<(), LogError> {
         match self.write_batches(base, epoch, batches) {
-            // A file that has taken a part of a batch stays open, so that no batch is half there.
+            // A file stays open once it holds part of a batch, so running out of file descriptors
+            // cannot leave a partial batch.
             Err(error) if lacks_descriptor(&error) => Err(LogError::NoDescriptor(error)),
             written => {
                 let end = self.end();
@@ -109,8 +110,8 @@ impl SegmentLog {
         self.write_gathered(&mut gathered)
     }
 
-    /// Whether the active segment, with `ahead` bytes that have yet to be written, has batches and no room
-    /// for so many bytes more.
+    /// Whether a new segment is needed: the active one, including `ahead` buffered bytes, is not
+    /// empty and has no space for `more` bytes.
     fn is_full(&self, ahead: usize, more: usize) -> bool {
         self.segments.last().is_none_or(|segment| {
             let length = segment.length + ahead as u64;
@@ -136,8 +137,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// How many of a leader's batches continue the log and each other in the epoch that the log is in, so
-    /// that there is nothing to do but to write them.
+    /// Counts the leading replicated batches that are contiguous with the log and belong to its
+    /// current epoch. They can be written without further checks.
     pub(crate) fn continuing(&self, batches: &[RecordBatch]) -> usize {
         let Some(last) = self.last_epoch() else {
             return 0;

@@ -1,15 +1,15 @@
-//! Reads batches out of a segment file through a window, so that a walk neither loads the file nor
-//! makes a system call per batch.
+//! Reads batches from a segment file through a buffer window, so that a scan neither loads the
+//! whole file nor makes a system call per batch.
 
 use std::io;
 
 use rivven_core_types::{BatchHeader, HEADER_BYTES, VfsFile};
 
-/// Where the part of a batch begins that its CRC-32C covers.
+/// Position in a batch of the first byte that its CRC-32C covers.
 pub(crate) const CRC_COVERS_FROM: usize = 21;
-/// Window of a walk over headers, in bytes.
+/// Window size for a scan of headers, in bytes.
 pub(crate) const HEADER_WINDOW_BYTES: usize = 16 << 10;
-/// Window of a walk over whole batches, in bytes.
+/// Window size for a scan of whole batches, in bytes.
 pub(crate) const BODY_WINDOW_BYTES: usize = 1 << 20;
 
 pub(crate) struct BatchReader<'a> {
@@ -36,7 +36,7 @@ impl<'a> BatchReader<'a> {
         self.length
     }
 
-    /// Up to `want` bytes at `position`; fewer at the end of the file.
+    /// Returns `want` bytes at `position`, or fewer at the end of the file.
     pub(crate) fn bytes(&mut self, position: u64, want: usize) -> io::Result<&[u8]> {
         let rest = usize::try_from(self.length.saturating_sub(position)).unwrap_or(usize::MAX);
         let want = want.min(rest);
@@ -52,8 +52,8 @@ impl<'a> BatchReader<'a> {
         Ok(self.buffer.get(skip..skip + want).unwrap_or_default())
     }
 
-    /// The batch at `position`: `Ok(None)` at the end of the file, an inner error if there is no
-    /// sound batch. The CRC is checked if `crc` is set.
+    /// Returns the header of the batch at `position`, `Ok(None)` at the end of the file, or an
+    /// inner error if no valid batch is there. Checks the CRC if `crc` is set.
     pub(crate) fn batch(
         &mut self,
         position: u64,
@@ -81,8 +81,8 @@ impl<'a> BatchReader<'a> {
     }
 }
 
-/// Parses a stored header: besides what the format asks, offsets and epoch have been stamped and
-/// count and delta agree.
+/// Parses a stored header. In addition to the format's rules, it checks that the base offset and
+/// epoch have been assigned, and that the record count matches the last offset delta.
 pub(crate) fn parse(bytes: &[u8]) -> Result<BatchHeader, String> {
     let header = BatchHeader::parse(bytes).map_err(|e| e.to_string())?;
     let counted = i64::from(header.last_offset_delta) + 1 == i64::from(header.record_count);
@@ -95,7 +95,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<BatchHeader, String> {
     Ok(header)
 }
 
-/// Whether the bytes of the whole batch are those that the CRC was computed from.
+/// Whether the batch's bytes match the CRC in its header.
 pub(crate) fn crc_matches(batch: &[u8], header: &BatchHeader) -> bool {
     batch
         .get(CRC_COVERS_FROM..header.total_bytes)

@@ -1,9 +1,10 @@
-//! What lets an opening begin where an earlier one, or this one, has already been: the indexes of the
-//! segments, and the producers as they were at some offset.
+//! Checkpoints, which let recovery skip data that has already been scanned. They consist of the
+//! segment indexes and a snapshot of the producer state at some offset.
 //!
-//! The `producers-0` and `producers-1` files are overwritten in turn, so that one of them is whole after
-//! a crash, and one is of committed records alone, which no truncation removes. As the indexes they are hints: never synced, and used only if the log has the same record
-//! before their offset as when they were written.
+//! The files `producers-0` and `producers-1` are overwritten alternately. One of them is therefore
+//! intact after a crash, and one covers only committed records, which truncation never removes.
+//! Like the indexes, they are hints. They are never synced, and are used only if the record before
+//! their offset is the same as when they were written.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,12 +14,12 @@ use rivven_core_types::{LeaderEpoch, Offset, Vfs};
 use crate::files::{self, Fields, FileKind};
 use crate::log::SegmentLog;
 
-/// Names of the files with the producers.
+/// The names of the producer snapshot files.
 const PRODUCERS: [&str; 2] = ["producers-0", "producers-1"];
 
-/// The producers of a log.
+/// A snapshot of a log's producer state.
 struct Producers {
-    /// They are those of the records below.
+    /// The snapshot covers the records below this offset.
     end: Offset,
     /// The leader epoch of the last of these records.
     last_epoch: LeaderEpoch,
@@ -76,12 +77,13 @@ impl SegmentLog {
         Some((newest.end, newest.table))
     }
 
-    /// Leaves the indexes of the first `count` segments to their files.
+    /// Moves the indexes of the first `count` segments from memory to their files.
     pub(crate) fn file_indexes(&mut self, count: usize) {
         let mut stored = Ok(());
         let first = self.segments.iter_mut().take(count);
         for segment in first.filter(|s| s.length > 0) {
-            // Records that are all deleted have no epoch any more; no opening takes their index.
+            // A segment entirely below the log start has no epoch entry, and recovery does not use
+            // its index.
             let last_epoch = self
                 .epochs
                 .before(segment.end)
@@ -94,7 +96,8 @@ impl SegmentLog {
         self.lament(stored);
     }
 
-    /// After an opening: a log that ends at its checkpoint needs no other.
+    /// Restores the checkpoint state after recovery. A log that ends at its checkpoint needs no new
+    /// one.
     pub(crate) fn resume_checkpoint(&mut self) {
         self.file_indexes(self.segments.len().saturating_sub(1));
         if self
@@ -105,7 +108,7 @@ impl SegmentLog {
         }
     }
 
-    /// The newest table of producers of records that the log still has, and the number of its file.
+    /// Returns the newest producer snapshot that still matches the log, and the number of its file.
     fn newest_producers(&self) -> Option<(usize, Producers)> {
         let mut newest: Option<(usize, Producers)> = None;
         for slot in 0..PRODUCERS.len() {
@@ -132,7 +135,7 @@ impl SegmentLog {
             .join(PRODUCERS.get(slot).copied().unwrap_or_default())
     }
 
-    /// Nothing relies on a hint: without it the next opening reads more.
+    /// Logs a failure to write a hint. The only consequence is that the next recovery reads more.
     fn lament(&self, stored: io::Result<()>) {
         if let Err(error) = stored {
             tracing::warn!(partition = %self.meta.partition, %error, "a hint for the next start was not written");

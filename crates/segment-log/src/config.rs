@@ -1,35 +1,36 @@
-//! Settings of the store, and why it could not be opened.
+//! The store's settings, and the errors from opening it.
 
 use std::io;
 use std::path::PathBuf;
 
 use rivven_core_types::{HEADER_BYTES, LogError};
 
-/// Greatest allowed segment size, in bytes.
+/// Maximum segment size, in bytes.
 const MAX_SEGMENT_BYTES: u64 = 16 << 30;
-/// Greatest allowed distance between index entries, in bytes.
+/// Maximum distance between index entries, in bytes.
 const MAX_INDEX_INTERVAL_BYTES: u64 = 64 << 20;
-/// Least and greatest allowed number of open files.
+/// Allowed range for the number of open files.
 const MIN_OPEN_FILES: u64 = 2;
 const MAX_OPEN_FILES: u64 = 1 << 20;
-/// Least and greatest allowed length of the journal, in bytes.
+/// Allowed range for the journal's length, in bytes.
 const MIN_JOURNAL_BYTES: u64 = 16 << 10;
 const MAX_JOURNAL_BYTES: u64 = 1 << 30;
 
 /// Settings of a [`crate::SegmentLogStore`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentLogConfig {
-    /// A segment is closed before it would grow beyond this, in bytes. A longer batch gets a segment
-    /// of its own. Default 256 MiB.
+    /// Maximum segment size, in bytes. The log rolls to a new segment before exceeding it. A larger
+    /// batch gets a segment of its own. Default 256 MiB.
     pub segment_bytes: u64,
-    /// One entry of the sparse in-memory index per so many bytes. Smaller costs memory (24 bytes per
-    /// entry), larger costs read time. Default 64 KiB.
+    /// Distance between entries of the sparse in-memory index, in bytes. A smaller value uses more
+    /// memory (24 bytes per entry), and a larger value makes reads slower. Default 64 KiB.
     pub index_interval_bytes: u64,
-    /// Most files that stay open, of all logs together; the one not used for longest is closed. A file
-    /// with writes that are not synced stays open above it. Default 512.
+    /// Maximum number of open files across all logs. The least recently used file is closed first.
+    /// Files with unsynced writes stay open even above this limit. Default 512.
     pub max_open_files: usize,
-    /// Length of the journal that all logs are flushed through, in bytes; its two halves are rounded to whole
-    /// sectors. It takes this room from the first flush on. Default 32 MiB.
+    /// Size of the journal through which logs share a flush, in bytes. Each of its two halves is
+    /// rounded to whole sectors. The space is allocated after the first flush that tries to use the
+    /// journal. Default 32 MiB.
     pub journal_bytes: usize,
 }
 
@@ -89,16 +90,16 @@ impl SegmentLogConfig {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentLogError {
-    /// A setting is out of range. Nothing changed; retrying cannot help.
+    /// A setting is out of range. Nothing changed, and a retry will fail again.
     #[error("{field} is {value}; it must lie in {min}..={max}")]
     InvalidConfig {
-        /// Which setting.
+        /// The name of the setting.
         field: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: u64,
-        /// Least value allowed.
+        /// The minimum allowed value.
         min: u64,
-        /// Greatest value allowed.
+        /// The maximum allowed value.
         max: u64,
     },
     /// The directory could not be prepared.

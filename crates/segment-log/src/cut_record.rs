@@ -1,5 +1,6 @@
-//! The `cut` file: how many bytes recovery has cut off since the broker last registered the log as
-//! lossy. It is written before the cut, so that a crash in between cannot hide the loss.
+//! The `cut` file: the number of bytes that recovery has truncated since the broker last registered
+//! the log as having lost records. It is written before the truncation, so that a crash in between
+//! cannot hide the loss.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +11,8 @@ use crate::files::{self, Fields, FileKind};
 
 const CUT: &str = "cut";
 
-/// The bytes recorded, 0 if there is no record. An unreadable record counts as one byte.
+/// Returns the recorded number of bytes, or 0 if the file does not exist. An unreadable file counts
+/// as one byte.
 pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<u64> {
     let bytes = match vfs.read_file(&dir.join(CUT), files::MAX_SMALL_FILE_BYTES) {
         Ok(bytes) => bytes,
@@ -23,7 +25,7 @@ pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<u64> {
     Ok(bytes.max(1))
 }
 
-/// Adds `bytes` to the record, durably; returns the sum.
+/// Durably adds `bytes` to the recorded number, and returns the sum.
 pub(crate) fn add(vfs: &dyn Vfs, dir: &Path, bytes: u64) -> io::Result<u64> {
     if planted("segment-log.cut-not-recorded") {
         return Ok(0);
@@ -34,7 +36,7 @@ pub(crate) fn add(vfs: &dyn Vfs, dir: &Path, bytes: u64) -> io::Result<u64> {
     Ok(sum)
 }
 
-/// Removes the record, durably.
+/// Durably deletes the file.
 pub(crate) fn clear(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     let path = dir.join(CUT);
     if !vfs.exists(&path)? {

@@ -1,4 +1,4 @@
-//! What a bad batch means: a write that never reached the disk, or bytes that changed there.
+//! Classifies an invalid batch as either a write that never reached the disk, or corruption.
 
 use std::io;
 
@@ -7,14 +7,15 @@ use rivven_core_types::{BatchHeader, HEADER_BYTES, Offset};
 
 use crate::batch_reader::{self, BatchReader, CRC_COVERS_FROM};
 
-/// What a disk writes as one unit.
+/// The disk's atomic write unit.
 const SECTOR_BYTES: usize = 512;
-/// How much is searched at a time, in bytes.
+/// Number of bytes searched at a time.
 const SCAN_CHUNK_BYTES: usize = 1 << 20;
-/// Where the magic byte lies in a batch.
+/// Position of the magic byte in a batch.
 const MAGIC_AT: usize = 16;
 
-/// Whether a sound batch follows the bad one at `position`, where `expected` belongs.
+/// Whether a valid batch follows the invalid one at `position`. `expected` is the offset that
+/// should be at `position`.
 pub(crate) fn is_followed(
     reader: &mut BatchReader<'_>,
     position: u64,
@@ -27,8 +28,9 @@ pub(crate) fn is_followed(
     let Some(header) = cut_short else {
         return sound_batch_from(reader, position + 1, expected);
     };
-    // All that follows is inside it, where a record may carry a batch, unless its length is wrong: then its checksum is
-    // right up to the next one.
+    // The batch claims to extend past the end of the file. A batch found inside it could be just a
+    // record's value. It is a real successor only if the length field is corrupt, and then the CRC
+    // matches the bytes up to that successor.
     let (mut crc, mut covered) = (0, CRC_COVERS_FROM);
     let mut next_ones = (HEADER_BYTES..rest.len()).filter(|at| plausible(&rest[*at..], expected));
     Ok(next_ones.any(|at| {
@@ -38,8 +40,8 @@ pub(crate) fn is_followed(
     }))
 }
 
-/// Whether any sound batch begins at or after `position`: magic, length, counts, an offset that could
-/// follow `expected`, and a correct CRC.
+/// Whether any valid batch starts at or after `position`. It must have a valid magic byte, length,
+/// counts and CRC, and an offset that could follow `expected`.
 pub(crate) fn sound_batch_from(
     reader: &mut BatchReader<'_>,
     mut position: u64,
@@ -71,18 +73,19 @@ fn plausible(bytes: &[u8], expected: Offset) -> bool {
     let Ok(header) = batch_reader::parse(bytes) else {
         return false;
     };
-    // A batch of the log lies beyond the bad one; a limit keeps bytes that only look like a batch
-    // (a record that carries one) from counting.
+    // A real successor has an offset at or above `expected`. Limiting the gap rejects more of the
+    // bytes that merely look like a batch, such as a record whose value is a batch.
     let gap = header.base().map_or(0, |base| base.since(expected));
     let most = MAX_RECORDS_PER_BATCH as u64 * SCAN_CHUNK_BYTES as u64;
     header.base().is_some_and(|base| base >= expected) && gap <= most
 }
 
-/// Whether the bad batch at `position` looks like a write that was lost or torn, not like bytes that
-/// changed: a lost write reads as zeros (or as the end of the file), and it begins at the start of a
-/// write or of a sector.
-/// `expected` is the offset that belongs there, `followed` says whether sound batches follow in the
-/// same file.
+/// Whether the invalid batch at `position` looks like a lost or torn write rather than corruption.
+/// A lost write reads as zeros or as the end of the file, and starts at the start of a write or of
+/// a sector.
+///
+/// `expected` is the offset that should be at `position`. `followed` says whether valid batches
+/// follow in the same file.
 pub(crate) fn looks_unwritten(
     reader: &mut BatchReader<'_>,
     position: u64,
@@ -101,7 +104,7 @@ pub(crate) fn looks_unwritten(
         return Ok(bytes.len() < HEADER_BYTES || straddles_lost_sector(bytes, position));
     };
     if header.total_bytes as u64 > rest {
-        // The file ends inside the batch, unless it is the length that is wrong.
+        // The file ends inside the batch, unless the length field is corrupt.
         let whole = bytes.get(CRC_COVERS_FROM..);
         let only_length_wrong = whole.is_some_and(|covered| crc32c::crc32c(covered) == header.crc);
         return Ok(!followed && !only_length_wrong);
@@ -113,9 +116,9 @@ pub(crate) fn looks_unwritten(
     Ok(lost_start || zero_tail(batch) || zero_sector(batch, position))
 }
 
-/// Whether a batch at `position` with the base offset `base` may be the one of `expected` without the
-/// sector that its first bytes were in. What is left of such a batch is sound: the offset and the
-/// epoch lie outside the CRC, and the first bytes of a length are zeros.
+/// Whether the batch at `position` with base offset `base` could be the batch for `expected` after
+/// losing the sector that held its first bytes. Such a batch still looks valid, because the CRC
+/// does not cover the offset and epoch, and the leading bytes of the length are zeros anyway.
 pub(crate) fn lost_start(position: u64, base: Offset, expected: Offset) -> bool {
     let lost = to_next_sector(position);
     let mut bytes = expected.get().to_be_bytes();
@@ -125,7 +128,8 @@ pub(crate) fn lost_start(position: u64, base: Offset, expected: Offset) -> bool 
     (1..=MAGIC_AT).contains(&lost) && base != expected && i64::from_be_bytes(bytes) == base.get()
 }
 
-/// Whether the batch is zeros from where a write or a sector of one begins.
+/// Whether the batch is all zeros from the start of a write, or from a whole number of sectors
+/// after it.
 fn zero_tail(batch: &[u8]) -> bool {
     let zeros_from = batch.iter().rposition(|b| *b != 0).map_or(0, |i| i + 1);
     let torn_from = |write: usize| {
@@ -135,27 +139,28 @@ fn zero_tail(batch: &[u8]) -> bool {
     torn_from(0) || torn_from(CRC_COVERS_FROM)
 }
 
-/// How far `position` is from the next sector of the file.
+/// The distance from `position` to the next sector boundary of the file.
 fn to_next_sector(position: u64) -> usize {
     let inside = usize::try_from(position % SECTOR_BYTES as u64).unwrap_or(0);
     (SECTOR_BYTES - inside) % SECTOR_BYTES
 }
 
-/// Whether the header reaches over a sector boundary and one side of it is zeros.
+/// Whether the header spans a sector boundary and is all zeros on one side of it.
 fn straddles_lost_sector(bytes: &[u8], position: u64) -> bool {
     let boundary = to_next_sector(position);
     if boundary >= HEADER_BYTES {
         return false;
     }
-    // Where a short batch ends in the second sector the next one begins: its bytes may be there.
+    // Look only at the header. A short batch may end in the second sector, followed by bytes of the
+    // next batch.
     let header = bytes.get(..HEADER_BYTES).unwrap_or(bytes);
     let (left, right) = header.split_at_checked(boundary).unwrap_or_default();
     let lost = |side: &[u8]| !side.is_empty() && side.iter().all(|b| *b == 0);
     lost(left) || lost(right)
 }
 
-/// Whether a sector of the file is zeros, as far as the batch reaches into it. The first one holds the
-/// header, which would not have been understood.
+/// Whether the batch's bytes in some sector of the file are all zeros. A partial first sector is
+/// skipped, because it holds the header, which has been parsed.
 fn zero_sector(batch: &[u8], position: u64) -> bool {
     let aligned = batch.get(to_next_sector(position)..).unwrap_or_default();
     aligned

@@ -1,4 +1,4 @@
-//! Reading the files of a stopped node, for tests and tools.
+//! Reads the files of a stopped node, for tests and tools.
 
 use std::io;
 use std::path::Path;
@@ -11,20 +11,25 @@ use crate::recovery::corrupt;
 use crate::segment::Segment;
 use crate::store::partition_dir;
 
-/// Most that a dump returns, in bytes.
+/// Maximum size of a dump, in bytes.
 const MAX_DUMP_BYTES: usize = 1 << 30;
 
-/// The stored batches of a partition from the log start up to `up_to`, one after the other, straight
-/// from the files below the store directory `dir`: what replicas must agree on byte by byte. Changes
-/// nothing, not even a torn tail beyond `up_to`. A log that ends earlier gives what it has.
+/// Returns the concatenated batches of a partition from the log start up to `up_to`, read directly
+/// from the files in the store directory `dir`. Replicas must agree on these bytes exactly.
 ///
-/// Errors: [`LogError::Corrupt`] for a batch that is bad or not contiguous, [`LogError::Io`] if there
-/// is no such log (`NotFound`) or it is longer than 1 GiB (`FileTooLarge`).
+/// Nothing is changed, not even a torn tail beyond `up_to`. If the log ends before `up_to`, all of
+/// it is returned.
+///
+/// # Errors
+/// [`LogError::Corrupt`] if a batch is invalid or not contiguous. [`LogError::Io`] if the log does
+/// not exist (`NotFound`) or the result exceeds 1 GiB (`FileTooLarge`).
+#[doc(hidden)]
 pub fn dump_bytes(dir: &Path, partition: PartitionId, up_to: Offset) -> Result<Vec<u8>, LogError> {
     dump_bytes_from(&OsVfs, dir, partition, up_to)
 }
 
-/// [`dump_bytes`] from another file system.
+/// Like [`dump_bytes`], on the given file system.
+#[doc(hidden)]
 pub fn dump_bytes_from(
     vfs: &dyn Vfs,
     dir: &Path,

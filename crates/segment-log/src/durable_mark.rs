@@ -1,10 +1,12 @@
 //! The `durable-mark` file: an offset below which everything is known to be on stable storage.
 //!
-//! It is overwritten in place after every flush and not synced itself, so that it costs no sync: a
-//! power loss may leave an older value, never one that is ahead of the truth. Recovery needs it to
-//! tell damage to what was durable (corruption) from writes that never reached the disk. Whatever
-//! cuts the log says so here first, durably: a process that ends before the cut is durable leaves one that
-//! looks finished to the next process, and that another loss of power undoes.
+//! Recovery uses the mark to distinguish corruption of durable data from writes that never reached
+//! the disk. The file is overwritten in place after every flush, and is not synced. A power loss
+//! may therefore leave an older value, but never one that is too high.
+//!
+//! A truncation is durably recorded here before it starts. Without that record, a process that
+//! stops before its truncation is durable would leave one that looks complete to the next process,
+//! and a later power loss would undo it.
 
 use std::io;
 use std::path::Path;
@@ -20,9 +22,9 @@ const DURABLE_MARK: &str = "durable-mark";
 #[derive(Debug)]
 pub(crate) struct DurableMark {
     file: Arc<PooledFile>,
-    /// `None` if the file is new or unreadable: nothing is known then.
+    /// `None` if the file is new or unreadable. Nothing is known to be durable then.
     value: Option<Offset>,
-    /// Whether the log is being cut there.
+    /// Whether a truncation at `value` is in progress.
     is_cut: bool,
 }
 
@@ -36,7 +38,7 @@ impl DurableMark {
         file.read_exact_at(&mut bytes, 0)?;
         let body = files::unseal(FileKind::DurableMark, &bytes);
         let (value, is_cut) = body.ok().and_then(read).unzip();
-        // An empty one was never written, or not before the power went.
+        // An empty file was never written, or its first write was lost in a power failure.
         if known && value.is_none() && !bytes.is_empty() {
             tracing::warn!(path = %path.display(), "the durable mark is unreadable; all segments are verified");
         }
@@ -47,7 +49,7 @@ impl DurableMark {
         })
     }
 
-    /// The mark that had this value when its log was put to rest.
+    /// Restores the mark of an idle log from its saved value.
     pub(crate) fn known(files: &OpenFiles, dir: &Path, value: Option<Offset>) -> Self {
         Self {
             file: files.closed(dir.join(DURABLE_MARK)),
@@ -56,7 +58,7 @@ impl DurableMark {
         }
     }
 
-    /// The mark, if it can be read; nothing is created.
+    /// Returns the mark if it is readable. Creates no file.
     pub(crate) fn peek(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<Offset>> {
         let bytes = match vfs.read_file(&dir.join(DURABLE_MARK), files::MAX_SMALL_FILE_BYTES) {
             Ok(bytes) => bytes,
@@ -68,7 +70,7 @@ impl DurableMark {
         Ok(body.ok().and_then(read).map(|(offset, _)| offset))
     }
 
-    /// Removes the mark: nothing is known any more. Durable once the directory is synced.
+    /// Durably deletes the mark, so that no record is known to be durable.
     pub(crate) fn remove(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         let path = dir.join(DURABLE_MARK);
         if vfs.exists(&path)? {
@@ -81,18 +83,18 @@ impl DurableMark {
         self.value
     }
 
-    /// Whether a cut was under way when the last process ended.
+    /// Whether a truncation was in progress when the previous process stopped.
     pub(crate) const fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// Notes that everything below `offset` is durable. Not synced.
+    /// Records that everything below `offset` is durable, without a sync.
     pub(crate) fn note(&mut self, offset: Offset) -> io::Result<()> {
         if self.value == Some(offset) && !self.is_cut {
             return Ok(());
         }
         match self.file.write_hint_at(&sealed(offset, false), 0) {
-            // An old mark is a sound one.
+            // An outdated mark is still correct.
             Err(error) if lacks_descriptor(&error) => return Ok(()),
             written => written?,
         }
@@ -101,14 +103,15 @@ impl DurableMark {
         Ok(())
     }
 
-    /// Sets the mark and makes that durable.
+    /// Durably sets the mark.
     pub(crate) fn set_durably(&mut self, offset: Offset) -> io::Result<()> {
         self.write_durably(offset, false)
     }
 
     fn write_durably(&mut self, offset: Offset, is_cut: bool) -> io::Result<()> {
         self.value = None;
-        // One open file for both: a sync tells those that it was open for.
+        // Use one file handle for the write and the sync. A sync reports only the errors that
+        // occurred while its handle was open.
         let file = self.file.opened()?;
         file.write_all_at(&sealed(offset, is_cut), 0)?;
         file.sync_data()?;
@@ -117,10 +120,10 @@ impl DurableMark {
         Ok(())
     }
 
-    /// Notes durably that the log is about to be cut at `end`.
+    /// Durably records that the log is about to be truncated at `end`.
     pub(crate) fn begin_cut(&mut self, end: Offset) -> io::Result<()> {
         match self.value {
-            // What was not durable is synced by the next opening anyway.
+            // The next recovery syncs everything above the mark anyway.
             Some(mark) if mark < end => Ok(()),
             Some(_) => self.write_durably(end, true),
             None => self.write_durably(Offset::ZERO, true),
@@ -128,7 +131,7 @@ impl DurableMark {
     }
 }
 
-/// The offset, inverted while the log is cut there.
+/// Encodes the offset with a checksum. Its bits are inverted while a truncation is in progress.
 fn sealed(offset: Offset, is_cut: bool) -> Vec<u8> {
     let stored = if is_cut { !offset.get() } else { offset.get() };
     files::seal(FileKind::DurableMark, &stored.to_be_bytes())

@@ -1,4 +1,5 @@
-//! The leader epoch table: which epoch starts where (KIP-101). Both columns strictly increase.
+//! The leader epoch table, which maps each epoch to its start offset (KIP-101). Epochs and offsets
+//! both increase strictly.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +10,7 @@ use crate::files::{self, Fields, FileKind};
 
 const EPOCHS: &str = "epochs";
 const ENTRY_BYTES: usize = 12;
-/// Most entries: what the file's limit holds.
+/// Maximum number of entries, given the file's size limit.
 const MAX_EPOCHS: usize = (files::MAX_EPOCHS_FILE_BYTES - 64) / ENTRY_BYTES;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub(crate) struct EpochTable {
 }
 
 impl EpochTable {
-    /// Epochs and their starts.
+    /// The epochs and their start offsets.
     pub(crate) fn entries(&self) -> &[(LeaderEpoch, Offset)] {
         &self.entries
     }
@@ -27,8 +28,9 @@ impl EpochTable {
         self.entries.last().copied()
     }
 
-    /// Whether the last record below `end` is of this epoch: if it was so before, all records below are the
-    /// same as they were (the log matching property, Raft paper, section 5.3).
+    /// Whether the last record below `end` belongs to `epoch`. If that was also true earlier, all
+    /// records below `end` are unchanged since then (the Log Matching Property, Raft paper, section
+    /// 5.3).
     pub(crate) fn still_has(&self, end: Offset, epoch: LeaderEpoch) -> bool {
         planted("segment-log.knows-replaced-records") || self.before(end) == Some(epoch)
     }
@@ -40,7 +42,7 @@ impl EpochTable {
         Some(*epoch)
     }
 
-    /// Whether an epoch above `epoch` has records below `end`.
+    /// Returns the greatest epoch above `epoch` that has records below `end`, if any.
     pub(crate) fn has_records_above(&self, epoch: LeaderEpoch, end: Offset) -> Option<LeaderEpoch> {
         let mut above = self.entries.iter().rev();
         above
@@ -52,8 +54,8 @@ impl EpochTable {
         self.entries.contains(&(epoch, start))
     }
 
-    /// Drops every entry with an equal or greater epoch or start, then adds (Kafka's
-    /// `LeaderEpochFileCache.assign`).
+    /// Drops every entry with an equal or greater epoch or start offset, then adds this one
+    /// (Kafka's `LeaderEpochFileCache.assign`).
     pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         self.entries.retain(|(e, s)| *e < epoch && *s < start);
         self.entries.reserve_exact(1);
@@ -71,8 +73,8 @@ impl EpochTable {
         Some(EpochEnd { epoch, end })
     }
 
-    /// Whether the batch's epoch is the one that the table has for all of its offsets from
-    /// `log_start` on.
+    /// Whether the table assigns the batch's epoch to all of the batch's offsets from `log_start`
+    /// on.
     pub(crate) fn agrees_with(&self, header: &BatchHeader, log_start: Offset) -> bool {
         let (Some(base), Some(end)) = (header.base(), header.end_offset()) else {
             return false;
@@ -100,15 +102,15 @@ impl EpochTable {
         self.last().is_some_and(|(_, start)| start > end)
     }
 
-    /// Drops the entries that start beyond `end`: an epoch without records may start at it
-    /// (KAFKA-7415). Returns whether there were any.
+    /// Drops the entries that start beyond `end`, and returns whether there were any. An epoch
+    /// without records may start exactly at `end` (KAFKA-7415).
     pub(crate) fn drop_beyond(&mut self, end: Offset) -> bool {
         let before = self.entries.len();
         self.entries.retain(|(_, start)| *start <= end);
         self.entries.len() != before
     }
 
-    /// Forgets what lies wholly below `log_start`. Returns whether anything changed.
+    /// Drops the epochs that are entirely below `log_start`. Returns whether anything changed.
     pub(crate) fn trim(&mut self, log_start: Offset) -> bool {
         let after = self
             .entries
@@ -126,8 +128,8 @@ impl EpochTable {
         }
     }
 
-    /// Takes note of a stored batch while the table is rebuilt. `false` if its epoch is lower than
-    /// the one before.
+    /// Adds a stored batch while the table is being rebuilt. Returns `false` if its epoch is lower
+    /// than the previous one.
     pub(crate) fn learn(&mut self, epoch: LeaderEpoch, base: Offset) -> bool {
         match self.last() {
             Some((last, _)) if epoch < last => false,
@@ -139,7 +141,7 @@ impl EpochTable {
         }
     }
 
-    /// Reads the file; `None` if there is none.
+    /// Reads the file. Returns `None` if it does not exist.
     pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Self>, LogError> {
         let bytes = match vfs.read_file(&dir.join(EPOCHS), files::MAX_EPOCHS_FILE_BYTES) {
             Ok(bytes) => bytes,
@@ -168,12 +170,12 @@ impl EpochTable {
         Ok(Some(Self { entries }))
     }
 
-    /// Replaces the file, durably.
+    /// Durably replaces the file.
     pub(crate) fn save(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         vfs.write_file_atomically(&dir.join(EPOCHS), &self.encode()?)
     }
 
-    /// Writes the file, durably once the directory is synced.
+    /// Writes the file. It is durable once the directory is synced.
     pub(crate) fn begin(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         vfs.replace_file(&dir.join(EPOCHS), &self.encode()?)
     }

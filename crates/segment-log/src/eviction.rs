@@ -1,8 +1,9 @@
-//! Copies that nobody reads leave the page cache.
+//! Evicts unread follower data from the page cache.
 //!
-//! With three replicas two thirds of what a node writes are copies. Left to the operating system they push out the
-//! records that the node leads, for which consumers come. So what was appended as a copy, is durable and lies far
-//! behind the end is evicted, unless the log has been read or led since.
+//! With three replicas, two thirds of a node's writes are follower data. The operating system would
+//! let it displace the records of the partitions that the node leads, which are the ones that
+//! consumers read. Follower data is therefore evicted once it is durable and far behind the log
+//! end, unless the log has since been read or appended to as a leader.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,12 +12,15 @@ use rivven_core_types::VfsFile;
 
 use crate::log::SegmentLog;
 
-/// So many bytes at the end stay: consumers go on there when this replica becomes the leader.
+/// This many bytes at the log end stay cached, because consumers resume there if this replica
+/// becomes the leader.
 const KEPT_BYTES: u64 = 32 << 20;
-/// Evictions begin and end at multiples of it in their file, in bytes: the page cache drops only whole folios.
+/// Evicted ranges are aligned to this many bytes within their file, because the page cache drops
+/// only whole folios.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// Parts of files to be evicted, which takes too long for whoever serves the log.
+/// File ranges to evict. Eviction is too slow for the thread that serves the log, so the flush job
+/// does it.
 #[derive(Default)]
 pub(crate) struct Eviction(Vec<(Arc<dyn VfsFile>, Range<u64>)>);
 
@@ -29,12 +33,12 @@ impl Eviction {
 }
 
 impl SegmentLog {
-    /// Leaves all that is stored so far to the operating system.
+    /// Exempts everything stored so far from eviction.
     pub(crate) fn keep_cached(&self) {
         self.unread_from.set(self.written());
     }
 
-    /// What may be evicted once all that is stored is durable.
+    /// Returns the ranges that can be evicted once all stored data is durable.
     pub(crate) fn begin_eviction(&self) -> Eviction {
         let from = self.unread_from.get();
         let to = self.written().saturating_sub(KEPT_BYTES);

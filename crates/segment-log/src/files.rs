@@ -1,5 +1,5 @@
-//! The frame of every small file that is ours: magic, kind, format version, length, body, CRC-32C.
-//! All numbers are big-endian.
+//! The frame format of all the store's small files: magic, kind, format version, length, body,
+//! CRC-32C. All numbers are big-endian.
 
 use std::io;
 use std::path::Path;
@@ -8,16 +8,16 @@ use rivven_core_types::{Offset, OpenMode, PartitionId, PartitionIndex, TopicId, 
 
 const MAGIC: [u8; 4] = *b"RVNL";
 const FORMAT_VERSION: u8 = 1;
-/// What the frame adds to a body, in bytes.
+/// The frame's overhead, in bytes.
 pub(crate) const FRAME_BYTES: usize = 4 + 1 + 1 + 4 + 4;
 
-/// Longest partition metadata file, in bytes.
+/// Maximum size of a partition metadata file, in bytes.
 pub(crate) const MAX_SMALL_FILE_BYTES: usize = 4096;
-/// Longest epoch table file, in bytes.
+/// Maximum size of an epoch table file, in bytes.
 pub(crate) const MAX_EPOCHS_FILE_BYTES: usize = 16 << 20;
-/// Longest high-watermark checkpoint, in bytes: about 2.3 million partitions.
+/// Maximum size of the high-watermark checkpoint, in bytes: about 2.3 million partitions.
 pub(crate) const MAX_CHECKPOINT_BYTES: usize = 64 << 20;
-/// Longest index of a segment and longest table of producers, in bytes.
+/// Maximum size of a segment index or a producer snapshot, in bytes.
 pub(crate) const MAX_HINT_FILE_BYTES: usize = 16 << 20;
 
 /// What a file holds.
@@ -35,7 +35,7 @@ pub(crate) enum FileKind {
     JournalSettled = 10,
 }
 
-/// Reads a file that [`write_hint`] wrote; `None` if there is none or it is damaged.
+/// Reads a file written by [`write_hint`]. Returns `None` if it is missing or corrupt.
 pub(crate) fn read_hint(vfs: &dyn Vfs, path: &Path, kind: FileKind) -> io::Result<Option<Vec<u8>>> {
     let bytes = match vfs.read_file(path, MAX_HINT_FILE_BYTES) {
         Ok(bytes) => bytes,
@@ -52,8 +52,8 @@ pub(crate) fn read_hint(vfs: &dyn Vfs, path: &Path, kind: FileKind) -> io::Resul
     Ok(unseal(kind, &bytes).ok().map(<[u8]>::to_vec))
 }
 
-/// Writes a file that nobody relies on over the one before, without a sync. A crash may leave a mixture,
-/// which the frame tells.
+/// Overwrites a hint file in place, without a sync. Correctness never depends on a hint. A crash
+/// may leave a mix of old and new contents, which the checksum detects.
 pub(crate) fn write_hint(
     vfs: &dyn Vfs,
     path: &Path,
@@ -70,7 +70,7 @@ pub(crate) fn write_hint(
     file.set_len(bytes.len() as u64)
 }
 
-/// Frames `body`. The callers bound its length by the constants above.
+/// Encodes `body` in a checksummed frame. Callers limit its length with the constants above.
 pub(crate) fn seal(kind: FileKind, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(FRAME_BYTES + body.len());
     out.extend_from_slice(&MAGIC);
@@ -119,7 +119,7 @@ pub(crate) fn unseal(kind: FileKind, bytes: &[u8]) -> Result<&[u8], String> {
     Ok(body)
 }
 
-/// Says so if the bytes begin with a frame of this kind in another format version.
+/// Returns an error text if `bytes` starts with a frame of this kind in another format version.
 pub(crate) fn other_version(kind: FileKind, bytes: &[u8]) -> Option<String> {
     let mut fields = Fields(bytes);
     let ours = fields.array() == Some(MAGIC) && fields.array() == Some([kind as u8]);

@@ -1,4 +1,5 @@
-//! What makes a log durable: a copy in the journal of all logs, or a sync of its own files.
+//! Flushing. A log becomes durable through a copy in the store's shared journal, or through a sync
+//! of its own files.
 
 use std::io;
 
@@ -8,18 +9,18 @@ use crate::eviction::Eviction;
 use crate::journal::{Journal, Unsettled, put_records};
 use crate::log::SegmentLog;
 
-/// A log that has written more than this since its last flush is synced by itself, in bytes: to copy it would
-/// cost more than the sync.
+/// Maximum number of unflushed bytes that a log copies to the journal. Above this, syncing its own
+/// files is cheaper than the copy.
 const MOST_COPIED_BYTES: u64 = 32 << 10;
 
 /// The blocking part of a flush.
 struct Flush {
     partition: PartitionId,
     journal: Journal,
-    /// Logs that had left the journal when the flush began.
+    /// The journal's departure count when the flush started.
     departures: u64,
     unsettled: io::Result<Unsettled>,
-    /// What is not durable yet of each of these files.
+    /// The unflushed byte range of each file in `unsettled`.
     pieces: Vec<Piece>,
     eviction: Eviction,
 }
@@ -64,7 +65,7 @@ impl FlushJob for Flush {
 }
 
 impl SegmentLog {
-    /// The blocking work that makes everything stored so far durable.
+    /// Returns the blocking job that makes all appended records durable.
     pub(crate) fn flush_job(&mut self) -> Box<dyn FlushJob> {
         self.flushing = (self.end(), self.written());
         let flushed = self.flushed;

@@ -1,4 +1,4 @@
-//! Looking at the logs of a stopped node without changing anything.
+//! Read-only inspection of the logs of a stopped node.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,51 +14,57 @@ use crate::meta::{Meta, Pending};
 use crate::segment::Segment;
 use crate::store::{parse_dir, partition_dir};
 
-/// What a segment file holds.
+/// The contents of one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// The offset in its name.
+    /// The base offset in the file name.
     pub base: Offset,
-    /// The offset after its last sound batch.
+    /// The offset after the last valid batch.
     pub end: Offset,
-    /// Bytes of sound batches.
+    /// Total size of the valid batches, in bytes.
     pub bytes: u64,
-    /// Bytes of the file.
+    /// Size of the file, in bytes.
     pub file_bytes: u64,
-    /// Sound batches.
+    /// Number of valid batches.
     pub batches: u64,
 }
 
-/// What a partition directory holds.
+/// The contents of one partition directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionReport {
-    /// Whose it is.
+    /// The partition.
     pub partition: PartitionId,
-    /// The first offset kept.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The offset after the last sound batch that continues the log.
+    /// The offset after the last valid, contiguous batch.
     pub end: Offset,
-    /// Everything below was on stable storage, if that is known.
+    /// The offset below which everything is known to have been durable, if one was recorded.
     pub durable_mark: Option<Offset>,
-    /// Records may have counted before they were durable (`durability=replicated`).
+    /// Whether records may have been acknowledged before they were durable
+    /// (`durability=replicated`).
     pub lazy: bool,
-    /// Bytes cut off by recovery and not registered yet.
+    /// Bytes that recovery has truncated, and whose loss has not been acknowledged yet.
     pub cut_bytes: u64,
-    /// Leader epochs and their starts.
+    /// The leader epochs and their start offsets.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// The segments, lowest first.
+    /// The segments, in offset order.
     pub segments: Vec<SegmentReport>,
-    /// What a start would have to deal with: a torn tail, an interrupted operation. Not damage.
+    /// Something that the next recovery will repair, such as a torn tail or an interrupted
+    /// operation. This is not corruption.
     pub remark: Option<String>,
-    /// Why a start would refuse this log, or cut it.
+    /// Why recovery would reject or truncate this log.
     pub problem: Option<String>,
 }
 
-/// Looks at every partition of the store in `dir`. With `verify` every CRC is checked, which reads all
-/// records; otherwise headers alone.
+/// Reports on every partition of the store in `dir`, without changing anything. For a store opened
+/// with [`open_dir`](crate::SegmentLogStore::open_dir), `dir` is the `logs` subdirectory.
+///
+/// With `verify`, this reads all records and checks every CRC. Otherwise it reads only the batch
+/// headers.
 ///
 /// # Errors
-/// [`LogError::Io`] if the directory or a file cannot be read. Damage is no error: each report says.
+/// [`LogError::Io`] if the directory or a file cannot be read. Corruption is not an error: it
+/// appears in [`PartitionReport::problem`].
 pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, LogError> {
     let mut partitions: Vec<_> = vfs
         .read_dir(dir)?
@@ -67,7 +73,7 @@ pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionR
         .collect();
     partitions.sort_unstable();
     let incomplete = match journal::incomplete(vfs, dir) {
-        // The next start treats every log as one that may have lost records.
+        // The next start will assume that every log may have lost records.
         Err(LogError::Corrupt { .. }) => BTreeSet::new(),
         found => found?,
     };

@@ -1,14 +1,18 @@
-//! One journal for all logs of a store: the group commit of many logs.
+//! The journal shared by all logs of a store. It implements group commit across logs.
 //!
-//! A copy of what each log that waits for a flush has written goes into one frame of the journal, and one sync
-//! makes them all durable. The logs' own files are synced later, half a journal at a time, by a job that nobody
-//! waits for. After a crash the next store writes into the logs what stands in the journal.
+//! The unflushed data of every log that is waiting for a flush is copied into one journal frame,
+//! and one sync makes all of it durable. A background job later *settles* the journal, one half at
+//! a time: it syncs the logs' own files so that the half can be reused. After a crash, opening the
+//! store replays the journal into the logs.
 //!
 //! # Invariants
-//! - What stands in the journal belongs where it says. Before a log is cut, begins anew or is removed it leaves
-//!   the journal: its own files are synced, and a frame says that what came before counts no more.
-//! - A frame is forgotten only when the logs' own files have what it holds, and that is on record.
-//! - A log whose own files have lost a write never counts a frame as a success.
+//! - Every journal entry is valid for the file position that it names. Before a log is truncated,
+//!   reset or removed, it *leaves* the journal: its own files are synced, and a departure entry
+//!   cancels its earlier entries.
+//! - A frame is discarded only after the logs' own files hold its data durably, and that fact is
+//!   recorded.
+//! - Once a sync of a log's own files has failed, a journal frame never counts as a successful
+//!   flush of that log.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,74 +36,77 @@ pub(crate) use replay::incomplete;
 
 const JOURNAL: &str = "journal";
 const SETTLED: &str = "journal-settled";
-/// What every checksum begins with.
+/// The initial value of every frame checksum.
 const KEY: u32 = 0;
-/// This part of each half is only for logs that leave.
+/// One part in this many of each half is reserved for departure entries.
 const RESERVED: usize = 8;
-/// Before so many logs are synced one by one, the disk writes all of them back.
+/// When at least this many logs need a sync, the whole file system is written back first.
 const MANY: usize = 16;
-/// The disk must have room for as many journals before one is made.
+/// The journal is created only if the free disk space is at least this many times its size.
 const ROOM: u64 = 4;
-/// As many logs are remembered to have left, with a flush under way perhaps.
+/// Maximum number of departures remembered for flushes that may still be in flight.
 const MOST_LEFT: usize = 4096;
 
-/// The journal; clones share it.
+/// A handle to the journal. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Journal(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     open_files: OpenFiles,
-    /// Of the store.
+    /// The store's directory.
     dir: Arc<Path>,
-    /// Length of the file.
+    /// Length of the journal file.
     bytes: usize,
-    /// As many files may wait in one half for their sync: each is open.
+    /// Maximum number of files in one half that wait for a sync. Each of them stays open.
     most_files: usize,
-    /// How many logs have left.
+    /// Number of times that a log has left the journal.
     departures: AtomicU64,
-    /// Whether somebody settles a half.
+    /// Whether a journal job exists.
     has_job: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` until it is made, once somebody has asked for it.
+    /// `None` until a job has created the file, which happens after the first flush that tries to
+    /// use it.
     file: Option<SectorJournal>,
     is_wanted: bool,
-    /// It has failed, and nothing is written to it any more.
+    /// The journal has failed, and is no longer written.
     is_given_up: bool,
-    /// The last job has failed: the next one waits.
+    /// The last job failed, so the next one waits for an `early` request.
     has_failed: bool,
-    /// What the next frame holds.
+    /// The entries for the next frame.
     staged: BTreeMap<PartitionId, (Vec<u8>, Unsettled)>,
     staged_bytes: usize,
-    /// What the half holds that is written.
+    /// The logs in the half that is being written.
     current: Half,
-    /// What the other half holds, until that is on record as settled.
+    /// The logs in the other half, until it is recorded as settled.
     previous: Option<Half>,
-    /// The logs that left last, each with the number of its departure.
+    /// The logs that left most recently, each with the number of its departure.
     left: BTreeMap<PartitionId, u64>,
-    /// Whoever began a flush before this departure may have left.
+    /// If a flush started before this departure, its log may have left without being listed in
+    /// `left`.
     left_before: u64,
 }
 
-/// The logs of which one half of the journal holds something that their own files may not have.
+/// The logs that have entries in one half of the journal which may not be durable in their own
+/// files.
 #[derive(Debug, Default)]
 struct Half {
     logs: BTreeMap<PartitionId, Unsettled>,
     files: usize,
-    /// Its last frame.
+    /// The number of the half's last frame.
     last: u64,
 }
 
-/// The files of a log that are to be synced.
+/// The files of one log that need a sync.
 #[derive(Debug, Clone)]
 pub(crate) struct Unsettled {
     pub(crate) dir: Arc<Path>,
     pub(crate) files: Vec<Unsynced>,
-    /// As many names must be durable, of all that the log has given.
+    /// How many of the log's directory entries must be durable. See [`SyncGate::names`].
     pub(crate) names: u64,
     pub(crate) gate: SyncGate,
 }
@@ -117,7 +124,7 @@ impl Unsettled {
             }
             let sync_dir = || open_files.with_descriptors(|vfs| vfs.sync_dir(&self.dir));
             self.gate.sync_names(self.names, || match sync_dir() {
-                // The log was removed meanwhile.
+                // The log has been removed in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 synced => synced,
             })
@@ -132,7 +139,7 @@ impl Half {
         }
     }
 
-    /// The files are synced, and may be closed.
+    /// Releases the files after they have been synced, so that they can be closed.
     fn release_files(&mut self) {
         self.files = 0;
         self.logs.values_mut().for_each(|log| log.files.clear());
@@ -158,19 +165,20 @@ impl Half {
 }
 
 impl State {
-    /// Flushes that began before so many departures are synced by themselves from now on.
+    /// Clears the list of departures. Flushes that started before departure number `departures`
+    /// then bypass the journal.
     fn forget_who_left(&mut self, departures: u64) {
         self.left.clear();
         self.left_before = departures;
     }
 
-    /// Whether so many files wait already, and none of this log.
+    /// Whether the current half has reached its limit of files and has none of this log.
     fn has_no_place(&self, most_files: usize, partition: PartitionId) -> bool {
         self.current.files + self.staged.len() >= most_files
             && !self.current.logs.contains_key(&partition)
     }
 
-    /// What stands in the journal of a log.
+    /// Returns the log's unsettled files from both halves.
     fn unsettled(&self, partition: PartitionId) -> Vec<Unsettled> {
         let halves = self.halves();
         let here = halves.filter_map(|half| half.logs.get(&partition).cloned());
@@ -183,8 +191,8 @@ impl State {
 }
 
 impl Journal {
-    /// The journal of the store in `dir`. What an earlier process has left in it is in the logs when this
-    /// returns.
+    /// Opens the journal of the store in `dir`, and replays into the logs any entries that an
+    /// earlier process left.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         open_files: OpenFiles,
@@ -214,19 +222,19 @@ impl Journal {
         &self.0.open_files
     }
 
-    /// How much of a half is for records, in bytes.
+    /// Number of bytes in a half that are available for records.
     fn most(&self) -> usize {
         let half = self.0.bytes / 2;
         half - half / RESERVED
     }
 
-    /// How many logs have left: what a flush has to know from its beginning on.
+    /// The departure count. A flush reads it when it starts and passes it to [`Journal::stage`].
     pub(crate) fn departures(&self) -> u64 {
         self.0.departures.load(Ordering::Acquire)
     }
 
-    /// Puts the entry of a log into the next frame; `false` if the log has to be synced by itself. The flush
-    /// began after so many departures.
+    /// Adds a log's entry to the next frame. Returns `false` if the log has to sync its own files
+    /// instead. `since` is the departure count when the flush started.
     pub(crate) fn stage(
         &self,
         partition: PartitionId,
@@ -247,12 +255,14 @@ impl Journal {
             return false;
         }
         state.staged_bytes += entry.len();
-        // One flush of a log at a time is under way; a second one has all that the first one had.
+        // A log has one flush in flight at a time, and a later flush covers all data of an earlier
+        // one.
         let _earlier = state.staged.insert(partition, (entry, unsettled));
         true
     }
 
-    /// Makes durable what has been staged. `false` if each log has to be synced by itself.
+    /// Makes the staged entries durable. Returns `false` if each log has to sync its own files
+    /// instead.
     pub(crate) fn commit(&self) -> bool {
         let mut state = self.state();
         state.staged_bytes = 0;
@@ -266,7 +276,7 @@ impl Journal {
         if matches!(written, Ok(false)) {
             return false;
         }
-        // After a failure too: the frame may be on disk.
+        // Track the logs even after a failure, because the frame may have reached the disk.
         for (partition, (_, unsettled)) in staged {
             state.current.add(partition, unsettled);
         }
@@ -279,8 +289,8 @@ impl Journal {
         }
     }
 
-    /// Writes a frame, durably, in the other half if that is free and this one is full. `false`, and nothing
-    /// is written, if there is no room.
+    /// Durably writes a frame. If the current half is full and the other is free, it switches
+    /// halves. Returns `false`, without writing, if there is no space.
     fn write(&self, state: &mut State, frame: &[u8], most: usize) -> io::Result<bool> {
         let Some(file) = &mut state.file else {
             return Ok(false);
@@ -302,7 +312,7 @@ impl Journal {
         Ok(true)
     }
 
-    /// Stops writing, and leaves nothing in the journal that somebody relies on.
+    /// Stops using the journal, and settles it so that no log depends on its contents.
     fn give_up(&self, state: &mut State, error: &io::Error) {
         tracing::error!(%error, "the journal of the logs has failed; each log is synced by itself");
         state.is_given_up = true;
@@ -311,12 +321,13 @@ impl Journal {
         }
     }
 
-    /// A log leaves: nothing that stands in the journal will ever be put back into it. Its own files are
-    /// durable when this returns, unless they are about to go.
+    /// Takes a log out of the journal, so that none of its existing entries is ever replayed. The
+    /// log's own files are durable on return, unless `files_go` says that they are about to be
+    /// deleted.
     pub(crate) fn leave(&self, partition: PartitionId, files_go: bool) -> io::Result<()> {
         let files = &self.0.open_files;
         if !files_go {
-            // Most of it while others may go on.
+            // Do most of the syncing without holding the lock, so that other logs can proceed.
             let here = self.state().unsettled(partition);
             here.iter().try_for_each(|log| log.sync(files))?;
         }
@@ -357,9 +368,9 @@ impl Journal {
         }
     }
 
-    /// Work that makes the journal, or syncs the own files of the logs in one half, so that it can be written
-    /// again; `None` if there is nothing to do yet, or while another job is at it. With `early` also a half that
-    /// has room left.
+    /// Returns a job that creates the journal, or settles one half so that it can be reused.
+    /// Returns `None` if there is nothing to do yet or another job exists. With `early`, a half
+    /// that still has space is settled too.
     pub(crate) fn job(&self, early: bool) -> Option<JournalJob> {
         let mut state = self.state();
         if early {
@@ -401,14 +412,14 @@ impl Journal {
         }
         let path = self.0.dir.join(JOURNAL);
         let opened = self.0.open_files.with_descriptors(|vfs| {
-            // What an earlier attempt has left.
+            // Remove any files left by an earlier attempt.
             replay::discard(vfs, &self.0.dir)?;
             SectorJournal::create(vfs, &path, self.0.bytes)?;
             vfs.open(&path, OpenMode::ReadWrite)
         });
         let opened = SectorJournal::open(opened?, self.0.bytes, KEY, 0);
         let (file, _no_frames) = opened.map_err(io::Error::other)?;
-        // From here on the journal counts.
+        // Recovery uses the journal only once this file exists.
         self.note_settled(0)?;
         self.state().file = Some(file);
         Ok(())
@@ -425,9 +436,9 @@ impl Journal {
         drop(logs);
         let mut state = self.state();
         let previous = state.previous.as_mut();
-        // Otherwise somebody has settled everything meanwhile.
+        // Otherwise another thread has settled the whole journal in the meantime.
         if let Some(previous) = previous.filter(|half| half.last == last) {
-            // The note may need a descriptor.
+            // Writing the settled marker may need a free file descriptor.
             previous.release_files();
             self.note_settled(last)?;
             state.previous = None;
@@ -435,7 +446,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Syncs the own files of all logs that stand in the journal.
+    /// Syncs the own files of every log that has journal entries.
     pub(crate) fn settle(&self) -> io::Result<()> {
         self.settle_all(&mut self.state())
     }
@@ -455,7 +466,7 @@ impl Journal {
         state.previous = None;
         state.current = Half::default();
         if let Some(file) = &mut state.file {
-            // What is not settled is looked for from the beginning of a half.
+            // Recovery looks for unsettled frames from the start of a half.
             file.turn();
         }
         Ok(())
@@ -466,8 +477,9 @@ impl Journal {
         self.0.open_files.vfs().write_back(&self.0.dir);
     }
 
-    /// Syncs the own files of logs. One that has lost a write hears of it from its gate at the next flush; that
-    /// what only the journal still has will be missing is on record before this returns.
+    /// Syncs the own files of `logs`. If a sync fails, the log's [`SyncGate`] reports that at its
+    /// next flush. Data that only the journal holds is then lost, and the loss is durably recorded
+    /// before this returns.
     fn sync_each(&self, logs: &[Unsettled]) -> io::Result<()> {
         let files = &self.0.open_files;
         if logs.len() >= MANY {
@@ -484,7 +496,7 @@ impl Journal {
             }
             tracing::error!(dir = %log.dir.display(), %error, "a log has lost what it wrote");
             match files.with_descriptors(|vfs| distrust(vfs, &log.dir)) {
-                // It was removed meanwhile.
+                // The log has been removed in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => outcome = Err(error),
                 Ok(()) => {}
@@ -500,7 +512,7 @@ impl Journal {
     }
 }
 
-/// Says that the job is over, whatever became of it.
+/// Clears `has_job` when dropped, whether or not the job ran or succeeded.
 struct Job(Journal);
 
 impl Drop for Job {
@@ -509,7 +521,8 @@ impl Drop for Job {
     }
 }
 
-/// Notes durably how long the journal is and up to which frame the logs' own files have everything.
+/// Durably records the journal's length, and the last frame whose data is durable in the logs' own
+/// files.
 fn write_settled(vfs: &dyn Vfs, dir: &Path, bytes: usize, frame: u64) -> io::Result<()> {
     let mut body = (bytes as u64).to_be_bytes().to_vec();
     body.extend_from_slice(&frame.to_be_bytes());

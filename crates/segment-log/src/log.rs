@@ -1,4 +1,4 @@
-//! [`SegmentLog`]: the state of one partition's log and its way to disk.
+//! [`SegmentLog`]: the state of one partition's log, and the file operations that change it.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -23,14 +23,18 @@ use crate::store::{Store, partition_dir};
 use crate::sync_gate::SyncGate;
 use crate::trash::Trash;
 
-/// How many ends of earlier reads are remembered: a few followers and consumers at different places.
+/// Number of cached read positions: enough for a few followers and consumers at different offsets.
 const READ_HINTS: usize = 4;
 
-/// One partition's log: segments of record batches, stored exactly as they were stamped.
+/// One partition's log: segment files of record batches, each stored with its base offset and
+/// leader epoch and otherwise unchanged.
 ///
-/// Appends are completed writes when they return; they are durable after a flush
-/// ([`rivven_core_types::ReplicaLog::begin_flush`]). After a failed write or sync the log is poisoned:
-/// every later change fails, reads still work where the stored bytes are certain.
+/// When an append returns, the operating system has the data. The data is durable after
+/// [`SegmentLog::flush`], or after a flush started with
+/// [`begin_flush`](rivven_core_types::ReplicaLog::begin_flush).
+///
+/// A failed write or sync poisons the log. Every later change fails, and only the records known to
+/// be intact can still be read.
 pub struct SegmentLog {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) open_files: OpenFiles,
@@ -38,35 +42,38 @@ pub struct SegmentLog {
     pub(crate) config: SegmentLogConfig,
     pub(crate) meta: Meta,
     pub(crate) epochs: EpochTable,
-    /// Whether the last epoch is only in memory. It has no records then, and is saved before its first.
+    /// Whether the last epoch exists only in memory. Such an epoch has no records, and is saved
+    /// before its first one.
     pub(crate) has_unsaved_epoch: bool,
-    /// Never empty; the last one is appended to.
+    /// Never empty. The last segment is the active one.
     pub(crate) segments: Vec<Segment>,
     pub(crate) durable_end: Offset,
     pub(crate) generation: u64,
     pub(crate) gate: SyncGate,
-    /// Of all logs of the store.
+    /// The journal shared by all logs of the store.
     pub(crate) journal: Journal,
     trash: Trash,
     /// Keeps the store's directory locked while this log can write to it.
     _lock: Option<Arc<dyn VfsFile>>,
-    /// All is durable below here, in bytes as [`Segment::before`] counts them: at most where `durable_end` is.
+    /// Byte position, on the scale of [`Segment::before`], below which everything is durable. It is
+    /// never ahead of `durable_end`.
     pub(crate) flushed: u64,
-    /// Where the log ended when the last flush began, in both measures.
+    /// The log end when the last flush started, as an offset and as a byte position.
     pub(crate) flushing: (Offset, u64),
-    /// From here on it is a copy that nobody has read, and still in the page cache; counted as `flushed` is.
+    /// Byte position, on the same scale as `flushed`, from which the data was replicated from a
+    /// leader, has not been read, and is still in the page cache.
     pub(crate) unread_from: Cell<u64>,
-    /// Up to where blocks of the active segment are set aside, in its bytes.
+    /// Position in the active segment up to which disk blocks are preallocated.
     pub(crate) preallocated: u64,
     pub(crate) mark: DurableMark,
     poison: Option<Poison>,
-    /// How long records are kept.
+    /// The retention settings.
     pub(crate) keeping: LogConfig,
-    /// Where the last piece of verification ended.
+    /// Where the last scrub step ended.
     pub(crate) scrubbed: Option<ScrubbedTo>,
-    /// Where the present round of verification ends.
+    /// Where the current scrub round ends.
     pub(crate) scrub_until: Option<Offset>,
-    /// Where the log ended at the last checkpoint, in bytes as [`Segment::before`] counts them.
+    /// Byte position of the log end at the last checkpoint, on the scale of [`Segment::before`].
     pub(crate) checkpoint: u64,
     hints: RefCell<[Option<Hint>; READ_HINTS]>,
     next_hint: Cell<usize>,
@@ -75,9 +82,9 @@ pub struct SegmentLog {
 #[derive(Debug)]
 struct Poison {
     reason: String,
-    /// A file was truncated or deleted; the disk works.
+    /// A file was truncated or deleted. The disk itself has not failed.
     is_corrupt: bool,
-    /// Stored bytes below are certain.
+    /// Records below this offset are known to be intact.
     readable_end: Offset,
 }
 
@@ -102,8 +109,8 @@ impl std::fmt::Debug for SegmentLog {
 }
 
 impl SegmentLog {
-    /// Opens the log of `partition`, creating it as `beginning` says if there is none. Returns the log and the
-    /// number of bytes that recovery cut off.
+    /// Opens the log of `partition`, or creates it from `beginning` if it does not exist. Returns
+    /// the log and the number of bytes that recovery truncated.
     pub(crate) fn open(
         store: &Store,
         partition: PartitionId,
@@ -113,7 +120,8 @@ impl SegmentLog {
         let meta = match Meta::load(vfs.as_ref(), &dir, partition)? {
             Some(meta) => {
                 if Segment::list(vfs.as_ref(), &dir)?.is_empty() {
-                    // It was being made when its process ended: its name may not be durable yet.
+                    // The previous process stopped while creating the log, so its directory entry
+                    // may not be durable yet.
                     sync_names(vfs.as_ref(), &dir)?;
                 }
                 meta
@@ -136,14 +144,14 @@ impl SegmentLog {
             found.mark,
         );
         if log.segments.last().is_some_and(|active| active.length == 0) {
-            // It may have been made just now.
+            // The segment file may have been created just now.
             log.gate.add_name();
         }
         log.resume_checkpoint();
         Ok((log, found.cut_bytes))
     }
 
-    /// A log of which all records are durable.
+    /// Builds a log whose records are all durable.
     pub(crate) fn durable(
         store: &Store,
         dir: PathBuf,
@@ -152,7 +160,7 @@ impl SegmentLog {
         mut segments: Vec<Segment>,
         mark: DurableMark,
     ) -> Self {
-        // Most logs have one.
+        // Most logs have a single segment.
         segments.shrink_to_fit();
         let mut log = Self {
             vfs: Arc::clone(&store.vfs),
@@ -188,7 +196,7 @@ impl SegmentLog {
         log
     }
 
-    /// The partition.
+    /// The partition that this log stores.
     pub const fn partition(&self) -> PartitionId {
         self.meta.partition
     }
@@ -197,17 +205,17 @@ impl SegmentLog {
         self.segments.last().map_or(self.meta.log_start, |s| s.end)
     }
 
-    /// Bytes of whole batches in all segments.
+    /// Total size of the complete batches in all segments, in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.written() - self.segments.first().map_or(0, |s| s.before)
     }
 
-    /// Where the log ends, in bytes as [`Segment::before`] counts them.
+    /// Byte position of the log end, on the scale of [`Segment::before`].
     pub(crate) fn written(&self) -> u64 {
         self.segments.last().map_or(0, |s| s.before + s.length)
     }
 
-    /// Takes on the segment that is appended to from now on.
+    /// Makes `segment` the active segment.
     pub(crate) fn begin_segment(&mut self, mut segment: Segment) {
         self.release_preallocated();
         segment.before = self.written();
@@ -216,7 +224,7 @@ impl SegmentLog {
         self.segments.push(segment);
     }
 
-    /// The end of what may be read.
+    /// The exclusive end of the readable offsets.
     pub(crate) fn readable_end(&self) -> Offset {
         let end = self.end();
         self.poison
@@ -234,7 +242,7 @@ impl SegmentLog {
         })
     }
 
-    /// Fails if the log is poisoned, or its files have lost a write behind its back.
+    /// Fails if the log is poisoned, or if a background sync of its files has failed.
     pub(crate) fn alive(&self) -> Result<(), LogError> {
         self.poisoned().map_or(Ok(()), Err)?;
         if self.gate.has_failed() {
@@ -244,8 +252,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Passes a result on and poisons the log if it is a failure; below `readable_end` the stored
-    /// bytes stay certain.
+    /// Returns `result`, and poisons the log if it is an error. Records below `readable_end` stay
+    /// readable.
     pub(crate) fn guard<T>(
         &mut self,
         result: io::Result<T>,
@@ -276,7 +284,7 @@ impl SegmentLog {
         self.segments.iter().all(|s| s.length == 0) && self.end() == self.meta.log_start
     }
 
-    /// Replaces the epoch table, durably.
+    /// Durably replaces the epoch table.
     pub(crate) fn replace_epochs(&mut self, epochs: EpochTable) -> Result<(), LogError> {
         let files = &self.open_files;
         let saved = files.with_descriptors(|vfs| epochs.save(vfs, &self.dir));
@@ -287,7 +295,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Notes that everything below `end` is durable.
+    /// Records that everything below `end` is durable.
     pub(crate) fn note_durable(&mut self, end: Offset) -> Result<(), LogError> {
         self.durable_end = self.durable_end.max(end.min(self.end()));
         if self.flushing.0 == end {
@@ -298,7 +306,7 @@ impl SegmentLog {
         self.guard(noted, readable)
     }
 
-    /// Cuts segment `i` at `position`, where `end` begins, and removes all later ones, durably.
+    /// Durably truncates segment `i` at `boundary` and removes all later segments.
     pub(crate) fn cut(&mut self, i: usize, boundary: Boundary) -> Result<(), LogError> {
         let end = boundary.offset;
         if !planted("segment-log.flush-outlives-a-cut") {
@@ -309,7 +317,8 @@ impl SegmentLog {
         self.durable_end = self.durable_end.min(end);
         self.forget_hints();
         if let Some(segment) = self.segments.get_mut(i) {
-            // Its file goes. Without the entries reads are slower until the next opening.
+            // The index file is about to be deleted, so load its entries. If that fails, reads are
+            // slower until the log is reopened.
             let _complete = segment.complete_index(&self.open_files);
         }
         let cut = self.cut_files(i, boundary);
@@ -342,11 +351,11 @@ impl SegmentLog {
         segment_index::remove(self.vfs.as_ref(), segment.file.path())?;
         segment.file.set_len(boundary.position)?;
         self.gate.run(|| segment.file.sync_data())?;
-        // Without a sync of its own: at worst the next start finishes the cut once more.
+        // This write needs no sync. At worst, the next recovery repeats the truncation.
         self.mark.note(self.durable_end)
     }
 
-    /// Empties the log, durably, and starts it again at `start`.
+    /// Durably empties the log and restarts it at `start`.
     pub(crate) fn start_afresh(&mut self, start: Offset) -> Result<(), LogError> {
         self.generation += 1;
         self.scrubbed = None;
@@ -354,7 +363,7 @@ impl SegmentLog {
         self.forget_hints();
         let before = self.meta.log_start;
         let done = self.start_files_afresh(start);
-        // Whatever was there is going away: nothing stays readable after a failure.
+        // The old records are being deleted, so none of them stays readable after a failure.
         let segment = self.guard(done, before)?;
         self.segments = vec![segment];
         self.checkpoint = 0;
@@ -394,8 +403,8 @@ impl SegmentLog {
         self.open_files.with_descriptors(save)
     }
 
-    /// Moves the log start and removes the segments that lie wholly below it. The caller has made
-    /// everything below `start` durable.
+    /// Advances the log start and removes the segments that are entirely below it. The caller has
+    /// made everything below `start` durable.
     pub(crate) fn drop_below(&mut self, start: Offset) -> Result<(), LogError> {
         self.forget_hints();
         let done = self.drop_files_below(start);
@@ -428,7 +437,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Where a walk to `offset` in `segment` can start.
+    /// Returns the nearest known batch boundary in `segment` from which to scan to `offset`.
     pub(crate) fn start_of_walk(&self, segment: &Segment, offset: Offset) -> Option<Boundary> {
         let hints = self.hints.borrow();
         let here = hints.iter().flatten();
@@ -436,7 +445,7 @@ impl SegmentLog {
             here.filter(|hint| hint.segment_base == segment.base && hint.boundary.offset <= offset);
         let hint = before.map(|hint| hint.boundary).max_by_key(|b| b.offset);
         if hint.is_some_and(|hint| hint.offset == offset) {
-            // A reader goes on: nothing is nearer.
+            // A sequential read: the index cannot offer a closer boundary.
             return hint;
         }
         let indexed = segment.before_offset(&self.open_files, offset)?;
@@ -453,9 +462,9 @@ impl SegmentLog {
         all.any(|hint| hint.segment_base == segment.base && hint.boundary.offset == offset)
     }
 
-    /// Remembers a batch boundary, for the next read that continues there.
+    /// Caches a batch boundary for the next read that continues there.
     pub(crate) fn remember(&self, segment: &Segment, offset: Offset, position: u64) {
-        // Only cuts need `max_before`, and they start from the index.
+        // Only truncation needs `max_before`, and it starts from the index.
         let hint = Hint {
             segment_base: segment.base,
             boundary: Boundary {
@@ -483,7 +492,8 @@ impl SegmentLog {
     }
 }
 
-/// What a log is created with, so that it costs no syncs of its own.
+/// The initial state of a new log. It is written together with the directory, which saves separate
+/// syncs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Beginning {
     pub(crate) epochs: EpochTable,
@@ -491,8 +501,8 @@ pub(crate) struct Beginning {
     pub(crate) lazy: bool,
 }
 
-/// Makes the directory of a new log, durably. A directory with files but without `meta` is not ours, so
-/// that `meta` comes first.
+/// Durably creates the directory of a new log. `meta` is written first, because a directory that
+/// has files but no `meta` is rejected as foreign.
 fn create_directory(
     vfs: &dyn Vfs,
     dir: &Path,
@@ -522,7 +532,7 @@ fn create_directory(
     Ok(meta)
 }
 
-/// Makes the names in a directory durable, and its own.
+/// Syncs a directory and its parent.
 fn sync_names(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.sync_dir(dir)?;
     dir.parent().map_or(Ok(()), |parent| vfs.sync_dir(parent))

@@ -1,5 +1,5 @@
-//! The `meta` file of a partition directory: whose it is, where the log starts, and an operation that
-//! must be finished when a crash interrupted it.
+//! The `meta` file of a partition directory. It holds the partition id, the log start offset, and
+//! any operation that recovery must complete after a crash.
 
 use std::io;
 use std::path::Path;
@@ -10,11 +10,11 @@ use crate::files::{self, Fields, FileKind};
 
 const META: &str = "meta";
 
-/// An operation of several steps: once it is written here, it happens, whatever crashes.
+/// A multi-step operation. Once it is recorded in `meta`, it completes even if the process crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pending {
     Nothing,
-    /// Everything goes; the log starts again at the log start.
+    /// All records are being deleted, and the log restarts at the log start offset.
     Reset,
     /// The partition is being removed.
     Remove,
@@ -25,8 +25,8 @@ pub(crate) struct Meta {
     pub(crate) partition: PartitionId,
     pub(crate) log_start: Offset,
     pub(crate) pending: Pending,
-    /// Records may count here before they are durable (`durability=replicated`), so that an unclean
-    /// stop may lose some without a trace.
+    /// Whether records may be acknowledged before they are durable (`durability=replicated`). An
+    /// unclean shutdown may then lose some without leaving a trace.
     pub(crate) lazy: bool,
 }
 
@@ -35,7 +35,7 @@ impl Meta {
         path.file_name().is_some_and(|name| name == META)
     }
 
-    /// Reads the file; `None` if there is none.
+    /// Reads the file. Returns `None` if it does not exist.
     pub(crate) fn load(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -81,12 +81,12 @@ impl Meta {
         })
     }
 
-    /// Replaces the file, durably.
+    /// Durably replaces the file.
     pub(crate) fn save(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         vfs.write_file_atomically(&dir.join(META), &self.encode())
     }
 
-    /// Writes the file, durably once the directory is synced.
+    /// Writes the file. It is durable once the directory is synced.
     pub(crate) fn begin(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         vfs.replace_file(&dir.join(META), &self.encode())
     }

@@ -1,5 +1,7 @@
-//! Files that shrink or disappear under an open log. The disk works and the stored bytes are wrong, so this is
-//! [`LogError::Corrupt`]: the replica is fetched again, whereas an I/O error would fence the whole broker.
+//! Detects files that are truncated or deleted under an open log.
+//!
+//! The disk works but the stored data is wrong, so the error is [`LogError::Corrupt`]. That makes
+//! the broker fetch the replica again, whereas an I/O error would fence the whole broker.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,10 +13,10 @@ use crate::log::SegmentLog;
 use crate::open_files::nothing_changed;
 use crate::recovery::corrupt;
 
-/// Most segment files whose existence and length one piece of scrubbing checks.
+/// Maximum number of segment files whose existence and length one scrub step checks.
 const SAMPLED_FILES: usize = 64;
 
-/// Whether a file lacks bytes that the log has stored, or is gone.
+/// Whether the error means that a file is missing or shorter than the log expects.
 pub(crate) fn is_missing_data(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -22,7 +24,7 @@ pub(crate) fn is_missing_data(error: &io::Error) -> bool {
     )
 }
 
-/// The error for an I/O error at `at`.
+/// Converts an I/O error at offset `at` into a log error.
 pub(crate) fn classify(error: io::Error, at: Offset) -> LogError {
     if is_missing_data(&error) {
         let what = format!("a file of the log was truncated or deleted: {error}");
@@ -32,7 +34,7 @@ pub(crate) fn classify(error: io::Error, at: Offset) -> LogError {
     }
 }
 
-/// The error of a read at `at`, which has changed nothing.
+/// Classifies the error of a read at `at`. A failed read changes nothing.
 pub(crate) fn read_error(error: LogError, at: Offset) -> LogError {
     match nothing_changed(error) {
         LogError::Io(error) => classify(error, at),
@@ -54,8 +56,9 @@ fn check_length(path: &Path, found: u64, expected: u64) -> io::Result<()> {
 }
 
 impl SegmentLog {
-    /// Checks the active segment before an append. A write to a truncated file would leave a hole, and one to a deleted
-    /// file would be lost when the file is closed; neither would fail.
+    /// Checks the active segment before an append. A write to a truncated file would leave a hole,
+    /// and a write to a deleted file would be lost when the file is closed. Neither write would
+    /// fail.
     pub(crate) fn check_active_segment(&self) -> io::Result<()> {
         let Some(active) = self.segments.last() else {
             return Ok(());
@@ -63,13 +66,14 @@ impl SegmentLog {
         let path = active.file.path();
         match active.file.opened()?.linked_len()? {
             Some(length) => check_length(path, length, active.length),
-            // Some file systems count no links.
+            // Some file systems do not report link counts.
             None if !self.vfs.exists(path)? => Err(deleted(path)),
             None => Ok(()),
         }
     }
 
-    /// Some of the segments, to be checked without reading them; successive values of `turn` cover all.
+    /// Selects segments to check without reading them. Successive values of `turn` cover all
+    /// segments.
     pub(crate) fn sample_files(&self, turn: usize) -> FileSample {
         let stride = self.segments.len().div_ceil(SAMPLED_FILES).max(1);
         let segments = self.segments.iter().skip(turn % stride).step_by(stride);
@@ -90,8 +94,11 @@ pub(crate) struct FileSample {
 }
 
 impl FileSample {
-    /// Checks that each file exists and is long enough; a deleted one stays readable for as long as it is open. The
-    /// error names the segment's last offset, which is below the log start if retention has removed the file since.
+    /// Checks that each file exists and is long enough. Reads cannot detect a deletion, because a
+    /// deleted file stays readable while it is open.
+    ///
+    /// The error names the segment's last offset. If retention has deleted the file in the
+    /// meantime, that offset is below the log start.
     pub(crate) fn check(&self) -> Result<(), LogError> {
         for (path, expected, end) in &self.files {
             let checked = match self.vfs.open(path, OpenMode::Read) {
@@ -101,7 +108,7 @@ impl FileSample {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Err(deleted(path)),
                 Err(error) => Err(error),
             };
-            // Other errors are for the reads to find.
+            // Reads will report any other error.
             if let Some(error) = checked.err().filter(is_missing_data) {
                 let last = Offset::new(end.get() - 1).unwrap_or(Offset::ZERO);
                 return Err(classify(error, last));

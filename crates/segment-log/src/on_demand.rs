@@ -1,12 +1,14 @@
-//! A log that takes files, descriptors and memory only once, and only while, it is used.
+//! A log that uses files, file descriptors and memory only while it is in use.
 //!
-//! It is *blank* until its first write: nothing of it is on disk. What a blank log knows is its settings and the
-//! leader epochs that have begun in it, and nobody relies on either after a restart: an epoch without records can be
-//! led again, since there is no first history that a second one could contradict. Before the first batch is stored
-//! the directory is made and the epochs are saved, each durably, so that no batch is ever without its epoch.
+//! The log is *blank* (not yet on disk) until its first write. A blank log holds only its settings
+//! and its leader epochs, and neither has to survive a restart. An epoch without records can safely
+//! be led again, because there is no earlier history for new records to contradict. The directory
+//! and the epochs are made durable before the first batch is stored, so every batch has its epoch
+//! entry.
 //!
-//! From then on it is *awake* while records are appended or read, and *rests* ([`crate::resting`]) in between. What
-//! is done to all logs of a node, such as retention or a change of leaders, leaves it at rest.
+//! After that the log is *awake* while records are appended or read, and *resting* (idle, see
+//! [`crate::resting`]) otherwise. Operations on all logs of a node, such as retention or leader
+//! changes, leave an idle log idle.
 
 use std::cell::{Cell, OnceCell};
 use std::io;
@@ -29,9 +31,9 @@ use crate::stored_logs::Entry;
 pub(crate) struct LogOnDemand {
     store: SegmentLogStore,
     partition: PartitionId,
-    /// Whether records were appended or read since it was last asked to rest.
+    /// Whether records were appended or read since the last call to `rest`.
     is_used: Cell<bool>,
-    /// While it is set, `idle` and `epochs` are out of date.
+    /// The active log. While it is set, `idle` and `epochs` are stale.
     awake: OnceCell<Box<SegmentLog>>,
     idle: Idle,
     epochs: EpochTable,
@@ -44,7 +46,7 @@ enum Idle {
 }
 
 impl LogOnDemand {
-    /// A log of which there is nothing on disk.
+    /// Creates a log that is not yet on disk.
     pub(crate) fn blank(store: SegmentLogStore, partition: PartitionId) -> Self {
         Self {
             store,
@@ -56,7 +58,7 @@ impl LogOnDemand {
         }
     }
 
-    /// A log that has just been opened.
+    /// Wraps a log that has just been opened.
     pub(crate) fn opened(store: SegmentLogStore, log: SegmentLog) -> Self {
         let mut this = Self::blank(store, log.partition());
         this.awake = Box::new(log).into();
@@ -64,7 +66,7 @@ impl LogOnDemand {
         this
     }
 
-    /// A log that [`crate::resting::RestingLog::pack`] has packed, with its epochs.
+    /// Wraps a log packed by [`crate::resting::RestingLog::pack`], and its epoch table.
     pub(crate) fn idle(
         store: SegmentLogStore,
         partition: PartitionId,
@@ -81,7 +83,7 @@ impl LogOnDemand {
         self.awake.get().is_none() && matches!(self.idle, Idle::Blank(_))
     }
 
-    /// One of the figures that are at hand in every state.
+    /// Returns a value that is available in every state without loading the log.
     fn figure<T>(
         &self,
         awake: impl FnOnce(&SegmentLog) -> T,
@@ -99,10 +101,10 @@ impl LogOnDemand {
         self.awake.get().map_or(&self.epochs, |log| &log.epochs)
     }
 
-    /// The log of one that is not awake; a blank one is made on disk.
+    /// Loads a log that is not awake. A blank log is created on disk.
     fn load(&self) -> Result<Box<SegmentLog>, LogError> {
         let log = match &self.idle {
-            // What is half made is finished by the next write.
+            // If creation fails partway, the next write completes it.
             Idle::Blank(settings) => self.make(settings.as_ref()).map_err(nothing_changed),
             Idle::Resting(log) => log.unpack(&self.store.0, self.partition, self.epochs.clone()),
         };
@@ -120,14 +122,14 @@ impl LogOnDemand {
         if let Some((config, durability)) = settings {
             log.configure(config, *durability)?;
         }
-        // An earlier attempt may have made the directory and no more.
+        // An earlier attempt may have created only the directory.
         if log.epochs != self.epochs {
             log.replace_epochs(self.epochs.clone())?;
         }
         Ok(log)
     }
 
-    /// The log for a reader, who is likely to come again.
+    /// Loads the log for a read and keeps it awake, because more reads are likely.
     fn wake(&self) -> Result<&SegmentLog, LogError> {
         self.is_used.set(true);
         if let Some(log) = self.awake.get() {
@@ -137,7 +139,7 @@ impl LogOnDemand {
         Ok(self.awake.get_or_init(|| log))
     }
 
-    /// Asks the log, which stays at rest if it rests.
+    /// Queries the log. An idle log stays idle.
     fn ask<T>(&self, ask: impl FnOnce(&SegmentLog) -> Result<T, LogError>) -> Result<T, LogError> {
         match self.awake.get() {
             Some(log) => ask(log),
@@ -145,7 +147,7 @@ impl LogOnDemand {
         }
     }
 
-    /// Changes the log, which rests again afterwards if it did before and may.
+    /// Changes the log. An idle log becomes idle again afterwards if it can.
     fn change<T>(
         &mut self,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
@@ -170,12 +172,12 @@ impl LogOnDemand {
         }
     }
 
-    /// Whether a read finds no record, which a log that is not awake tells without waking.
+    /// Whether a read at `from` would return no records. This does not wake the log.
     fn has_nothing_at(&self, from: Offset) -> bool {
         self.is_blank() || from == self.log_end()
     }
 
-    /// The end is the only offset that a blank log has.
+    /// Fails unless `requested` is the log end, which is the only valid offset of a blank log.
     fn at_end(&self, requested: Offset) -> Result<(), LogError> {
         let (start, end) = (self.log_start(), self.log_end());
         if requested == end {
@@ -237,7 +239,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn append_replicated_batches(&mut self, batches: &[RecordBatch]) -> Result<(), LogError> {
-        // What a follower is told may be without records.
+        // A follower's fetch response may contain no records.
         if batches.is_empty() {
             return Ok(());
         }
@@ -258,7 +260,8 @@ impl ReplicaLog for LogOnDemand {
         if self.is_blank() || self.awake.get().is_some() {
             return self.assign_epoch(epoch, start);
         }
-        // A broker may take over thousands of idle partitions at once, and saving costs two syncs for each.
+        // A broker may become the leader of thousands of idle partitions at once, and saving an
+        // epoch table costs two syncs.
         self.change(|log| log.assign_epoch_in_memory(epoch, start))
     }
 
@@ -402,7 +405,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn is_resting(&self) -> bool {
-        // A reader may have woken it, and its next append still syncs.
+        // A read may have woken the log while its next append still has to sync the epoch table.
         self.awake.get().is_none_or(|log| log.has_unsaved_epoch)
     }
 

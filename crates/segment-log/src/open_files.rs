@@ -1,9 +1,9 @@
-//! Open files, as many as a limit allows: a partition that rests holds no descriptor.
+//! A bounded pool of open files. An idle partition holds no file descriptor.
 //!
-//! A file is opened when it is used, and the one that was not used for longest is closed once there are
-//! too many. One rule is above the limit: **a file with writes that no sync has confirmed stays open.**
-//! Linux reports a lost write to the files that were open when it was lost; the next one to open the
-//! file may never hear of it, and would take the following sync for a success.
+//! A file is opened on use, and the least recently used file is closed when the pool is full. One
+//! rule overrides the limit: **a file with unsynced writes stays open.** Linux reports a lost write
+//! through the descriptors that were open at the time. A descriptor opened later may never see the
+//! error, so its sync would falsely succeed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,20 +13,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use rivven_core_types::{LogError, OpenMode, Vfs, VfsFile};
 
-/// So many files are looked at to find one that was not used; then the next goes that may.
+/// Maximum number of files examined to find an unused one. The last of them is closed even if it
+/// was recently used.
 const MAX_STEPS: usize = 64;
 
 /// `ENFILE` and `EMFILE`: the system, or the process, has no descriptor left.
 const NO_DESCRIPTOR: [i32; 2] = [23, 24];
 
-/// Whether a file could not be opened for want of a descriptor. Nothing is wrong with the file.
+/// Whether a file could not be opened because file descriptors ran out. The file itself is fine.
 pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
     error
         .raw_os_error()
         .is_some_and(|code| NO_DESCRIPTOR.contains(&code))
 }
 
-/// An error before which nothing has changed: without a descriptor the log is as sound as before.
+/// Converts an error from running out of file descriptors into [`LogError::NoDescriptor`]. Use it
+/// only where the failed operation has changed nothing.
 pub(crate) fn nothing_changed(error: LogError) -> LogError {
     match error {
         LogError::Io(error) if lacks_descriptor(&error) => LogError::NoDescriptor(error),
@@ -34,7 +36,7 @@ pub(crate) fn nothing_changed(error: LogError) -> LogError {
     }
 }
 
-/// The open files of one store; clones share them.
+/// The open files of one store. Clones share the pool.
 #[derive(Debug, Clone)]
 pub(crate) struct OpenFiles(Arc<Shared>);
 
@@ -42,29 +44,29 @@ pub(crate) struct OpenFiles(Arc<Shared>);
 struct Shared {
     vfs: Arc<dyn Vfs>,
     limit: usize,
-    /// Those that are open and may be closed, in the order in which they are looked at when one has to
-    /// go. One with unsynced writes leaves when it is met and comes back once they are synced, so that
-    /// nobody looks at it again and again.
+    /// The open files that may be closed, in the order in which they are considered. A file with
+    /// unsynced writes leaves the queue when it is considered and returns once it is synced, so
+    /// that it is not examined repeatedly.
     open: Mutex<VecDeque<Weak<PooledFile>>>,
 }
 
-/// A file that is open while it is used.
+/// A file that is opened on demand.
 #[derive(Debug)]
 pub(crate) struct PooledFile {
     files: OpenFiles,
     path: PathBuf,
     open: Mutex<Option<Arc<dyn VfsFile>>>,
-    /// Whether it was used since it was last looked at.
+    /// Whether the file was used since the pool last considered closing it.
     used: AtomicBool,
-    /// Whether it is in the queue; changes only while the queue is locked.
+    /// Whether the file is in the queue. Changes only while the queue is locked.
     queued: AtomicBool,
-    /// Writes that count, and how many of them a sync has confirmed.
+    /// The number of writes that need a sync, and how many of them have been synced.
     written: AtomicU64,
     synced: AtomicU64,
     this: Weak<Self>,
 }
 
-/// An open file and the writes that a sync which begins now confirms.
+/// An open file, and the number of writes that a sync started now will cover.
 #[derive(Debug, Clone)]
 pub(crate) struct Unsynced {
     pooled: Arc<PooledFile>,
@@ -82,7 +84,7 @@ impl Unsynced {
         self.file.read_exact_at(buffer, position)
     }
 
-    /// Whether another sync has confirmed the writes already.
+    /// Whether another sync has already covered the writes.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.pooled.synced.load(Ordering::SeqCst) >= self.written
     }
@@ -91,12 +93,12 @@ impl Unsynced {
         Arc::ptr_eq(&self.pooled, &other.pooled)
     }
 
-    /// Notes that a sync has confirmed the writes.
+    /// Records that a sync has covered the writes.
     pub(crate) fn confirm(&self) {
         let pooled = &self.pooled;
         let _before = pooled.synced.fetch_max(self.written, Ordering::SeqCst);
-        // Whoever takes a file out of the queue says so before he looks at its writes once more: one
-        // of the two sees the other.
+        // `leave` clears `queued` and then rechecks the write counts. This code updates the count
+        // and then checks `queued`. At least one of the two sees the other's change.
         if !pooled.queued.load(Ordering::SeqCst) && !pooled.is_unsynced() {
             pooled.files.admit(pooled);
         }
@@ -112,7 +114,7 @@ impl OpenFiles {
         }))
     }
 
-    /// Opens a file as `mode` says; later it is opened for reading and writing.
+    /// Opens a file with `mode`. If the pool closes it, it is reopened for reading and writing.
     pub(crate) fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<PooledFile>> {
         let file = self.open_file(path, mode)?;
         let pooled = self.closed(path.to_owned());
@@ -121,7 +123,7 @@ impl OpenFiles {
         Ok(pooled)
     }
 
-    /// A file that exists, and is opened when it is used.
+    /// Returns a handle to an existing file, which is opened on first use.
     pub(crate) fn closed(&self, path: PathBuf) -> Arc<PooledFile> {
         Arc::new_cyclic(|this| PooledFile {
             files: self.clone(),
@@ -135,7 +137,7 @@ impl OpenFiles {
         })
     }
 
-    /// Forgets the files that were dropped while they were open: their memory is taken until then.
+    /// Removes the queue entries of files that were dropped while open, to free their memory.
     pub(crate) fn sweep(&self) {
         let mut queue = self.queue();
         queue.retain(|file| file.strong_count() > 0);
@@ -150,8 +152,8 @@ impl OpenFiles {
         self.0.vfs.as_ref()
     }
 
-    /// Does what needs descriptors and may be done twice. Without one left it closes what it may, and
-    /// tries once more.
+    /// Runs `act`, which needs file descriptors and must be safe to repeat. If descriptors run out,
+    /// this closes every file that it can and retries once.
     pub(crate) fn with_descriptors<T>(
         &self,
         act: impl Fn(&dyn Vfs) -> io::Result<T>,
@@ -175,7 +177,7 @@ impl OpenFiles {
         self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of an open file, and closes others if there are too many.
+    /// Adds an open file to the queue, and closes others if the pool is over its limit.
     fn admit(&self, file: &PooledFile) {
         let mut queue = self.queue();
         if !file.queued.swap(true, Ordering::SeqCst) {
@@ -198,7 +200,7 @@ impl OpenFiles {
         }
     }
 
-    /// How many may be closed.
+    /// The number of files in the queue.
     #[cfg(test)]
     pub(crate) fn count(&self) -> usize {
         let queue = self.queue();
@@ -220,7 +222,7 @@ impl PooledFile {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The open file. Whoever holds it keeps it open, also after it was removed.
+    /// Returns the open file. It stays open while the handle is held, even if it is deleted.
     pub(crate) fn opened(&self) -> io::Result<Arc<dyn VfsFile>> {
         self.used.store(true, Ordering::Relaxed);
         let mut slot = self.slot();
@@ -229,23 +231,25 @@ impl PooledFile {
         }
         let file = self.files.open_file(&self.path, OpenMode::ReadWrite)?;
         *slot = Some(Arc::clone(&file));
-        // Whoever holds the queue never waits for a file, so that nobody waits in a circle.
+        // Release the slot before locking the queue. The queue's holder never blocks on a slot, so
+        // there is no deadlock.
         drop(slot);
         self.files.admit(self);
         Ok(file)
     }
 
     fn opened_to_write(&self) -> io::Result<Arc<dyn VfsFile>> {
-        // Before the write, so that it cannot be closed in between; a failed one stays open for ever,
-        // or rather as long as its log, which stops.
+        // Count the write first, so that the file cannot be closed in between. After a failed write
+        // the file stays open until its poisoned log is dropped.
         let _before = self.written.fetch_add(1, Ordering::SeqCst);
         self.opened().inspect_err(|_| {
-            // Nothing was written. Only its owner writes to a file, or begins a sync of it.
+            // Nothing was written. Undoing the count is safe, because only the file's owner writes
+            // to it or starts a sync.
             let _before = self.written.fetch_sub(1, Ordering::SeqCst);
         })
     }
 
-    /// The file with what it has to be synced for.
+    /// Returns the open file together with its current write count, for a later sync.
     pub(crate) fn unsynced(&self) -> io::Result<Unsynced> {
         let gone = || io::Error::other("the file is being dropped");
         Ok(Unsynced {
@@ -255,7 +259,7 @@ impl PooledFile {
         })
     }
 
-    /// Writes what nobody relies on, so that no sync is waited for.
+    /// Writes a hint. The file is not marked as needing a sync.
     pub(crate) fn write_hint_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.opened()?.write_all_at(bytes, offset)
     }
@@ -264,10 +268,13 @@ impl PooledFile {
         self.written.load(Ordering::SeqCst) != self.synced.load(Ordering::SeqCst)
     }
 
-    /// Leaves the queue: closed, or with writes whose sync brings it back. `false` if it stays, for it is
-    /// in use, or was used and `even_if_used` does not count that. The queue is locked.
+    /// Takes the file out of the queue, which the caller has locked. The file is closed unless it
+    /// has unsynced writes, in which case their sync re-queues it.
+    ///
+    /// Returns `false` if the file stays in the queue: it is in use, or it was recently used and
+    /// `even_if_used` is not set.
     fn leave(&self, even_if_used: bool) -> bool {
-        // Someone opens it right now.
+        // Another thread is opening the file.
         let Ok(mut slot) = self.open.try_lock() else {
             return false;
         };

@@ -1,19 +1,23 @@
-//! Blocks are set aside ahead of a long segment (decision 0014): its appends and syncs then do not wait for each other
-//! where the file system looks for blocks. The file is no longer for it, so that recovery sees nothing of it.
+//! Preallocates disk blocks ahead of a large segment, so that appends and syncs do not contend on
+//! the file system's block allocation (`docs/decisions/0014-preallocation.md`). The file's length
+//! does not change, so recovery is unaffected.
 
 use std::ops::Range;
 
 use crate::log::SegmentLog;
 
-/// A shorter segment finds its blocks as it grows, in bytes: a node may have thousands.
+/// Segments smaller than this many bytes get no preallocation, because a node may have thousands of
+/// them.
 const LEAST_SEGMENT_BYTES: u64 = 4 << 20;
-/// Most that is set aside at a time, in bytes, and no more than one part in so many of what the segment has.
+/// One preallocation covers at most `MOST_BYTES` bytes, and at most `1 / LEAST_PART` of the
+/// segment's size.
 const MOST_BYTES: u64 = 16 << 20;
 const LEAST_PART: u64 = 4;
-/// To give less back is not worth a truncation, in bytes.
+/// Minimum number of unused bytes for which releasing them is worth a truncation.
 const LEAST_RELEASED_BYTES: u64 = 1 << 20;
 
-/// What to set aside before a write to these bytes, of a segment that has blocks up to `until` and may grow to `most`.
+/// Returns the range to preallocate before `write`, for a segment that has blocks up to `until` and
+/// may grow to `most` bytes.
 fn ahead_of(write: Range<u64>, until: u64, most: u64) -> Option<Range<u64>> {
     let end = most.min(write.end + MOST_BYTES.min(write.start / LEAST_PART));
     let is_due = write.start >= LEAST_SEGMENT_BYTES && until < write.end && write.end < end;
@@ -21,7 +25,7 @@ fn ahead_of(write: Range<u64>, until: u64, most: u64) -> Option<Range<u64>> {
 }
 
 impl SegmentLog {
-    /// Before so many bytes are appended to the active segment.
+    /// Preallocates blocks if needed, before `bytes` bytes are appended to the active segment.
     pub(crate) fn preallocate(&mut self, bytes: usize) {
         let Some(active) = self.segments.last() else {
             return;
@@ -35,7 +39,7 @@ impl SegmentLog {
         }
     }
 
-    /// Before the active segment is closed, or the log rests.
+    /// Releases unused blocks, before the active segment is closed or the log becomes idle.
     pub(crate) fn release_preallocated(&mut self) {
         let until = std::mem::take(&mut self.preallocated);
         if let Some(active) = self.segments.last()

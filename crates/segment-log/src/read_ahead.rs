@@ -1,5 +1,6 @@
-//! Reads that would wait for the disk are made by somebody else first: whoever serves a partition serves others
-//! too, and a consumer that reads old records must not hold up their writes.
+//! Read-ahead. Data that is not in the page cache is loaded on another thread before it is read.
+//! The thread that serves a partition also serves others, and a consumer of old records must not
+//! delay their writes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::open_files::{OpenFiles, PooledFile};
 use crate::segment::Segment;
 use crate::segment_index::SegmentIndex;
 
-/// The last so many bytes of a log are taken to be in memory: that is what almost everybody reads.
+/// This many bytes at the end of a log are assumed to be in the page cache. Almost all reads are
+/// there.
 const JUST_WRITTEN_BYTES: u64 = 1 << 20;
 /// Bytes read at a time.
 const STEP_BYTES: usize = 1 << 20;
@@ -37,12 +39,13 @@ impl SegmentLog {
         let files = self.open_files.clone();
         Some(Box::new(move || {
             let start = known.or_else(|| indexed_start(&files, file.path(), from));
-            // The read itself meets the same error.
+            // The actual read will report the same error.
             let _failed = touch(&file, start.unwrap_or(0), max_bytes);
         }))
     }
 
-    /// Where the batch with `from` begins, or one not far before it, if that takes no look at an index file.
+    /// Returns the position of the batch that contains `from`, or of one shortly before it, if
+    /// finding it needs no index file.
     fn known_start(&self, segment: &Segment, from: Offset) -> Option<u64> {
         if segment.needs_index_file(from) && !self.continues_a_read(segment, from) {
             return None;
@@ -60,7 +63,7 @@ fn indexed_start(files: &OpenFiles, segment: &Path, from: Offset) -> Option<u64>
     Some(entry.position)
 }
 
-/// Reads `length` bytes and forgets them: they are in the page cache then.
+/// Reads `length` bytes and discards them, to load them into the page cache.
 fn touch(file: &PooledFile, start: u64, length: usize) -> std::io::Result<()> {
     let file = file.opened()?;
     let mut buffer = vec![0; length.min(STEP_BYTES)];

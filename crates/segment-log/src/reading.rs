@@ -1,4 +1,4 @@
-//! Reading: locating batches, slices, times, scans and the verification of everything.
+//! Reading: batch lookup, slices, timestamp search, header scans and full verification.
 
 use std::ops::ControlFlow;
 
@@ -15,12 +15,13 @@ use crate::recovery::corrupt;
 use crate::segment::{Boundary, Segment};
 use crate::segment_age::is_undated;
 
-/// Most that one read returns, in bytes, whatever the caller asks for.
+/// Upper bound on the `max_bytes` of one read.
 const MAX_READ_BYTES: usize = 16 << 20;
-/// Attribute bit of a batch whose records all carry the time of its append (KIP-32).
+/// Attribute bit of a batch whose timestamp type is `LogAppendTime` (KIP-32).
 const LOG_APPEND_TIME: u16 = 0x08;
 
-/// Walks the batches of one segment and checks each against its neighbours and the epoch table.
+/// Iterates over the batches of one segment, and checks each for contiguity and against the epoch
+/// table.
 struct Batches<'a> {
     log: &'a SegmentLog,
     reader: BatchReader<'a>,
@@ -58,7 +59,8 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// Checks offset and epoch of a stored batch, which its checksum does not cover; returns the offset after it.
+/// Checks the base offset and leader epoch of a stored batch, which its CRC does not cover. Returns
+/// the offset after the batch.
 pub(crate) fn follows(
     header: &BatchHeader,
     expected: Offset,
@@ -85,7 +87,7 @@ fn check(log: &SegmentLog, header: &BatchHeader, expected: Offset) -> Result<Off
 }
 
 impl SegmentLog {
-    /// Reads everything that is stored and checks it: CRC, contiguity, epochs. Reads the whole log.
+    /// Reads the whole log and checks every batch's CRC, contiguity and leader epoch.
     pub fn verify(&self) -> Result<(), LogError> {
         for segment in &self.segments {
             let Some(from) = segment.first() else {
@@ -114,13 +116,14 @@ impl SegmentLog {
         Ok(false)
     }
 
-    /// The segment that holds `offset`, which is below the log end, and its number.
+    /// Returns the index and the segment that holds `offset`, which must be below the log end.
     pub(crate) fn segment_of(&self, offset: Offset) -> Option<(usize, &Segment)> {
         let i = self.segments.partition_point(|s| s.end <= offset);
         self.segments.get(i).map(|segment| (i, segment))
     }
 
-    /// The batch that contains `offset`, which is below the segment's end; `from` lies before it.
+    /// Finds the batch that contains `offset`, scanning forward from `from`. `offset` must be below
+    /// the segment's end.
     fn locate(
         &self,
         segment: &Segment,
@@ -145,15 +148,16 @@ impl SegmentLog {
         Err(missing())
     }
 
-    /// Where the batch begins that contains `offset`, which is in the segment; `None` if nobody can tell.
+    /// Returns the start of the batch in `segment` that contains `offset`, or `None` if it cannot
+    /// be determined.
     pub(crate) fn boundary_of(&self, segment: &Segment, offset: Offset) -> Option<Boundary> {
         let from = segment.before_offset(&self.open_files, offset);
         let (boundary, _) = self.locate(segment, from, offset).ok()?;
         Some(boundary)
     }
 
-    /// Where to cut so that nothing reaches to or beyond `end`, which lies below the log end: the
-    /// segment's number and the boundary.
+    /// Returns the segment index and the boundary at which to truncate, so that no batch contains
+    /// `end` or a later offset. `end` must be below the log end.
     pub(crate) fn cut_point(&self, end: Offset) -> Result<(usize, Boundary), LogError> {
         let (i, segment) = self
             .segment_of(end)
@@ -163,7 +167,7 @@ impl SegmentLog {
         Ok((i, boundary))
     }
 
-    /// Checks that reading may start at `from`; returns the end of what may be read.
+    /// Checks that a read may start at `from`, and returns the end of the readable offsets.
     fn readable_from(&self, from: Offset) -> Result<Offset, LogError> {
         if from < self.log_start() || from > self.log_end() {
             return Err(self.out_of_range(from));
@@ -199,7 +203,8 @@ impl SegmentLog {
             usize::try_from(segment.length - start.position).unwrap_or(usize::MAX)
         };
         let (start, want) = match walk {
-            // A reader at the end of the log takes all that there is: no look at the first header is needed.
+            // A read near the segment's end takes all remaining bytes, so the first header does not
+            // have to be read separately.
             Some(start) if start.offset == from && rest(&start) <= max_bytes => (start, max_bytes),
             _ => {
                 let (start, first) = self.locate(segment, walk, from)?;
@@ -214,7 +219,8 @@ impl SegmentLog {
         let (length, next) = self.whole_batches(&bytes, start.offset, limit)?;
         bytes.truncate(length);
         if length < bytes.capacity() / 2 {
-            // Whoever bounds what waits for slow clients counts the length.
+            // Callers limit the data queued for slow clients by length, so do not keep much spare
+            // capacity.
             bytes.shrink_to_fit();
         }
         self.keep_cached();
@@ -225,8 +231,8 @@ impl SegmentLog {
         })
     }
 
-    /// How many of `bytes` are whole, sound batches below `limit`, and the offset after them. They are long
-    /// enough for the first one.
+    /// Returns the length of the prefix of `bytes` that consists of complete, valid batches below
+    /// `limit`, and the offset after it. `bytes` must be long enough for the first batch.
     fn whole_batches(
         &self,
         bytes: &[u8],
@@ -240,7 +246,7 @@ impl SegmentLog {
                 Ok(Some(found)) => found,
                 Ok(None) if length > 0 => break,
                 Ok(None) => return Err(corrupt(next, "the batch is longer than its file")),
-                // What lies before the damage is good; the next read meets it.
+                // Return the valid batches before the corruption. The next read reports the error.
                 Err(_) if length > 0 => break,
                 Err(error) => return Err(error),
             };
@@ -253,7 +259,7 @@ impl SegmentLog {
         Ok((length, next))
     }
 
-    /// Checks the batch at the start of `bytes`; `None` if it is cut short there.
+    /// Validates the batch at the start of `bytes`. Returns `None` if `bytes` ends inside it.
     fn sound_batch(
         &self,
         bytes: &[u8],
@@ -267,8 +273,8 @@ impl SegmentLog {
             return Ok(None);
         }
         let end = check(self, &header, expected)?;
-        // Checked with each read, whoever wrote it: the disk may have changed it since, and checking costs a
-        // small part of what sending does.
+        // Every read checks the CRC, because the data may have been corrupted on disk since it was
+        // written. The check costs a small fraction of sending the data.
         if !batch_reader::crc_matches(bytes, &header) {
             return Err(corrupt(expected, "CRC-32C mismatch"));
         }
@@ -344,7 +350,8 @@ impl SegmentLog {
             .iter()
             .filter(|s| s.end > start && s.length > 0);
         for segment in kept.take_while(|s| s.base < limit) {
-            // What the index knows of records that are deleted must not count.
+            // The index also covers records below the log start, and their timestamps must not
+            // count.
             let whole = segment.base >= start;
             if whole && segment.end <= limit {
                 max = max.max(Some(segment.max_timestamp));
@@ -370,8 +377,9 @@ impl SegmentLog {
         Ok(max)
     }
 
-    /// The first record of a batch that reaches `timestamp`. The records of a compressed batch are
-    /// not looked into: its first offset is the answer, which is at most one batch too early.
+    /// Finds the first record in a batch whose timestamp is at least `timestamp`. A compressed
+    /// batch is not decompressed. Its first offset is returned, which is early by less than one
+    /// batch.
     fn find_in_batch(
         &self,
         segment: &Segment,

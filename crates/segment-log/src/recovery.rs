@@ -1,19 +1,20 @@
-//! Opening a partition directory: walks what is stored and decides what it is worth.
+//! Recovery: scans a partition directory when it is opened, and decides which data is valid.
 //!
-//! | found | what happens |
+//! | Finding | Result |
 //! |---|---|
-//! | bad batch below the durable mark, or the log ends below it | corrupt: not cut, not served |
-//! | sound batch with another offset or epoch than belongs there | corrupt |
-//! | bad batch, nothing sound after it | torn tail: cut |
-//! | bad batch, sound ones after it, above the mark, reads as never written | lost write: cut |
-//! | bad batch, sound ones after it, otherwise | corrupt |
+//! | invalid batch below the durable mark, or the log ends below the mark | corrupt: not truncated, not served |
+//! | valid batch with an unexpected offset or epoch | corrupt |
+//! | invalid batch with no valid batch after it | torn tail: truncated |
+//! | invalid batch above the mark that looks unwritten, with valid batches after it | lost write: truncated |
+//! | any other invalid batch with valid batches after it | corrupt |
 //!
-//! The fourth row is what a power loss leaves when unsynced writes reach the disk out of order; what
-//! was never synced was never promised.
+//! A power loss produces the fourth case when unsynced writes reach the disk out of order. Unsynced
+//! data was never reported as durable.
 //!
-//! What lies below the durable mark was verified when it was written. Where an index tells what is there
-//! ([`crate::segment_index`]) the walk begins behind it: an opening reads what was written since the last
-//! checkpoint, however long the log is. Damage below is found by whoever reads it, and by the scrubber.
+//! Data below the durable mark was verified when it was written. If an index
+//! ([`crate::segment_index`]) covers it, the scan starts after it. Recovery therefore reads only
+//! what was written since the last checkpoint, however long the log is. Reads and the scrubber
+//! detect corruption in older data.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,10 +32,11 @@ use crate::open_files::OpenFiles;
 use crate::segment::Segment;
 use crate::segment_index::{self, SegmentIndex};
 
-/// Most that is written once more of a log without a mark, in bytes: more than can stand in the journal alone.
+/// Maximum number of bytes rewritten in a log without a durable mark. It exceeds the amount that
+/// can be durable in the journal alone.
 const REWRITTEN_WITHOUT_MARK_BYTES: u64 = 64 << 20;
 
-/// What recovery hands to the log.
+/// The result of recovery.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) meta: Meta,
@@ -44,11 +46,11 @@ pub(crate) struct Recovered {
     pub(crate) cut_bytes: u64,
 }
 
-/// Where the sound part of the log ends before its files do.
+/// The truncation needed when the valid part of the log ends before its files do.
 struct Cut {
-    /// Length that the last kept segment is cut to.
+    /// The new length of the last retained segment.
     position: u64,
-    /// Bytes that go.
+    /// The number of bytes removed.
     bytes: u64,
 }
 
@@ -63,11 +65,11 @@ struct Walk<'a> {
     rebuilt: EpochTable,
     segments: Vec<Segment>,
     expected: Offset,
-    /// Bytes of the sound batches above the mark.
+    /// Total size of the valid batches above the durable mark, in bytes.
     unmarked_bytes: u64,
 }
 
-/// Opens the directory of a log that exists. Everything that it returns is on stable storage.
+/// Recovers the directory of an existing log. All recovered records are durable on return.
 pub(crate) fn recover(
     vfs: &dyn Vfs,
     open_files: &OpenFiles,
@@ -103,7 +105,7 @@ pub(crate) fn recover(
         ));
     }
     let end = walk.expected;
-    // An epoch that starts beyond the end had records here once: the log has lost something.
+    // An epoch that starts beyond the log end shows that the log has lost records.
     let lost = walk.epochs.as_ref().is_some_and(|t| t.reaches_beyond(end));
     let mut cut_bytes = cut_record::load(vfs, dir)?;
     if cut.is_some() || lost {
@@ -118,11 +120,12 @@ pub(crate) fn recover(
     let epochs = settle_epochs(vfs, dir, walk.epochs, walk.rebuilt, log_start, end)?;
     let mut segments = walk.segments;
     if segments.is_empty() {
-        // Its name is durable with the first flush, before which nothing counts.
+        // The directory entry becomes durable with the first flush. No record is reported as
+        // durable before that.
         segments.push(Segment::create(open_files, dir, log_start)?);
     }
     let doubtful = match mark.value() {
-        // A cut notes 0 where there was no mark.
+        // A truncation writes 0 when there was no mark.
         Some(offset) if offset > Offset::ZERO || !mark.is_cut() => walk.unmarked_bytes,
         _ => walk.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
     };
@@ -137,8 +140,8 @@ pub(crate) fn recover(
     })
 }
 
-/// Empties the directory and lets the log start at the log start in `meta`. Every step may be
-/// repeated; a crash in between is finished by the next opening, since `meta` says so.
+/// Empties the directory and restarts the log at the log start in `meta`. Every step is idempotent.
+/// `meta` records the pending reset, so recovery completes it after a crash.
 pub(crate) fn start_afresh(
     vfs: &dyn Vfs,
     open_files: &OpenFiles,
@@ -169,7 +172,7 @@ fn remove_leftovers(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The segment files without those that lie wholly below the log start, which are removed.
+/// Deletes the segment files that are entirely below the log start, and returns the others.
 fn kept_files(
     vfs: &dyn Vfs,
     dir: &Path,
@@ -191,7 +194,7 @@ fn kept_files(
 }
 
 impl Walk<'_> {
-    /// Walks all segments; returns where to cut, if anywhere.
+    /// Scans all segments. Returns the truncation that is needed, if any.
     fn run(&mut self) -> Result<Option<Cut>, LogError> {
         for i in 0..self.files.len() {
             let Some((base, path)) = self.files.get(i).cloned() else {
@@ -217,10 +220,11 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// Walks the last opened segment, which is file `i`; returns the first bad batch.
+    /// Scans the last opened segment, which is file `i`. Returns the position of the first invalid
+    /// batch, and the reason.
     fn walk_segment(&mut self, i: usize) -> Result<Option<(u64, String)>, LogError> {
         let next = self.files.get(i + 1);
-        // What lies wholly below the mark was verified when it was written.
+        // A segment entirely below the durable mark was verified when it was written.
         let crc = next.is_none_or(|(next, _)| *next > self.mark)
             && !planted("segment-log.torn-batch-is-served");
         let Some(mut segment) = self.segments.pop() else {
@@ -265,10 +269,11 @@ impl Walk<'_> {
         Ok(bad)
     }
 
-    /// What an index tells of the first part of a segment, if that was durable and is still there.
+    /// Returns the segment's stored index, if the prefix that it covers was durable and is
+    /// unchanged.
     fn known_of(&self, segment: &Segment) -> Result<Option<SegmentIndex>, LogError> {
         let Some(epochs) = &self.epochs else {
-            // They are rebuilt from the batches.
+            // The epoch table is missing, so every batch must be scanned to rebuild it.
             return Ok(None);
         };
         let load = |vfs: &dyn Vfs| SegmentIndex::load(vfs, segment.file.path());
@@ -286,8 +291,8 @@ impl Walk<'_> {
         Ok(fits.then_some(known))
     }
 
-    /// Checks offset and epoch of a sound batch. They lie outside the CRC, so a wrong one is not the
-    /// work of a torn write, unless the sector with the start of the batch was lost.
+    /// Checks the base offset and epoch of a valid batch. The CRC does not cover them. A torn write
+    /// cannot explain a wrong value, unless the sector with the start of the batch was lost.
     fn admit(&mut self, header: &BatchHeader, first: bool) -> Result<(), LogError> {
         let at = self.expected;
         let (Some(base), Some(end), Some(epoch)) =
@@ -312,7 +317,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Decides what the bad batch at `position` of file `i` means.
+    /// Decides whether the invalid batch at `position` of file `i` is a lost write or corruption.
     fn judge(&self, i: usize, position: u64, what: &str) -> Result<Option<Cut>, LogError> {
         if self.expected < self.mark {
             return Err(corrupt(self.expected, what));
@@ -340,7 +345,7 @@ impl Walk<'_> {
     }
 }
 
-/// Removes everything behind the sound part, durably, the highest first.
+/// Durably removes everything after the valid part of the log, starting with the last segment.
 fn apply_cut(vfs: &dyn Vfs, dir: &Path, walk: &Walk<'_>, cut: &Cut) -> io::Result<()> {
     let kept = walk.segments.len();
     let later = walk.files.get(kept..).unwrap_or_default();
@@ -357,7 +362,7 @@ fn apply_cut(vfs: &dyn Vfs, dir: &Path, walk: &Walk<'_>, cut: &Cut) -> io::Resul
     Ok(())
 }
 
-/// Fits the epoch table to what is stored, durably.
+/// Durably adjusts the epoch table to the stored records.
 fn settle_epochs(
     vfs: &dyn Vfs,
     dir: &Path,
@@ -379,8 +384,9 @@ fn settle_epochs(
     Ok(epochs)
 }
 
-/// Writes the last so many bytes of the log once more. After a failed sync Linux keeps them in the page cache as if they
-/// were on the disk: they have just been read, and a sync alone would write nothing (Rebello et al., USENIX ATC 2020).
+/// Rewrites the last `bytes` bytes of the log. After a failed sync, Linux keeps the pages in the
+/// page cache and marks them clean. Recovery can then read them although they are not on disk, and
+/// a sync alone would write nothing (Rebello et al., USENIX ATC 2020).
 fn rewrite_end(segments: &[Segment], mut bytes: u64) -> io::Result<()> {
     let mut buffer = Vec::new();
     for segment in segments.iter().rev() {
@@ -396,7 +402,7 @@ fn rewrite_end(segments: &[Segment], mut bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs whatever is not known to be durable, and the mark itself.
+/// Syncs all data that is not known to be durable, and then the durable mark.
 fn make_durable(
     vfs: &dyn Vfs,
     dir: &Path,

@@ -1,5 +1,5 @@
-//! Removing logs. That a log is gone is one small file, written before [`rivven_core_types::LogStore::remove`] returns; its
-//! segments may be many and large, and are deleted by a job that nobody waits for.
+//! Log removal. [`rivven_core_types::LogStore::remove`] marks the log as removed in one small file
+//! before it returns. The segments may be many and large, so a background job deletes them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,21 +15,21 @@ use crate::store::{SegmentLogStore, partition_dir};
 use crate::stored_logs::Entry;
 use crate::trash::Trash;
 
-/// The removed logs whose files are still there; clones share them.
+/// The removed logs whose files still exist. Clones share the set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Removals(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// And whether somebody deletes them right now.
+    /// The value says whether a thread is deleting the log's files right now.
     logs: Mutex<BTreeMap<PartitionId, bool>>,
-    /// Woken whenever somebody has ended.
+    /// Notified whenever a deletion ends.
     ended: Condvar,
-    /// Whether there is a job.
+    /// Whether a removal job exists.
     has_job: AtomicBool,
 }
 
-/// Says that the job is over, whatever became of it.
+/// Clears `has_job` when dropped, whether or not the job ran or succeeded.
 struct Job(Removals);
 
 impl Drop for Job {
@@ -47,7 +47,8 @@ impl Removals {
         self.logs().contains_key(&partition)
     }
 
-    /// Takes the deletion of a log on, after whoever is at it; `false` if there is nothing to do any more.
+    /// Claims the deletion of a log, after waiting for any deletion in progress. Returns `false` if
+    /// nothing is left to delete.
     fn begin(&self, partition: PartitionId) -> bool {
         let at_work = |logs: &mut BTreeMap<_, _>| logs.get(&partition) == Some(&true);
         let waited = self.0.ended.wait_while(self.logs(), at_work);
@@ -70,7 +71,7 @@ impl Removals {
 }
 
 impl SegmentLogStore {
-    /// Notes durably that a log is gone.
+    /// Durably marks a log as removed.
     pub(crate) fn begin_removal(&self, partition: PartitionId) -> Result<(), LogError> {
         let dir = partition_dir(&self.0.dir, partition);
         if self.0.removals.contains(partition) || !self.0.vfs.exists(&dir)? {
@@ -115,8 +116,9 @@ impl SegmentLogStore {
         }))
     }
 
-    /// Removes the directory of a log that this process has removed, if that has not been done yet. Its segments go to
-    /// the trash, so that a log that replaces it does not wait for them.
+    /// Deletes the directory of a log that this process has removed, unless that is already done.
+    /// The segments move to the trash, so a new log for the same partition does not wait for their
+    /// deletion.
     pub(crate) fn finish_removal(&self, partition: PartitionId) -> Result<(), LogError> {
         if !self.0.removals.begin(partition) {
             return Ok(());
@@ -128,7 +130,7 @@ impl SegmentLogStore {
     }
 }
 
-/// Deletes the files of a log whose `meta` says that it is gone.
+/// Deletes the files of a log whose `meta` marks it as removed.
 pub(crate) fn delete_if_removed(
     vfs: &dyn Vfs,
     trash: &Trash,
@@ -139,7 +141,7 @@ pub(crate) fn delete_if_removed(
     if !vfs.exists(&dir)? {
         return Ok(());
     }
-    // A damaged `meta` is reported when the log itself is opened.
+    // A corrupt `meta` is reported when the log is opened.
     match Meta::load(vfs, &dir, partition) {
         Ok(Some(meta)) if meta.pending == Pending::Remove => {
             remove_directory(vfs, trash, &dir)?;
@@ -150,7 +152,7 @@ pub(crate) fn delete_if_removed(
     }
 }
 
-/// Removes a directory whose `meta` says so; `meta` goes last.
+/// Deletes the directory of a removed log. `meta` is deleted last.
 fn remove_directory(vfs: &dyn Vfs, trash: &Trash, dir: &Path) -> io::Result<()> {
     for (_, path) in Segment::list(vfs, dir)? {
         trash.discard_segment(vfs, &path)?;

@@ -1,4 +1,4 @@
-//! [`SegmentLog`] as a [`ReplicaLog`].
+//! The [`ReplicaLog`] implementation of [`SegmentLog`].
 
 use std::io;
 use std::ops::ControlFlow;
@@ -15,7 +15,7 @@ use crate::log::SegmentLog;
 use crate::missing::read_error;
 
 impl SegmentLog {
-    /// The epoch table with this entry; `None` if it needs no change.
+    /// Returns a copy of the epoch table with this entry added, or `None` if no change is needed.
     fn epochs_with(
         &self,
         epoch: LeaderEpoch,
@@ -30,11 +30,11 @@ impl SegmentLog {
             && last == epoch
             && last_start < end
         {
-            // It has records already, so that its start is settled.
+            // The epoch already has records, so its start offset is fixed.
             return Ok(None);
         }
         if start != end {
-            // Anything else would contradict the epochs of stored batches.
+            // Any other start offset would contradict the epochs of the stored batches.
             return Err(self.out_of_range(start));
         }
         if let Some(last) = self.epochs.has_records_above(epoch, end) {
@@ -45,8 +45,9 @@ impl SegmentLog {
         Ok(Some(epochs))
     }
 
-    /// As [`ReplicaLog::assign_epoch`], but the entry is saved only before the next record. Every record of the log must
-    /// be durable: otherwise the saved entry is what shows recovery that a tail was lost.
+    /// Like [`ReplicaLog::assign_epoch`], but defers saving the entry until the next append. All
+    /// records of the log must be durable. Otherwise recovery needs the saved entry to detect a
+    /// lost tail.
     pub(crate) fn assign_epoch_in_memory(
         &mut self,
         epoch: LeaderEpoch,
@@ -187,12 +188,12 @@ impl ReplicaLog for SegmentLog {
         if end < self.end() {
             let (i, boundary) = self.cut_point(end).map_err(|e| read_error(e, end))?;
             if boundary.offset < self.log_start() {
-                // The log start lies inside the batch that goes: nothing is left.
+                // The log start is inside the first removed batch, so no records remain.
                 self.start_afresh(self.log_start())?;
                 return Ok(self.end());
             }
-            // The log first: a table that knows too much is put right at the next opening, batches
-            // without an entry would be corruption.
+            // Truncate the segments before the epoch table. Recovery can drop surplus epoch
+            // entries, but it treats batches without an entry as corruption.
             self.cut(i, boundary)?;
             cut_from = boundary.offset;
         }
@@ -241,7 +242,7 @@ impl ReplicaLog for SegmentLog {
             self.note_durable(end)?;
         }
         if start == self.end() && self.segments.last().is_some_and(|s| s.length > 0) {
-            // Nothing of the active segment stays: it is closed, so that it can go.
+            // No record of the active segment is kept. Roll it so that it can be deleted.
             self.roll()?;
         }
         self.drop_below(start)
@@ -307,8 +308,8 @@ impl ReplicaLog for SegmentLog {
         })
     }
 
-    /// A failed flush poisons the log even if its generation has passed: what else the disk lost is
-    /// unknown.
+    /// A failed flush poisons the log even if its generation is stale, because the disk may have
+    /// lost other writes too.
     fn finish_flush(
         &mut self,
         end: Offset,
@@ -318,8 +319,9 @@ impl ReplicaLog for SegmentLog {
         self.poisoned().map_or(Ok(()), Err)?;
         let readable = self.durable_end;
         if result.is_err() && self.meta.lazy {
-            // What counted already may be gone from the disk, and the next process would find it in
-            // the page cache all the same. If not even this can be written, nothing tells.
+            // Acknowledged records may be missing from the disk, although the next process would
+            // still find them in the page cache. Record the loss. If that write fails too, the loss
+            // goes undetected.
             let noted = cut_record::add(self.vfs.as_ref(), &self.dir, 1);
             tracing::warn!(partition = %self.meta.partition, ?noted, "a lazy flush has failed");
         }

@@ -1,12 +1,12 @@
-//! A log that nobody uses, packed into a few bytes of memory.
+//! An idle ("resting") log, packed into a few bytes of memory.
 //!
-//! Neither packing nor unpacking touches the disk, so that a log comes back exactly as it was, and nothing is
-//! recovered or judged anew.
+//! Packing and unpacking do not touch the disk. The log is restored exactly as it was, without
+//! running recovery again.
 //!
 //! # Invariants
-//! - A log rests only while it is sound and its own files have all of its records durably: no descriptor is closed
-//!   through which a lost write would have been reported.
-//! - Nobody else holds its gate, so that no sync fails without the log hearing of it.
+//! - A log is packed only if it has not failed and all its records are durable in its own files. No
+//!   file descriptor that could still report a lost write is closed.
+//! - The log is the only holder of its `SyncGate`, so no sync can fail without the log noticing.
 
 use std::io;
 
@@ -23,13 +23,13 @@ use crate::store::{Store, partition_dir};
 /// The packed form never leaves the process.
 const VERSION: u8 = 0;
 
-/// What is asked of a log all the time is at hand, all else is packed.
+/// An idle log. The frequently queried values are plain fields, and the remaining state is packed.
 #[derive(Debug)]
 pub(crate) struct RestingLog {
     pub(crate) start: Offset,
     pub(crate) end: Offset,
     pub(crate) size_bytes: u64,
-    /// Retention has nothing to do up to here.
+    /// Retention has nothing to do until this time.
     pub(crate) kept_until: UnixMillis,
     packed: Box<[u8]>,
 }
@@ -50,7 +50,8 @@ struct Packed {
 }
 
 impl RestingLog {
-    /// All of a log but its epochs; `None` if it may not rest, or has an index that should go to its file first.
+    /// Packs all of a log except its epoch table. Returns `None` if the log cannot become idle, or
+    /// has an index that should be written to its file first.
     pub(crate) fn pack(log: &SegmentLog) -> Option<Self> {
         if !log.is_settled() || log.segments.iter().any(Segment::has_long_index) {
             return None;
@@ -77,7 +78,7 @@ impl RestingLog {
         })
     }
 
-    /// The log again; its files are opened when they are used.
+    /// Restores the log. Its files are opened on first use.
     pub(crate) fn unpack(
         &self,
         store: &Store,
@@ -112,9 +113,10 @@ impl RestingLog {
 }
 
 impl SegmentLog {
-    /// Whether it may rest.
+    /// Whether the log can become idle.
     fn is_settled(&self) -> bool {
-        // The gate first: whoever held it has said by now what that sync came to.
+        // Check the gate first: once it is idle, every earlier holder has recorded the result of
+        // its sync.
         self.gate.is_idle()
             && self.alive().is_ok()
             && self.durable_end == self.end()
@@ -122,7 +124,8 @@ impl SegmentLog {
             && !self.segments.iter().any(|s| s.file.is_unsynced())
     }
 
-    /// Only the arrival time of the oldest segment shows whether its timestamps lie in the future.
+    /// Records the arrival time of the oldest segment. Retention needs it to detect timestamps that
+    /// are in the future.
     pub(crate) fn record_oldest_arrival(&mut self) {
         if self.keeping.retention_ms.is_some()
             && let Some(oldest) = self.segments.first_mut()
@@ -131,7 +134,8 @@ impl SegmentLog {
         }
     }
 
-    /// Gives blocks back and leaves long indexes to their files, if nothing else keeps the log from resting.
+    /// Releases preallocated blocks and moves long indexes to their files, provided that the log
+    /// can otherwise become idle.
     pub(crate) fn prepare_to_rest(&mut self) {
         if !self.is_settled() {
             return;

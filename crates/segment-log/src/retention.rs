@@ -1,4 +1,4 @@
-//! What is not kept for ever: whole segments go by age and by size, and only from the front.
+//! Retention: deletes whole segments from the start of the log, by age and by size.
 
 use rivven_core_types::{Durability, LogConfig, LogError, Offset, UnixMillis};
 
@@ -19,7 +19,7 @@ impl SegmentLog {
         self.keeping = *config;
         let lazy = match durability {
             Durability::Replicated => true,
-            // Until nothing is left that an unclean stop could lose.
+            // Keep the flag while there are unflushed records that an unclean shutdown could lose.
             Durability::Fsync => self.meta.lazy && self.durable_end < self.end(),
         };
         if lazy == self.meta.lazy {
@@ -52,7 +52,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Up to when retention has nothing to do, as long as the log stays as it is.
+    /// The time until which retention has nothing to do, provided that the log does not change.
     pub(crate) fn kept_until(&self) -> UnixMillis {
         let (always, end) = (UnixMillis(i64::MIN), self.end());
         let rolls = self
@@ -67,7 +67,8 @@ impl SegmentLog {
         UnixMillis(expires.map_or(i64::MAX, |(at, keep)| at.saturating_add_unsigned(keep)))
     }
 
-    /// Looks up what timestamps do not tell, for the active segment and those that may expire now.
+    /// Determines the age of segments whose timestamps are not sufficient. It covers the active
+    /// segment and the segments that may expire now.
     fn determine_ages(&mut self, now: UnixMillis, limit: Offset) {
         if let Some(active) = self.segments.last_mut()
             && is_implausible(active.first_timestamp, now)
@@ -104,8 +105,9 @@ impl SegmentLog {
         }
     }
 
-    /// Whether the active segment should be closed: its records span a long time, or all of them have
-    /// expired. Their age alone is no reason, since a topic may be filled with old records.
+    /// Whether the active segment should be rolled: its records span more than `segment_ms`, or all
+    /// of them have expired. Old timestamps alone do not roll it, because a topic may be backfilled
+    /// with old records.
     fn is_due(&self, active: &Segment, now: UnixMillis, limit: Offset) -> bool {
         let (span, newest) = (self.keeping.segment_ms, UnixMillis(active.max_timestamp));
         active.length > 0
@@ -126,7 +128,7 @@ impl SegmentLog {
             && (segment.age.has_undated_batch == Some(false) || by_arrival())
     }
 
-    /// The start of the first segment that stays.
+    /// The start offset of the first retained segment.
     fn first_kept(&self, now: UnixMillis, limit: Offset) -> Offset {
         let mut start = self.meta.log_start;
         let mut bytes = self.size();
@@ -146,7 +148,8 @@ impl SegmentLog {
         start
     }
 
-    /// Closes the active segment and begins the next one. Its name is durable with the next flush.
+    /// Closes the active segment and starts a new one. The new file's directory entry becomes
+    /// durable with the next flush.
     pub(crate) fn roll(&mut self) -> Result<(), LogError> {
         let created = match Segment::create(&self.open_files, &self.dir, self.end()) {
             Err(error) if lacks_descriptor(&error) => return Err(LogError::NoDescriptor(error)),

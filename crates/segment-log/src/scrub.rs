@@ -1,4 +1,5 @@
-//! Verification of what nobody reads: all that is durable, piece by piece, for ever.
+//! Scrubbing: continuous, stepwise verification of all durable data, including data that is never
+//! read.
 
 use std::sync::Arc;
 
@@ -12,14 +13,14 @@ use crate::reading::follows;
 use crate::recovery::corrupt;
 use crate::segment::Segment;
 
-/// A piece of one segment.
+/// The part of one segment that a scrub step verifies.
 struct Piece {
     segment: Offset,
     file: Arc<dyn VfsFile>,
     /// Durable bytes of the segment.
     length: u64,
     position: u64,
-    /// The base offset of the batch there.
+    /// The base offset of the batch at `position`.
     first: Offset,
     max_bytes: u64,
     /// Whether the segment was the last one.
@@ -34,7 +35,8 @@ impl Piece {
         let mut position = self.position;
         let mut at = self.first;
         while position < self.length && position - self.position < self.max_bytes {
-            // A batch in which the log starts is not a deleted one.
+            // A batch that contains the log start is still live, so report its errors at the log
+            // start.
             let found = reader.batch(position, true);
             let found = found.map_err(|error| classify(error, at.max(self.log_start)))?;
             let damaged = |what: String| corrupt(at.max(self.log_start), &what);
@@ -45,7 +47,8 @@ impl Piece {
             position += header.total_bytes as u64;
         }
         if self.is_last && position >= self.length {
-            // The round is over: after each new record the turn of the old ones would never come again.
+            // End the round here. Otherwise a steady stream of new records would keep the old ones
+            // from being verified again.
             return Ok(ScrubbedTo {
                 segment: Offset::MAX,
                 position: 0,
@@ -68,7 +71,8 @@ impl SegmentLog {
         }
         let durable = |s: &Segment| s.length.min(self.flushed.saturating_sub(s.before));
         let mut scrubbable = self.segments.iter().filter(|s| durable(s) > 0);
-        // A round ends where the log ended when it began: it would never catch up with a log that grows fast.
+        // A round ends at the log end as of its start, because it might never catch up with a
+        // fast-growing log.
         let until = self.scrub_until;
         let from = self
             .scrubbed
@@ -91,7 +95,7 @@ impl SegmentLog {
             _ => (0, next.first()?.offset),
         };
         let log_start = self.meta.log_start;
-        // What is deleted need not be sound.
+        // Skip the records below the log start. They do not have to be valid.
         if first < log_start
             && let Some(kept) = self.boundary_of(next, log_start)
         {
@@ -108,14 +112,14 @@ impl SegmentLog {
                 });
             }
             Err(error) => {
-                // No piece now; whoever reads the segment meets the same.
+                // Skip this step. A read of the segment will report the same error.
                 tracing::warn!(partition = %self.meta.partition, %error, "a segment cannot be opened");
                 return None;
             }
         };
         let piece = Piece {
             segment: next.base,
-            // Kept open: retention may remove it before it is read.
+            // Keep the file open, because retention may delete it before the job reads it.
             file,
             length,
             position,
@@ -149,7 +153,7 @@ impl SegmentLog {
                 self.scrubbed = Some(to);
                 Ok(())
             }
-            // What retention has removed meanwhile need not be sound.
+            // Ignore corruption in records that retention has deleted in the meantime.
             Err(LogError::Corrupt { at, .. }) if at < self.meta.log_start => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,8 +1,9 @@
-//! One segment: a file of whole batches, with its sparse index.
+//! One segment: a file of complete batches, and its sparse index.
 //!
-//! The index of a segment that is closed, or whose log rests, is in its file ([`crate::segment_index`]) and is read when
-//! a read starts somewhere new, so that a node with millions of segments has memory left. Its first and last entry
-//! stay, so that neither appends nor reads at the end need the file.
+//! A closed segment, or any segment of an idle log, keeps its index in a file
+//! ([`crate::segment_index`]) and loads it when a read starts at a new position. This limits memory
+//! use on a node with millions of segments. The first and last entries stay in memory, so appends
+//! and reads at the end do not need the file.
 
 use std::borrow::Cow;
 use std::io;
@@ -19,7 +20,7 @@ use crate::segment_index::{IndexEntry, SegmentIndex};
 const SUFFIX: &str = "log";
 const NAME_DIGITS: usize = 20;
 
-/// A batch boundary from which a walk can start.
+/// A batch boundary from which a scan can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Boundary {
     pub(crate) offset: Offset,
@@ -27,16 +28,17 @@ pub(crate) struct Boundary {
     pub(crate) max_before: i64,
 }
 
-/// Of a log that rests it is without its file.
+/// A segment and its index. In an idle log, `F` is `()` and the segment has no file handle.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Segment<F = Arc<PooledFile>> {
-    /// The offset in its name. Its first batch starts there, or contains it after a reset into the
-    /// middle of a batch.
+    /// The offset in the file name. The first batch starts at this offset, or contains it if the
+    /// log was reset to the middle of a batch.
     pub(crate) base: Offset,
     pub(crate) file: F,
-    /// Bytes of whole batches.
+    /// Total size of the complete batches, in bytes.
     pub(crate) length: u64,
-    /// Bytes of the segments before it, counted from one that may be gone.
+    /// Total size of the preceding segments, in bytes. It may include segments that have since been
+    /// deleted.
     pub(crate) before: u64,
     /// The offset after its last batch.
     pub(crate) end: Offset,
@@ -45,9 +47,9 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     pub(crate) first_timestamp: i64,
     pub(crate) age: SegmentAge,
     index: Vec<IndexEntry>,
-    /// Whether there are entries between the first two, which only the file has.
+    /// Whether entries between the first two in `index` exist only in the index file.
     is_thinned: bool,
-    /// Length and end of what the index file tells of.
+    /// The length and end offset of the part of the segment that the index file covers.
     filed: Option<(u64, Offset)>,
 }
 
@@ -86,7 +88,7 @@ impl Segment {
         }
     }
 
-    /// Takes on what is known of the first part of the file, instead of a walk over it.
+    /// Restores the state of the file's prefix from an index file, instead of scanning that prefix.
     pub(crate) fn resume(&mut self, known: SegmentIndex) {
         self.length = known.length;
         self.end = known.end;
@@ -97,13 +99,13 @@ impl Segment {
         self.filed = Some((known.length, known.end));
     }
 
-    /// Writes down what is known of it; `last_epoch` is that of its last batch.
+    /// Writes the index file. `last_epoch` is the leader epoch of the segment's last batch.
     pub(crate) fn store_index(
         &mut self,
         files: &OpenFiles,
         last_epoch: LeaderEpoch,
     ) -> io::Result<()> {
-        // An index with a gap is not written: without one the next opening makes it anew.
+        // An index with a gap is not written. Recovery rebuilds a missing index.
         if self.is_filed() || !self.complete_index(files)? {
             return Ok(());
         }
@@ -121,17 +123,18 @@ impl Segment {
         stored
     }
 
-    /// Whether the index file tells of all of it.
+    /// Whether the index file covers the whole segment.
     pub(crate) fn is_filed(&self) -> bool {
         self.filed == Some((self.length, self.end))
     }
 
-    /// Whether [`Segment::thin_index`] would give memory back.
+    /// Whether [`Segment::thin_index`] would free memory.
     pub(crate) const fn has_long_index(&self) -> bool {
         self.index.len() > 2
     }
 
-    /// Leaves the index to its file, which has just been written or read.
+    /// Drops all but the first and last index entries from memory. The index file must have just
+    /// been written or read.
     pub(crate) fn thin_index(&mut self) {
         if let [first, _, .., last] = self.index[..] {
             self.index = vec![first, last];
@@ -139,7 +142,8 @@ impl Segment {
         }
     }
 
-    /// Takes back what only the file has; `false` if that is missing or damaged.
+    /// Reloads the entries that only the index file has. Returns `false` if the file is missing or
+    /// corrupt.
     pub(crate) fn complete_index(&mut self, files: &OpenFiles) -> io::Result<bool> {
         if self.is_thinned
             && let Some(entries) = self.load_index(files)?
@@ -150,7 +154,7 @@ impl Segment {
         Ok(!self.is_thinned)
     }
 
-    /// The entries of the file, and those made since.
+    /// Returns the entries in the index file, followed by those added since it was written.
     fn load_index(&self, files: &OpenFiles) -> io::Result<Option<Vec<IndexEntry>>> {
         let stored = files.with_descriptors(|vfs| SegmentIndex::load(vfs, self.file.path()))?;
         let stored = stored.filter(|stored| Some((stored.length, stored.end)) == self.filed);
@@ -161,7 +165,8 @@ impl Segment {
         }))
     }
 
-    /// The sparse index. If its file cannot be read any more, walks start at the first entry, slowly.
+    /// Returns the sparse index. If the index file is no longer readable, scans start at the first
+    /// entry, which is slow.
     fn entries(&self, files: &OpenFiles) -> Cow<'_, [IndexEntry]> {
         if self.is_thinned {
             if let Ok(Some(entries)) = self.load_index(files) {
@@ -172,7 +177,7 @@ impl Segment {
         Cow::Borrowed(&self.index)
     }
 
-    /// Whether only the index file knows the way to `offset`.
+    /// Whether looking up `offset` requires the index file.
     pub(crate) fn needs_index_file(&self, offset: Offset) -> bool {
         self.is_thinned && self.index.get(1).is_none_or(|e| offset < e.offset)
     }
@@ -182,13 +187,14 @@ impl Segment {
         dir.join(format!("{:0NAME_DIGITS$}.{SUFFIX}", base.get()))
     }
 
-    /// Creates the file of a new segment. Its name is durable once the directory is synced.
+    /// Creates the file of a new segment. Its directory entry is durable once the directory is
+    /// synced.
     pub(crate) fn create(files: &OpenFiles, dir: &Path, base: Offset) -> io::Result<Self> {
         let file = files.open(&Self::path(dir, base), OpenMode::CreateNew)?;
         Ok(Self::new(base, file))
     }
 
-    /// The base offset in a segment's file name; `None` if it is not one.
+    /// Parses the base offset from a segment's file name. Returns `None` for any other file.
     pub(crate) fn parse_name(path: &Path) -> Option<Offset> {
         if path.extension()? != SUFFIX {
             return None;
@@ -198,7 +204,7 @@ impl Segment {
         digits.then(|| Offset::new(stem.parse().ok()?).ok())?
     }
 
-    /// The segments in a directory, lowest first.
+    /// Lists the segment files in a directory, in offset order.
     pub(crate) fn list(vfs: &dyn Vfs, dir: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
         let paths = vfs.read_dir(dir)?.into_iter();
         let mut found: Vec<_> = paths
@@ -208,7 +214,7 @@ impl Segment {
         Ok(found)
     }
 
-    /// Takes note of the batch that follows the last one.
+    /// Updates the segment's state and index for an appended batch.
     pub(crate) fn note(&mut self, header: &BatchHeader, interval: u64) {
         let (Some(base), Some(end)) = (header.base(), header.end_offset()) else {
             return;
@@ -232,7 +238,7 @@ impl Segment {
         self.max_timestamp = self.max_timestamp.max(header.max_timestamp);
     }
 
-    /// Forgets everything from `position` on, which is where `end` begins.
+    /// Drops the state for everything from `position` on. `end` is the offset at that position.
     pub(crate) fn cut(&mut self, position: u64, end: Offset, max_timestamp: i64) {
         self.index.retain(|entry| entry.position < position);
         self.is_thinned &= position > 0;
@@ -246,12 +252,13 @@ impl Segment {
         }
     }
 
-    /// When its last batch arrived, if that has been recorded since.
+    /// The arrival time of the last batch, if it has been recorded since that batch was appended.
     pub(crate) fn arrival(&self) -> Option<i64> {
         self.age.arrival(self.length)
     }
 
-    /// Records when its last batch arrived. `now` is used if the file system does not know.
+    /// Records the arrival time of the last batch. Uses `now` if the file system has no
+    /// modification time.
     pub(crate) fn record_arrival(&mut self, now: Option<UnixMillis>) {
         if self.length > 0
             && self.arrival().is_none()
@@ -280,7 +287,7 @@ impl Segment {
         entries.get(after.saturating_sub(1)).map(boundary)
     }
 
-    /// The last indexed boundary before which no record reaches `timestamp`.
+    /// The last indexed boundary before which all timestamps are below `timestamp`.
     pub(crate) fn before_timestamp(&self, files: &OpenFiles, timestamp: i64) -> Option<Boundary> {
         let entries = self.entries(files);
         let after = entries.partition_point(|e| e.max_before < timestamp);

@@ -1,13 +1,13 @@
-//! How old a segment is.
+//! The age of a segment.
 //!
-//! Record timestamps come from clients, so they may be missing or wrong. A segment is as old as its
-//! greatest timestamp if that is plausible. Otherwise its age counts from the arrival of its last
-//! batch: the modification time of its file.
+//! Record timestamps come from clients, so they may be missing or wrong. A segment's age counts
+//! from its greatest timestamp if that is plausible. Otherwise it counts from the arrival of its
+//! last batch, which is the file's modification time.
 
 use rivven_core_types::{BatchHeader, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-/// What a segment knows about its age besides its timestamps. Kept in memory only.
+/// A segment's age information other than its timestamps. Kept in memory only.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct SegmentAge {
     /// Whether a batch has no usable greatest timestamp. `None` if some batches have not been read,
@@ -25,8 +25,8 @@ struct Arrival {
     length: u64,
 }
 
-/// Whether the header lacks a greatest timestamp or contradicts it. Sarama up to 1.45 writes -1 there,
-/// and logs written by earlier releases store such headers unchanged.
+/// Whether the header's maximum timestamp is missing or below its base timestamp. Sarama up to 1.45
+/// writes -1 there, and logs written by earlier releases store such headers unchanged.
 pub(crate) const fn is_undated(header: &BatchHeader) -> bool {
     header.max_timestamp < 0 || header.max_timestamp < header.base_timestamp
 }
@@ -36,7 +36,8 @@ pub(crate) const fn is_implausible(timestamp: i64, now: UnixMillis) -> bool {
     timestamp < 0 || timestamp > now.0
 }
 
-/// Whether `time` lies more than `age_ms` before `now`. A missing time does not.
+/// Whether `time` is more than `age_ms` before `now`. Returns `false` for a missing (negative)
+/// time.
 pub(crate) fn is_older(time: i64, age_ms: u64, now: UnixMillis) -> bool {
     let age = now.0.saturating_sub(time);
     time >= 0 && u64::try_from(age).is_ok_and(|age| age > age_ms)

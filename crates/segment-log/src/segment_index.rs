@@ -1,9 +1,9 @@
-//! The `<base offset>.index` files: what a walk over a segment found, so that the next opening need not
-//! walk there again.
+//! The `<base offset>.index` files. Each holds the result of scanning a segment, so that recovery
+//! does not have to scan it again.
 //!
-//! They are hints. Nothing is synced, and one that is missing, damaged or of other records than those
-//! of the segment is not used: the segment is walked then. Whether it is of the same records is told by
-//! the leader epoch of its last one.
+//! They are hints and are never synced. If an index is missing, corrupt, or describes other records
+//! than the segment holds, the segment is scanned instead. The leader epoch of the last indexed
+//! record shows whether the records are the same.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::files::{self, Fields, FileKind};
 const SUFFIX: &str = "index";
 const ENTRY_BYTES: usize = 24;
 
-/// Where a batch begins.
+/// The position of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IndexEntry {
     /// Its base offset.
@@ -26,21 +26,21 @@ pub(crate) struct IndexEntry {
     pub(crate) max_before: i64,
 }
 
-/// What the first `length` bytes of a segment hold.
+/// The index of the first `length` bytes of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SegmentIndex {
-    /// Bytes of whole batches; never 0.
+    /// Total size of the indexed batches, in bytes. Never 0.
     pub(crate) length: u64,
-    /// The offset after the last of them.
+    /// The offset after the last indexed batch.
     pub(crate) end: Offset,
-    /// The leader epoch of the last of them.
+    /// The leader epoch of the last indexed batch.
     pub(crate) last_epoch: LeaderEpoch,
     pub(crate) first_timestamp: i64,
     pub(crate) max_timestamp: i64,
     pub(crate) entries: Vec<IndexEntry>,
 }
 
-/// Where the index of a segment lies.
+/// The path of a segment's index file.
 pub(crate) fn path(segment: &Path) -> PathBuf {
     segment.with_extension(SUFFIX)
 }
@@ -57,13 +57,13 @@ pub(crate) fn remove(vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
 }
 
 impl SegmentIndex {
-    /// Reads the index of a segment; `None` if there is none that can be used.
+    /// Reads the index of a segment. Returns `None` if it is missing or unusable.
     pub(crate) fn load(vfs: &dyn Vfs, segment: &Path) -> io::Result<Option<Self>> {
         let body = files::read_hint(vfs, &path(segment), FileKind::SegmentIndex)?;
         Ok(body.and_then(|body| Self::decode(&body)))
     }
 
-    /// Writes it over the one before, without a sync.
+    /// Overwrites the index file in place, without a sync.
     pub(crate) fn store(&self, vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
         let mut body = Vec::with_capacity(36 + self.entries.len() * ENTRY_BYTES);
         body.extend_from_slice(&self.length.to_be_bytes());

@@ -1,9 +1,10 @@
-//! The `shutdown` file of a store: whether its last user stopped in order (KIP-966's clean shutdown),
-//! and under which run of the operating system it ran.
+//! The store's `shutdown` file. It records whether the last process shut down cleanly (KIP-966),
+//! and the operating system's boot id at the time.
 //!
-//! A log with `durability=replicated` acknowledges what is in the page cache alone. A power loss may
-//! take whole batches of it and leave no trace in the log, so that only this file can tell. A process
-//! that died under an operating system that still runs has lost nothing: its writes were complete.
+//! A log with `durability=replicated` acknowledges records that are only in the page cache. A power
+//! loss can drop whole batches without leaving a trace in the log, so only this file reveals the
+//! possible loss. A process crash without a reboot loses nothing, because the page cache keeps the
+//! completed writes.
 
 use std::io;
 use std::path::Path;
@@ -15,13 +16,13 @@ use crate::files::{self, Fields, FileKind};
 const SHUTDOWN: &str = "shutdown";
 const STOPPED: u8 = 0;
 const RUNNING: u8 = 1;
-/// Earlier builds end before this byte.
+/// Builds without journal support do not write this byte.
 const KNOWS_JOURNAL: u8 = 1;
-/// Stands for an operating system that does not tell its runs apart.
+/// The boot id used when the operating system provides none.
 const UNKNOWN_BOOT: [u8; 16] = [0; 16];
 
-/// Whether completed writes of the store's last user may have been lost. A store that says nothing
-/// may have lost anything; a new one has nothing to lose.
+/// Whether completed writes of the previous process may have been lost. Returns `true` if the file
+/// is missing or unreadable. That is harmless for a new store, which has no logs.
 pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
     let bytes = match vfs.read_file(&dir.join(SHUTDOWN), files::MAX_SMALL_FILE_BYTES) {
         Ok(bytes) => bytes,
@@ -38,7 +39,7 @@ pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool
     Ok(state != STOPPED && !same_boot)
 }
 
-/// Whether a build that knows no journal has used the store last.
+/// Whether the store was last used by a build without journal support.
 pub(crate) fn is_of_earlier_build(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
     let bytes = match vfs.read_file(&dir.join(SHUTDOWN), files::MAX_SMALL_FILE_BYTES) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -48,12 +49,12 @@ pub(crate) fn is_of_earlier_build(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool>
     Ok(body.len() == 1 + UNKNOWN_BOOT.len())
 }
 
-/// Notes durably that logs are being written.
+/// Durably records that logs are being written.
 pub(crate) fn mark_running(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     save(vfs, dir, RUNNING)
 }
 
-/// Notes durably that everything has been flushed and nothing writes any more.
+/// Durably records a clean shutdown: everything is flushed and all writes have stopped.
 pub(crate) fn mark_stopped(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     save(vfs, dir, STOPPED)
 }

@@ -27,20 +27,23 @@ use crate::trash::Trash;
 
 const CHECKPOINT: &str = "high-watermarks";
 
-/// The logs of one directory: `<topic uuid>-<index>/` per partition, and the high-watermark
-/// checkpoint. One process at a time may use a directory.
+/// The partition logs in one directory. Each partition has a subdirectory named
+/// `<topic uuid>-<index>`, and the store also holds the high-watermark checkpoint.
+///
+/// Only one store may use a directory at a time. [`SegmentLogStore::open_dir`] enforces this with a
+/// file lock. Clones share the same store.
 #[derive(Debug, Clone)]
 pub struct SegmentLogStore(pub(crate) Arc<Store>);
 
-/// What the clones of a store, and its logs, share.
+/// The state shared by the clones of a store and by its logs.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) dir: Arc<Path>,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) config: SegmentLogConfig,
-    /// The last user stopped without order under an operating system that no longer runs, and not
-    /// every log has been opened since: what was only in the page cache is gone. Until
-    /// [`LogStore::mark_running`].
+    /// Whether the previous process shut down uncleanly and the machine has rebooted since, which
+    /// loses data that was only in the page cache. [`LogStore::mark_running`] clears it after every
+    /// log has been opened.
     after_unclean_stop: AtomicBool,
     pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
@@ -50,12 +53,16 @@ pub(crate) struct Store {
     pub(crate) lock: Option<Arc<dyn VfsFile>>,
     /// The logs that [`LogStore::recover`] has read, until they are opened or removed.
     recovered: Mutex<BTreeMap<PartitionId, (RestingLog, EpochTable)>>,
-    /// From [`LogStore::remember_stored`] on.
+    /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
 }
 
 impl SegmentLogStore {
-    /// Prepares `dir` (created if it does not exist) and finishes interrupted removals. Opens no log.
+    /// Opens the store in `dir` on the file system `vfs`. Creates the directory if needed,
+    /// completes interrupted removals and replays the journal. It opens no log.
+    ///
+    /// Unlike [`SegmentLogStore::open_dir`], this takes no lock, and [`LogStore::remember_stored`]
+    /// writes the file `STORED-LOGS` to the parent of `dir`.
     pub fn open(
         dir: impl Into<PathBuf>,
         vfs: Arc<dyn Vfs>,
@@ -78,7 +85,7 @@ impl SegmentLogStore {
             removal::delete_if_removed(vfs.as_ref(), &trash, &dir, partition)?;
         }
         let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files);
-        // After the removals: what is gone does not come back.
+        // Replay after the removals, so that it does not bring back files of a removed log.
         let journal = Journal::open(vfs.as_ref(), open_files.clone(), Arc::clone(&dir), &config)?;
         Ok(Self(Arc::new(Store {
             dir,
@@ -95,8 +102,11 @@ impl SegmentLogStore {
         })))
     }
 
-    /// Opens a partition's log as its own type, creating it if it does not exist; also returns how
-    /// many bytes have been cut off and not acknowledged.
+    /// Opens a partition's log, and creates it if it does not exist. Drop any earlier log of the
+    /// same partition first.
+    ///
+    /// Also returns the number of bytes that recovery has truncated from a torn tail. The count is
+    /// reported on every open until [`LogStore::acknowledge_cut`] clears it.
     pub fn open_log(&self, partition: PartitionId) -> Result<(SegmentLog, u64), LogError> {
         self.open_or_begin(partition, &Beginning::default())
     }
@@ -108,12 +118,12 @@ impl SegmentLogStore {
     ) -> Result<(SegmentLog, u64), LogError> {
         let _stale = self.recovered().remove(&partition);
         self.finish_removal(partition)?;
-        // One whose removal failed half way, before it was known.
+        // Complete a removal that failed before it was added to `removals`.
         removal::delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition)?;
-        // One that this process has had open before.
+        // This process may have had the log open before, so it may still have journal entries.
         self.0.journal.leave(partition, false)?;
         let (log, mut cut_bytes) = SegmentLog::open(&self.0, partition, beginning)?;
-        // One that begins now has nothing to lose.
+        // A log that is created now has nothing to lose.
         let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !beginning.lazy;
         if unclean && log.meta.lazy && cut_bytes == 0 {
             tracing::warn!(%partition, "an unclean stop may have lost records of the page cache");
@@ -122,7 +132,7 @@ impl SegmentLogStore {
         Ok((log, cut_bytes))
     }
 
-    /// Notes that the log is about to be made, or has been removed.
+    /// Records in `STORED-LOGS` that a log is about to be created, or has been removed.
     pub(crate) fn note_stored(&self, entry: Entry, partition: PartitionId) -> Result<(), LogError> {
         let mut list = self.stored_logs();
         let Some(list) = list.as_mut() else {
@@ -156,7 +166,8 @@ impl SegmentLogStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The partition directories, also those whose removal an earlier process has not finished.
+    /// Lists the partition directories, including those whose removal an earlier process did not
+    /// complete.
     fn directories(&self) -> io::Result<Vec<PartitionId>> {
         let mut found = partitions(self.0.vfs.as_ref(), &self.0.dir)?;
         found.retain(|partition| !self.0.removals.contains(*partition));
@@ -273,7 +284,7 @@ impl LogStore for SegmentLogStore {
         match decode_checkpoint(&bytes) {
             Ok(entries) => Ok(entries),
             Err(what) => {
-                // Only a hint is lost (KIP-101).
+                // The checkpoint is only a hint (KIP-101).
                 tracing::warn!(path = %path.display(), what, "the high-watermark checkpoint is unreadable");
                 Ok(Vec::new())
             }
@@ -308,7 +319,7 @@ fn decode_checkpoint(bytes: &[u8]) -> Result<Vec<(PartitionId, Offset)>, String>
     Ok(entries)
 }
 
-/// Makes the directory of a store, durably.
+/// Durably creates a store's directory.
 pub(crate) fn make_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.create_dir_all(dir)?;
     let parent = dir.parent().filter(|p| !p.as_os_str().is_empty());
@@ -323,7 +334,7 @@ fn partitions(vfs: &dyn Vfs, dir: &Path) -> io::Result<Vec<PartitionId>> {
     Ok(found)
 }
 
-/// Where a partition's log lies.
+/// The directory of a partition's log.
 pub(crate) fn partition_dir(dir: &Path, partition: PartitionId) -> PathBuf {
     dir.join(partition.to_string())
 }
@@ -331,6 +342,6 @@ pub(crate) fn partition_dir(dir: &Path, partition: PartitionId) -> PathBuf {
 pub(crate) fn parse_dir(path: &Path) -> Option<PartitionId> {
     let (topic, index) = path.file_name()?.to_str()?.rsplit_once('-')?;
     let partition = PartitionId::new(topic.parse().ok()?, index.parse().ok()?);
-    // Only the one spelling that this store writes.
+    // Accept only the exact spelling that this store writes.
     (path.file_name()?.to_str()? == partition.to_string()).then_some(partition)
 }

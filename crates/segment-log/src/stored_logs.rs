@@ -1,9 +1,10 @@
-//! The file `STORED-LOGS`, beside the directory of the logs: which of them have been stored.
+//! The `STORED-LOGS` file, which lists the logs that should exist on disk.
 //!
-//! A log that was never written has no directory, and neither has one that somebody removed. Only this
-//! list tells them apart. A log is on it, durably, before its directory is made, and leaves it after the
-//! directory has gone, so that it may name one too many and never one too few. It lies outside of the
-//! directory, so that it is not lost together with what it tells of.
+//! A log that was never written has no directory, and neither has a log whose directory was lost.
+//! Only this list distinguishes them. A log is durably added before its directory is created, and
+//! is taken off the list only after its removal. The list may therefore have a surplus entry, but
+//! never lacks one. The file is stored next to the store's directory, so that it is not lost
+//! together with the logs.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,17 +16,17 @@ use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, TopicId, Vfs, V
 use crate::files::{self, Fields, FileKind};
 
 pub(crate) const STORED_LOGS: &str = "STORED-LOGS";
-/// Every record has this length: the frame, what happened, and the partition.
+/// The fixed length of a record: the frame, the entry type and the partition.
 const RECORD_BYTES: usize = files::FRAME_BYTES + 1 + 16 + 4;
-/// Longest list that is read, in bytes: about 1.9 million records.
+/// Maximum size of the list, in bytes: about 1.9 million records.
 const MAX_BYTES: usize = 64 << 20;
-/// A list of this length is written anew if less than half of it still counts.
+/// From this size on, the list is compacted whenever it has doubled since it was last rewritten.
 const COMPACT_BYTES: u64 = 1 << 20;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// The first record: an empty file says nothing, not that there is no log.
+    /// The first record. It distinguishes an empty list from an empty file, which is corrupt.
     Begin = 0,
     Stored = 1,
     Removed = 2,
@@ -36,14 +37,14 @@ pub(crate) enum Entry {
 pub(crate) struct StoredLogs {
     file: Arc<dyn VfsFile>,
     length: u64,
-    /// Its length when it was written anew.
+    /// The file's length when it was last rewritten.
     begun: u64,
     failed: bool,
 }
 
 impl StoredLogs {
-    /// Reads the list. `None` if there is none, or a damaged one: nothing is known then. The last record
-    /// may be torn, for it was about a log that had not been made.
+    /// Reads the list. Returns `None` if it is missing or corrupt, in which case the set of logs is
+    /// unknown. A torn last record is ignored, because its log had not been created yet.
     pub(crate) fn load(
         vfs: &dyn Vfs,
         path: &Path,
@@ -66,7 +67,7 @@ impl StoredLogs {
         Ok(read.ok())
     }
 
-    /// Replaces the list, durably.
+    /// Durably replaces the list.
     pub(crate) fn begin(
         vfs: &dyn Vfs,
         path: &Path,
@@ -87,25 +88,27 @@ impl StoredLogs {
         })
     }
 
-    /// Writes the list anew once most of it is about logs that are gone: partitions that come and go while
-    /// the process lives must not make it longer than what can be read.
+    /// Rewrites the list without the removed logs once it has grown enough. Otherwise a
+    /// long-running process that creates and removes partitions could grow it beyond [`MAX_BYTES`].
     pub(crate) fn compact(&mut self, vfs: &dyn Vfs, path: &Path) -> Result<(), LogError> {
         if self.failed || self.length < COMPACT_BYTES.max(2 * self.begun) {
             return Ok(());
         }
         match Self::load(vfs, path)? {
-            // From the list and not from the directories: one of these may be missing.
+            // Rebuild from the list rather than from the directories, because a directory may have
+            // been lost.
             Some(stored) => {
                 let stored: Vec<_> = stored.into_iter().collect();
                 *self = Self::begin(vfs, path, &stored)?;
             }
-            // Damaged behind our back: the next start takes it for unknown.
+            // The file was corrupted externally. The next start treats the set of logs as unknown.
             None => self.failed = true,
         }
         Ok(())
     }
 
-    /// Adds a record, durably. After a failure nothing more is added: what the file holds is unknown.
+    /// Durably appends a record. After a failure the file's contents are unknown, so every later
+    /// call fails.
     pub(crate) fn add(&mut self, entry: Entry, partition: PartitionId) -> io::Result<()> {
         if self.failed {
             let text = "an earlier write of the list of stored logs failed";

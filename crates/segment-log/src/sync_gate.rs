@@ -1,4 +1,4 @@
-//! What a log's syncs have said about lost writes.
+//! Tracks the syncs of one log, and whether any of them has failed.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::open_files::lacks_descriptor;
 
-/// Serialises the syncs of one log and remembers a failed one: the operating system reports a lost
-/// write to one sync only, so that a later one must not count as a success.
+/// Serializes the syncs of one log and remembers a failure. The operating system reports a lost
+/// write to one sync only, so no later sync may count as a success.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SyncGate(Arc<Gate>);
 
@@ -15,7 +15,7 @@ pub(crate) struct SyncGate(Arc<Gate>);
 struct Gate {
     turn: Mutex<()>,
     has_failed: AtomicBool,
-    /// Names that the log has given to new files, and how many of them are durable.
+    /// The number of directory entries that the log has created, and how many of them are durable.
     names: AtomicU64,
     durable_names: AtomicU64,
 }
@@ -28,24 +28,24 @@ impl SyncGate {
             return Err(io::Error::other("an earlier sync of this log failed"));
         }
         let synced = sync();
-        // Without a descriptor nothing was synced, and nothing lost.
+        // Running out of file descriptors means that the sync did not run, so nothing was lost.
         if synced.as_ref().is_err_and(|error| !lacks_descriptor(error)) {
             self.0.has_failed.store(true, Ordering::Release);
         }
         synced
     }
 
-    /// A file was made, whose name is not durable.
+    /// Records that a file was created whose directory entry is not durable yet.
     pub(crate) fn add_name(&self) {
         let _before = self.0.names.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// How many names the log has given.
+    /// The number of directory entries that the log has created.
     pub(crate) fn names(&self) -> u64 {
         self.0.names.load(Ordering::Acquire)
     }
 
-    /// Makes so many names durable, if they are not.
+    /// Runs `sync` unless the first `names` directory entries are already durable.
     pub(crate) fn sync_names(
         &self,
         names: u64,
@@ -58,15 +58,16 @@ impl SyncGate {
         Ok(())
     }
 
-    /// Whether the log alone holds it: no flush is under way, and nothing of the log stands in the journal.
+    /// Whether the log is the gate's only holder: no flush is in flight, and the log has no journal
+    /// entries.
     pub(crate) fn is_idle(&self) -> bool {
         let is_idle = Arc::strong_count(&self.0) == 1;
-        // With the release by which the last other holder let go.
+        // Pairs with the release when the last other holder dropped its reference.
         fence(Ordering::Acquire);
         is_idle
     }
 
-    /// Whether a name is not durable yet.
+    /// Whether a directory entry is not durable yet.
     pub(crate) fn owes_a_name(&self) -> bool {
         self.0.durable_names.load(Ordering::Acquire) < self.names()
     }

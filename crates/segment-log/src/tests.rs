@@ -28,6 +28,7 @@ mod planted;
 mod power_loss;
 mod preallocation;
 mod read_ahead;
+mod records;
 mod removal;
 mod restart;
 mod resting;

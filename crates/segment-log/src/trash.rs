@@ -1,8 +1,9 @@
 //! Deferred deletion of segment files.
 //!
-//! Unlinking a file takes time in proportion to its size, and the thread that owns a log serves other logs too. So a
-//! segment is renamed to `deleted-<n>.tmp` in the store's directory, and [`rivven_core_types::LogStore::removal_job`]
-//! unlinks it. A store whose owner has never asked for that job deletes in place.
+//! Unlinking a file takes time proportional to its size, and the thread that owns a log also serves
+//! other logs. A segment is therefore renamed to `deleted-<n>.tmp` in the store's directory, and
+//! [`rivven_core_types::LogStore::removal_job`] unlinks it later. If the store's owner has never
+//! requested that job, segments are unlinked immediately.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +17,7 @@ use crate::{files, segment_index};
 const PREFIX: &str = "deleted-";
 const SUFFIX: &str = ".tmp";
 
-/// The files that wait to be unlinked; clones share them.
+/// The files waiting to be unlinked. Clones share the queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Trash(Arc<Shared>);
 
@@ -34,7 +35,8 @@ struct State {
 }
 
 impl Trash {
-    /// The trash of the store in `dir`, with the files that an earlier process has left in it.
+    /// Opens the trash of the store in `dir`, including the files that an earlier process left in
+    /// it.
     pub(crate) fn open(vfs: &dyn Vfs, dir: Arc<Path>) -> io::Result<Self> {
         let mut state = State::default();
         for path in vfs.read_dir(&dir)? {
@@ -60,10 +62,12 @@ impl Trash {
         self.state().files.is_empty()
     }
 
-    /// Removes a segment and its index from their directory. Durable once that directory is synced.
+    /// Removes a segment and its index from their directory. The removal is durable once that
+    /// directory is synced.
     pub(crate) fn discard_segment(&self, vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
         segment_index::remove(vfs, segment)?;
-        // A rename may fail on a full disk, which is when deleting matters most.
+        // A rename can fail on a full disk, which is when deletion matters most. Fall back to
+        // unlinking.
         if let Some(target) = self.next_name()
             && vfs.rename(segment, &target).is_ok()
         {

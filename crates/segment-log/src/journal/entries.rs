@@ -1,4 +1,4 @@
-//! What a frame of the journal holds: records of logs with their place, and departures of logs.
+//! The entries in a journal frame: log data with its file position, and departures of logs.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use crate::files::{Fields, put_partition};
 const RECORDS: u8 = 1;
 const DEPARTURE: u8 = 2;
 
-/// Bytes of a segment file, and where they begin.
+/// A position in a segment file, and the bytes that belong there.
 pub(super) type Piece = (u64, Vec<u8>);
-/// What is to be written into the logs, by segment.
+/// The data to replay, by partition and segment.
 pub(super) type Pieces = BTreeMap<PartitionId, BTreeMap<Offset, Vec<Piece>>>;
 
-/// Adds what `read` fills in: `length` bytes at `position` of a segment.
+/// Appends an entry for `length` bytes at `position` of a segment. `read` supplies the bytes.
 pub(crate) fn put_records<E>(
     out: &mut Vec<u8>,
     partition: PartitionId,
@@ -32,13 +32,13 @@ pub(crate) fn put_records<E>(
     read(out.get_mut(begin..).unwrap_or_default())
 }
 
-/// Adds that nothing counts any more which stands before this in the journal for the log.
+/// Appends a departure entry, which cancels all earlier entries of the log.
 pub(super) fn put_departure(out: &mut Vec<u8>, partition: PartitionId) {
     out.push(DEPARTURE);
     put_partition(out, partition);
 }
 
-/// Takes the entries of a frame up; `None` if it is malformed.
+/// Applies the entries of a frame to `pieces`. Returns `None` if the frame is malformed.
 pub(super) fn take_up(frame: &[u8], pieces: &mut Pieces) -> Option<()> {
     let mut fields = Fields(frame);
     while !fields.0.is_empty() {

@@ -1,4 +1,4 @@
-//! After a crash: what stands in the journal is written into the logs, before any of them is opened.
+//! Crash recovery: replays the journal into the logs before any of them is opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,13 +21,14 @@ use crate::segment::Segment;
 use crate::shutdown;
 use crate::store::{parse_dir, partition_dir};
 
-/// As many logs are completed at once; each holds a few open files.
+/// Number of logs replayed at a time. Each holds a few files open.
 const AT_ONCE: usize = 128;
 
-/// What the journal has of a log.
+/// The journal's data for one log.
 type LogPieces<'a> = (&'a PartitionId, &'a BTreeMap<Offset, Vec<Piece>>);
 
-/// Empties the journal of the store in `dir` into the logs, and returns it if it is of this length.
+/// Replays the journal of the store in `dir` into the logs. Returns the journal for reuse if its
+/// length is `bytes`, and deletes it otherwise.
 pub(super) fn recover(
     vfs: &dyn Vfs,
     dir: &Path,
@@ -49,9 +50,9 @@ pub(super) fn recover(
     Ok(None)
 }
 
-/// Removes the journal, durably.
+/// Durably deletes the journal.
 pub(super) fn discard(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    // Without the first the second does not count.
+    // Delete the settled marker first: recovery ignores a journal without it.
     for name in [SETTLED, JOURNAL] {
         if vfs.exists(&dir.join(name))? {
             vfs.remove_file(&dir.join(name))?;
@@ -61,13 +62,13 @@ pub(super) fn discard(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The journal, of which nothing is needed any more, and its length; `None` if it was never used.
+/// Replays and settles the journal. Returns it with its length, or `None` if it was never used.
 fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, LogError> {
     let Some(found) = read(vfs, dir, OpenMode::ReadWrite)? else {
         return Ok(None);
     };
     if !found.pieces.is_empty() && shutdown::is_of_earlier_build(vfs, dir)? {
-        // It has changed the logs since, and knew of no journal.
+        // A build without journal support may have changed the logs, so the entries may be stale.
         return Err(corrupt(
             Offset::ZERO,
             "an earlier build has run since it was written",
@@ -84,19 +85,20 @@ fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, L
     if found.journal.last() > found.settled {
         write_settled(vfs, dir, found.length, found.journal.last())?;
     } else {
-        // The process that wrote it may have ended before its name was durable.
+        // The previous process may have stopped before the settled marker's directory entry was
+        // durable.
         vfs.sync_dir(dir)?;
     }
     Ok(Some((found.journal, found.length)))
 }
 
-/// The logs that the next start completes from the journal.
+/// Returns the logs that the next start will replay journal entries into.
 pub(crate) fn incomplete(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<PartitionId>, LogError> {
     let found = read(vfs, dir, OpenMode::Read)?;
     Ok(found.map_or_else(BTreeSet::new, |found| found.pieces.into_keys().collect()))
 }
 
-/// A journal, and what stands in it.
+/// An opened journal and its unsettled entries.
 struct Found {
     journal: SectorJournal,
     length: usize,
@@ -110,7 +112,7 @@ fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<Found>, LogE
         Ok(settled) => read_settled(&settled).map_err(|what| damaged(&what)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) if lacks_descriptor(&e) => Err(e.into()),
-        // A disk that cannot read what it has must not stop the whole node.
+        // Treat a read error as corruption, so that it does not stop the whole node.
         Err(e) => Err(damaged(&e.to_string())),
     };
     let (length, settled) = settled?;
@@ -135,7 +137,8 @@ fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<Found>, LogE
     }))
 }
 
-/// Writes into logs, durably, what the journal has of them. One that cannot be written counts as cut.
+/// Durably writes the journal's data into `logs`. A log that cannot be written is marked as having
+/// lost records.
 fn complete(vfs: &dyn Vfs, dir: &Path, logs: &[LogPieces<'_>]) -> io::Result<()> {
     let mut written = Vec::new();
     for (partition, segments) in logs {
@@ -175,7 +178,7 @@ fn write(
         let path = Segment::path(log, *base);
         let from_start = pieces.first().is_some_and(|(position, _)| *position == 0);
         if !from_start && !vfs.exists(&path)? {
-            // Retention has removed it since.
+            // Retention has deleted the segment since the entry was written.
             continue;
         }
         let file = vfs.open(&path, OpenMode::Create)?;
@@ -187,10 +190,11 @@ fn write(
     Ok(files)
 }
 
-/// Any log may lack what was durable in the journal alone. What is there becomes durable.
+/// Marks every log as having lost records, because any of them may lack data that was durable only
+/// in the journal. Also syncs the data that the logs do have.
 fn distrust_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     for path in vfs.read_dir(dir)? {
-        // Without `meta` it was never begun.
+        // A directory without `meta` belongs to a log whose creation never completed.
         let Some(partition) = parse_dir(&path) else {
             continue;
         };
@@ -208,7 +212,7 @@ fn distrust_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Has a log opened as one that has been cut, and read as a whole.
+/// Marks a log as having lost records, and makes the next recovery verify all of it.
 pub(super) fn distrust(vfs: &dyn Vfs, log: &Path) -> io::Result<()> {
     let _bytes = cut_record::add(vfs, log, 1)?;
     DurableMark::remove(vfs, log)
