@@ -79,10 +79,12 @@ impl Heartbeat {
 }
 
 /// Positions of topics in [`SetTarget::topics`], each with the indexes of its partitions.
+#[doc(hidden)]
 pub type TopicRuns = Vec<(u32, Vec<u32>)>;
 
 /// New target assignments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
 pub struct SetTarget {
     /// The group.
     pub group: GroupId,
@@ -135,6 +137,7 @@ impl ClassicMember {
 
 /// The end of a classic join barrier: a new generation, which awaits the leader's assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
 pub struct ClassicRound {
     /// The group.
     pub group: GroupId,

@@ -1,14 +1,20 @@
 //! Runs the coordinator on tokio: hands requests in, proposes what comes out, batch by batch.
 
+mod builder;
+mod serve;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
+use std::mem::discriminant;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{BoxFuture, Clock, MonoTime, ProposeError, Proposer, RaftGroupId, limits};
+use rivven_core_types::{
+    BoxFuture, Clock, MonoTime, ProposeError, Proposed, Proposer, RaftGroupId, limits,
+};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -20,7 +26,9 @@ use crate::coordinator::{
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::machine::GroupsWatch;
-use crate::state::{Group, GroupPhase};
+use crate::state::{Group, GroupPhase, GroupsState};
+
+pub use builder::ConsumerCoordinatorBuilder;
 
 /// Shortest time from one proposal to the next: under load what comes meanwhile goes together, which
 /// bounds the proposals at 250 a second, whatever a commit takes. A coordinator that was idle proposes at once.
@@ -60,6 +68,8 @@ impl fmt::Debug for GroupPorts {
 #[derive(Debug, Clone)]
 pub struct ConsumerCoordinator {
     inner: Arc<Inner>,
+    /// The background task, if a builder started one. The task's own clones have `None`.
+    task: Option<Arc<builder::Task>>,
 }
 
 #[derive(Debug)]
@@ -70,6 +80,30 @@ struct Inner {
     wake: Notify,
     /// Something is due earlier than the timers' loop sleeps.
     earlier: Notify,
+    raft_group: RaftGroupId,
+    /// The session timeout of the consumer protocol.
+    session_timeout: Duration,
+    last_proposal_error: Mutex<Option<ProposeError>>,
+}
+
+impl Inner {
+    /// Records the outcome of a proposal. Logs only the first failure of each kind in a series.
+    fn record(&self, error: Option<&ProposeError>) {
+        let previous = std::mem::replace(&mut *self.last_proposal_error(), error.cloned());
+        let is_new = previous.as_ref().map(discriminant) != error.map(discriminant);
+        // Losing leadership is routine.
+        if let Some(error) =
+            error.filter(|e| is_new && !matches!(e, ProposeError::NotLeader { .. }))
+        {
+            tracing::warn!(raft_group = %self.raft_group, %error, "the group coordinator cannot commit");
+        }
+    }
+
+    fn last_proposal_error(&self) -> MutexGuard<'_, Option<ProposeError>> {
+        self.last_proposal_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 #[derive(Debug)]
@@ -165,6 +199,11 @@ impl Core {
 impl ConsumerCoordinator {
     /// A coordinator that does not lead yet. Its [`ConsumerCoordinator::run`] must be spawned.
     pub fn new(config: GroupConfig, ports: GroupPorts) -> Self {
+        Self::for_raft_group(config, ports, RaftGroupId::GROUPS)
+    }
+
+    fn for_raft_group(config: GroupConfig, ports: GroupPorts, raft_group: RaftGroupId) -> Self {
+        let session_timeout = config.consumer_session_timeout;
         let core = Core {
             coordinator: GroupCoordinator::new(config),
             tickets: BTreeMap::new(),
@@ -180,8 +219,24 @@ impl ConsumerCoordinator {
                 ports,
                 wake: Notify::new(),
                 earlier: Notify::new(),
+                raft_group,
+                session_timeout,
+                last_proposal_error: Mutex::new(None),
             }),
+            task: None,
         }
+    }
+
+    /// Returns the groups and committed offsets that this node has applied.
+    pub fn state(&self) -> Arc<GroupsState> {
+        self.inner.ports.state.current()
+    }
+
+    /// Returns why the last proposal to Raft failed, or `None` if it succeeded or there was none.
+    ///
+    /// This is the cause when requests keep failing with [`GroupError::LoadInProgress`].
+    pub fn last_proposal_error(&self) -> Option<ProposeError> {
+        self.inner.last_proposal_error().clone()
     }
 
     /// See [`GroupCoordinator::set_max_state_bytes`].
@@ -349,18 +404,18 @@ impl ConsumerCoordinator {
         };
         let proposed = ports
             .proposer
-            .propose(RaftGroupId::GROUPS, command, PROPOSAL_DEADLINE);
-        let clock = Arc::clone(&ports.clock);
+            .propose(self.inner.raft_group, command, PROPOSAL_DEADLINE);
+        let inner = Arc::clone(&self.inner);
         Box::pin(async move {
+            let clock = &inner.ports.clock;
             let started = clock.now();
-            let outcome = timeout(PROPOSAL_DEADLINE * 2, proposed).await;
+            let outcome = within_deadline(proposed).await;
             let took = clock.now().since(started);
             metrics::histogram!("rivven_groups_proposal_seconds").record(took.as_secs_f64());
-            match outcome {
-                Ok(Ok(proposed)) => Ok(proposed.result),
-                Ok(Err(error)) => Err(refusal(&error)),
-                Err(_) => Err(GroupError::LoadInProgress),
-            }
+            inner.record(outcome.as_ref().err());
+            outcome
+                .map(|proposed| proposed.result)
+                .map_err(|error| refusal(&error))
         })
     }
 
@@ -425,6 +480,17 @@ impl UnderWay {
             }
         }
     }
+}
+
+/// Bounds a proposal, in case the proposer ignores its own deadline.
+async fn within_deadline(
+    proposal: BoxFuture<'static, Result<Proposed, ProposeError>>,
+) -> Result<Proposed, ProposeError> {
+    let limit = PROPOSAL_DEADLINE * 2;
+    timeout(limit, proposal).await.unwrap_or_else(|_| {
+        let reason = format!("no result within {limit:?}");
+        Err(ProposeError::Unknown { reason })
+    })
 }
 
 fn state_full(response: &Response) -> Option<&GroupError> {

@@ -53,9 +53,12 @@ mod error;
 mod ids;
 mod image;
 mod machine;
+#[cfg(feature = "tokio")]
+mod member;
 mod partitions;
 mod shared;
 mod state;
+mod static_catalog;
 #[cfg(test)]
 mod tests;
 
@@ -63,23 +66,40 @@ pub use assignor::{
     Assignment, AssignorKind, GroupSpec, MemberSpec, TopicSpec, assign_cooperatively,
 };
 pub use command::{
-    Batch, ClassicMember, ClassicRound, ClientInfo, Committer, Heartbeat, MAX_OPS, OffsetToCommit,
-    Op, OpResult, SetTarget, TopicRuns, decode_results,
+    Batch, ClassicMember, ClientInfo, Committer, Heartbeat, MAX_OPS, OffsetToCommit, Op, OpResult,
+    decode_results,
 };
 pub use coordinator::{
     ClassicHeartbeat, DEFAULT_MAX_STATE_BYTES, GroupConfig, GroupCoordinator, HeartbeatAnswer,
     JoinRequest, Joined, LeaveRequest, Leaving, MAX_QUEUED_OPS, Proposal, Request, Response,
-    SubscribedTopics, SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View, chosen_assignor,
+    SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View,
 };
 #[cfg(feature = "tokio")]
-pub use driver::{ConsumerCoordinator, GroupPorts};
+pub use driver::{ConsumerCoordinator, ConsumerCoordinatorBuilder, GroupPorts};
 pub use epoch::Epoch;
 pub use error::{AssignError, GroupError};
 pub use ids::{GroupId, InstanceId, MAX_GROUP_ID_BYTES, MAX_GROUP_MEMBERS, MAX_ID_BYTES, MemberId};
 pub use machine::{GroupsStateMachine, GroupsWatch, Publisher};
+#[cfg(feature = "tokio")]
+pub use member::{
+    GroupConnection, GroupMember, GroupMemberBuilder, MemberAssignment, MemberError, MemberRequest,
+    MemberResponse, TopicPartition,
+};
 pub use partitions::Partitions;
+pub use rivven_core_types::wire::WireError;
+pub use rivven_core_types::{
+    BoxFuture, Bytes, Clock, LogIndex, MonoTime, PartitionId, ProposeError, Proposed, Proposer,
+    RackId, RaftGroupId, StateMachine, SystemClock, Term, TopicId, TopicName, UnixMillis,
+};
 pub use shared::Shared;
 pub use state::{
     ClassicGroup, CommittedOffset, ConsumerGroup, ConsumerMember, Group, GroupPhase, GroupsState,
     MAX_GROUPS, MAX_OFFSET_METADATA_BYTES, MemberState,
 };
+pub use static_catalog::StaticCatalog;
+
+// Internals that the other crates of this workspace use.
+#[doc(hidden)]
+pub use command::{ClassicRound, SetTarget, TopicRuns};
+#[doc(hidden)]
+pub use coordinator::{SubscribedTopics, chosen_assignor};

@@ -36,10 +36,15 @@ pub trait TopicCatalog: Send + Sync {
     fn racks_version(&self) -> u64;
     /// The racks that hold a replica, per partition, each once and in order; empty when racks are not known.
     fn racks(&self, id: TopicId) -> Vec<Vec<RackId>>;
+    /// Reports a configuration error in the catalog. A `GroupMember` that joins fails with this text.
+    fn validate(&self) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// The topics that the members of a group have subscribed to.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct SubscribedTopics {
     names: BTreeSet<String>,
     patterns: Vec<regex_lite::Regex>,

@@ -298,6 +298,7 @@ fn target(
 }
 
 /// The assignor that most members want.
+#[doc(hidden)]
 pub fn chosen_assignor(consumer: &ConsumerGroup) -> AssignorKind {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     let names = consumer.members().map(|m| m.assignor.as_str());

@@ -10,7 +10,11 @@ mod fences;
 mod flapping;
 mod golden;
 mod heartbeats;
+#[cfg(feature = "tokio")]
+mod leadership;
 mod limits;
+#[cfg(feature = "tokio")]
+mod member;
 mod model;
 mod office;
 mod rounds;

@@ -1,0 +1,271 @@
+//! Starts a coordinator together with its background task, in memory or on a Raft node.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::{
+    BoxFuture, Clock, CommittedEntry, LogIndex, MonoTime, ProposeError, Proposed, Proposer,
+    RaftGroupId, StateMachine, SystemClock, Term, UnixMillis,
+};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use super::{ConsumerCoordinator, GroupPorts, PROPOSAL_DEADLINE, within_deadline};
+use crate::command::Batch;
+use crate::coordinator::{DEFAULT_MAX_STATE_BYTES, GroupConfig, TopicCatalog};
+use crate::machine::{GroupsStateMachine, GroupsWatch};
+
+/// How often the coordinator checks whether its Raft node leads.
+const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(25);
+/// Pause after a failed attempt to take over.
+const TAKEOVER_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The settings of a [`ConsumerCoordinator`] that runs its own background task.
+///
+/// The task ends at [`ConsumerCoordinator::shutdown`], or when the last clone of the coordinator is
+/// dropped. Each member that joined through the coordinator holds a clone.
+#[must_use = "the coordinator does nothing until it is started"]
+pub struct ConsumerCoordinatorBuilder {
+    topics: Arc<dyn TopicCatalog>,
+    config: GroupConfig,
+    max_state_bytes: usize,
+    state: GroupsWatch,
+}
+
+impl fmt::Debug for ConsumerCoordinatorBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConsumerCoordinatorBuilder")
+            .field("config", &self.config)
+            .finish_non_exhaustive()
+    }
+}
+
+impl ConsumerCoordinatorBuilder {
+    /// Sets the timeouts and intervals.
+    pub fn config(mut self, config: GroupConfig) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Limits the size of all groups and offsets. The default is [`DEFAULT_MAX_STATE_BYTES`].
+    pub const fn max_state_bytes(mut self, bytes: usize) -> Self {
+        self.max_state_bytes = bytes;
+        self
+    }
+
+    /// Returns the state machine for the Raft node that
+    /// [`start_on_raft`](ConsumerCoordinatorBuilder::start_on_raft) will use.
+    pub fn state_machine(&self) -> GroupsStateMachine {
+        GroupsStateMachine::new(self.state.publisher())
+    }
+
+    /// Starts a coordinator that keeps groups and offsets in memory and leads at once.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn start_in_memory(self) -> ConsumerCoordinator {
+        let log = MemoryLog(Mutex::new(self.state_machine()));
+        let coordinator = self.build(Arc::new(log), RaftGroupId::GROUPS);
+        coordinator.lead();
+        let driver = coordinator.clone();
+        coordinator.spawn(async move { driver.run().await })
+    }
+
+    /// Starts a coordinator that leads and resigns with a Raft node's leadership.
+    ///
+    /// `proposer` commits to the Raft group `group`, whose state machine on this node must come from
+    /// [`state_machine`](ConsumerCoordinatorBuilder::state_machine). `leader_term` returns the
+    /// current term while this node is the leader, and otherwise `None`. It is called every 25 ms and
+    /// must not block.
+    ///
+    /// In each term, the coordinator first commits an empty command, which proves that it has
+    /// applied all earlier ones. If that fails, it retries and reports the cause through
+    /// [`ConsumerCoordinator::last_proposal_error`], the log, and the errors of members.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn start_on_raft(
+        self,
+        proposer: impl Proposer,
+        group: RaftGroupId,
+        leader_term: impl Fn() -> Option<Term> + Send + Sync + 'static,
+    ) -> ConsumerCoordinator {
+        let coordinator = self.build(Arc::new(proposer), group);
+        let driver = coordinator.clone();
+        coordinator.spawn(async move {
+            tokio::join!(driver.run(), driver.follow_leadership(&leader_term));
+        })
+    }
+
+    fn build(self, proposer: Arc<dyn Proposer>, group: RaftGroupId) -> ConsumerCoordinator {
+        let ports = GroupPorts {
+            proposer,
+            state: self.state,
+            topics: self.topics,
+            clock: Arc::new(TokioClock(Instant::now())),
+        };
+        let coordinator = ConsumerCoordinator::for_raft_group(self.config, ports, group);
+        coordinator.set_max_state_bytes(self.max_state_bytes);
+        coordinator
+    }
+}
+
+impl ConsumerCoordinator {
+    /// Returns the settings for a coordinator that assigns the partitions of `topics`.
+    pub fn builder(topics: impl TopicCatalog + 'static) -> ConsumerCoordinatorBuilder {
+        ConsumerCoordinatorBuilder {
+            topics: Arc::new(topics),
+            config: GroupConfig::default(),
+            max_state_bytes: DEFAULT_MAX_STATE_BYTES,
+            state: GroupsWatch::default(),
+        }
+    }
+
+    /// Starts a coordinator with default settings that keeps groups and offsets in memory.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn in_memory(topics: impl TopicCatalog + 'static) -> Self {
+        Self::builder(topics).start_in_memory()
+    }
+
+    /// Resigns and ends the background task. Pending and later requests fail with
+    /// [`GroupError::NotCoordinator`](crate::GroupError::NotCoordinator).
+    ///
+    /// A coordinator from [`ConsumerCoordinator::new`] has no task of its own, and only resigns.
+    pub fn shutdown(&self) {
+        match &self.task {
+            Some(task) => {
+                task.0.abort();
+                self.close();
+            }
+            None => self.resign(),
+        }
+    }
+
+    /// Resigns, and fails the requests whose proposals no task will complete.
+    fn close(&self) {
+        self.resign();
+        let mut core = self.core();
+        core.tickets.clear();
+        core.joining.clear();
+        core.early.clear();
+    }
+
+    /// Spawns `work`, and ties it to the returned coordinator and its clones.
+    fn spawn(mut self, work: impl Future<Output = ()> + Send + 'static) -> Self {
+        let close = CloseOnDrop(self.clone());
+        let task = tokio::spawn(async move {
+            let _close = close;
+            work.await;
+        });
+        self.task = Some(Arc::new(Task(task.abort_handle())));
+        self
+    }
+
+    async fn follow_leadership(&self, leader_term: &(impl Fn() -> Option<Term> + Sync)) {
+        loop {
+            let Some(term) = leader_term() else {
+                sleep(LEADERSHIP_INTERVAL).await;
+                continue;
+            };
+            let caught_up = self.catch_up().await;
+            self.inner.record(caught_up.as_ref().err());
+            if caught_up.is_err() {
+                sleep(TAKEOVER_BACKOFF).await;
+                continue;
+            }
+            if leader_term() != Some(term) {
+                continue;
+            }
+            tracing::info!(%term, "this node is the group coordinator");
+            self.lead();
+            while leader_term() == Some(term) {
+                sleep(LEADERSHIP_INTERVAL).await;
+            }
+            tracing::info!(%term, "no longer the group coordinator");
+            self.resign();
+        }
+    }
+
+    /// Commits an empty command. On success, the local state includes all earlier commands.
+    async fn catch_up(&self) -> Result<(), ProposeError> {
+        let unknown = |reason| ProposeError::Unknown { reason };
+        let (ports, group) = (&self.inner.ports, self.inner.raft_group);
+        let command = Batch::encode_ops(ports.clock.wall(), []);
+        let command = command.map_err(|error| unknown(error.to_string()))?;
+        let proposed = ports.proposer.propose(group, command, PROPOSAL_DEADLINE);
+        let index = within_deadline(proposed).await?.index;
+        if self.state().applied() < index {
+            return Err(unknown(format!(
+                "entry {index} is committed but not in the coordinator's state; give the Raft node \
+                 the state machine from this coordinator's builder"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Aborts the background task on drop.
+#[derive(Debug)]
+pub(super) struct Task(AbortHandle);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Makes the coordinator resign however its task ends, including by a panic in `leader_term`.
+struct CloseOnDrop(ConsumerCoordinator);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// The system clock, with monotonic time from tokio so that it follows `tokio::time::pause`.
+struct TokioClock(Instant);
+
+impl Clock for TokioClock {
+    fn now(&self) -> MonoTime {
+        MonoTime::from_origin(self.0.elapsed())
+    }
+
+    fn wall(&self) -> UnixMillis {
+        SystemClock::default().wall()
+    }
+}
+
+/// Applies each command immediately, without storing or replicating it.
+struct MemoryLog(Mutex<GroupsStateMachine>);
+
+impl Proposer for MemoryLog {
+    fn propose(
+        &self,
+        _: RaftGroupId,
+        command: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Proposed, ProposeError>> {
+        let mut machine = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = LogIndex::new(machine.state().applied().get() + 1);
+        let entry = CommittedEntry {
+            index,
+            term: Term::default(),
+            command,
+        };
+        let outcome = match machine.apply(&[entry]) {
+            Ok(mut results) => {
+                let result = results.pop().unwrap_or_default();
+                Ok(Proposed { index, result })
+            }
+            Err(stop) => Err(ProposeError::NotUnderstood {
+                reason: stop.reason,
+            }),
+        };
+        Box::pin(std::future::ready(outcome))
+    }
+}
