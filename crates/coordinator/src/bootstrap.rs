@@ -59,6 +59,24 @@ pub(crate) enum Decision {
     },
 }
 
+/// Removes the addresses that lead to this node, and all but one address of each peer. A node can be
+/// listed under several spellings of its address, which only its reply reveals.
+pub(crate) fn remove_aliases(own: &mut OwnView, replies: &mut BTreeMap<Address, ProbeReply>) {
+    let mut seen: Vec<FirstVoter> = Vec::new();
+    replies.retain(|address, reply| {
+        let expected = own.others.get(address).and_then(Option::as_ref);
+        // An entry with the wrong name stays, so that `decide` reports it.
+        let is_duplicate =
+            seen.contains(&reply.node) && expected.is_none_or(|name| *name == reply.node.name);
+        if is_duplicate || reply.node.raft_id == own.node.raft_id {
+            own.others.remove(address);
+            return false;
+        }
+        seen.push(reply.node.clone());
+        true
+    });
+}
+
 /// The sorted names of the whole set, or `None` while a name is still unknown.
 pub(crate) fn member_names(
     own: &OwnView,

@@ -9,9 +9,11 @@ use rivven_isr::ReplicationConfig;
 use rivven_placement::{Limits, PlacementConfig};
 use rivven_raft_store::RaftLimits;
 use rivven_swim::SwimConfig;
+use serde::{Deserialize, Serialize};
 
 /// Whether the node is a cluster of its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ClusterMode {
     /// One of several nodes.
     #[default]

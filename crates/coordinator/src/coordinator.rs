@@ -2,11 +2,19 @@
 
 mod administration;
 mod after_lost_quorum;
+mod builder;
 mod creation;
 mod isolation;
+mod launch;
+mod queries;
+mod readiness;
 mod registration;
 mod shutdown;
 mod watchers;
+
+pub use builder::CoordinatorBuilder;
+pub use queries::{PartitionInfo, TopicState};
+pub use readiness::CoordinatorState;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -228,6 +236,7 @@ impl ClusterCoordinator {
             io: Arc::clone(&ports.io),
             state: state.clone(),
             names: Mutex::default(),
+            progress: Mutex::default(),
         });
         let proposer = MetadataProposer::new(
             config.node.name.clone(),

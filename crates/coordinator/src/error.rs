@@ -1,9 +1,11 @@
 //! Why the coordinator refused or failed.
 
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use rivven_core_types::{
-    BrokerId, Incarnation, LogError, NodeName, PartitionId, ProposeError, RpcError,
+    Address, BrokerId, Incarnation, LogError, NodeName, PartitionId, ProposeError, RpcError,
 };
 use rivven_isr::ReplicationError;
 use rivven_metadata::Rejection;
@@ -12,6 +14,8 @@ use rivven_raft_store::RaftStoreError;
 use rivven_segment_log::SegmentLogError;
 use rivven_swim::SwimError;
 use rivven_transport::TransportError;
+
+use crate::settings::ConfigError;
 
 /// Why a coordinator call failed.
 #[derive(Debug, thiserror::Error)]
@@ -167,4 +171,32 @@ pub enum CoordinatorError {
     /// The node is shutting down.
     #[error("shutting down")]
     Shutdown,
+    /// The configuration is invalid or incomplete. Nothing was started.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The operating system could not create a runtime. Nothing was started.
+    #[error("cannot start a runtime: {0}")]
+    Runtime(#[source] io::Error),
+    /// The host name of a listen address could not be resolved. Nothing was started.
+    #[error("cannot resolve {address}: {source}")]
+    Resolve {
+        /// The address.
+        address: Address,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The node did not become ready in time. It keeps trying.
+    #[error("{name} is not ready after {timeout:?}: {}", reasons.join("; "))]
+    #[non_exhaustive]
+    NotReady {
+        /// This node.
+        name: NodeName,
+        /// How long the caller waited.
+        timeout: Duration,
+        /// What the node waits for, with the names or addresses of the peers concerned.
+        reasons: Vec<String>,
+    },
+    /// The node has failed permanently for the given cause, and should be shut down.
+    #[error("the node has failed: {0}")]
+    Failed(#[source] Arc<Self>),
 }

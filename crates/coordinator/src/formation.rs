@@ -2,7 +2,7 @@
 //! decisions are in [`crate::bootstrap`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,9 +53,46 @@ pub(crate) struct Former {
     pub(crate) state: StateWatch,
     /// The names that this node wants to form a cluster with, once it knows them all.
     pub(crate) names: Mutex<Vec<NodeName>>,
+    pub(crate) progress: Mutex<Progress>,
+}
+
+/// What `ClusterCoordinator::ready` needs to know about formation.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// Why the last round did not form or join a cluster.
+    reasons: Vec<String>,
+    /// Why the last probe of each address failed.
+    probe_errors: BTreeMap<Address, String>,
+    /// The first voters, if this process took part in forming the cluster and has not been ready yet.
+    founders: Vec<NodeName>,
 }
 
 impl Former {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Describes why this node has not formed or joined a cluster yet.
+    pub(crate) fn waiting_for(&self) -> Vec<String> {
+        let progress = self.progress();
+        if progress.reasons.is_empty() {
+            let pending =
+                |member: &ClusterMember| format!("{} has not replied yet", member.address);
+            return self.peers().map(pending).collect();
+        }
+        let errors = progress.probe_errors.iter();
+        let errors = errors.map(|(address, error)| format!("probing {address} failed: {error}"));
+        progress.reasons.iter().cloned().chain(errors).collect()
+    }
+
+    pub(crate) fn founders(&self) -> Vec<NodeName> {
+        self.progress().founders.clone()
+    }
+
+    pub(crate) fn forget_founders(&self) {
+        self.progress().founders.clear();
+    }
+
     fn identity(&self) -> Identity {
         self.identity
             .lock()
@@ -108,12 +145,7 @@ impl Former {
             }
             let mut replies = self.probe_all(self.seeds()).await;
             let mut own = self.own_view();
-            // A seed may be this node under another name or address.
-            replies.retain(|seed, reply| {
-                let is_own = reply.node.raft_id == self.own.raft_id;
-                own.others.retain(|address, _| !(is_own && address == seed));
-                !is_own
-            });
+            bootstrap::remove_aliases(&mut own, &mut replies);
             if let Some(names) = bootstrap::member_names(&own, &replies) {
                 *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
             }
@@ -122,18 +154,32 @@ impl Former {
                     if round % REPORT_INTERVAL_ROUNDS == REPORT_INTERVAL_ROUNDS - 1 {
                         tracing::warn!(waiting_for = %reasons.join("; "), "cluster not formed yet");
                     }
+                    self.progress().reasons = reasons;
                 }
                 Decision::Initialize { announced, voters } => {
                     if let Err(error) = self.initialize(announced, voters).await {
                         tracing::warn!(%error, "forming the cluster failed; trying again");
+                        self.progress().reasons = vec![format!("forming it failed: {error}")];
                     }
                 }
                 Decision::Join { cluster, members } => {
                     let report = round % REPORT_INTERVAL_ROUNDS == REPORT_INTERVAL_ROUNDS - 1;
-                    if let Some(reason) = self.join(cluster, &members).await?
-                        && report
+                    let asked: Vec<_> = members.iter().map(Address::to_string).collect();
+                    let asked = format!("it has asked [{}] to admit it", asked.join(", "));
+                    // Keep the previous refusal while the next request is in flight.
+                    if !self
+                        .progress()
+                        .reasons
+                        .iter()
+                        .any(|r| r.starts_with(&asked))
                     {
-                        tracing::warn!(%cluster, %reason, "not admitted to the cluster yet");
+                        self.progress().reasons = vec![asked.clone()];
+                    }
+                    if let Some(reason) = self.join(cluster, &members).await? {
+                        if report {
+                            tracing::warn!(%cluster, %reason, "not admitted to the cluster yet");
+                        }
+                        self.progress().reasons = vec![format!("{asked}: {reason}")];
                     }
                 }
                 Decision::NameTaken { by, known } => return Err(self.name_taken(by, known)),
@@ -276,14 +322,20 @@ impl Former {
         }
     }
 
+    /// The configured members without this node, which may be unable to reach its own advertised address.
+    fn peers(&self) -> impl Iterator<Item = &ClusterMember> {
+        let own = &self.own;
+        let members = self.members.iter();
+        members.filter(|m| m.name.as_ref() != Some(&own.name) && m.address != own.address)
+    }
+
     fn seeds(&self) -> Vec<Address> {
-        self.members.iter().map(|m| m.address.clone()).collect()
+        self.peers().map(|m| m.address.clone()).collect()
     }
 
     fn own_view(&self) -> OwnView {
         let others = self
-            .members
-            .iter()
+            .peers()
             .map(|m| (m.address.clone(), m.name.clone()))
             .collect();
         OwnView {
@@ -306,7 +358,7 @@ impl Former {
             let call = self.network.call_address(&address, request);
             calls.spawn(async move { (address, call.await) });
         }
-        let mut replies = BTreeMap::new();
+        let (mut replies, mut errors) = (BTreeMap::new(), BTreeMap::new());
         while let Some(joined) = calls.join_next().await {
             let Ok((address, outcome)) = joined else {
                 continue;
@@ -321,10 +373,15 @@ impl Former {
                 }
                 Err(error @ RpcError::Handshake { .. }) => {
                     tracing::warn!(%address, %error, "a member refuses this node");
+                    errors.insert(address, error.to_string());
                 }
-                Err(error) => tracing::debug!(%address, %error, "a member does not answer"),
+                Err(error) => {
+                    tracing::debug!(%address, %error, "a member does not answer");
+                    errors.insert(address, error.to_string());
+                }
             }
         }
+        self.progress().probe_errors = errors;
         replies
     }
 
@@ -347,6 +404,7 @@ impl Former {
                 return Err(RpcError::Refused(refused).into());
             }
         }
+        self.progress().founders = voters.iter().map(|v| v.name.clone()).collect();
         let voters: Vec<Voter> = voters
             .into_iter()
             .map(|v| Voter {
@@ -428,7 +486,10 @@ impl Former {
             return Err(format!("{} has another raft id by now", self.own.name));
         }
         match self.join_cluster(commit.cluster).await {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                self.progress().founders = named;
+                Ok(())
+            }
             Err(CoordinatorError::RaftStore(RaftStoreError::ForeignCluster { ours, .. })) => {
                 Err(format!("{} belongs to cluster {ours}", self.own.name))
             }

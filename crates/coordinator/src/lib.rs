@@ -45,6 +45,7 @@ mod messages;
 mod network;
 mod operations;
 mod partition_events;
+mod partitioner;
 mod partitions;
 mod producer_ids;
 mod proposals;
@@ -53,6 +54,7 @@ mod rebalancer;
 mod recovery;
 mod router;
 mod sessions;
+pub mod settings;
 mod startup;
 mod state;
 mod state_limits;
@@ -66,10 +68,14 @@ pub use rivven_consumer_groups as consumer_groups;
 pub use rivven_isr as replication;
 /// The cluster metadata, as [`ClusterCoordinator::cluster_state`] shows it.
 pub use rivven_metadata as metadata;
+/// The argument and the result of [`ClusterCoordinator::propose`].
+pub use rivven_metadata::{Command as MetadataCommand, CommandResult as MetadataResponse};
 /// Placement, whose errors topic creation may answer.
 pub use rivven_placement as placement;
-/// Bounds of the Raft store, and the runtime of a simulated node.
-pub use rivven_raft_store::{NodeScope, RaftLimits, RaftState, RuntimeHooks};
+#[doc(hidden)]
+pub use rivven_raft_store::NodeScope;
+/// Types of the Raft store that appear in this API.
+pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 /// The partition logs on disk, for tools that look at a stopped node.
 pub use rivven_segment_log as segment_log;
 
@@ -78,6 +84,7 @@ pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, TopicDefaults,
 };
 pub use coordinator::{ClusterCoordinator, CoordinatorPorts};
+pub use coordinator::{CoordinatorBuilder, CoordinatorState, PartitionInfo, TopicState};
 pub use error::CoordinatorError;
 pub use groups::GroupService;
 pub use health::{ClusterHealth, HealthState};
@@ -86,7 +93,9 @@ pub use network::{
     BoundNetwork, ClusterNetwork, NetworkFactory, NetworkIdentity, SharedEntropy, SocketNetwork,
 };
 pub use operations::PlacementStatus;
+pub use partitioner::partition_for_key;
 pub use reassignments::ReassignTo;
+pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};
 pub use state::StateWatch;
 pub use state_limits::StateLimits;
 pub use topics::NewTopic;

@@ -1,11 +1,13 @@
 //! The network as the coordinator needs it, and its TCP and UDP implementation.
 
+mod sockets;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rivven_core_types::{
-    Address, BoxFuture, ClusterId, Datagram, Entropy, Incarnation, NodeName, PeerIdentity, PeerRpc,
-    RpcError, RpcHandler, RpcRequest, RpcResponse,
+    Address, BoxFuture, ClusterId, Datagram, Entropy, Incarnation, NodeName, OsEntropy,
+    PeerIdentity, PeerRpc, RpcError, RpcHandler, RpcRequest, RpcResponse,
 };
 use rivven_swim::{SwimError, UdpDatagram};
 use rivven_transport::{
@@ -13,6 +15,10 @@ use rivven_transport::{
 };
 
 use crate::error::CoordinatorError;
+use sockets::Sockets;
+
+/// How many more ports are tried when the listen address has port 0.
+const PORT_RETRIES: usize = 8;
 
 /// A node's connections to its peers.
 pub trait ClusterNetwork: PeerRpc {
@@ -97,8 +103,44 @@ impl std::fmt::Debug for SharedEntropy {
     }
 }
 
-impl NetworkFactory for SocketNetwork {
-    fn bind(
+impl SocketNetwork {
+    /// Listens on `listen` over TCP and UDP, with default limits and without compression or QUIC.
+    pub fn new(listen: SocketAddr, security: Security, runtimes: TransportRuntimes) -> Self {
+        Self {
+            listen,
+            #[cfg(feature = "quic")]
+            quic: None,
+            security,
+            compression: Compression::None,
+            limits: TransportLimits::default(),
+            runtimes,
+            entropy: SharedEntropy(Arc::new(OsEntropy)),
+        }
+    }
+
+    /// Sets the compression of large messages.
+    #[must_use]
+    pub const fn with_compression(mut self, compression: Compression) -> Self {
+        self.compression = compression;
+        self
+    }
+
+    /// Sets the limits of the transport.
+    #[must_use]
+    pub const fn with_limits(mut self, limits: TransportLimits) -> Self {
+        self.limits = limits;
+        self
+    }
+
+    /// Enables QUIC in addition to TCP.
+    #[cfg(feature = "quic")]
+    #[must_use]
+    pub fn with_quic(mut self, quic: rivven_transport::QuicListen) -> Self {
+        self.quic = Some(quic);
+        self
+    }
+
+    fn bind_once(
         &self,
         identity: NetworkIdentity,
     ) -> BoxFuture<'static, Result<BoundNetwork, CoordinatorError>> {
@@ -126,11 +168,38 @@ impl NetworkFactory for SocketNetwork {
                 address: format!("the UDP address {address}"),
                 source,
             };
-            let datagram = UdpDatagram::bind(address).await.map_err(unbound)?;
-            Ok(BoundNetwork {
-                rpc: Arc::new(transport),
-                datagram: Arc::new(datagram),
-            })
+            let datagram = match UdpDatagram::bind(address).await {
+                Ok(datagram) => datagram,
+                Err(error) => {
+                    transport.shutdown().await;
+                    return Err(unbound(error).into());
+                }
+            };
+            Ok(Sockets::network(transport, datagram))
+        })
+    }
+}
+
+impl NetworkFactory for SocketNetwork {
+    fn bind(
+        &self,
+        identity: NetworkIdentity,
+    ) -> BoxFuture<'static, Result<BoundNetwork, CoordinatorError>> {
+        let this = self.clone();
+        Box::pin(async move {
+            // With port 0, the TCP port that the system picks may be in use for UDP.
+            let retries = if this.listen.port() == 0 {
+                PORT_RETRIES
+            } else {
+                0
+            };
+            for _ in 0..retries {
+                match this.bind_once(identity.clone()).await {
+                    Err(CoordinatorError::Swim(SwimError::Bind { .. })) => {}
+                    outcome => return outcome,
+                }
+            }
+            this.bind_once(identity).await
         })
     }
 }

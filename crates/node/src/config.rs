@@ -1,54 +1,35 @@
-//! The configuration file: reading, checking, and turning it into the options of the parts.
+//! Loads the configuration file of a node.
 //!
-//! Every complaint names the file, the line and the key, and says what would be right.
+//! `rivven-coordinator` parses and validates the file. This module adds the settings of the Kafka and
+//! admin ports. Every error names the file, the line and the key, and says what is allowed.
 
 mod error;
 mod limits;
-mod model;
-mod secret_file;
-mod security;
-mod transport;
-mod validate;
+mod options;
 
 pub use error::ConfigError;
-pub use secret_file::SecretFiles;
-pub use transport::QuicOptions;
-pub use validate::{AdminOptions, NodeOptions};
+pub use options::{AdminOptions, NodeOptions, QuicOptions, SecretFiles};
 
 pub(crate) use limits::NodeLimits;
-pub(crate) use secret_file::Secrets;
 
 use std::path::Path;
 
-use crate::memory_limit;
+use rivven_coordinator::settings::{self, ClusterConfig, Host};
 
-/// Longest configuration file, in bytes.
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
-
-/// Reads and validates the file at `path`. Touches nothing else: no socket, no data directory.
+/// Reads and validates the file at `path`. Opens no socket and does not touch the data directory.
 pub fn load(path: &Path) -> Result<NodeOptions, ConfigError> {
     load_with_limits(path).map(|(options, _)| options)
 }
 
 pub(crate) fn load_with_limits(path: &Path) -> Result<(NodeOptions, NodeLimits), ConfigError> {
-    let unreadable = |source| ConfigError::Unreadable {
-        path: path.to_owned(),
-        source,
-    };
-    let length = std::fs::metadata(path).map_err(unreadable)?.len();
-    if length > MAX_FILE_BYTES {
-        return Err(ConfigError::TooLong {
-            path: path.to_owned(),
-            length,
-            max: MAX_FILE_BYTES,
-        });
-    }
-    let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    parse_with_limits(&text, path, memory_limit::detect())
+    let memory = settings::detect_memory_limit();
+    ClusterConfig::load(path)
+        .and_then(|config| resolve(&config, memory))
+        .map_err(|error| ConfigError::in_file(error, path))
 }
 
-/// Validates the text of a configuration file; `path` is named in errors and is the base of the
-/// relative paths in it. Unlike [`load`], it does not lower budgets to the memory of this machine.
+/// Validates the text of a configuration file. Errors name `path`, and relative paths are relative to
+/// its directory. Unlike [`load`], it does not lower budgets to the memory of this machine.
 pub fn parse(text: &str, path: &Path) -> Result<NodeOptions, ConfigError> {
     parse_with_limits(text, path, None).map(|(options, _)| options)
 }
@@ -58,20 +39,38 @@ fn parse_with_limits(
     path: &Path,
     memory: Option<u64>,
 ) -> Result<(NodeOptions, NodeLimits), ConfigError> {
-    let mut file: model::File =
-        serde_saphyr::from_str(text).map_err(|e| ConfigError::Malformed {
-            path: path.to_owned(),
-            reason: e.to_string(),
-        })?;
-    let section = std::mem::take(&mut file.cluster.limits);
-    let clients = file.cluster.clients.clone();
-    let mut options = validate::validate(file, path)?;
-    let limits = limits::limits(
-        &validate::Place { path },
-        (section, &clients),
-        memory,
-        &mut options,
-    )?;
+    ClusterConfig::from_yaml_at(text, path)
+        .and_then(|config| resolve(&config, memory))
+        .map_err(|error| ConfigError::in_file(error, path))
+}
+
+fn resolve(
+    config: &ClusterConfig,
+    memory: Option<u64>,
+) -> Result<(NodeOptions, NodeLimits), settings::ConfigError> {
+    let resolved = config.resolve(Host::Broker, memory)?;
+    let limits = NodeLimits {
+        memory_bytes: resolved.memory_bytes,
+        state: resolved.state_limits,
+        transport: resolved.transport_limits,
+    };
+    let options = NodeOptions {
+        coordinator: resolved.coordinator,
+        security: resolved.security,
+        secrets: resolved.secrets.map(SecretFiles),
+        cluster_listen: resolved.cluster_listen,
+        client_listen: resolved.client_listen,
+        kafka: limits::kafka(&config.clients, limits.memory_bytes),
+        quic: resolved.quic.map(|quic| QuicOptions {
+            listen: quic.listen,
+            advertised: quic.advertised,
+            early_data: quic.early_data,
+        }),
+        compression: resolved.compression,
+        admin: AdminOptions {
+            listen: resolved.admin_listen,
+        },
+    };
     Ok((options, limits))
 }
 

@@ -12,11 +12,9 @@ mod descriptors;
 mod error;
 mod group;
 pub mod logs;
-mod memory_limit;
 mod node;
 mod placement;
 mod remote;
-mod secrets;
 mod telemetry;
 
 pub use error::NodeError;

@@ -5,13 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rivven_cluster::ThreadExecutor;
-use rivven_cluster::coordinator::{
-    ClusterCoordinator, CoordinatorPorts, RuntimeHooks, SharedEntropy, SocketNetwork,
-};
+use rivven_cluster::coordinator::{ClusterCoordinator, CoordinatorPorts, SocketNetwork};
 use rivven_cluster::metrics::PrometheusHandle;
 use rivven_cluster::transport::{QuicConfig, QuicListen, TransportRuntimes};
-use rivven_cluster::types::{Address, OsEntropy, OsVfs, SystemClock};
+use rivven_cluster::types::Address;
 use rivven_kafka::{CoordinatorBroker, KafkaServer};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -20,7 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::admin::Admin;
 use crate::config::{NodeLimits, NodeOptions};
 use crate::error::NodeError;
-use crate::{descriptors, secrets, telemetry};
+use crate::{descriptors, telemetry};
 
 /// Threads of the control runtime: consensus, membership, sessions, the control and rpc lanes.
 const CONTROL_THREADS: usize = 1;
@@ -81,27 +78,15 @@ async fn serve(
     };
     let client_port = KafkaServer::reserve(client_listen)?;
     let security = options.security.clone();
-    let ports = CoordinatorPorts {
-        vfs: Arc::new(OsVfs),
-        clock: Arc::new(SystemClock::default()),
-        entropy: Arc::new(OsEntropy),
-        io: Arc::new(ThreadExecutor),
-        network: Arc::new(SocketNetwork {
-            listen: cluster_listen,
-            quic,
-            compression: options.compression,
-            security: options.security,
-            limits: limits.transport,
-            runtimes: TransportRuntimes {
-                control: control.clone(),
-                data: data.clone(),
-            },
-            entropy: SharedEntropy(Arc::new(OsEntropy)),
-        }),
+    let runtimes = TransportRuntimes {
         control: control.clone(),
-        runtime: RuntimeHooks::Production,
         data: data.clone(),
     };
+    let mut network = SocketNetwork::new(cluster_listen, options.security, runtimes)
+        .with_compression(options.compression)
+        .with_limits(limits.transport);
+    network.quic = quic;
+    let ports = CoordinatorPorts::production(network, control.clone(), data.clone());
     let coordinator =
         ClusterCoordinator::start_with_limits(options.coordinator, ports, limits.state).await?;
     let takes_clients = Arc::new(AtomicBool::new(false));
@@ -112,7 +97,7 @@ async fn serve(
         GAUGE_INTERVAL,
     ));
     if let Some(files) = options.secrets {
-        tasks.spawn(secrets::watch(files, security, coordinator.clone()));
+        tasks.spawn(files.0.reload(security, coordinator.clone()));
     }
     if let Some(listener) = admin_listener {
         tasks.spawn(

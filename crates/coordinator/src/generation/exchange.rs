@@ -50,6 +50,8 @@ struct Progress {
     has_asked_all: bool,
     /// Whether the broker has decided which replicas to register as lossy.
     is_registering: bool,
+    /// The peers to which the last announcement failed, with the error.
+    unresponsive: BTreeMap<NodeName, String>,
 }
 
 /// One node's side of the exchange.
@@ -90,6 +92,7 @@ impl Generations {
             contradiction: None,
             has_asked_all: false,
             is_registering: false,
+            unresponsive: BTreeMap::new(),
         };
         let this = Self {
             name: config.node.name.clone(),
@@ -134,6 +137,27 @@ impl Generations {
     /// Whether this node's logs may lack committed records because it was restored.
     pub(crate) fn was_restored(&self) -> bool {
         self.file.record().condition != Condition::Current
+    }
+
+    /// Describes why this node may not vote or lead yet, if its data directory is the cause.
+    pub(crate) fn quarantine_reason(&self) -> Option<&'static str> {
+        if self.recovery.awaits_survivors() {
+            Some("it waits for all other survivors of the lost quorum")
+        } else if self.file.is_stale() || self.progress().contradiction.is_some() {
+            Some("its data directory is an older copy, and it must catch up from the other voters")
+        } else {
+            None
+        }
+    }
+
+    /// Describes the voters that did not respond to the last announcement.
+    pub(crate) fn unresponsive_peers(&self) -> Vec<String> {
+        let (voters, progress) = (self.other_voters(), self.progress());
+        let describe = |peer: &NodeName| {
+            let error = progress.unresponsive.get(peer)?;
+            Some(format!("{peer} does not respond: {error}"))
+        };
+        voters.iter().filter_map(describe).collect()
     }
 
     fn other_voters(&self) -> BTreeSet<NodeName> {
@@ -210,9 +234,14 @@ impl Generations {
                 self.gate.lock().unchecked.remove(peer);
                 return None;
             }
-            Err(_) => return None,
+            Err(error) => {
+                let error = error.to_string();
+                self.progress().unresponsive.insert(peer.clone(), error);
+                return None;
+            }
         };
         let mut progress = self.progress();
+        progress.unresponsive.remove(peer);
         let own = progress.announced;
         if let Some(seen) = report.seen.filter(|seen| own.is_older_copy_than(*seen)) {
             self.gate.lock().set_all(&Access::Closed);

@@ -1,6 +1,8 @@
 //! What can be wrong with a configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use rivven_coordinator::settings;
 
 /// Why a configuration was refused. Nothing was started.
 #[derive(Debug, thiserror::Error)]
@@ -57,4 +59,37 @@ pub enum ConfigError {
         /// What to write.
         reason: String,
     },
+}
+
+impl ConfigError {
+    /// Converts an error in the file at `path`. Of several errors it keeps the first.
+    pub(super) fn in_file(error: settings::ConfigError, path: &Path) -> Self {
+        use settings::ConfigError as Source;
+        let path = path.to_owned();
+        match error {
+            Source::Unreadable { source, .. } => Self::Unreadable { path, source },
+            Source::TooLong { length, max, .. } => Self::TooLong { path, length, max },
+            Source::Malformed { reason, .. } => Self::Malformed { path, reason },
+            Source::Invalid {
+                position: Some((line, column)),
+                key,
+                reason,
+                ..
+            } => Self::Invalid {
+                path,
+                line,
+                column,
+                key,
+                reason,
+            },
+            Source::Missing { key, reason, .. } => Self::Missing { path, key, reason },
+            Source::Several(mut errors) if !errors.is_empty() => {
+                Self::in_file(errors.remove(0), &path)
+            }
+            other => {
+                let reason = other.to_string();
+                Self::Malformed { path, reason }
+            }
+        }
+    }
 }

@@ -3,14 +3,15 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use rivven_cluster::swim::{SharedSecret, SwimError};
-use rivven_cluster::transport::{Secret, TransportError};
+use rivven_swim::{SharedSecret, SwimError};
+use rivven_transport::{Secret, TransportError};
 use zeroize::Zeroizing;
 
 /// Longest secret file, in bytes.
 const MAX_SECRET_FILE_BYTES: u64 = 1024;
 
 /// The files that the configuration names, and what they held when it was read.
+#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct SecretFiles {
     /// The secret that is preferred.
@@ -18,14 +19,16 @@ pub struct SecretFiles {
     /// The one that is being rotated out (or in); an empty file holds none.
     pub(crate) previous: Option<PathBuf>,
     /// What they held.
-    pub(crate) held: Secrets,
+    pub held: Secrets,
 }
 
 /// What secret files hold. Never printed; wiped from memory when dropped.
+#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Secrets {
+pub struct Secrets {
     pub(super) primary: Zeroizing<Vec<u8>>,
-    pub(super) previous: Option<Zeroizing<Vec<u8>>>,
+    /// The second secret during a rotation.
+    pub previous: Option<Zeroizing<Vec<u8>>>,
 }
 
 impl fmt::Debug for Secrets {
@@ -39,7 +42,7 @@ impl SecretFiles {
     ///
     /// # Errors
     /// Says which file, and what is wrong with it.
-    pub(crate) fn read(&self) -> Result<Secrets, String> {
+    pub fn read(&self) -> Result<Secrets, String> {
         let previous = match &self.previous {
             Some(path) => Some(read(path)?).filter(|secret| !secret.is_empty()),
             None => None,

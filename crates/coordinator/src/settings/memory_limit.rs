@@ -4,7 +4,8 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 /// The limit in bytes; `None` where the system does not report one, as outside Linux.
-pub(crate) fn detect() -> Option<u64> {
+#[doc(hidden)]
+pub fn detect() -> Option<u64> {
     detect_below(Path::new("/"))
 }
 

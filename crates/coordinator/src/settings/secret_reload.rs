@@ -3,37 +3,36 @@
 
 use std::time::Duration;
 
-use rivven_cluster::coordinator::{ClusterCoordinator, ClusterMode};
-use rivven_cluster::transport::Security;
+use rivven_transport::Security;
 
-use crate::config::{SecretFiles, Secrets};
+use super::{SecretFiles, Secrets};
+use crate::config::ClusterMode;
+use crate::coordinator::ClusterCoordinator;
 
 /// How often the files are looked at. They are small, and a rotation waits for it twice.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Follows the files; whatever is wrong with new ones, the old secrets stay. Runs until aborted.
-pub(crate) async fn watch(
-    mut files: SecretFiles,
-    security: Security,
-    coordinator: ClusterCoordinator,
-) {
-    let mut seen = files.held.clone();
-    let mut complained = String::new();
-    loop {
-        tokio::time::sleep(WATCH_INTERVAL).await;
-        match look(&mut files, &mut seen, &security, &coordinator).await {
-            Ok(false) => complained.clear(),
-            Ok(true) => {
-                complained.clear();
-                count("ok");
-                tracing::info!(file = %files.primary.display(), "replaced the secrets");
-            }
-            // What stays wrong is said once.
-            Err(reason) if reason == complained => {}
-            Err(reason) => {
-                count("failed");
-                tracing::warn!(%reason, "the new secrets are not used; the old ones stay");
-                complained = reason;
+impl SecretFiles {
+    /// Follows the files; whatever is wrong with new ones, the old secrets stay. Runs until aborted.
+    pub async fn reload(mut self, security: Security, coordinator: ClusterCoordinator) {
+        let mut seen = self.held.clone();
+        let mut complained = String::new();
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            match look(&mut self, &mut seen, &security, &coordinator).await {
+                Ok(false) => complained.clear(),
+                Ok(true) => {
+                    complained.clear();
+                    count("ok");
+                    tracing::info!(file = %self.primary.display(), "replaced the secrets");
+                }
+                // What stays wrong is said once.
+                Err(reason) if reason == complained => {}
+                Err(reason) => {
+                    count("failed");
+                    tracing::warn!(%reason, "the new secrets are not used; the old ones stay");
+                    complained = reason;
+                }
             }
         }
     }
