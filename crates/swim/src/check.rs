@@ -1,10 +1,10 @@
-//! Suspicions are checked out of turn by a few members.
+//! A few members probe a newly suspected member out of turn.
 //!
-//! A suspicion that is right ends soon only when two more members accuse (Lifeguard's dynamic timeout),
-//! and those who are to do so come round to the accused about once a period, all taken together: now and
-//! then nobody does for a second, and one crash takes twice the usual time. A few of those who hear the
-//! suspicion therefore give the accused their next probe. If it is alive it hears from all of them what
-//! it must refute, so that a false one ends sooner too.
+//! Under Lifeguard's dynamic timeout, a correct suspicion ends early only when two more members
+//! confirm it. All members together probe a given member about once per period, so occasionally
+//! none does for a second, and detecting that crash takes twice as long. A few of the members that
+//! learn of a suspicion therefore use their next probe on the suspect. A suspect that is alive
+//! learns of the suspicion from each of these probes, so a false suspicion also ends sooner.
 
 use std::collections::VecDeque;
 
@@ -14,19 +14,20 @@ use crate::registry::Slot;
 use crate::round::mix;
 use crate::suspicion::Suspicion;
 
-/// How many members check a suspicion, on average, in a cluster of any size: two or more of them, as are
-/// wanted, with a probability of 0.997, and no flood for the accused.
+/// Average number of members that check a suspicion, at any cluster size. This yields the two
+/// required confirmations with probability 0.997 and does not flood the suspect.
 const CHECKERS: u64 = 8;
-/// Most checks that wait; in a mass failure the ordinary round finds the dead ones anyway.
+/// Maximum number of queued checks. In a mass failure the regular probes find the remaining dead
+/// members.
 const MAX_CHECKS: usize = 16;
 
-/// Members to be probed before those whose turn it is.
+/// Suspects to probe before the regular probe order continues.
 #[derive(Debug, Default)]
 pub(crate) struct Checks(VecDeque<Slot>);
 
 impl Detector {
-    /// A member came to be suspected here. Its name and this node's decide whether this node is one of
-    /// those who check: no message is needed to agree on them.
+    /// Decides whether this node checks a newly suspected member. The decision is a hash of both
+    /// ids, so the members need no coordination.
     pub(crate) fn consider_check(&mut self, slot: Slot, suspicion: &Suspicion) {
         let accusers = suspicion.accusers.as_slice();
         let settled = accusers.is_empty() || accusers.contains(&self.me.id());
@@ -41,7 +42,7 @@ impl Detector {
         }
     }
 
-    /// The next one that is still suspected.
+    /// Returns the next queued member that is still suspected.
     pub(crate) fn next_check(&mut self) -> Option<Slot> {
         while let Some(slot) = self.checks.0.pop_front() {
             let held = self.table.get(slot);

@@ -1,11 +1,11 @@
-//! Bytes in and out: bounds are checked before anything is taken or allocated.
+//! Encoding primitives. The decoder checks bounds before it reads or allocates.
 
 use crate::event::DropReason;
 
-/// Longest variable-length number, in bytes.
+/// Maximum size of a varint, in bytes.
 const MAX_VARINT_BYTES: u32 = 10;
 
-/// Takes pieces off the front of received bytes.
+/// Reads fields from the front of a received buffer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
@@ -48,8 +48,8 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// A number in groups of seven bits, the lowest first. Only its shortest form is taken, so that
-    /// what decodes encodes to the same bytes.
+    /// Reads a varint: groups of seven bits, least significant first. Only the shortest form is
+    /// accepted, so a decoded value encodes to the same bytes.
     pub(crate) fn varint(&mut self) -> Result<u64, DropReason> {
         let mut value = 0u64;
         for group in 0..MAX_VARINT_BYTES {
@@ -67,19 +67,19 @@ impl<'a> Reader<'a> {
         Err(DropReason::Malformed)
     }
 
-    /// A number that must fit 32 bits.
+    /// Reads a varint that must fit in 32 bits.
     pub(crate) fn varint32(&mut self) -> Result<u32, DropReason> {
         u32::try_from(self.varint()?).map_err(|_| DropReason::Malformed)
     }
 
-    /// Text of at most 255 bytes, preceded by its length.
+    /// Reads a length-prefixed string of at most 255 bytes.
     pub(crate) fn text(&mut self) -> Result<&'a str, DropReason> {
         let length = usize::from(self.u8()?);
         std::str::from_utf8(self.take(length)?).map_err(|_| DropReason::Malformed)
     }
 }
 
-/// Appends a number in groups of seven bits, the lowest first.
+/// Appends a varint: groups of seven bits, least significant first.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     loop {
         let group = value.to_le_bytes()[0] & 0x7f;
@@ -92,8 +92,8 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     }
 }
 
-/// Appends text of at most 255 bytes; names and hosts are bounded below that. Longer text is cut at
-/// nothing: it is replaced by the empty one, which no decoder takes for a name.
+/// Appends a length-prefixed string of at most 255 bytes. Valid names and hosts are shorter. A
+/// longer string is written as empty, which no decoder accepts as a name.
 pub(crate) fn put_text(out: &mut Vec<u8>, text: &str) {
     let length = u8::try_from(text.len());
     out.push(length.unwrap_or(0));

@@ -1,4 +1,4 @@
-//! Configuration: timing, bounds, security and cluster isolation.
+//! Configuration: timing, limits, security and cluster isolation.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,63 +12,70 @@ use zeroize::Zeroizing;
 
 use crate::error::SwimError;
 
-/// Shortest shared secret, in bytes.
+/// Minimum length of a shared secret, in bytes.
 pub const MIN_SECRET_BYTES: usize = 16;
-/// Longest shared secret, in bytes.
+/// Maximum length of a shared secret, in bytes.
 const MAX_SECRET_BYTES: usize = 4096;
-/// Most secrets held at once, while one replaces another.
+/// Maximum number of secrets installed at once during a rotation.
 pub(crate) const MAX_SECRETS: usize = 8;
-/// Most members that may be configured.
+/// Upper bound of `max_members`.
 const MAX_MEMBERS: usize = 16_384;
-/// Most relays asked for an indirect probe.
+/// Upper bound of `indirect_probes`.
 const MAX_INDIRECT_PROBES: usize = 16;
-/// Greatest suspicion multiplier.
+/// Upper bound of `suspicion_multiplier`.
 const MAX_SUSPICION_MULTIPLIER: u32 = 1_000;
 
-/// Configuration of one node's membership. Timing and security must be equal on all nodes.
+/// The SWIM configuration of one node. Timing and security must be the same on all nodes.
 #[derive(Debug, Clone)]
 pub struct SwimConfig {
-    /// Time between two probes (the protocol period T').
+    /// The time between two probes: SWIM's protocol period T'. Default: 100 ms.
     pub ping_interval: Duration,
-    /// How long a direct answer may take before other members are asked to probe; below
-    /// `ping_interval`, the rest of which is for their answers.
+    /// The longest wait for a direct ack before indirect probes start. It must be less than
+    /// `ping_interval`, whose remainder is left for the indirect acks. Default: 50 ms.
     pub ping_timeout: Duration,
-    /// How many other members are asked to probe a member that has not answered.
+    /// The number of members asked to probe a member that did not reply. Default: 3.
     pub indirect_probes: usize,
-    /// How long a suspected member has to refute at the least: a third of this, times log2 of the
-    /// number of live members (4 at the least), times `ping_interval`. Six times as long while nobody
-    /// else suspects it.
+    /// Scales the time that a suspected member has to refute. Default: 3.
+    ///
+    /// With N live members, the minimum is
+    /// `suspicion_multiplier / 3 * max(4, log2 N) * ping_interval`. The timeout is six times that
+    /// long while no other member confirms the suspicion.
     pub suspicion_multiplier: u32,
     /// How datagrams are authenticated.
     pub security: SwimSecurity,
-    /// Which cluster: datagrams of another are dropped.
+    /// Identifies the cluster. Datagrams with another tag are dropped.
     pub cluster: ClusterTag,
-    /// This life of the process: greater at each start, best from a persisted counter. `None` takes
-    /// the greater of the wall clock in milliseconds and, with a `state_file`, one more than the last
-    /// life's; without one a clock set back breaks it. Do not change from a counter to the clock or
-    /// back unless the counter starts above the clock.
+    /// Identifies this start of the process. It must increase with every start, so a persisted
+    /// counter is best.
+    ///
+    /// `None`, the default, uses the wall clock in milliseconds. With a `state_file` it uses the
+    /// previous boot id plus one if that is greater. Without one, a clock that goes backwards makes
+    /// peers ignore the node. When switching between a counter and the clock, make sure that the
+    /// boot id still increases.
     pub boot_id: Option<u64>,
-    /// Where the driver keeps the boot id and the addresses of the last known members, so that the
-    /// next life is newer than this one and finds the others without its seeds.
+    /// A file in which the driver keeps the boot id and the last known member addresses. After a
+    /// restart the node then has a greater boot id and can rejoin without its seeds.
     pub state_file: Option<PathBuf>,
-    /// Where to bind the socket, if not at the node's `cluster_addr`.
+    /// The address to bind, if it differs from the node's `cluster_addr`.
     pub bind_addr: Option<SocketAddr>,
-    /// What this node says of itself besides its addresses, at most 512 bytes: for the application.
+    /// Application data that this node gossips to the other members, at most 512 bytes.
     pub metadata: Bytes,
-    /// Whether the driver can ask a member over a stream when its datagrams stay out
-    /// ([`crate::Output::StreamProbe`]); set by [`crate::SwimPorts`].
+    /// Whether the detector emits [`crate::Output::StreamProbe`] when a member does not reply over
+    /// UDP. `Membership` sets this from `SwimPorts::stream`.
     pub stream_fallback: bool,
-    /// Most members held, tombstones included.
+    /// Maximum number of members, including tombstones. Default: 1,000.
     pub max_members: usize,
-    /// Time between two attempts to reach one dead member and one seed, so that partitions heal.
+    /// The interval at which the node probes one dead member and one missing seed, so that network
+    /// partitions heal. Default: 5 s.
     pub dead_probe_interval: Duration,
-    /// How long dead and departed members are remembered.
+    /// How long dead and departed members are remembered. Default: 24 hours.
     pub tombstone_ttl: Duration,
-    /// First pause between two attempts to reach the seeds while this node is alone; it doubles.
+    /// The initial backoff for retrying the seeds while this node has no live peer. It doubles with
+    /// each attempt. Default: 200 ms.
     pub seed_retry_min: Duration,
-    /// Longest pause between two attempts to reach the seeds while this node is alone.
+    /// The maximum backoff for retrying the seeds. Default: 10 s.
     pub seed_retry_max: Duration,
-    /// How long `join` waits for the first answer.
+    /// How long `join` waits for the first reply. Default: 5 s.
     pub join_timeout: Duration,
 }
 
@@ -97,7 +104,10 @@ impl Default for SwimConfig {
 }
 
 impl SwimConfig {
-    /// Checks every field on its own and against the others.
+    /// Checks the range of each field and the constraints between fields.
+    ///
+    /// # Errors
+    /// [`SwimError::InvalidConfig`], naming the first invalid field.
     pub fn validate(&self) -> Result<(), SwimError> {
         let day = Duration::from_secs(24 * 60 * 60);
         if self.ping_interval < Duration::from_millis(1) || self.ping_interval > day {
@@ -147,7 +157,7 @@ impl SwimConfig {
         Ok(())
     }
 
-    /// Checks the configuration for the node that will use it.
+    /// Validates the configuration together with the node's advertised address.
     pub(crate) fn validate_for(&self, local: &NodeInfo) -> Result<(), SwimError> {
         self.validate()?;
         let address = &local.cluster_addr;
@@ -174,34 +184,44 @@ impl SwimConfig {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub enum SwimSecurity {
-    /// Nothing was chosen: unauthenticated, and refused unless every address is a loopback one.
+    /// No mode was chosen. Datagrams are unauthenticated. `Membership::new` accepts this only on
+    /// loopback addresses, and the builder never does.
     #[default]
     Unconfigured,
-    /// HMAC-SHA256 (RFC 2104, truncated to 128 bits) under a secret that all nodes share.
+    /// HMAC-SHA256 (RFC 2104, truncated to 128 bits) with a secret that all nodes share.
     SharedSecret(SharedSecret),
-    /// Unauthenticated on purpose, on any address: whoever can send a datagram can change the
-    /// membership. For development alone.
+    /// Deliberately unauthenticated, on any address. Any host that can send a datagram can change
+    /// the membership. For development only.
     InsecureDev,
 }
 
-/// A secret that all nodes of a cluster share. Never printed; wiped from memory when dropped.
+/// A secret that all nodes of a cluster share. It is never printed, and is zeroized on drop.
 ///
-/// To rotate without downtime: restart the nodes one by one with the new secret and the old one as a
-/// previous one, then once more without it. Every node tells which secrets it holds, and each pair
-/// uses the first that both do. [`crate::Membership`] does the same without restarts: install the new
-/// secret everywhere, then use it everywhere, then remove the old one.
+/// To rotate it without downtime, do a rolling restart with the new secret and the old one as
+/// [`with_previous`](Self::with_previous). Then do another without the old one. Each node
+/// advertises its key ids, and a sender uses the first of its keys that the receiver has.
+///
+/// `Membership` can also rotate without restarts: install the new secret on all nodes, make it
+/// primary on all nodes, then remove the old one.
 #[derive(Clone)]
 pub struct SharedSecret(Vec<Zeroizing<Vec<u8>>>);
 
 impl SharedSecret {
-    /// Wraps `secret`, of 16 to 4096 bytes. Take it from a random source: a password can be guessed
-    /// from one captured datagram.
+    /// Wraps a secret of 16 to 4,096 bytes. Use random bytes: an attacker can guess a password
+    /// offline from one captured datagram.
+    ///
+    /// # Errors
+    /// [`SwimError::InvalidConfig`] if the length is out of range.
     pub fn new(secret: impl Into<Vec<u8>>) -> Result<Self, SwimError> {
         Ok(Self(vec![checked(secret.into())?]))
     }
 
-    /// Also holds a secret that is being rotated out (or in): it is used with nodes that hold no
-    /// better one. At most 8 in all.
+    /// Adds a secret that is being rotated out or in. It is used with nodes that have none of the
+    /// secrets before it.
+    ///
+    /// # Errors
+    /// [`SwimError::InvalidConfig`] if the length is out of range, or for more than 8 secrets in
+    /// total.
     pub fn with_previous(mut self, secret: impl Into<Vec<u8>>) -> Result<Self, SwimError> {
         if self.0.len() >= MAX_SECRETS {
             let reason = format!("at most {MAX_SECRETS} secrets can be held at once");
@@ -211,7 +231,7 @@ impl SharedSecret {
         Ok(self)
     }
 
-    /// The secrets, the preferred one first.
+    /// Returns the secrets in order of preference.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().map(|secret| secret.as_slice())
     }
@@ -235,28 +255,29 @@ impl fmt::Debug for SharedSecret {
     }
 }
 
-/// Tells clusters apart on the wire. Not a secret: it keeps clusters that share a secret, or have
-/// none, from growing together by a wrong seed.
+/// Identifies a cluster on the wire. It is not secret. It keeps a wrong seed from merging two
+/// clusters that have the same secret or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ClusterTag(u64);
 
 impl ClusterTag {
-    /// From any number that all nodes agree on.
+    /// Creates a tag from any number that all nodes agree on.
     pub const fn new(value: u64) -> Self {
         Self(value)
     }
 
-    /// From the cluster's name (FNV-1a, 64 bit), which is known before the cluster has an id.
+    /// Creates a tag from the 64-bit FNV-1a hash of the cluster name, which is known before the
+    /// cluster has an id.
     pub fn from_name(name: &str) -> Self {
         Self(fnv1a(name.as_bytes()))
     }
 
-    /// The number.
+    /// Returns the tag as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The part of it that goes with each datagram; all of it goes into the keys.
+    /// Returns the low 32 bits, which each datagram carries. Key derivation uses all 64.
     pub(crate) const fn short(self) -> u32 {
         let [.., a, b, c, d] = self.0.to_be_bytes();
         u32::from_be_bytes([a, b, c, d])

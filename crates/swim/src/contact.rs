@@ -1,4 +1,4 @@
-//! Joining, finding back together after a partition, and leaving.
+//! Joining, healing network partitions, leaving, and key rotation.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +18,19 @@ use crate::probe::is_at;
 use crate::profile::{Destination, Endpoint, MAX_METADATA_BYTES, MemberId, Profile};
 use crate::registry::Slot;
 
-/// Most seeds that [`crate::Membership::join`] takes.
+/// Maximum number of seeds.
 pub const MAX_SEEDS: usize = 64;
-/// Periods of silence before this node believes that it is not itself that is cut off.
+/// Protocol periods without any datagram after which this node stops assuming that it is the
+/// isolated one.
 pub(crate) const MAX_SILENT_PERIODS: u64 = 10;
-/// Rounds in which a departure is told, half a period apart, unless enough have acknowledged it.
+/// Maximum number of rounds, half a period apart, in which a departure is announced.
 const LEAVE_ROUNDS: u32 = 12;
-/// Members told of the departure in each round; they tell the others.
+/// Members notified of the departure in each round. They gossip it to the rest.
 const LEAVE_FANOUT: usize = 8;
-/// Acknowledgements that make a departure known.
+/// Acknowledgements after which a departure is complete.
 const LEAVE_ACKS: usize = 3;
 
-/// A departure under way.
+/// A departure in progress.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     rounds_left: u32,
@@ -54,7 +55,7 @@ impl Detector {
         for seed in self.seeds.clone() {
             self.send_join(now, &seed, out);
         }
-        // Jitter keeps a cluster that starts at once from asking one seed in step.
+        // Jitter keeps nodes that start together from retrying a seed in lockstep.
         let pause = Micros::from(self.join_pause);
         let jitter = Micros(self.rng.below(pause.0 / 4 + 1));
         self.join_at = (!self.seeds.is_empty()).then(|| now + pause + jitter);
@@ -76,7 +77,7 @@ impl Detector {
         }
     }
 
-    /// Asks whoever is at `seed` who it is: once under each key, as it is not known which one it holds.
+    /// Sends a join request to `seed`, once per key, because the seed's keys are unknown.
     fn send_join(&mut self, now: Micros, seed: &Address, out: &mut Vec<Output>) {
         let keys = self.envelope.keys();
         let mut keys = keys.as_slice().to_vec();
@@ -99,9 +100,11 @@ impl Detector {
         }
     }
 
-    /// Answers a join request with who this node is. Nothing is learnt from the request but its number, and
-    /// the answer is one small datagram: a capture of it is worth nothing, and that once. What this node knows of others goes to
-    /// whoever asks for it under this node's boot id, which only the one who joins has now learnt.
+    /// Replies to a join request with this node's profile.
+    ///
+    /// Only the request's sequence number is recorded, and the reply is one datagram, so replaying
+    /// a captured request gains an attacker at most one reply. The full member table requires a
+    /// sync request with this node's boot id, which the joiner learns from the reply.
     pub(crate) fn join_request(
         &mut self,
         now: Micros,
@@ -122,8 +125,9 @@ impl Detector {
         Ok(())
     }
 
-    /// Asks one dead member and one seed that is no live member: the way back after a partition that
-    /// outlasted the suspicions. A dead member hears what is held of it, and refutes.
+    /// Contacts one dead member and one seed that is not a live member. This heals a partition that
+    /// outlasted the suspicion timeout: the ping shows a dead member its own state, which it then
+    /// refutes.
     pub(crate) fn reach_for_the_lost(&mut self, now: Micros, out: &mut Vec<Output>) {
         if planted("swim.gives-up-the-lost") {
             return;
@@ -182,7 +186,7 @@ impl Detector {
         }
         leaving.rounds_left -= 1;
         leaving.next = now + Micros(self.timing.interval.0 / 2);
-        // Every datagram of this node says first that it has left.
+        // Queue the departure again, so that it is the first update in every datagram.
         self.outbox.push(Slot::ME, Class::Leave);
         let mut told = BTreeSet::new();
         for _ in 0..LEAVE_FANOUT.min(live) {
@@ -204,12 +208,15 @@ impl Detector {
         self.rebuild_profile(now, metadata, out);
     }
 
-    /// Takes datagrams under a further secret from now on, and tells everybody so: its key's number.
-    /// The first step of a rotation; [`Detector::use_key`] is the second, [`Detector::remove_key`] the
-    /// third, each on all nodes before the next.
+    /// Starts accepting datagrams authenticated with another secret, advertises its key id to all
+    /// members, and returns that id.
+    ///
+    /// A rotation has three steps: this one, [`Detector::use_key`] and [`Detector::remove_key`].
+    /// Finish each step on all nodes before starting the next.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] when 8 keys are held.
+    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if 8 keys are installed or the key id
+    /// collides with that of another secret.
     pub fn install_secret(
         &mut self,
         now: MonoTime,
@@ -225,10 +232,10 @@ impl Detector {
         Ok(installed)
     }
 
-    /// Prefers this key for sending from now on, to all who hold it.
+    /// Makes `key` the primary key, used for sending to every member that has it.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`].
+    /// [`SwimError::NoKeys`] or [`SwimError::UnknownKey`].
     pub fn use_key(
         &mut self,
         now: MonoTime,
@@ -241,10 +248,10 @@ impl Detector {
         Ok(())
     }
 
-    /// Offers this key no longer; for ten seconds more it opens what is under way.
+    /// Stops advertising `key`. It still verifies datagrams in flight for ten seconds.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`], [`SwimError::PrimaryKey`].
+    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`] or [`SwimError::PrimaryKey`].
     pub fn remove_key(
         &mut self,
         now: MonoTime,
@@ -257,12 +264,14 @@ impl Detector {
         Ok(())
     }
 
-    /// Holds these secrets from now on: the first one for sending to all who hold it, the others for
-    /// those who do not. All other keys go as by [`Detector::remove_key`].
+    /// Replaces all secrets.
+    ///
+    /// The first secret becomes the primary key. The previous secrets serve members that do not
+    /// have the first one. All other keys are removed as by [`Detector::remove_key`].
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] for secrets that cannot be held together:
-    /// nothing has changed.
+    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if two key ids collide. The keys are
+    /// unchanged.
     pub fn replace_secrets(
         &mut self,
         now: MonoTime,
@@ -275,8 +284,8 @@ impl Detector {
         Ok(())
     }
 
-    /// How many live members do not hold the key that this node prefers: while there are any, the key
-    /// before it must not go.
+    /// Returns how many live members lack this node's primary key. Keep the previous key until this
+    /// is zero.
     pub fn members_without_primary_key(&self) -> usize {
         let Some(ring) = &self.envelope.ring else {
             return 0;
@@ -294,7 +303,7 @@ impl Detector {
         self.rebuild_profile(now, metadata, out);
     }
 
-    /// Tells everybody a new version of this node's profile, with the keys that it holds now.
+    /// Gossips a new version of this node's profile, with its current key ids.
     pub(crate) fn rebuild_profile(&mut self, now: Micros, metadata: Bytes, out: &mut Vec<Output>) {
         let held = &self.me.profile;
         let info = (*held.info).clone();

@@ -1,6 +1,8 @@
-//! The protocol: takes the time and an input, appends outputs. Here: its state, and datagrams in and
-//! out. Evidence is in `evidence.rs`, probes in `probe.rs`, joining, healing and leaving in
-//! `contact.rs`, anti-entropy in `sync.rs`.
+//! The protocol state machine, which takes the time and an input and appends outputs.
+//!
+//! This file has its state and the handling of incoming datagrams. Member updates are in
+//! `evidence.rs`, probes in `probe.rs`, joining, healing and leaving in `contact.rs`, and
+//! anti-entropy in `sync.rs`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,37 +30,38 @@ use crate::sync::Comparison;
 use crate::table::{Table, binary_digits};
 use crate::user_event::UserEvents;
 
-/// Pieces of news taken from one datagram; more do not fit.
+/// Maximum number of gossip updates read from one datagram. More cannot fit.
 const MAX_NEWS_PER_DATAGRAM: usize = 128;
-/// What happens to a detector.
+/// An input to a [`Detector`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Input<'a> {
-    /// A datagram came in.
+    /// A datagram arrived.
     Datagram {
-        /// Whence; answers go there.
+        /// The source address, to which replies are sent.
         from: SocketAddr,
         /// The whole datagram.
         payload: &'a [u8],
     },
-    /// [`Detector::poll_timeout`] has passed.
+    /// The time returned by [`Detector::poll_timeout`] has passed.
     Timeout,
-    /// The member answered over a stream what [`Output::StreamProbe`] asked.
+    /// The member replied to an [`Output::StreamProbe`].
     StreamAnswer {
-        /// The number of the request.
+        /// The `seq` of that probe.
         seq: u32,
     },
-    /// Ask these seeds now, and whenever this node is alone. At most 64; more are ignored.
+    /// Contacts these seeds now, and again whenever this node has no live peer. Seeds beyond 64 are
+    /// ignored.
     Join(Vec<Address>),
-    /// Replace this node's metadata, of at most 512 bytes; more is refused with an event.
+    /// Replaces this node's metadata. More than 512 bytes are rejected with [`Event::Dropped`].
     SetMetadata(Bytes),
-    /// Tell all members this, of at most 512 bytes; see [`Event::User`].
+    /// Broadcasts at most 512 bytes to all members, which receive them as [`Event::User`].
     Broadcast(Bytes),
-    /// Tell the others that this node goes; [`Event::LeaveFinished`] follows.
+    /// Announces this node's departure. [`Event::LeaveFinished`] follows.
     Leave,
 }
 
-/// Spans of the configuration in the core's unit.
+/// The configured durations in microseconds.
 #[derive(Debug)]
 pub(crate) struct Timing {
     pub(crate) interval: Micros,
@@ -66,7 +69,7 @@ pub(crate) struct Timing {
     pub(crate) tombstone_ttl: Micros,
 }
 
-/// This node as it is told.
+/// This node's own state, as it is gossiped.
 #[derive(Debug)]
 pub(crate) struct Me {
     pub(crate) profile: Arc<Profile>,
@@ -105,9 +108,10 @@ impl Me {
     }
 }
 
-/// SWIM for one node: a state machine without sockets, clock or random source.
+/// SWIM for one node, as a state machine without a socket, clock or source of randomness.
 ///
-/// Equal seeds and equal inputs at equal times give equal outputs.
+/// It is deterministic: the same RNG seed and the same inputs at the same times produce the same
+/// outputs.
 #[derive(Debug)]
 pub struct Detector {
     pub(crate) config: SwimConfig,
@@ -125,9 +129,9 @@ pub struct Detector {
     pub(crate) relays: Relays,
     pub(crate) next_probe_seq: u32,
     pub(crate) round_trip: RoundTrip,
-    /// Lifeguard's local health multiplier, 0 (well) to 8.
+    /// Lifeguard's local health multiplier, from 0 (healthy) to 8.
     pub(crate) health: u32,
-    /// When an authenticated datagram last came.
+    /// When the last authenticated datagram arrived.
     pub(crate) heard_at: Micros,
     pub(crate) gossip_at: Micros,
     pub(crate) comparison: Comparison,
@@ -141,16 +145,17 @@ pub struct Detector {
     pub(crate) contacted: bool,
     pub(crate) version: u64,
     pub(crate) superseded_by: Option<u64>,
-    /// The datagram at hand doubts this node although it has refuted that.
+    /// Whether the current datagram repeats a suspicion that this node has already refuted.
     pub(crate) missed_refutation: bool,
 }
 
 impl Detector {
-    /// A detector for `local` that knows nobody yet. `config.boot_id` must be set. The seed decides
-    /// all random choices.
+    /// Creates a detector for `local` that knows no other members. `config.boot_id` must be set.
+    /// `seed` determines all random choices.
     ///
     /// # Errors
-    /// [`SwimError::InvalidConfig`], [`SwimError::SecurityRequired`], [`SwimError::UnusableAddress`].
+    /// [`SwimError::InvalidConfig`], [`SwimError::SecurityRequired`] or
+    /// [`SwimError::UnusableAddress`].
     pub fn new(
         local: NodeInfo,
         config: SwimConfig,
@@ -160,10 +165,11 @@ impl Detector {
         Self::sharing(local, config, seed, now, Arc::default())
     }
 
-    /// The same, holding what it knows of others together with the other detectors of `registry`.
+    /// Like [`Detector::new`], but shares member profiles with the other detectors of `registry`.
+    /// Simulations use this to save memory.
     ///
     /// # Errors
-    /// As [`Detector::new`].
+    /// As for [`Detector::new`].
     #[doc(hidden)]
     pub fn sharing(
         local: NodeInfo,
@@ -205,7 +211,7 @@ impl Detector {
             table,
             envelope,
             windows: Windows::new(config.max_members),
-            // Numbers that start at random are not mistaken for those of an earlier life.
+            // A random start keeps acks to probes from before a restart from matching new probes.
             next_probe_seq: u32::try_from(rng.next_u64() >> 32).unwrap_or(0),
             outbox: Outbox::default(),
             events: UserEvents::default(),
@@ -234,7 +240,7 @@ impl Detector {
         })
     }
 
-    /// Handles one input at `now`, which never goes back, and appends what follows from it.
+    /// Handles one input and appends the resulting outputs to `out`. `now` must never decrease.
     pub fn handle(&mut self, now: MonoTime, input: Input<'_>, out: &mut Vec<Output>) {
         let now = Micros::from(now);
         match input {
@@ -253,7 +259,7 @@ impl Detector {
         self.spread_urgent(now, out);
     }
 
-    /// When [`Input::Timeout`] is next due.
+    /// Returns when [`Input::Timeout`] is next due.
     pub fn poll_timeout(&self) -> MonoTime {
         let gossip = if self.outbox.has_urgent() && self.table.live() > 0 {
             self.gossip_at
@@ -274,12 +280,12 @@ impl Detector {
         next.as_mono()
     }
 
-    /// Grows with every change of what [`Detector::view`] shows.
+    /// Returns a counter that increases whenever [`Detector::view`] changes.
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// The membership as it stands.
+    /// Returns a snapshot of the membership.
     pub fn view(&self) -> MembershipView {
         let local = Member {
             info: Arc::clone(&self.me.profile.info),
@@ -307,7 +313,7 @@ impl Detector {
         }
     }
 
-    /// What is believed of one member, this node included.
+    /// Returns the state of a member or of this node, or `None` if the name is unknown.
     pub fn state_of(&self, name: &NodeName) -> Option<MemberState> {
         let id = MemberId::of(name);
         if id == self.me.id() {
@@ -317,18 +323,18 @@ impl Detector {
         self.table.get(slot).map(|(_, row)| row.state)
     }
 
-    /// How many other members are alive or suspected.
+    /// Returns the number of other members that are alive or suspected.
     pub const fn live_others(&self) -> usize {
         self.table.live()
     }
 
-    /// Lifeguard's local health multiplier: 0 is well; each point slows this node's probes, since its
-    /// own failures are the likelier reason for missing answers.
+    /// Returns Lifeguard's local health multiplier, where 0 is healthy. Each point lengthens this
+    /// node's probe interval and timeouts, because missing acks are then more likely its own fault.
     pub const fn health(&self) -> u32 {
         self.health
     }
 
-    /// Knows these members from the start, for simulations that begin in the middle.
+    /// Adds members as alive, for simulations that start with a formed cluster.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn meet(&mut self, others: &[Arc<Profile>]) {
         for profile in others.iter().filter(|profile| profile.id() != self.me.id()) {
@@ -342,15 +348,17 @@ impl Detector {
         self.version += 1;
     }
 
-    /// How long a member suspected now has to refute at the least, once enough others suspect it too:
-    /// `multiplier * max(4, log2 N) / 3 * ping_interval`. The accusation has to reach it and the
-    /// refutation has to come back, each in O(log N) periods.
+    /// Returns the minimum suspicion timeout, which applies once enough members confirm a
+    /// suspicion.
+    ///
+    /// It is `multiplier * max(4, log2 N) / 3 * ping_interval`, because the suspicion and its
+    /// refutation each take O(log N) periods to spread.
     pub fn suspicion_window(&self) -> Duration {
         self.suspicion_min().as_duration()
     }
 
     pub(crate) fn suspicion_min(&self) -> Micros {
-        // The binary digits of N - 1 are log2 N, rounded up.
+        // The bit length of N - 1 is log2 N, rounded up.
         let digits = u64::from(binary_digits(self.table.live())).max(4);
         let factor = u64::from(self.config.suspicion_multiplier) * digits;
         Micros(self.timing.interval.times(factor).0 / 3)
@@ -377,14 +385,14 @@ impl Detector {
             key: opened.key,
             slot: self.table.find(sender.id),
         };
-        // First of all, so that a capture that is sent again and again gets one answer and not as many
-        // as are meant for those who join.
+        // Check for replays first, so that a replayed datagram gets one reply and cannot use up the
+        // reply budget of joining nodes.
         self.accept(now, &mail, &opened, out)?;
         let Some(receiver_boot) = opened.receiver_boot else {
             return self.join_request(now, &mail, opened.body, out);
         };
         if receiver_boot != self.me.boot_id() {
-            // The sender holds another life of this node: tell it of this one.
+            // The sender has another boot id for this node. Reply with the current one.
             self.answer_stale(now, &mail, None, out)?;
             return Err(DropReason::StaleReceiver);
         }
@@ -403,7 +411,7 @@ impl Detector {
         self.message(now, &mail, message, out)
     }
 
-    /// Whether the datagram is of the newest life of its sender, and new.
+    /// Checks that the datagram has the sender's newest boot id and is not a replay.
     fn accept(
         &mut self,
         now: Micros,
@@ -421,8 +429,8 @@ impl Detector {
         };
         let held = self.table.get(slot).map(|(profile, _)| profile.boot_id());
         if held > Some(sender.boot_id) {
-            // Tell it what is held of it, or it would never learn that its boot id went back. Of a life
-            // that is over no window is kept: captures of it can only be counted.
+            // Send the sender its entry, or it would never learn that its boot id went backwards.
+            // Old boot ids have no replay window, so these replies can only be rate limited.
             self.answer_stale(now, mail, Some(slot), out)?;
             return Err(DropReason::StaleSender);
         }
@@ -493,7 +501,7 @@ impl Detector {
             }
             Message::SyncRequest { sums } => self.answer_sync(now, mail, sums, out),
             Message::SyncRows { buckets } => self.finish_sync(now, mail, buckets, out),
-            // A join request has no receiver: a bound one is no message of this protocol.
+            // A join request never names a receiver, so this datagram is invalid.
             Message::Join => Err(DropReason::Malformed),
         }
     }

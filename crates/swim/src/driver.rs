@@ -1,4 +1,4 @@
-//! Runs a detector over a socket and a clock: one task, which owns both.
+//! The task that owns a detector and runs it on a socket and a clock.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,18 +23,18 @@ use crate::resolver::Resolver;
 use crate::state_file::SavedState;
 use crate::telemetry;
 
-/// Pause after a failed receive, so that a broken socket does not spin.
+/// Delay after a failed receive, so that a broken socket does not cause a busy loop.
 const RECEIVE_ERROR_PAUSE: Duration = Duration::from_millis(5);
-/// Most joins that wait at once.
+/// Maximum number of concurrent `join` calls waiting for a reply.
 const MAX_JOIN_WAITERS: usize = 64;
-/// Datagrams taken from the socket in one go, before timers and outputs have their turn.
+/// Maximum number of datagrams read in one batch before timers and outputs are processed.
 const MAX_BATCH: usize = 64;
-/// Stream probes under way at once; a further one is not made.
+/// Maximum number of stream probes in flight. Further probes are skipped.
 const MAX_STREAM_PROBES: usize = 16;
-/// Pause between two writes of the peers' addresses.
+/// Minimum interval between two writes of the peer addresses to the state file.
 const SAVE_PAUSE: Duration = Duration::from_secs(10);
 
-/// What the handle asks of the driver.
+/// A request from a handle to the driver.
 #[derive(Debug)]
 pub(crate) enum Command {
     Join {
@@ -67,7 +67,7 @@ pub(crate) enum Command {
     },
 }
 
-/// Where and when the peers' addresses were saved.
+/// The state file's path, its last contents and the time of the next write.
 #[derive(Debug)]
 pub(crate) struct Saving {
     pub(crate) path: PathBuf,
@@ -76,7 +76,7 @@ pub(crate) struct Saving {
     pub(crate) next: MonoTime,
 }
 
-/// The task's state.
+/// The state of the driver task.
 pub(crate) struct Driver {
     pub(crate) detector: Detector,
     pub(crate) datagram: Arc<dyn Datagram>,
@@ -88,24 +88,25 @@ pub(crate) struct Driver {
     pub(crate) join_waiters: Vec<oneshot::Sender<()>>,
     pub(crate) leave_waiters: Vec<oneshot::Sender<()>>,
     pub(crate) log: EventLog,
-    /// Events since the log was last written.
+    /// Events not yet appended to the log.
     pub(crate) events: Vec<Event>,
     pub(crate) stream: Option<Arc<dyn StreamProbe>>,
     pub(crate) stream_timeout: Duration,
-    /// Each brings the number of a probe that was answered.
+    /// Each task returns its probe's sequence number if the member replied.
     pub(crate) stream_probes: JoinSet<Option<u32>>,
     pub(crate) saving: Option<Saving>,
 }
 
 impl Driver {
-    /// Runs until shutdown, until this node has left, or until no handle is left.
+    /// Runs until shutdown is signalled, this node has left, or all handles are dropped.
     pub(crate) async fn run(mut self) {
-        // One byte more than allowed: an overlong datagram shows as such instead of being cut.
+        // One spare byte makes an oversized datagram detectable, where it would otherwise be
+        // truncated.
         let mut buffer = [0u8; MAX_SWIM_DATAGRAM_BYTES + 1];
         let mut out = Vec::new();
         let mut left = false;
         while !left {
-            // Before each wait, so that no flood of datagrams holds up the protocol's clock.
+            // Check timers before every wait, so that a flood of datagrams cannot delay them.
             let now = self.clock.now();
             if self.detector.poll_timeout() <= now {
                 self.detector.handle(now, Input::Timeout, &mut out);
@@ -117,8 +118,8 @@ impl Driver {
                 break;
             }
             let wait = self.detector.poll_timeout().since(self.clock.now());
-            // In this order, so that a run of the simulator repeats itself; the protocol's time is
-            // served at the head of each round.
+            // The fixed order keeps simulation runs reproducible. Timers cannot starve, because the
+            // top of the loop handles them.
             tokio::select! {
                 biased;
                 () = stopped(&mut self.shutdown) => break,
@@ -152,11 +153,11 @@ impl Driver {
         // Release the socket first, so that the caller of `leave` can bind the address again.
         drop(self.datagram);
         for waiter in self.leave_waiters.drain(..).filter(|_| left) {
-            // Whoever asked may have gone.
+            // The caller may have dropped its receiver.
             let _gone = waiter.send(());
         }
-        // Dropping the receiver is not enough: a command that is being sent at this moment would stay in the
-        // channel, and its caller would wait for ever.
+        // Dropping the receiver is not enough: a command being sent concurrently would stay in the
+        // channel, and its caller would wait forever.
         self.commands.close();
         while self.commands.recv().await.is_some() {}
     }
@@ -172,8 +173,8 @@ impl Driver {
         self.detector.handle(self.clock.now(), input, out);
     }
 
-    /// Takes what else has come in, up to a bound: a wake of the task for each would cost more than
-    /// the datagram.
+    /// Reads the datagrams that are already queued, up to [`MAX_BATCH`]. Waking the task for each
+    /// one would cost more than processing it.
     async fn drain_socket(&mut self, buffer: &mut [u8], out: &mut Vec<Output>) {
         for _ in 1..MAX_BATCH {
             let received = tokio::select! {
@@ -195,7 +196,7 @@ impl Driver {
                 self.join_waiters.retain(|waiter| !waiter.is_closed());
                 self.join_waiters.truncate(MAX_JOIN_WAITERS - 1);
                 self.join_waiters.push(contacted);
-                // Names that are known by the time they are needed save the first retry.
+                // Resolve host names early, so that the addresses are cached by the first retry.
                 for seed in &seeds {
                     if matches!(Destination::from(seed), Destination::Name(_)) {
                         drop(self.resolver.addresses(now, seed));
@@ -213,7 +214,7 @@ impl Driver {
             Command::Broadcast(payload) => {
                 self.detector.handle(now, Input::Broadcast(payload), out);
             }
-            // Whoever asked may have gone; what was asked is done all the same.
+            // A command takes effect even if the caller has dropped its receiver.
             Command::Install { secret, done } => {
                 let _gone = done.send(self.detector.install_secret(now, &secret, out));
             }
@@ -232,7 +233,8 @@ impl Driver {
         }
     }
 
-    /// Sends and records; whether this node has now left.
+    /// Sends the datagrams and records the events in `out`. Returns whether this node has finished
+    /// leaving.
     async fn perform(&mut self, out: &mut Vec<Output>) -> bool {
         let mut left = false;
         for output in out.drain(..) {
@@ -297,7 +299,7 @@ impl Driver {
         }
     }
 
-    /// Has the names of the members that have changed looked up again.
+    /// Resolves the host names of changed members again.
     fn refresh_names(&mut self, view: &MembershipView) {
         for event in &self.events {
             if let Event::MemberChanged { name, .. } = event
@@ -311,8 +313,8 @@ impl Driver {
         }
     }
 
-    /// Keeps where the others are for the next life. Losing it costs that life a detour over its seeds,
-    /// so that a failure is only reported.
+    /// Saves the peer addresses for the next start. A failure is only logged, because the node can
+    /// still join through its seeds.
     fn save_peers(&mut self, now: MonoTime) {
         let Some(saving) = self.saving.as_mut().filter(|saving| saving.next <= now) else {
             return;
@@ -343,7 +345,7 @@ async fn send(socket: &dyn Datagram, payload: &[u8], address: std::net::SocketAd
     }
 }
 
-/// Waits for the signal. A sender that is gone will never give it.
+/// Waits for the shutdown signal. Never completes if the sender was dropped.
 async fn stopped(shutdown: &mut watch::Receiver<bool>) {
     if shutdown.wait_for(|stop| *stop).await.is_err() {
         std::future::pending().await

@@ -1,9 +1,13 @@
 //! The envelope of every datagram.
 //!
-//! `version 1 | flags 1 | key 1 | cluster 4 | sender 8 | sender boot v | sequence v | receiver boot v |
-//! body | tag`, integers big-endian, `v` a variable-length one. The tag covers all before it and the
-//! receiver's id, which is not sent: 16 bytes of HMAC-SHA256, or without authentication 4 bytes of a
-//! checksum, which tells accidents alone.
+//! ```text
+//! version 1 | flags 1 | key 1 | cluster 4 | sender 8 | sender boot v | sequence v |
+//! receiver boot v | body | tag
+//! ```
+//!
+//! Numbers are sizes in bytes, `v` is a varint, and fixed-size integers are big-endian. The tag
+//! covers all preceding bytes and the receiver's id, which is not sent. It is 16 bytes of
+//! HMAC-SHA256. Without authentication it is a 4-byte checksum, which detects only accidents.
 
 use bytes::Bytes;
 use rivven_core_types::planted;
@@ -16,31 +20,32 @@ use crate::keyring::{KeyIds, Keyring};
 use crate::mac::TAG_BYTES;
 use crate::profile::{Endpoint, MemberId};
 
-/// Longest datagram, in bytes: fits the least MTU of IPv6 (1,280) less its headers and UDP's.
+/// Maximum size of a datagram, in bytes. It fits the minimum IPv6 MTU of 1,280 bytes with the IPv6
+/// and UDP headers.
 pub const MAX_SWIM_DATAGRAM_BYTES: usize = 1_200;
 
 const VERSION: u8 = 2;
 const FLAG_AUTHENTICATED: u8 = 1;
-/// For whoever gets it: a join request, which is sent before the receiver is known.
+/// Marks a join request, which is sent before the receiver's identity is known.
 const FLAG_UNBOUND: u8 = 2;
-/// Bytes of the fixed part.
+/// Size of the fixed part of the header, in bytes.
 const PREFIX_BYTES: usize = 15;
 const CHECKSUM_BYTES: usize = 4;
 const NOBODY: MemberId = MemberId(0);
 
-/// An envelope whose tag holds.
+/// A datagram whose tag has been verified.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Opened<'a> {
     pub(crate) sender: Endpoint,
     pub(crate) sequence: u64,
-    /// `None` in a join request alone.
+    /// `None` only in a join request.
     pub(crate) receiver_boot: Option<u64>,
-    /// The key that the sender used: it can open answers under it.
+    /// The key that the sender used, and can therefore verify replies with.
     pub(crate) key: u8,
     pub(crate) body: &'a [u8],
 }
 
-/// For whom a datagram is, and under which key.
+/// The receiver and the key of an outgoing datagram.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Binding {
     pub(crate) receiver: Option<Endpoint>,
@@ -56,14 +61,14 @@ impl Binding {
     }
 }
 
-/// Seals and opens datagrams for one node.
+/// Frames and tags one node's outgoing datagrams, and verifies its incoming ones.
 #[derive(Debug)]
 pub(crate) struct Envelope {
     pub(crate) ring: Option<Keyring>,
     cluster: u32,
     local: Endpoint,
     next_sequence: u64,
-    /// Kept between datagrams, so that only the finished ones are allocated.
+    /// A reused buffer, so that only the finished datagram is allocated.
     scratch: Vec<u8>,
 }
 
@@ -82,23 +87,23 @@ impl Envelope {
         })
     }
 
-    /// The keys that peers may use.
+    /// Returns the ids of the keys that peers may use.
     pub(crate) fn keys(&self) -> KeyIds {
         self.ring.as_ref().map(Keyring::ids).unwrap_or_default()
     }
 
-    /// The key for a peer that holds `theirs`.
+    /// Returns the key to use with a peer that has the keys `theirs`.
     pub(crate) fn key_for(&self, theirs: KeyIds) -> u8 {
         self.ring.as_ref().map_or(0, |ring| ring.common(theirs))
     }
 
-    /// Longest datagram before its tag.
+    /// Returns the maximum size of a datagram without its tag.
     pub(crate) const fn body_end(&self) -> usize {
         MAX_SWIM_DATAGRAM_BYTES - TAG_BYTES
     }
 
-    /// Begins a datagram: the caller appends the body, to at most [`Envelope::body_end`] bytes in all,
-    /// and hands the bytes to [`Envelope::seal`].
+    /// Writes the header. The caller appends the body, up to [`Envelope::body_end`] bytes in total,
+    /// and passes the buffer to [`Envelope::seal`].
     pub(crate) fn begin(&mut self, binding: &Binding) -> Vec<u8> {
         let mut out = std::mem::take(&mut self.scratch);
         out.clear();
@@ -123,8 +128,8 @@ impl Envelope {
         let receiver = binding.receiver_id();
         match &self.ring {
             Some(ring) => {
-                // Without such a key the tag is missing and nobody takes the datagram: it cannot
-                // happen, as callers ask for a key that is held.
+                // Callers always name an installed key. If one did not, the datagram would have no
+                // tag and receivers would drop it.
                 let tag = ring.tag(binding.key, &out, receiver);
                 out.extend_from_slice(tag.as_ref().map_or(&[], <[u8; TAG_BYTES]>::as_slice));
             }
@@ -138,7 +143,8 @@ impl Envelope {
         sealed
     }
 
-    /// Checks length, version, cluster and tag, in this order, and only then reads on.
+    /// Checks length, version, cluster and tag, in that order, before parsing the rest of the
+    /// header.
     pub(crate) fn open<'a>(&self, datagram: &'a [u8]) -> Result<Opened<'a>, DropReason> {
         if datagram.len() > MAX_SWIM_DATAGRAM_BYTES || datagram.len() < PREFIX_BYTES {
             return Err(DropReason::Malformed);
@@ -198,8 +204,8 @@ fn split_tag<const N: usize>(datagram: &[u8]) -> Result<(&[u8], &[u8; N]), DropR
     datagram.split_last_chunk().ok_or(DropReason::Malformed)
 }
 
-/// Puts the checksum of an unauthenticated datagram right, for a fuzzer that has changed it: without it
-/// nothing behind the checksum would ever be read.
+/// Recomputes the checksum of a mutated, unauthenticated datagram, so that a fuzzer reaches the
+/// decoder behind it.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn reseal(receiver: MemberId, datagram: &mut [u8]) {
     let bound = datagram
@@ -213,8 +219,8 @@ pub(crate) fn reseal(receiver: MemberId, datagram: &mut [u8]) {
     sum.copy_from_slice(&checksum(signed, receiver).to_be_bytes());
 }
 
-/// FNV-1a over the bytes and the receiver, folded to 32 bits: notices a datagram that came to another
-/// node after addresses were exchanged. No protection against anybody.
+/// Computes FNV-1a over the bytes and the receiver's id, folded to 32 bits. It detects a datagram
+/// that reached the wrong node after addresses changed. It does not protect against an attacker.
 fn checksum(signed: &[u8], receiver: MemberId) -> u32 {
     let hash = crate::config::fnv1a_from(crate::config::fnv1a(signed), &receiver.0.to_be_bytes());
     let [a, b, c, d, e, f, g, h] = hash.to_be_bytes();

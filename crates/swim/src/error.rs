@@ -1,88 +1,88 @@
-//! Why membership could not do what it was asked.
+//! The crate's error type.
 
 use std::time::Duration;
 
 use rivven_core_types::{Address, InvalidId, NodeName};
 
-/// Why membership could not do what it was asked.
+/// An error from configuring, starting or calling a membership.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SwimError {
-    /// A field of the configuration is out of range. Nothing changed; retrying cannot help.
+    /// A setting or argument is invalid. Nothing changed. Not retriable.
     #[error("swim.{field}: {reason}")]
     InvalidConfig {
-        /// The field.
+        /// The name of the setting.
         field: &'static str,
-        /// What is wrong and what is allowed.
+        /// What is wrong, and which values are allowed.
         reason: String,
     },
-    /// The address can be reached by others, but nothing says how to tell friend from foe. Nothing
-    /// changed; retrying cannot help.
+    /// The address is reachable from other hosts, but no security mode is configured. Nothing
+    /// changed. Not retriable.
     #[error(
         "{address} is not a loopback address and swim.security is not set: set it to \
          SharedSecret (at least 16 bytes, equal on all nodes), or to InsecureDev to run \
          unauthenticated on purpose"
     )]
     SecurityRequired {
-        /// The address that others can reach.
+        /// The reachable address.
         address: Address,
     },
-    /// Peers cannot send to this address. Nothing changed; retrying cannot help.
+    /// Peers cannot send to the advertised address. Nothing changed. Not retriable.
     #[error("cluster address {address} cannot be reached by peers: advertise a name or an IP")]
     UnusableAddress {
-        /// The address.
+        /// The advertised address.
         address: Address,
     },
-    /// A seed is not `host:port`. Nothing changed; retrying cannot help.
+    /// A seed is not `host:port`. Nothing changed. Not retriable.
     #[error("seed {seed:?} is not an address: {source}")]
     InvalidSeed {
-        /// The text.
+        /// The seed as given.
         seed: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: InvalidId,
     },
-    /// The address could not be resolved or bound. Nothing changed; may be retried.
+    /// The address could not be resolved or bound. Nothing changed. Retriable.
     #[error("cannot bind {address}: {source}")]
     Bind {
         /// The address.
         address: String,
-        /// The operating system's answer.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// No seed answered in time. The seeds are kept and asked again in the background for as long as
-    /// this node is alone, so that waiting (or joining again) may help.
+    /// No seed replied in time. The node keeps retrying the seeds in the background while it has no
+    /// live peer, so waiting or joining again may succeed.
     #[error("no seed of {seeds:?} answered within {waited:?}; they are asked again while alone")]
     NoSeedAnswered {
-        /// The seeds asked.
+        /// The seeds that were contacted.
         seeds: Vec<Address>,
-        /// How long was waited.
+        /// The timeout.
         waited: Duration,
     },
-    /// No such key is held. Nothing changed; install it first.
+    /// The key is not installed. Nothing changed. Install its secret first.
     #[error("no key {id} is held: install its secret first")]
     UnknownKey {
-        /// The key's number.
+        /// The key id.
         id: u8,
     },
-    /// The primary key cannot be removed. Nothing changed; use another one first.
+    /// The primary key cannot be removed. Nothing changed. Make another key primary first.
     #[error("key {id} is the primary one: use another before it is removed")]
     PrimaryKey {
-        /// The key's number.
+        /// The key id.
         id: u8,
     },
-    /// The membership is not authenticated, so that there are no keys. Nothing changed.
+    /// The membership runs without authentication, so it has no keys. Nothing changed.
     #[error("datagrams are not authenticated: there are no keys to rotate")]
     NoKeys,
     /// The state file could not be read or written. Nothing was started.
     #[error("cannot use the state file {path}: {source}")]
     State {
-        /// The file.
+        /// The path of the state file.
         path: std::path::PathBuf,
-        /// The operating system's answer.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The driver has stopped: shutdown was signalled, or this node left. Nothing changed; retrying
-    /// cannot help.
+    /// The membership has stopped, because shutdown was signalled or this node left. Nothing
+    /// changed. Not retriable.
     #[error("membership has stopped")]
     Stopped,
     /// `Membership::wait_for_members` timed out. The node keeps
@@ -103,7 +103,7 @@ pub enum SwimError {
 }
 
 impl SwimError {
-    /// Whether the same call may succeed later.
+    /// Returns whether the same call may succeed later.
     pub const fn is_retriable(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! What the detector hands to its driver.
+//! The outputs and events that a detector passes to its driver.
 
 use bytes::Bytes;
 use rivven_core_types::NodeName;
@@ -6,119 +6,122 @@ use rivven_core_types::NodeName;
 use crate::member::MemberState;
 use crate::profile::Destination;
 
-/// What the driver has to do or to know.
+/// An action for the driver to perform, or an event for it to report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Output {
-    /// Send `payload` to `to`; best effort. A name may resolve to several addresses: send to each.
+    /// Send `payload` to `to` on a best-effort basis. If a name resolves to several addresses, send
+    /// to each.
     Send {
-        /// Where to.
+        /// The destination.
         to: Destination,
         /// The datagram.
         payload: Bytes,
     },
-    /// Ask over a stream whether this life of the member is there, within a ping timeout, and give
-    /// [`crate::Input::StreamAnswer`] if it is.
+    /// Probe the member over a stream. If it replies within `ping_timeout` and has this boot id,
+    /// pass [`crate::Input::StreamAnswer`] to the detector.
     StreamProbe {
-        /// The number for the answer.
+        /// The sequence number to pass back.
         seq: u32,
-        /// Whom.
+        /// The member to probe.
         member: NodeName,
-        /// Which life of it.
+        /// The boot id that the member must have.
         boot_id: u64,
-        /// Where it is.
+        /// The member's address.
         to: Destination,
     },
-    /// Something happened.
+    /// An event to report.
     Event(Event),
 }
 
-/// Something that happened in the detector.
+/// A protocol event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A member joined, changed its state or restarted.
+    /// A member joined, changed state or restarted.
     MemberChanged {
-        /// Which member.
+        /// The member's name.
         name: NodeName,
-        /// Its state now.
+        /// The new state.
         state: MemberState,
-        /// Its life.
+        /// The member's boot id.
         boot_id: u64,
-        /// Its incarnation.
+        /// The member's incarnation number.
         incarnation: u64,
     },
-    /// A member changed its metadata or what it says of itself.
+    /// A member changed its metadata or its keys.
     ProfileChanged {
-        /// Which member.
+        /// The member's name.
         name: NodeName,
     },
-    /// A member broadcast this: once per member and event.
+    /// Another member broadcast a message. Each broadcast is delivered at most once.
     User {
-        /// Whose.
+        /// The member that broadcast it.
         origin: NodeName,
-        /// What, of at most 512 bytes.
+        /// The message, at most 512 bytes.
         payload: Bytes,
     },
-    /// A tombstone expired.
+    /// A tombstone was removed.
     MemberForgotten {
-        /// Which member.
+        /// The member's name.
         name: NodeName,
     },
-    /// A probe ended.
+    /// A probe finished.
     ProbeFinished {
-        /// How.
+        /// The result of the probe.
         outcome: ProbeOutcome,
     },
-    /// This node itself began to suspect a member, or took a suspicion over from another.
+    /// This node started suspecting a member, after its own probe or from gossip.
     Suspected {
-        /// Which member.
+        /// The member's name.
         name: NodeName,
     },
-    /// This node raised its incarnation because others doubted it.
+    /// This node raised its incarnation number to refute a suspicion.
     Refuted {
-        /// The new incarnation.
+        /// The new incarnation number.
         incarnation: u64,
     },
-    /// The first authenticated datagram of another member since the last join.
+    /// The first authenticated datagram from another member arrived since the last join.
     Contacted,
-    /// A newer life of this node's own name exists.
+    /// Another process uses this node's name with a greater boot id.
     Superseded {
-        /// Its boot id.
+        /// The other process's boot id.
         boot_id: u64,
     },
-    /// This process was not scheduled for longer than a period; suspicions were prolonged by it.
+    /// This process was not scheduled for more than a protocol period. Running suspicions were
+    /// extended by the pause.
     Paused,
-    /// A probe failed while nobody at all was heard: nothing was concluded from it.
+    /// A probe failed while no datagram arrived from any member. The target was not suspected.
     Deaf,
-    /// A datagram, or one piece of evidence in it, was dropped without any effect.
+    /// A datagram, or one update in it, was dropped without effect.
     Dropped {
-        /// Why.
+        /// The reason.
         reason: DropReason,
     },
-    /// The departure has been told; the driver may stop.
+    /// The departure has been announced, and the driver may stop.
     LeaveFinished {
-        /// How many members have acknowledged it, up to three. None: nobody may know.
+        /// The number of members that acknowledged it, up to three. If it is zero, the other
+        /// members may not know.
         acknowledged: usize,
     },
 }
 
-/// How a probe ended.
+/// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ProbeOutcome {
-    /// The member answered.
+    /// The member replied directly.
     Direct,
-    /// The member answered to another member.
+    /// The member replied through an indirect probe.
     Indirect,
-    /// The member answered over a stream.
+    /// The member replied over a stream.
     Stream,
-    /// No answer.
+    /// The member did not reply.
     Failed,
 }
 
 impl ProbeOutcome {
-    /// The outcome as a metric label.
+    /// Returns the outcome as a metric label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Direct => "direct",
@@ -129,36 +132,38 @@ impl ProbeOutcome {
     }
 }
 
-/// Why a datagram, or one piece of evidence in it, was dropped.
+/// Why a datagram, or one update in it, was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum DropReason {
-    /// Too short, too long, of another version, or not decodable.
+    /// The datagram is too short, too long, of another version, or not decodable.
     Malformed,
-    /// Of another cluster.
+    /// The datagram has another cluster's tag.
     ForeignCluster,
-    /// Wrong MAC, or another security mode.
+    /// The MAC is wrong, or the sender uses another security mode.
     Unauthenticated,
-    /// This node's own.
+    /// The sender has this node's own name.
     OwnDatagram,
-    /// For another node.
+    /// The datagram is addressed to another node.
     NotForThisNode,
-    /// For an earlier life of this node.
+    /// The datagram is addressed to another boot id of this node.
     StaleReceiver,
-    /// From an earlier life of the sender.
+    /// The datagram is from before the sender's last restart.
     StaleSender,
-    /// Seen before, or older than the window.
+    /// The sequence number was seen before, or is older than the replay window.
     Replayed,
-    /// Evidence that nobody can have: an incarnation far ahead, an address that nobody can reach.
+    /// The update cannot be genuine: for example, its incarnation is far ahead or its address is
+    /// unreachable.
     Implausible,
-    /// One authenticated member sends more than any healthy one would.
+    /// An authenticated member sent more datagrams than a healthy one would.
     RateLimited,
-    /// A bound is reached: members, relays, answers per period, bytes of metadata or of an event.
+    /// A limit was reached: members, relayed probes, replies per period, or the size of metadata or
+    /// a broadcast.
     Overloaded,
 }
 
 impl DropReason {
-    /// The reason as a metric label.
+    /// Returns the reason as a metric label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Malformed => "malformed",

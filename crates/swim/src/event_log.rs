@@ -1,4 +1,4 @@
-//! Events in their order, with a snapshot in place of those that a slow reader missed.
+//! An ordered event log. A slow reader receives a snapshot in place of the events that it missed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,28 +8,29 @@ use tokio::sync::watch;
 use crate::event::Event;
 use crate::member::MembershipView;
 
-/// Events kept for readers that lag.
+/// Number of events retained for slow readers.
 const MAX_KEPT: usize = 1_024;
 
-/// What a reader gets.
+/// An item of an [`EventStream`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Delivery {
-    /// The whole membership: at first, and whenever the reader was too slow for the events since.
+    /// A snapshot of the membership. It is the first item, and replaces the missed events when the
+    /// reader falls behind.
     Resync(Arc<MembershipView>),
-    /// What happened next.
+    /// The next event.
     Event(Event),
 }
 
 #[derive(Debug)]
 struct Log {
-    /// The number of the first event kept.
+    /// The sequence number of the oldest retained event.
     first: u64,
     events: VecDeque<Event>,
     view: Arc<MembershipView>,
 }
 
-/// The driver's end: one log for all readers, of bounded size.
+/// The writing end of the bounded log that all readers share.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     log: Arc<Mutex<Log>>,
@@ -49,7 +50,7 @@ impl EventLog {
         }
     }
 
-    /// Appends events together with the view that they led to.
+    /// Appends events together with the view that results from them.
     pub(crate) fn append(
         &self,
         events: impl IntoIterator<Item = Event>,
@@ -82,18 +83,18 @@ impl EventLog {
     }
 }
 
-/// Reads the events of a membership. A reader that lags by more than 1,024 events gets the whole view
-/// in their place: nothing is lost silently.
+/// An ordered stream of a membership's events. A reader that lags by more than 1,024 events
+/// receives a snapshot in their place, so nothing is lost silently.
 #[derive(Debug, Clone)]
 pub struct EventStream {
     log: Arc<Mutex<Log>>,
     end: watch::Receiver<u64>,
-    /// The number of the event to deliver next; `None` before the first snapshot.
+    /// The sequence number of the next event to deliver. `None` before the first snapshot.
     next: Option<u64>,
 }
 
 impl EventStream {
-    /// The next delivery; `None` when the membership has stopped. Dropping the future loses nothing.
+    /// Waits for the next item. Returns `None` once the membership has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Delivery> {
         loop {
             if let Some(delivery) = self.take() {

@@ -1,4 +1,4 @@
-//! Evidence about members: what is believed, and what follows from it.
+//! Merges member updates into the table and acts on the changes.
 
 use std::sync::Arc;
 
@@ -15,24 +15,24 @@ use crate::registry::Slot;
 use crate::suspicion::Suspicion;
 use crate::table::{Held, is_told};
 
-/// How far ahead of what is held an incarnation may be when it does not come from the member itself:
-/// far more than anybody refutes, far less than what would use the numbers up.
+/// How far an incarnation reported by a third party may exceed the stored one. It is far more than
+/// any member refutes, and far too little to exhaust the number range.
 const MAX_INCARNATION_JUMP: u32 = 1 << 20;
-/// Greatest incarnation at all.
+/// The greatest accepted incarnation.
 const MAX_INCARNATION: u32 = u32::MAX - (MAX_INCARNATION_JUMP << 1);
 
-/// What stands beside evidence that is taken over.
+/// The timers that accompany an accepted update.
 #[derive(Debug, Clone, Copy, Default)]
 struct Beside {
-    /// For a suspicion: the one to run.
+    /// For a suspected member, the suspicion to start.
     suspicion: Option<Suspicion>,
-    /// For a tombstone: how old it is already.
+    /// For a tombstone, its current age.
     age: Micros,
 }
 
 impl Detector {
-    /// Takes evidence in if it is greater than what is held: by (boot id, incarnation, state), so that
-    /// it may arrive in any order and any number of times.
+    /// Applies an update if it is greater than the stored entry by (boot id, incarnation, state).
+    /// Updates may therefore arrive in any order and any number of times.
     pub(crate) fn admit(
         &mut self,
         now: Micros,
@@ -58,7 +58,7 @@ impl Detector {
         match (self.table.find(about.id), profile) {
             (Some(slot), profile) => self.admit_known(now, slot, about, update, profile, by, out),
             (None, Some(profile)) => self.admit_new(now, profile, update, out),
-            // Without a profile nothing can be held of a member; comparing tables brings it.
+            // A member cannot be stored without its profile. Anti-entropy will supply it.
             (None, None) => {}
         }
     }
@@ -113,7 +113,7 @@ impl Detector {
             return drop_evidence(DropReason::Implausible, out);
         }
         if about.boot_id != held_profile.boot_id() {
-            // An earlier life is over; a later one is taken as a whole.
+            // Ignore an older boot id. A newer one replaces the whole entry.
             if let Some(profile) = profile.filter(|p| p.boot_id() > held_profile.boot_id()) {
                 self.admit_new_life(now, profile, update, out);
             }
@@ -122,7 +122,7 @@ impl Detector {
         if by.id != about.id && update.incarnation > row.incarnation + MAX_INCARNATION_JUMP {
             return drop_evidence(DropReason::Implausible, out);
         }
-        // First, whatever becomes of the evidence beside it.
+        // Apply a newer profile even if the rest of the update is rejected.
         if let Some(newer) = profile.filter(|p| p.version > held_profile.version) {
             self.renew_profile(now, slot, newer, out);
         }
@@ -163,7 +163,7 @@ impl Detector {
         self.set(now, held, beside, out);
     }
 
-    /// A restart shows at once, whatever is held of the life before.
+    /// Applies a restart at once, whatever the member's previous state was.
     fn admit_new_life(
         &mut self,
         now: Micros,
@@ -183,9 +183,11 @@ impl Detector {
         self.set(now, held, beside, out);
     }
 
-    /// Somebody says that a member is dead which is alive or suspected here. It is believed once a
-    /// suspicion has run here too; otherwise the member gets its window to refute. If not, the first
-    /// contact after a partition would make each side believe what the other wrongly held of it.
+    /// Decides how to treat a report that a member is dead which this node considers live.
+    ///
+    /// The report is accepted only if a local suspicion has run long enough. Otherwise the member
+    /// gets time to refute. Without this rule, after a partition each side would accept the other
+    /// side's false reports about its own members.
     fn weigh_death(&self, now: Micros, slot: Slot, incarnation: u32) -> Verdict {
         let hearsay = Suspicion::by_hearsay(now, self.suspicion_min());
         let held = self.table.get(slot).map(|(_, row)| row.incarnation);
@@ -204,7 +206,7 @@ impl Detector {
         }
     }
 
-    /// Others suspect a member that is suspected here.
+    /// Adds confirmations to a running suspicion.
     fn confirm(&mut self, now: Micros, slot: Slot, accusers: Accusers) {
         let Some((profile, _)) = self.table.get(slot) else {
             return;
@@ -242,7 +244,7 @@ impl Detector {
         true
     }
 
-    /// Forgets a member and says so.
+    /// Removes a member from the table and emits [`Event::MemberForgotten`].
     pub(crate) fn forget(&mut self, slot: Slot, out: &mut Vec<Output>) {
         self.outbox.remove(slot);
         if let Some((profile, window)) = self.table.forget(slot) {
@@ -254,7 +256,7 @@ impl Detector {
         }
     }
 
-    /// A member's profile changed, and nothing else.
+    /// Stores a newer profile, keeping the member's state and timers.
     fn renew_profile(
         &mut self,
         now: Micros,
@@ -292,7 +294,7 @@ impl Detector {
         out.push(Output::Event(Event::ProfileChanged { name }));
     }
 
-    /// Stores evidence, starts what follows from it, tells others and the driver.
+    /// Stores an update, starts its timers, queues it for gossip and emits its events.
     fn set(&mut self, now: Micros, held: Held, beside: Beside, out: &mut Vec<Output>) {
         let before = self.table.find(held.profile.id());
         let before = before.and_then(|slot| self.table.get(slot));
@@ -327,7 +329,8 @@ impl Detector {
             MemberState::Dead => Class::Gone,
             MemberState::Left => Class::Leave,
         };
-        // News of a tombstone that came with the whole table is no news.
+        // Do not gossip the tombstone of a previously unknown member: it comes from a table sync
+        // and is not new.
         if before.is_some() || state.is_live() {
             self.outbox.push(slot, class);
         }
@@ -346,7 +349,7 @@ impl Detector {
         }
     }
 
-    /// This node itself could not reach a member.
+    /// Suspects a member after this node's own probe failed.
     pub(crate) fn accuse(&mut self, now: Micros, slot: Slot, out: &mut Vec<Output>) {
         let Some((profile, row)) = self.table.live_at(slot) else {
             return;
@@ -368,16 +371,16 @@ impl Detector {
             };
             self.set(now, held, beside, out);
         }
-        // The accused hears it first, so that it has the whole window to refute; its answer brings the
-        // refutation here at once.
+        // Notify the suspect first, so that it has the whole timeout to refute. Its ack carries the
+        // refutation straight back.
         self.ping(now, slot, out);
     }
 
-    /// Members whose suspicions have run out are dead; before that each is asked once more what it says
-    /// to that, so that nobody dies for a refutation that got lost on its way here.
+    /// Declares members dead whose suspicion has expired. Each suspect is pinged again before that,
+    /// so that a lost refutation does not cause a false death.
     pub(crate) fn end_suspicions(&mut self, now: Micros, out: &mut Vec<Output>) {
         if self.superseded_by.is_some() && self.table.overdue(now).is_some() {
-            // Nobody tells a life that is over who has refuted what.
+            // Peers ignore a superseded node, so it receives no refutations.
             let ttl = self.timing.tombstone_ttl;
             return self.table.put_off_suspicions(ttl);
         }
@@ -399,12 +402,12 @@ impl Detector {
                 state: MemberState::Dead,
             };
             self.set(now, held, Beside::default(), out);
-            // Whoever is dead only for lack of a refutation hears of it, and refutes now.
+            // Notify the member, so that it can refute if it is alive after all.
             self.ping(now, slot, out);
         }
     }
 
-    /// Others say something of this node: refute what is wrong.
+    /// Handles an update about this node, and refutes it if it is wrong.
     fn admit_about_me(
         &mut self,
         now: Micros,
@@ -417,11 +420,11 @@ impl Detector {
         }
         let doubted =
             update.state != MemberState::Alive && update.incarnation >= self.me.incarnation;
-        // Only this node raises its incarnation. A greater one is from an earlier process that was
-        // given the same boot id, and must be overtaken.
+        // Only this node raises its incarnation. A greater one comes from an earlier process with
+        // the same boot id, and must be exceeded.
         let behind = update.incarnation > self.me.incarnation;
         if about.boot_id == self.me.boot_id() && update.state != MemberState::Alive && !doubted {
-            // Refuted already, but the one who says it has missed that: the answer tells it again.
+            // The sender missed an earlier refutation. The reply repeats it.
             self.missed_refutation = true;
         }
         if about.boot_id < self.me.boot_id() || self.me.left || !(doubted || behind) {
@@ -440,7 +443,7 @@ impl Detector {
         }));
     }
 
-    /// This node's own state changed: everybody hears of it.
+    /// Queues a change of this node's own state for gossip.
     pub(crate) fn tell_about_me(&mut self, now: Micros, class: Class) {
         let me = &self.me;
         self.table.set_own(&me.profile, me.incarnation, me.left);
@@ -450,7 +453,7 @@ impl Detector {
     }
 }
 
-/// What becomes of another's word that a member is dead.
+/// The response to another member's report of a death.
 enum Verdict {
     Believe,
     Suspect(Suspicion),

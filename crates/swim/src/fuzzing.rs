@@ -1,10 +1,10 @@
-//! What a fuzzer needs to get behind the checksum. Only with feature `fuzzing`.
+//! Lets a fuzzer reach the decoder behind the checksum. Requires the `fuzzing` feature.
 
 use rivven_core_types::NodeName;
 
 use crate::profile::MemberId;
 
-/// Puts the checksum of a changed datagram right, as an unauthenticated sender to `receiver` makes it.
+/// Recomputes the checksum of a mutated, unauthenticated datagram addressed to `receiver`.
 pub fn reseal(receiver: &NodeName, datagram: &mut [u8]) {
     crate::envelope::reseal(MemberId::of(receiver), datagram);
 }

@@ -11,14 +11,14 @@ use crate::mac::{MacKey, TAG_BYTES, keyed};
 use crate::micros::Micros;
 use crate::profile::MemberId;
 
-/// How long a removed key still opens datagrams: those that are under way, and those of members that
-/// have not yet heard that it is gone.
+/// How long a removed key still verifies datagrams: those in flight, and those from members that
+/// have not learned of the removal.
 const REMOVED_KEY_GRACE: Micros = Micros(10_000_000);
-/// Domain separation: the shared secret may serve other protocols too.
+/// Domain separation, because other protocols may use the same shared secret.
 const KEY_CONTEXT: &[u8] = b"rivven-swim/2";
 const KEY_ID_CONTEXT: &[u8] = b"rivven-swim/2 key id";
 
-/// Which keys a member holds: it can open what is sealed with any of them.
+/// The ids of the keys that a member can verify datagrams with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KeyIds {
     ids: [u8; MAX_SECRETS],
@@ -44,7 +44,7 @@ impl KeyIds {
     }
 }
 
-/// At most [`MAX_SECRETS`]; more are ignored.
+/// Ids beyond [`MAX_SECRETS`] are ignored.
 impl FromIterator<u8> for KeyIds {
     fn from_iter<I: IntoIterator<Item = u8>>(ids: I) -> Self {
         let mut all = Self::default();
@@ -59,11 +59,11 @@ impl FromIterator<u8> for KeyIds {
 struct Key {
     id: u8,
     mac: MacKey,
-    /// Until when it still opens, once removed.
+    /// For a removed key, the end of its grace period.
     removed_until: Option<Micros>,
 }
 
-/// The keys of one node, the primary one first. Never printed.
+/// The keys of one node, primary key first. `Debug` prints only their ids.
 pub(crate) struct Keyring {
     cluster: ClusterTag,
     keys: Vec<Key>,
@@ -84,21 +84,21 @@ impl Keyring {
         Ok(Self { cluster, keys })
     }
 
-    /// The keys that peers may use, the primary one first.
+    /// Returns the ids of the keys that peers may use, primary key first.
     pub(crate) fn ids(&self) -> KeyIds {
         let held = self.keys.iter().filter(|key| key.removed_until.is_none());
         held.map(|key| key.id).collect()
     }
 
-    /// The key for a peer that holds `theirs`: the first of ours that it can open. With nothing in
-    /// common the primary one: the peer is about to be told of it.
+    /// Returns the first of this node's keys that is among a peer's keys `theirs`. Falls back to
+    /// the primary key, which the peer may be about to install.
     pub(crate) fn common(&self, theirs: KeyIds) -> u8 {
         let mut ours = self.keys.iter().filter(|key| key.removed_until.is_none());
         ours.find(|key| theirs.as_slice().contains(&key.id))
             .map_or_else(|| self.primary(), |key| key.id)
     }
 
-    /// Accepts a further key from now on; it is not used for sending yet.
+    /// Adds a key for verification without making it primary, and returns its id.
     pub(crate) fn install(&mut self, secret: &[u8]) -> Result<u8, SwimError> {
         let key = Key::derive(secret, self.cluster);
         let id = key.id;
@@ -117,14 +117,15 @@ impl Keyring {
         Ok(id)
     }
 
-    /// Holds the keys of these secrets from now on, the first one for sending, and lets go of all
-    /// others as [`Keyring::remove`] does. On an error nothing has changed.
+    /// Replaces the keys with those of `secret`, the first being primary. All other keys are
+    /// removed as by [`Keyring::remove`]. An error changes nothing.
     pub(crate) fn replace(&mut self, secret: &SharedSecret, now: Micros) -> Result<(), SwimError> {
         let wanted = derive(secret, self.cluster)?;
         let before = std::mem::replace(&mut self.keys, wanted);
         for mut key in before {
             let stays = self.keys.iter().any(|held| held.mac.is(&key.mac));
-            // Those that went last are the ones that may still be under way.
+            // If capacity is short, keep the keys used most recently: their datagrams may still be
+            // in flight.
             if !stays && self.keys.len() < MAX_SECRETS {
                 let until = now + REMOVED_KEY_GRACE;
                 key.removed_until = Some(key.removed_until.unwrap_or(until));
@@ -134,12 +135,12 @@ impl Keyring {
         Ok(())
     }
 
-    /// The key for sending.
+    /// Returns the id of the primary key.
     pub(crate) fn primary(&self) -> u8 {
         self.keys.first().map_or(0, |key| key.id)
     }
 
-    /// Sends with this key from now on.
+    /// Makes `id` the primary key.
     pub(crate) fn promote(&mut self, id: u8) -> Result<(), SwimError> {
         let held = |key: &Key| key.id == id && key.removed_until.is_none();
         let Some(at) = self.keys.iter().position(held) else {
@@ -150,7 +151,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Stops offering this key, and soon stops taking it.
+    /// Stops advertising the key and starts its grace period.
     pub(crate) fn remove(&mut self, id: u8, now: Micros) -> Result<(), SwimError> {
         if self.keys.first().is_some_and(|primary| primary.id == id) {
             return Err(SwimError::PrimaryKey { id });
@@ -161,20 +162,20 @@ impl Keyring {
         Ok(())
     }
 
-    /// Forgets keys whose grace is over.
+    /// Drops the keys whose grace period has ended.
     pub(crate) fn expire(&mut self, now: Micros) {
         self.keys
             .retain(|key| key.removed_until.is_none_or(|until| until > now));
     }
 
-    /// The tag of `signed` for that receiver; `None` without such a key.
+    /// Computes the tag of `signed` for `receiver`. Returns `None` if key `id` is not installed.
     pub(crate) fn tag(&self, id: u8, signed: &[u8], receiver: MemberId) -> Option<[u8; TAG_BYTES]> {
         let key = self.keys.iter().find(|key| key.id == id)?;
         Some(key.mac.tag(signed, receiver.0))
     }
 
-    /// Whether the tag is right under a key of that number, in constant time. Two keys may share a
-    /// number: each is tried.
+    /// Verifies the tag in constant time. A removed key may share its id with a current one, so
+    /// every key with that id is tried.
     pub(crate) fn verify(
         &self,
         id: u8,
@@ -187,15 +188,15 @@ impl Keyring {
     }
 }
 
-/// The keys of some secrets. Peers tell keys apart by their numbers, so that two keys of one ring must
-/// not share one: the wrong one would be used for sending.
+/// Derives one key per secret. Fails if two keys have the same id: peers identify keys by id, so a
+/// sender could pick the wrong one.
 fn derive(secret: &SharedSecret, cluster: ClusterTag) -> Result<Vec<Key>, SwimError> {
     let mut keys: Vec<Key> = Vec::new();
     for bytes in secret.candidates() {
         let key = Key::derive(bytes, cluster);
         match keys.iter().find(|held| held.id == key.id) {
             None => keys.push(key),
-            // The same secret given twice is one.
+            // A secret given twice counts once.
             Some(held) if held.mac.is(&key.mac) => {}
             Some(_) => return Err(collision(key.id)),
         }
@@ -203,7 +204,7 @@ fn derive(secret: &SharedSecret, cluster: ClusterTag) -> Result<Vec<Key>, SwimEr
     Ok(keys)
 }
 
-/// One pair of secrets in 255 cannot be held together.
+/// The error for two secrets with the same key id, which happens for one pair in 255.
 fn collision(id: u8) -> SwimError {
     let reason = format!(
         "two different secrets have the key number {id}: they cannot be held together, draw another secret"
@@ -221,7 +222,7 @@ impl Key {
         let number = keyed(derived.as_slice()).chain_update(KEY_ID_CONTEXT);
         let number: [u8; 32] = number.finalize().into_bytes().into();
         Self {
-            // Zero stands for "no key".
+            // Id 0 is reserved for "no key".
             id: number[0].max(1),
             mac: MacKey::new(&derived),
             removed_until: None,

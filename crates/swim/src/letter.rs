@@ -1,4 +1,4 @@
-//! Datagrams out: to whom, with which news.
+//! Builds outgoing datagrams: their destination and their piggybacked updates.
 
 use std::net::SocketAddr;
 
@@ -13,51 +13,52 @@ use crate::profile::{Destination, Endpoint};
 use crate::registry::Slot;
 use crate::table::{Table, binary_digits};
 
-/// Answers per period that a stranger's capture or a confused peer can trigger: to join requests, to
-/// datagrams for an earlier life, to those who ask who this node is.
+/// Limit per period on the replies that a replayed datagram or a misbehaving peer can trigger:
+/// replies to join requests, to stale boot ids and to profile requests.
 pub(crate) const MAX_COURTESIES_PER_PERIOD: u32 = 256;
-/// Those of them, per period, that concern a life that is over, of this node or of the sender: whoever has
-/// captured many such datagrams must not keep others from joining with them.
+/// The part of that limit available to datagrams with a stale sender or receiver boot id. An
+/// attacker who has captured many of those must not be able to block joins.
 pub(crate) const MAX_STALE_ANSWERS_PER_PERIOD: u32 = 16;
-/// Pauses between two rounds of urgent news, as parts of a period.
+/// Rounds of urgent gossip per protocol period.
 const GOSSIP_ROUNDS_PER_PERIOD: u64 = 4;
-/// Members told in one round of urgent news.
+/// Members contacted in one round of urgent gossip.
 const GOSSIP_FANOUT: usize = 3;
 
-/// Whence a datagram came, for the answer.
+/// The origin of an incoming datagram, as needed for the reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mail {
     pub(crate) from: SocketAddr,
     pub(crate) sender: Endpoint,
     pub(crate) key: u8,
-    /// Where the table held the sender when the datagram came; evidence beside it may have moved that.
+    /// The sender's slot when the datagram arrived. Piggybacked updates may have changed it since.
     pub(crate) slot: Option<Slot>,
 }
 
-/// A datagram to be written.
+/// The addressing and options of an outgoing datagram.
 #[derive(Debug, Clone)]
 pub(crate) struct Letter {
     pub(crate) to: Destination,
     pub(crate) binding: Binding,
-    /// Whose state the receiver hears first, if it is not simply alive.
+    /// A member whose state is sent as the first update, unless it is alive.
     pub(crate) about: Option<Slot>,
-    /// This node's profile goes with it.
+    /// Whether to include this node's profile.
     pub(crate) introduce: bool,
-    /// The receiver is asked for its own.
+    /// Whether to request the receiver's profile.
     pub(crate) ask_introduction: bool,
-    /// This node's state goes with it.
+    /// Whether to include this node's state, as a refutation.
     pub(crate) refute: bool,
 }
 
 impl Detector {
-    /// How often a piece of news is told: in proportion to log N, as in section 4.1 of the SWIM paper,
-    /// and three times its natural logarithm at the least, so that at most about 1 in N^2 misses it.
+    /// Returns how many times an update is transmitted. The count is proportional to log N (SWIM
+    /// paper, section 4.1) and at least 3 ln N, so that at most about 1 in N^2 members misses the
+    /// update.
     fn retransmissions(&self) -> u16 {
         u16::try_from(2 * binary_digits(self.table.live() + 1) + 1).unwrap_or(u16::MAX)
     }
 
-    /// A letter to a member where the table says that it is; what the receiver must refute comes first:
-    /// the "buddy" of the Lifeguard paper.
+    /// Addresses a datagram to a member's advertised address. A suspicion of the receiver is sent
+    /// first, as in Lifeguard's buddy system.
     pub(crate) fn letter(&self, slot: Slot) -> Option<Letter> {
         let (profile, _) = self.table.get(slot)?;
         Some(Letter {
@@ -73,7 +74,7 @@ impl Detector {
         })
     }
 
-    /// A letter back to where a datagram came from.
+    /// Addresses a reply to the source address of a datagram.
     pub(crate) fn answer(&self, mail: &Mail) -> Letter {
         let there = mail.slot.and_then(|slot| self.table.get(slot));
         let unmoved = there.is_some_and(|(profile, _)| profile.id() == mail.sender.id);
@@ -108,7 +109,8 @@ impl Detector {
         self.send(now, &letter, message, out);
     }
 
-    /// Introduces this node to whoever sent a datagram; bounded, as a capture may have triggered it.
+    /// Sends this node's profile to the sender of a datagram. Rate limited, because a replayed
+    /// datagram may be the trigger.
     pub(crate) fn courteously(
         &mut self,
         now: Micros,
@@ -126,7 +128,7 @@ impl Detector {
         Ok(())
     }
 
-    /// The same for a datagram to or from a life that is over.
+    /// Like [`Self::courteously`], with the lower limit for datagrams that have a stale boot id.
     pub(crate) fn answer_stale(
         &mut self,
         now: Micros,
@@ -156,7 +158,7 @@ impl Detector {
         }
     }
 
-    /// Writes and seals one datagram: the message, and news for as much as fits.
+    /// Builds and tags one datagram, with the message and as many updates as fit.
     pub(crate) fn send(
         &mut self,
         now: Micros,
@@ -189,7 +191,8 @@ impl Detector {
             put_update(bytes, end, &update);
         }
         if !self.outbox.is_empty() {
-            // Profiles and events wait behind urgent news, but never starve: a part is theirs.
+            // Reserve part of the datagram for profiles and user events, so that urgent updates
+            // cannot starve them.
             let waiting = self.outbox.has_patient() || self.events.has_pending();
             let spare = end.saturating_sub(bytes.len()) / 6;
             let urgent_end = if waiting { end - spare } else { end };
@@ -216,8 +219,8 @@ impl Detector {
         }
     }
 
-    /// Tells urgent news to a few members at once instead of with the next ping: a death is known
-    /// everywhere within some round trips, not within log N periods.
+    /// Gossips urgent updates to a few members without waiting for the next ping. A death then
+    /// spreads in a few round trips instead of log N periods.
     pub(crate) fn spread_urgent(&mut self, now: Micros, out: &mut Vec<Output>) {
         if self.gossip_at > now || !self.outbox.has_urgent() || self.table.live() == 0 {
             return;
@@ -240,7 +243,8 @@ impl Detector {
     }
 }
 
-/// What is held of a member, as it travels; `None` if nothing is, or an old tombstone.
+/// Builds the update for a member. Returns `None` for an unused slot, or a tombstone that is too
+/// old to gossip.
 pub(crate) fn update_of(
     table: &Table,
     slot: Slot,
@@ -265,13 +269,13 @@ pub(crate) fn update_of(
             .suspicion(slot)
             .map(|s| s.accusers)
             .unwrap_or_default(),
-        // Rounded up, so that a tombstone never gets younger on its way.
+        // Round up, so that forwarding never makes a tombstone younger.
         age_secs: u32::try_from(age.0.div_ceil(1_000_000)).unwrap_or(u32::MAX),
         profile: full.then(|| profile.encoded()),
     })
 }
 
-/// Appends an update if it fits; whether it did.
+/// Appends an update if it fits, and returns whether it did.
 pub(crate) fn put_update(bytes: &mut Vec<u8>, end: usize, update: &Update<'_>) -> bool {
     let mark = bytes.len();
     update.put(bytes);

@@ -1,4 +1,4 @@
-//! What is known of the members, as others see it.
+//! The public view of the members.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,22 +6,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rivven_core_types::{Address, MonoTime, NodeInfo, NodeName};
 
-/// What is believed of a member. The order is that of precedence among evidence of equal boot id and
-/// incarnation.
+/// The state of a member. Among updates with the same boot id and incarnation, a later variant
+/// overrides an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberState {
-    /// Answers.
+    /// The member replies to probes.
     Alive,
-    /// Has not answered, neither directly nor by others; may still refute.
+    /// The member failed a direct and an indirect probe. It can still refute the suspicion.
     Suspect,
-    /// Has not refuted in time. Comes back by refuting or by a newer boot id.
+    /// The member did not refute a suspicion in time. It becomes alive again by refuting, or by
+    /// restarting with a greater boot id.
     Dead,
-    /// Has said that it leaves. Comes back by a newer boot id.
+    /// The member announced its departure. It becomes alive again only with a greater boot id.
     Left,
 }
 
 impl MemberState {
-    /// Whether the member takes part: alive or suspected.
+    /// Returns whether the state is `Alive` or `Suspect`.
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -29,7 +30,7 @@ impl MemberState {
     /// All states, for metrics.
     pub const ALL: [Self; 4] = [Self::Alive, Self::Suspect, Self::Dead, Self::Left];
 
-    /// The state as a metric label.
+    /// Returns the state as a metric label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -49,17 +50,19 @@ impl fmt::Display for MemberState {
 /// One member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Who and where.
+    /// The member's name, addresses, rack and weight. For a member started with the builder,
+    /// `client_addr` is a placeholder with port 0.
     pub info: Arc<NodeInfo>,
-    /// What is believed of it.
+    /// The member's state according to this node.
     pub state: MemberState,
-    /// Which life of its process; grows with every restart.
+    /// Identifies the member's current process. It increases with every restart.
     pub boot_id: u64,
-    /// How often it has refuted within this life.
+    /// The SWIM incarnation number, which the member raises to refute a suspicion. It restarts with
+    /// each boot id.
     pub incarnation: u64,
-    /// What it says of itself besides; at most 512 bytes, of the application's own making.
+    /// The member's application data, at most 512 bytes.
     pub metadata: Bytes,
-    /// Since when it is in this state here, on this node's own clock, to 65 ms.
+    /// When the member entered this state, on this node's clock, with a resolution of 65 ms.
     pub since: MonoTime,
 }
 
@@ -75,35 +78,35 @@ impl Member {
     }
 }
 
-/// The whole membership at one moment, this node included. A reader that misses some views has missed
-/// nothing that [`MembershipView::changes_since`] does not tell it.
+/// A snapshot of all members, including this node. A reader that skips views can compute the net
+/// difference with [`MembershipView::changes_since`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipView {
-    /// Grows with every change.
+    /// Increases with every change.
     pub version: u64,
     /// This node's name.
     pub local: NodeName,
-    /// All members, by name, this node and tombstones included.
+    /// All members sorted by name, including this node and tombstones.
     pub members: Vec<Member>,
-    /// The boot id of a newer life of this node's own name, if one was seen: two nodes have one name,
-    /// or this node's boot id went back. Peers then ignore this node.
+    /// A greater boot id seen under this node's own name, if any. Either two nodes share the name,
+    /// or this node's boot id went backwards. Peers then ignore this node.
     pub superseded_by: Option<u64>,
 }
 
 impl MembershipView {
-    /// The member of that name.
+    /// Returns the member called `name`.
     pub fn get(&self, name: &NodeName) -> Option<&Member> {
         let found = self.members.binary_search_by(|m| m.info.name.cmp(name));
         found.ok().and_then(|index| self.members.get(index))
     }
 
-    /// Members that are alive or suspected, this node included.
+    /// Returns the members that are alive or suspected, including this node.
     pub fn live(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|m| m.state.is_live())
     }
 
-    /// What differs from an `earlier` view, by name: what a reader acts on after it has missed any
-    /// number of views. A restart shows as a changed boot id even when both views say alive.
+    /// Returns the members that differ from an `earlier` view, sorted by name. A restart appears as
+    /// a changed boot id, even if the member is alive in both views.
     pub fn changes_since(&self, earlier: &Self) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
         for member in &self.members {
@@ -139,10 +142,10 @@ impl MembershipView {
 /// How one member differs between two views.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Which member.
+    /// The member's name.
     pub name: NodeName,
-    /// As it was; `None` if it was unknown.
+    /// The member in the earlier view, or `None` if it was unknown.
     pub before: Option<Member>,
-    /// As it is; `None` if it is forgotten.
+    /// The member in the later view, or `None` if its tombstone was removed.
     pub after: Option<Member>,
 }

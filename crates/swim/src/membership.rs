@@ -1,4 +1,4 @@
-//! The handle: start, join, look, leave.
+//! The handle of a running member: start, join, inspect and leave.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -26,26 +26,27 @@ use crate::resolver::Resolver;
 use crate::state_file::SavedState;
 use crate::udp::UdpDatagram;
 
-/// Commands that wait for the driver; callers wait beyond that.
+/// Capacity of the driver's command queue. Callers wait when it is full.
 const COMMAND_QUEUE: usize = 16;
 
-/// What a membership needs of the outside.
+/// The I/O interfaces of a [`Membership`], for [`Membership::with_ports`].
 #[derive(Clone)]
 pub struct SwimPorts {
-    /// The bound socket. Dropping a pending `recv_from` must lose nothing.
+    /// The bound socket. Its `recv_from` must be cancel safe.
     pub datagram: Arc<dyn Datagram>,
-    /// The clock; must advance with tokio's time, which the driver sleeps on.
+    /// The clock. It must advance with tokio's time, because the driver sleeps on tokio timers.
     pub clock: Arc<dyn Clock>,
-    /// Seeds the random choices.
+    /// Seeds the protocol's random choices.
     pub entropy: Arc<dyn Entropy>,
-    /// A second way to ask a member whether it is there, when its datagrams stay out: a firewall that
-    /// drops UDP then raises no false alarm.
+    /// An optional fallback probe for members that do not reply over UDP. It prevents false
+    /// suspicions when a firewall drops UDP.
     pub stream: Option<Arc<dyn StreamProbe>>,
 }
 
-/// Port: asks a member over a stream whether it is there.
+/// Probes a member over a stream transport such as TCP.
 pub trait StreamProbe: Send + Sync + 'static {
-    /// Whether this life of the member answers. The caller drops the future after a ping timeout.
+    /// Returns whether `member` replies and has the boot id `boot_id`. The driver drops the future
+    /// after `ping_timeout`.
     fn probe(&self, member: NodeName, boot_id: u64, to: Destination) -> BoxFuture<'static, bool>;
 }
 
@@ -67,18 +68,21 @@ impl std::fmt::Debug for SwimPorts {
     }
 }
 
-/// A running membership. Clones are handles to the same one; it stops when the last is dropped, when
-/// shutdown is signalled (at once, as a crash would: call [`Membership::leave`] first to say goodbye),
-/// or when it has left.
+/// A cloneable handle to a running SWIM member. Start one with [`Membership::builder`].
 ///
-/// Its task runs on the runtime that it was started on: give it one that record I/O does not block.
+/// The member stops when it has left, when the last handle is dropped, or when shutdown is
+/// signalled. The last two look like a crash to the other members, so call [`Membership::leave`]
+/// first.
+///
+/// The protocol task runs on the runtime that started it. Blocking I/O on that runtime delays
+/// probes.
 #[derive(Debug, Clone)]
 pub struct Membership {
     local: Address,
     join_timeout: Duration,
     commands: mpsc::Sender<Command>,
     view: watch::Receiver<Arc<MembershipView>>,
-    /// Where the members of the last life were.
+    /// The member addresses that the state file held at startup.
     remembered: Arc<[Address]>,
     /// An unread stream that [`Membership::member_events`] clones.
     stream: EventStream,
@@ -93,12 +97,15 @@ impl Membership {
         MembershipBuilder::new(name.as_ref().to_owned(), addr.to_string())
     }
 
-    /// Binds UDP on `config.bind_addr`, or else on the node's `cluster_addr`, and starts. With port 0
-    /// the node advertises the port that it got. `shutdown_rx` turning true stops it; its sender may
-    /// be dropped.
+    /// Binds UDP and starts a member that knows no other members. Call [`Membership::join`] next.
+    ///
+    /// The socket binds to `config.bind_addr`, or else to the node's `cluster_addr`. If
+    /// `cluster_addr` has port 0, the node advertises the bound port. The member stops when
+    /// `shutdown_rx` becomes `true`. Dropping the sender does not stop it.
     ///
     /// # Errors
-    /// Everything of [`Detector::new`], and [`SwimError::Bind`]. Nothing was started.
+    /// The errors of [`Detector::new`], [`SwimError::Bind`] and [`SwimError::State`]. Nothing is
+    /// started.
     pub async fn new(
         local_node: NodeInfo,
         config: SwimConfig,
@@ -113,10 +120,10 @@ impl Membership {
         Self::with_ports(local_node, config, ports, shutdown_rx).await
     }
 
-    /// The same over ports of the caller's.
+    /// Like [`Membership::new`], with the caller's socket, clock and entropy.
     ///
     /// # Errors
-    /// As [`Membership::new`].
+    /// As for [`Membership::new`].
     #[expect(
         clippy::unused_async,
         reason = "the same shape as `new`; and it must be called within a runtime"
@@ -185,14 +192,18 @@ impl Membership {
         })
     }
 
-    /// Asks the seeds (`host:port` each; names are resolved in the background and again and again) and
-    /// waits until one has answered. The node's own address among them is ignored; without any other
-    /// there is nothing to wait for. The seeds are kept, and asked again while this node is alone. The
-    /// members that a state file remembers are asked as well.
+    /// Contacts the seeds and waits until one replies.
+    ///
+    /// Each seed is `host:port`. Host names are resolved in the background and refreshed
+    /// periodically. The node ignores its own address, and returns at once if no other seed
+    /// remains. Otherwise it also contacts the members in the state file. It keeps the seeds and
+    /// retries them whenever it has no live peer.
     ///
     /// # Errors
-    /// [`SwimError::InvalidSeed`], [`SwimError::InvalidConfig`] for more than 64 seeds,
-    /// [`SwimError::NoSeedAnswered`] after `join_timeout` (retriable), [`SwimError::Stopped`].
+    /// - [`SwimError::InvalidSeed`] for a malformed seed.
+    /// - [`SwimError::InvalidConfig`] for more than 64 seeds.
+    /// - [`SwimError::NoSeedAnswered`] after `join_timeout`. This error is retriable.
+    /// - [`SwimError::Stopped`].
     pub async fn join<S: Display>(&self, seeds: &[S]) -> Result<(), SwimError> {
         let mut addresses = parse_seeds(seeds)?;
         addresses.retain(|address| *address != self.local);
@@ -260,34 +271,40 @@ impl Membership {
         MemberEvents::new(self.stream.clone())
     }
 
-    /// All members by name: this node, and those that are dead or gone but remembered, included.
+    /// Returns all members sorted by name, including this node and the tombstones of dead and
+    /// departed members.
     pub fn members(&self) -> Vec<Member> {
         self.view.borrow().members.clone()
     }
 
-    /// What is believed of one member; `None` if it is unknown.
+    /// Returns the state of a member, or `None` if it is unknown.
     pub fn state_of(&self, name: &NodeName) -> Option<MemberState> {
         self.view.borrow().get(name).map(|member| member.state)
     }
 
-    /// The newest view.
+    /// Returns the current view.
     pub fn view(&self) -> Arc<MembershipView> {
         Arc::clone(&self.view.borrow())
     }
 
-    /// This node as it is advertised, with the port that it got.
+    /// Returns the address that this node advertises, with port 0 replaced by the bound port.
     pub fn local_addr(&self) -> &Address {
         &self.local
     }
 
-    /// Follows the membership: a reader that lags sees the newest view, and
-    /// [`MembershipView::changes_since`] tells it what it missed. Closed when the membership stops.
+    /// Returns a watch channel of the current view, which closes when the membership stops.
+    ///
+    /// A slow reader sees only the newest view. [`MembershipView::changes_since`] computes what
+    /// changed in between.
     pub fn events(&self) -> watch::Receiver<Arc<MembershipView>> {
         self.view.clone()
     }
 
-    /// The events in their order, beginning with a snapshot; a reader that lags too far gets another
-    /// snapshot instead of a gap.
+    /// Subscribes to the protocol's events in order, including user broadcasts.
+    ///
+    /// The stream starts with a snapshot. A reader that lags too far receives a new snapshot in
+    /// place of the events that it missed. [`Membership::member_events`] is simpler if only changes
+    /// of members matter.
     ///
     /// # Errors
     /// [`SwimError::Stopped`].
@@ -296,10 +313,10 @@ impl Membership {
         self.ask(Command::Subscribe { done }, stream).await
     }
 
-    /// Replaces what this node says of itself beside its addresses; everybody hears of it.
+    /// Replaces this node's application metadata and gossips it to all members.
     ///
     /// # Errors
-    /// [`SwimError::InvalidConfig`] for more than 512 bytes, [`SwimError::Stopped`].
+    /// [`SwimError::InvalidConfig`] for more than 512 bytes, or [`SwimError::Stopped`].
     pub async fn set_metadata(&self, metadata: Bytes) -> Result<(), SwimError> {
         if metadata.len() > MAX_METADATA_BYTES {
             let reason = format!("at most {MAX_METADATA_BYTES} bytes are allowed");
@@ -309,10 +326,11 @@ impl Membership {
         sent.map_err(|_| SwimError::Stopped)
     }
 
-    /// Tells every member this once, best effort: [`crate::Event::User`] over there.
+    /// Broadcasts `payload` on a best-effort basis. Every other member receives it at most once, as
+    /// [`crate::Event::User`].
     ///
     /// # Errors
-    /// [`SwimError::InvalidConfig`] for more than 512 bytes, [`SwimError::Stopped`].
+    /// [`SwimError::InvalidConfig`] for more than 512 bytes, or [`SwimError::Stopped`].
     pub async fn broadcast(&self, payload: Bytes) -> Result<(), SwimError> {
         if payload.len() > MAX_EVENT_BYTES {
             let reason = format!("at most {MAX_EVENT_BYTES} bytes are allowed");
@@ -322,42 +340,46 @@ impl Membership {
         sent.map_err(|_| SwimError::Stopped)
     }
 
-    /// Takes datagrams under a further secret from now on, and gives its key's number. A rotation is
-    /// three steps, each on all nodes before the next: install, [`Membership::use_key`],
-    /// [`Membership::remove_key`]. No member is suspected meanwhile.
+    /// Starts accepting datagrams authenticated with another secret, and returns its key id.
+    ///
+    /// A rotation has three steps: this one, [`Membership::use_key`] and
+    /// [`Membership::remove_key`]. Finish each step on all nodes before starting the next. The
+    /// rotation then causes no suspicions.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], [`SwimError::InvalidConfig`], [`SwimError::Stopped`].
+    /// [`SwimError::NoKeys`], [`SwimError::InvalidConfig`] or [`SwimError::Stopped`].
     pub async fn install_secret(&self, secret: SharedSecret) -> Result<u8, SwimError> {
         let (done, result) = oneshot::channel();
         self.ask(Command::Install { secret, done }, result).await?
     }
 
-    /// Prefers this key for sending from now on.
+    /// Makes `key` the primary key, which this node prefers for sending.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`], [`SwimError::Stopped`].
+    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`] or [`SwimError::Stopped`].
     pub async fn use_key(&self, key: u8) -> Result<(), SwimError> {
         let (done, result) = oneshot::channel();
         self.ask(Command::Use { key, done }, result).await?
     }
 
-    /// Stops taking datagrams under this key, after a grace of ten seconds.
+    /// Stops accepting datagrams authenticated with `key`, after a grace period of ten seconds.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`], [`SwimError::PrimaryKey`],
+    /// [`SwimError::NoKeys`], [`SwimError::UnknownKey`], [`SwimError::PrimaryKey`] or
     /// [`SwimError::Stopped`].
     pub async fn remove_key(&self, key: u8) -> Result<(), SwimError> {
         let (done, result) = oneshot::channel();
         self.ask(Command::Remove { key, done }, result).await?
     }
 
-    /// Holds these secrets from now on, as if the node had been restarted with them: the first one for
-    /// sending, the others for members that do not hold it yet. What is held besides goes as by
-    /// [`Membership::remove_key`].
+    /// Replaces all secrets, as if the node had restarted with `secret`.
+    ///
+    /// The first secret becomes the primary key. The previous secrets serve members that do not
+    /// have the first one yet. All other keys are removed as by [`Membership::remove_key`].
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], [`SwimError::InvalidConfig`], [`SwimError::Stopped`]: nothing has changed.
+    /// [`SwimError::NoKeys`], [`SwimError::InvalidConfig`] or [`SwimError::Stopped`]. The keys are
+    /// unchanged.
     pub async fn replace_secrets(&self, secret: SharedSecret) -> Result<(), SwimError> {
         let (done, result) = oneshot::channel();
         self.ask(Command::Replace { secret, done }, result).await?
@@ -369,18 +391,21 @@ impl Membership {
         answer.await.map_err(|_| SwimError::Stopped)
     }
 
-    /// Tells the others that this node goes, until three of them (or all) have acknowledged it or six
-    /// periods have passed, and stops.
+    /// Announces this node's departure and stops.
+    ///
+    /// Returns when three members have acknowledged it (all members, if there are fewer), or after
+    /// six protocol periods. The driver has released the socket by then.
     ///
     /// # Errors
-    /// [`SwimError::Stopped`] if it had stopped before.
+    /// [`SwimError::Stopped`] if the membership had already stopped.
     pub async fn leave(&self) -> Result<(), SwimError> {
         let (done, told) = oneshot::channel();
         self.ask(Command::Leave { done }, told).await
     }
 }
 
-/// Settles the boot id: the configured one, or one that is greater than the last life's.
+/// Loads the state file and chooses the boot id: the configured one, or else one greater than the
+/// previous boot id.
 fn restore(config: &mut SwimConfig, clock: &dyn Clock) -> Result<SavedState, SwimError> {
     let failed = |path: &std::path::Path| {
         let path = path.to_owned();
@@ -397,7 +422,8 @@ fn restore(config: &mut SwimConfig, clock: &dyn Clock) -> Result<SavedState, Swi
     config.boot_id = Some(boot_id);
     saved.boot_id = boot_id;
     if let Some(path) = &config.state_file {
-        // Before the first datagram: no life may begin that the next one would not know of.
+        // Persist the boot id before sending any datagram, so that the next start picks a greater
+        // one.
         saved.store(path).map_err(failed(path))?;
     }
     Ok(saved)

@@ -1,46 +1,48 @@
-//! The body of a datagram: one message, and news for as much as fits.
+//! The body of a datagram: one message, followed by as many gossip updates as fit.
 
 use crate::codec::{Reader, put_varint};
 use crate::event::DropReason;
 use crate::member::MemberState;
 use crate::profile::{Endpoint, MemberId, Profile};
 
-/// Parts of the table that are compared with each other: see `sync.rs`.
+/// Number of buckets into which anti-entropy divides the table. See `sync.rs`.
 pub(crate) const BUCKETS: usize = 256;
-/// Longest payload of a user event, in bytes.
+/// Maximum size of a broadcast payload, in bytes.
 pub const MAX_EVENT_BYTES: usize = 512;
-/// Most accusers named with a suspicion.
+/// Maximum number of accusers sent with a suspicion.
 pub(crate) const MAX_ACCUSERS: usize = 4;
-/// The sender does not know the receiver: "who are you?"
+/// The sender does not know the receiver and requests its profile.
 const FLAG_INTRODUCE: u8 = 0x80;
 
 const STATE_BITS: u8 = 0b0000_0011;
 const TAG_FULL: u8 = 0b0000_0100;
 const TAG_EVENT: u8 = 0b0000_1000;
 
-/// One message.
+/// A protocol message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Message<'a> {
-    /// "Are you there?"
+    /// A direct probe.
     Ping { seq: u32, digest: u32 },
-    /// "I am", to the ping of that number.
+    /// The reply to the ping with sequence number `seq`.
     Ack { seq: u32, digest: u32 },
-    /// "Ask that member for me."
+    /// Asks the receiver to probe `target` on the sender's behalf.
     PingReq { seq: u32, target: Endpoint },
-    /// "It answered me", to the request of that number.
+    /// The target of the ping request `seq` replied to the relay.
     IndirectAck { seq: u32 },
-    /// "I am here, but it did not answer me": Lifeguard's negative acknowledgement.
+    /// The target of the ping request `seq` did not reply to the relay: Lifeguard's negative
+    /// acknowledgement.
     Nack { seq: u32 },
-    /// News alone.
+    /// Carries only gossip updates.
     Gossip { digest: u32 },
-    /// "Who are you, and whom do you know?" The only message that needs no receiver. It carries no
-    /// news, so that replaying it changes nothing.
+    /// A join request, the only message without a receiver. It carries no updates, so replaying it
+    /// changes nothing.
     Join,
-    /// The answer to a join: news, bound to the one who asked.
+    /// The reply to a join request. It is bound to the requester and carries the sender's profile.
     Welcome { digest: u32 },
-    /// "This is how my table sums up": [`BUCKETS`] sums of four bytes.
+    /// Starts a sync with the sender's [`BUCKETS`] sums of four bytes each.
     SyncRequest { sums: &'a [u8] },
-    /// "In these buckets we differ; here is what I hold, tell me what you hold": one bit per bucket.
+    /// Marks the buckets that differ, one bit each. The sender's entries follow, and the receiver
+    /// replies with its own.
     SyncRows { buckets: &'a [u8] },
 }
 
@@ -93,7 +95,8 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The message, whether the sender asks who the receiver is, and the news behind it.
+    /// Returns the message, whether the sender requests the receiver's profile, and a reader over
+    /// the updates.
     pub(crate) fn read(body: &'a [u8]) -> Result<(Self, bool, Reader<'a>), DropReason> {
         let mut reader = Reader(body);
         let head = reader.u8()?;
@@ -138,7 +141,7 @@ fn read_endpoint(reader: &mut Reader<'_>) -> Result<Endpoint, DropReason> {
     })
 }
 
-/// Who suspects a member: the first few, each once.
+/// The first few distinct members that suspect a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Accusers {
     ids: [MemberId; MAX_ACCUSERS],
@@ -165,7 +168,7 @@ impl Accusers {
         self.ids.get(..usize::from(self.count)).unwrap_or_default()
     }
 
-    /// Whether it is new and there was room.
+    /// Adds an accuser. Returns `false` if it is already present or the list is full.
     pub(crate) fn add(&mut self, id: MemberId) -> bool {
         if self.as_slice().contains(&id) {
             return false;
@@ -200,24 +203,24 @@ impl Accusers {
     }
 }
 
-/// Evidence about one member, as it travels.
+/// A gossip update about one member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Update<'a> {
     pub(crate) about: Endpoint,
     pub(crate) incarnation: u32,
     pub(crate) state: MemberState,
-    /// The version of the profile; with an alive member, or beside the profile itself.
+    /// The profile version. Sent in the short form of an alive update, and otherwise inside the
+    /// profile.
     pub(crate) version: u32,
-    /// Who suspects it; only with a suspicion.
+    /// The members that suspect it. Sent only with a suspicion.
     pub(crate) accusers: Accusers,
-    /// How long it has been dead or gone, so that a tombstone expires everywhere instead of being
-    /// handed round for ever.
+    /// The age of the tombstone, so that it expires on all nodes instead of circulating forever.
     pub(crate) age_secs: u32,
-    /// The encoded profile, in the full form.
+    /// The encoded profile. Present only in the full form.
     pub(crate) profile: Option<&'a [u8]>,
 }
 
-/// A piece of news.
+/// A piggybacked item: a member update or a user event.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum News<'a> {
     Member(Update<'a>),
@@ -269,7 +272,7 @@ pub(crate) fn put_event(out: &mut Vec<u8>, origin: Endpoint, seq: u32, payload: 
 }
 
 impl<'a> News<'a> {
-    /// The next piece; `None` at the end.
+    /// Reads the next item, or returns `None` at the end.
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, DropReason> {
         if reader.is_empty() {
             return Ok(None);

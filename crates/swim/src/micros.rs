@@ -1,30 +1,29 @@
-//! Time inside the core: whole microseconds, half the size of a [`MonoTime`].
+//! The detector's time unit: whole microseconds, which take half the space of a [`MonoTime`].
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
 use rivven_core_types::MonoTime;
 
-/// A point on this node's monotonic clock since its origin, or a span between two such points, in
-/// microseconds.
+/// A time on this node's monotonic clock, or a duration, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Micros(pub(crate) u64);
 
 impl Micros {
-    /// Later than everything.
+    /// Later than any real time.
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
-    /// This span that many times.
+    /// Multiplies the duration, saturating.
     pub(crate) const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
     }
 
-    /// This span as a duration.
+    /// Converts a duration to a [`Duration`].
     pub(crate) const fn as_duration(self) -> Duration {
         Duration::from_micros(self.0)
     }
 
-    /// This point as the ports know it.
+    /// Converts a time to a [`MonoTime`].
     pub(crate) const fn as_mono(self) -> MonoTime {
         MonoTime::from_origin(self.as_duration())
     }
@@ -38,7 +37,7 @@ impl From<Duration> for Micros {
 }
 
 impl From<MonoTime> for Micros {
-    /// Rounded up, so that a timer that is due on the driver's clock is due here.
+    /// Rounds up, so that a timer that is due on the driver's clock is also due in the detector.
     fn from(point: MonoTime) -> Self {
         let since = point.since_origin();
         let rest = u64::from(!since.subsec_nanos().is_multiple_of(1_000));
@@ -54,7 +53,7 @@ impl Add for Micros {
     }
 }
 
-/// Zero if `earlier` is later.
+/// Saturates at zero.
 impl Sub for Micros {
     type Output = Self;
     fn sub(self, earlier: Self) -> Self {

@@ -1,4 +1,4 @@
-//! What is still to be told, and to whom it was told how often.
+//! The queue of updates to gossip, with their transmit counts.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,69 +7,70 @@ use rivven_core_types::planted;
 
 use crate::registry::Slot;
 
-/// How urgent a piece of news is, the most urgent first.
+/// The priority of an update, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// A departure.
+    /// A member left.
     Leave,
-    /// This node refutes.
+    /// This node refuted a suspicion.
     Me,
-    /// Somebody is suspected.
+    /// A member is suspected.
     Suspect,
-    /// Somebody refuted.
+    /// Another member refuted a suspicion.
     Refuted,
-    /// Somebody is dead.
+    /// A member is dead.
     Gone,
-    /// Somebody is new.
+    /// A member joined or restarted.
     Join,
-    /// Somebody's profile changed.
+    /// A member's profile changed.
     Profile,
 }
 
 impl Class {
-    /// Whether it is worth a datagram of its own.
+    /// Returns whether the update justifies a dedicated gossip datagram.
     pub(crate) const fn is_urgent(self) -> bool {
         !matches!(self, Self::Profile)
     }
 
-    /// Whether the whole profile is told, for those who cannot have it.
+    /// Returns whether the update includes the profile, which receivers cannot have yet.
     pub(crate) const fn is_full(self) -> bool {
         matches!(self, Self::Join | Self::Profile)
     }
 }
 
-/// What became of a piece of news that was to be written.
+/// The result of writing an update into a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Written {
-    /// It is in.
+    /// The update was written.
     Yes,
-    /// There is no room for it.
+    /// The update does not fit.
     NoRoom,
-    /// There is nothing to tell any more.
+    /// The update no longer exists.
     Obsolete,
 }
 
-/// Pieces tried in vain before a datagram counts as full.
+/// Number of updates that fail to fit before a datagram counts as full.
 const MAX_MISFITS: usize = 4;
 
 type Order = (Class, u16, Reverse<u32>, Slot);
 
-/// The news that is still to be told: one piece per member, the least told of the most urgent class
-/// first, and of those the newest.
+/// The updates still to gossip, at most one per member. They are ordered by class, then by fewest
+/// transmissions, then newest first.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pending: BTreeMap<Slot, Order>,
     order: BTreeSet<Order>,
     age: u32,
-    /// How many pieces are urgent and not yet told often enough to wait for the next ping.
+    /// The number of urgent updates that have not yet been sent often enough to wait for the next
+    /// ping.
     urgent: usize,
-    /// Up to how many times a piece is urgent.
+    /// The transmit count at which an update stops being urgent.
     urgent_until: u16,
     picked: Vec<Order>,
 }
 
 impl Outbox {
-    /// Tells a member's news from now on, in place of older news of it.
+    /// Queues an update about a member, replacing any older one.
     pub(crate) fn push(&mut self, slot: Slot, class: Class) {
         self.remove(slot);
         self.age = self.age.wrapping_add(1);
@@ -87,19 +88,19 @@ impl Outbox {
         self.pending.is_empty()
     }
 
-    /// Whether something is worth a datagram of its own.
+    /// Returns whether an update justifies a dedicated gossip datagram.
     pub(crate) const fn has_urgent(&self) -> bool {
         self.urgent > 0
     }
 
-    /// Whether something waits that is told only when there is room to spare.
+    /// Returns whether a non-urgent update is queued.
     pub(crate) fn has_patient(&self) -> bool {
         self.order
             .last()
             .is_some_and(|(class, ..)| !class.is_urgent())
     }
 
-    /// A piece is urgent until it has been told so often.
+    /// Sets the transmit count at which an update stops being urgent.
     pub(crate) fn set_urgent_until(&mut self, times: u16) {
         if self.urgent_until != times {
             self.urgent_until = times;
@@ -108,8 +109,8 @@ impl Outbox {
         }
     }
 
-    /// Offers pieces in their order until there is no room; those written count as told once more,
-    /// and after `limit` times they are dropped.
+    /// Passes updates to `write` in priority order until the datagram is full. Each written update
+    /// counts as one transmission, and is dropped after `limit` of them.
     pub(crate) fn pick(&mut self, limit: u16, mut write: impl FnMut(Slot, Class) -> Written) {
         let mut picked = std::mem::take(&mut self.picked);
         let mut misfits = 0;
@@ -133,7 +134,7 @@ impl Outbox {
         self.picked = picked;
     }
 
-    /// How often the piece that was told most was told.
+    /// Returns the highest transmit count in the queue.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn most_told(&self) -> u16 {
         let told = self.pending.values().map(|(_, told, ..)| *told);

@@ -1,4 +1,4 @@
-//! The clock side of the detector: probes, relayed probes, this node's own health.
+//! The detector's timers: direct probes, indirect probes and local health.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,24 @@ use crate::micros::Micros;
 use crate::profile::{Destination, Endpoint};
 use crate::registry::Slot;
 
-/// Most indirect probes that this node carries for others at once.
+/// Maximum number of indirect probes that this node relays at once.
 const MAX_RELAYS: usize = 256;
-/// Least time for a direct answer before others are asked, however fast answers are in general.
+/// Minimum wait for a direct ack before indirect probes start, however short the round-trip time
+/// is.
 const MIN_DIRECT_TIMEOUT: Micros = Micros(10_000);
-/// Waves of requests to relays, each with another direct ping: with a share p of datagrams lost, all
-/// ways fail with (1 - (1-p)^2)^3 * (1 - (1-p)^4)^(2k) instead of (1 - (1-p)^2) * (1 - (1-p)^4)^k.
+/// Rounds of indirect probes, each with another direct ping. With loss rate p and k relays, a probe
+/// fails with probability (1 - (1-p)^2)^3 * (1 - (1-p)^4)^(2k), compared with (1 - (1-p)^2) * (1 -
+/// (1-p)^4)^k in plain SWIM.
 const WAVES: u8 = 2;
-/// Candidates drawn for each relay, to find one in another rack.
+/// Candidates drawn per relay in order to find one in another rack.
 const DRAWS_PER_RELAY: usize = 4;
-/// Greatest local health multiplier (Lifeguard, section IV-A).
+/// Maximum local health multiplier (Lifeguard, section IV-A).
 const MAX_HEALTH: u32 = 8;
-/// A tick that comes later than this after its time, or than a period, means that this process stood
-/// still: its missing answers are its own fault.
+/// A tick that is late by more than this and by more than a period means that the process was
+/// paused. Missing acks are then this node's own fault.
 const PAUSE_TOLERANCE: Micros = Micros(200_000);
 
-/// The probe of this period.
+/// The probe of the current period.
 #[derive(Debug)]
 pub(crate) struct Probe {
     seq: u32,
@@ -37,7 +39,7 @@ pub(crate) struct Probe {
     waves: u8,
     next_at: Micros,
     fail_at: Micros,
-    /// Relays asked, and how many of them answered that they got no answer either.
+    /// The relays that were asked. `nacks` counts those that could not reach the target either.
     asked: Vec<Slot>,
     nacks: usize,
 }
@@ -48,18 +50,18 @@ impl Probe {
     }
 }
 
-/// A probe carried for another member.
+/// An indirect probe that this node relays for another member.
 #[derive(Debug)]
 struct Relay {
     origin: Letter,
     origin_seq: u32,
     target: Endpoint,
-    /// When the origin is told that there is no answer; `None` once it is.
+    /// When to send a nack to the origin. `None` once it is sent.
     nack_at: Option<Micros>,
     until: Micros,
 }
 
-/// The probes carried for others, by their own numbers.
+/// The relayed probes, keyed by this node's sequence numbers.
 #[derive(Debug)]
 pub(crate) struct Relays {
     carried: BTreeMap<u32, Relay>,
@@ -86,7 +88,7 @@ impl Relays {
     }
 }
 
-/// How long answers take: a smoothed mean and deviation (RFC 6298, section 2).
+/// The smoothed mean and deviation of the round-trip time (RFC 6298, section 2).
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrip {
     smoothed: Option<(Micros, Micros)>,
@@ -105,7 +107,7 @@ impl RoundTrip {
         self.smoothed = Some((mean, deviation));
     }
 
-    /// How long to wait for a direct answer before others are asked.
+    /// Returns how long to wait for a direct ack before indirect probes start.
     fn patience(&self, configured: Micros) -> Micros {
         let Some((mean, deviation)) = self.smoothed else {
             return configured;
@@ -117,7 +119,7 @@ impl RoundTrip {
 
 impl Detector {
     pub(crate) fn timeout(&mut self, now: Micros, out: &mut Vec<Output>) {
-        // First, since it may prolong what would end below.
+        // Detect a pause first, because it extends the deadlines checked below.
         self.detect_pause(now, out);
         self.step_probe(now, out);
         self.step_relays(now, out);
@@ -151,8 +153,9 @@ impl Detector {
         out.push(Output::Event(Event::Paused));
     }
 
-    /// Whether this node hears nobody although it should: then it is the likelier patient. Silence that
-    /// lasts is believed in the end, or nobody would ever notice that all others died.
+    /// Returns whether this node receives nothing although it has several live peers, which
+    /// suggests a local fault. Longer silence no longer counts, or the node could never detect that
+    /// all others died.
     fn is_deaf(&self, now: Micros) -> bool {
         let silence = now - self.heard_at;
         let interval = self.timing.interval;
@@ -170,7 +173,8 @@ impl Detector {
         while let Some(slot) = self.table.expired(now) {
             self.forget(slot, out);
         }
-        // Nobody answers a life that is over: what it would conclude from that is wrong.
+        // Peers do not ack a node that has left or is superseded, so its probes would cause false
+        // suspicions.
         if self.me.left || self.superseded_by.is_some() {
             self.probe = None;
             return;
@@ -183,7 +187,7 @@ impl Detector {
     }
 
     fn start_probe(&mut self, now: Micros, out: &mut Vec<Output>) {
-        // It has failed by now, or its answer came: a probe never outlasts its period.
+        // A probe never outlasts its period, so one that is still open has failed.
         self.fail_probe(now, out);
         let checked = self.next_check();
         let Some(slot) = checked.or_else(|| self.table.next_turn(&mut self.rng)) else {
@@ -199,7 +203,7 @@ impl Detector {
         let fail_at = (asks_at + self.timing.timeout.times(scale)).min(period_end);
         let target = profile.endpoint;
         let seq = self.take_probe_seq();
-        // Kept before it is sent, so that no answer can overtake it.
+        // Record the probe before sending the ping, so that the ack always finds it.
         self.probe = Some(Probe {
             seq,
             slot,
@@ -215,7 +219,7 @@ impl Detector {
         self.send_to_member(now, slot, Message::Ping { seq, digest }, out);
     }
 
-    /// Pings a member beside the round; the answer only matters for what it says.
+    /// Pings a member outside the probe cycle, only to exchange piggybacked updates.
     pub(crate) fn ping(&mut self, now: Micros, slot: Slot, out: &mut Vec<Output>) {
         let seq = self.take_probe_seq();
         let digest = self.table.digest();
@@ -260,8 +264,8 @@ impl Detector {
         }
     }
 
-    /// Relays for the running probe: alive, not asked before, and if possible each in another rack, so
-    /// that no broken switch makes all of them fail alike.
+    /// Chooses relays for the current probe: alive members that have not been asked yet. Distinct
+    /// racks are preferred, so that one broken switch does not fail them all.
     pub(crate) fn choose_relays(&mut self, target: Slot) -> Vec<Slot> {
         let asked = self.probe.as_ref().map(|p| p.asked.as_slice());
         let asked = asked.unwrap_or_default();
@@ -299,8 +303,8 @@ impl Detector {
         };
         let outcome = ProbeOutcome::Failed;
         out.push(Output::Event(Event::ProbeFinished { outcome }));
-        // Relays that answer "neither do I hear it" show that this node is well; their silence that it
-        // is not (Lifeguard, section IV-A). Without relays there is nothing to tell the two apart.
+        // Nacks from relays show that this node's network works, and missing nacks suggest that it
+        // does not (Lifeguard, section IV-A). Without relays the two cases cannot be distinguished.
         let silent = probe.asked.len().saturating_sub(probe.nacks);
         if probe.asked.is_empty() || 2 * silent > probe.asked.len() {
             self.raise_health_score(1);
@@ -318,8 +322,9 @@ impl Detector {
         }
     }
 
-    /// An answer counts for the probe (or the relayed probe) of that number, from the life that was
-    /// asked; any other is too late. It does not end a suspicion: only the evidence beside it can.
+    /// Handles an ack. It completes the own or relayed probe with that sequence number, if it comes
+    /// from the probed boot id. Any other ack is stale. An ack never ends a suspicion: only a
+    /// piggybacked refutation does.
     pub(crate) fn acknowledged(
         &mut self,
         now: Micros,
@@ -330,7 +335,7 @@ impl Detector {
         self.note_leave_ack(sender);
         let probe = self.probe.as_ref();
         if let Some(probe) = probe.filter(|p| p.seq == seq && p.target == sender) {
-            // Also when it was asked twice: too long a time at worst delays asking others.
+            // Sample retransmitted pings too. An overestimate only delays indirect probes.
             self.round_trip.sample(now - probe.sent_at);
             return self.probe_succeeded(ProbeOutcome::Direct, out);
         }
@@ -364,7 +369,8 @@ impl Detector {
         }
     }
 
-    /// The member answered over a stream: it is there, and only its datagrams do not get through.
+    /// Completes the probe after a reply over a stream: the member is alive, and only its datagrams
+    /// are lost.
     pub(crate) fn stream_answer(&mut self, now: Micros, seq: u32, out: &mut Vec<Output>) {
         let probe = self.probe.as_ref();
         if probe.is_some_and(|probe| probe.seq == seq && probe.fail_at > now) {
@@ -372,8 +378,8 @@ impl Detector {
         }
     }
 
-    /// Probes `target` for the sender. Only a member that this node knows is probed: nobody can have it
-    /// send to an address of his choice.
+    /// Probes `target` on behalf of the sender. Only known members are probed, so a sender cannot
+    /// direct traffic to an arbitrary address.
     pub(crate) fn relay(
         &mut self,
         now: Micros,
@@ -388,7 +394,7 @@ impl Detector {
             held.is_some_and(|(profile, _)| profile.endpoint == target)
         };
         let Some(slot) = slot.filter(known) else {
-            // This node is well, it only cannot help.
+            // The nack shows the origin that its own network works.
             self.reply(now, mail, Message::Nack { seq: origin_seq }, out);
             return Ok(());
         };
@@ -396,7 +402,7 @@ impl Detector {
             return Err(DropReason::Overloaded);
         }
         let seq = self.take_probe_seq();
-        // Told before the origin gives up (as in Lifeguard), at two fifths of a timeout.
+        // Send the nack at two fifths of the timeout, before the origin gives up (as in Lifeguard).
         let patience = Micros(self.timing.timeout.0 / 10 * 4);
         let mut origin = self.answer(mail);
         origin.about = Some(slot);
@@ -432,13 +438,13 @@ impl Detector {
         }
     }
 
-    /// This node has reason to doubt itself.
+    /// Raises the local health multiplier after a sign of a local fault.
     pub(crate) fn raise_health_score(&mut self, by: u32) {
         self.health = (self.health + by).min(MAX_HEALTH);
     }
 }
 
-/// Whether two destinations are the same place.
+/// Returns whether `destination` equals `address`.
 pub(crate) fn is_at(destination: &Destination, address: &rivven_core_types::Address) -> bool {
     *destination == Destination::from(address)
 }

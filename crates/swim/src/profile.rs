@@ -1,4 +1,4 @@
-//! What a member says of itself: who, where, and with which keys. Shared by all who hold it.
+//! A member's profile: its name, addresses, rack, metadata and key ids. Tables share one copy.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -13,16 +13,16 @@ use crate::error::SwimError;
 use crate::event::DropReason;
 use crate::keyring::KeyIds;
 
-/// Longest metadata of a member, in bytes.
+/// Maximum size of a member's metadata, in bytes.
 pub const MAX_METADATA_BYTES: usize = 512;
-/// Longest encoded profile, in bytes: one fits any datagram.
+/// Maximum size of an encoded profile, in bytes, chosen so that a profile fits in one datagram.
 pub(crate) const MAX_PROFILE_BYTES: usize = 1_080;
 
 const HOST_IPV4: u8 = 4;
 const HOST_IPV6: u8 = 6;
 const HOST_NAME: u8 = 0;
 
-/// A member's name on the wire: the first 64 bits of its SHA-256.
+/// A member's id on the wire: the first 64 bits of the SHA-256 of its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct MemberId(pub(crate) u64);
 
@@ -34,19 +34,19 @@ impl MemberId {
     }
 }
 
-/// One life of one node.
+/// One process of a node: its member id and boot id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     pub(crate) id: MemberId,
     pub(crate) boot_id: u64,
 }
 
-/// Where a datagram goes.
+/// The destination of a datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
-    /// Straight to this address.
+    /// An IP address and port.
     Socket(SocketAddr),
-    /// To whatever the name resolves to.
+    /// A host name and port, which the driver resolves.
     Name(Arc<Address>),
 }
 
@@ -74,25 +74,26 @@ impl fmt::Display for Destination {
     }
 }
 
-/// What one life of a member says of itself. A greater version replaces a lesser one of that life.
+/// A member's description of itself. Within one boot id, a higher version replaces a lower one.
 #[derive(Debug)]
 pub(crate) struct Profile {
     pub(crate) endpoint: Endpoint,
     pub(crate) version: u32,
     pub(crate) info: Arc<NodeInfo>,
     pub(crate) metadata: Bytes,
-    /// The keys that the member holds; empty without authentication.
+    /// The ids of the member's keys. Empty without authentication.
     pub(crate) keys: KeyIds,
     pub(crate) destination: Destination,
-    /// Tells racks apart; zero without one.
+    /// A hash of the rack name, or zero without a rack.
     pub(crate) rack: u64,
-    /// As it goes over the wire.
+    /// The wire encoding.
     encoded: Box<[u8]>,
 }
 
 impl Profile {
     /// # Errors
-    /// [`SwimError::InvalidConfig`] if it does not fit a datagram.
+    /// [`SwimError::InvalidConfig`] if the metadata is too long or the profile does not fit in a
+    /// datagram.
     pub(crate) fn new(
         info: NodeInfo,
         boot_id: u64,
@@ -155,12 +156,12 @@ impl Profile {
         &self.encoded
     }
 
-    /// The name at the front of an encoded profile.
+    /// Reads the name at the start of an encoded profile.
     pub(crate) fn peek_name(mut reader: Reader<'_>) -> Result<NodeName, DropReason> {
         NodeName::new(reader.text()?).map_err(|_| DropReason::Malformed)
     }
 
-    /// Passes over an encoded profile and gives its bytes.
+    /// Skips an encoded profile and returns its bytes.
     pub(crate) fn skip<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DropReason> {
         let start = reader.0;
         reader.text()?;
@@ -181,7 +182,7 @@ impl Profile {
         Ok(bytes)
     }
 
-    /// Decodes what [`Profile::skip`] delimited.
+    /// Decodes the bytes returned by [`Profile::skip`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DropReason> {
         let mut reader = Reader(bytes);
         let name = Self::peek_name(reader)?;
@@ -240,7 +241,8 @@ fn encode(info: &NodeInfo, boot_id: u64, version: u32, keys: KeyIds, metadata: &
 
 fn put_address(out: &mut Vec<u8>, address: &Address) {
     match address.host().parse::<IpAddr>() {
-        // Only the form that prints the same: an address must come back as it was written.
+        // Use octets only for the canonical spelling, because an address must decode to the same
+        // text.
         Ok(IpAddr::V4(ip)) if ip.to_string() == address.host() => {
             out.push(HOST_IPV4);
             out.extend_from_slice(&ip.octets());

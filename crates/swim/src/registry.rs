@@ -1,5 +1,5 @@
-//! Who is called what, once per process: names, addresses and metadata are held here a single time
-//! however many detectors of the process know the member.
+//! Interns member profiles, so that detectors that share a registry store each name, address and
+//! metadata once.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -9,12 +9,12 @@ use crate::codec::Reader;
 use crate::event::DropReason;
 use crate::profile::{MemberId, Profile};
 
-/// A member's place in the tables of this process.
+/// A member's row index in all tables that share a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Slot(pub(crate) u32);
 
 impl Slot {
-    /// Stands for the node itself, which is in no table.
+    /// Denotes the local node, which has no row.
     pub(crate) const ME: Self = Self(u32::MAX);
 
     pub(crate) fn index(self) -> usize {
@@ -22,7 +22,7 @@ impl Slot {
     }
 }
 
-/// A member's id is a hash already.
+/// An identity hasher, because a member id is already a hash.
 #[derive(Debug, Default)]
 struct IdHasher(u64);
 
@@ -45,9 +45,9 @@ impl Hasher for IdHasher {
 #[derive(Debug, Default)]
 struct Known {
     id: Option<MemberId>,
-    /// How many tables hold the member.
+    /// The number of tables that contain the member.
     holders: u32,
-    /// The profile that came last; whoever learns the same one shares it.
+    /// The most recently received profile. Tables that receive the same bytes share it.
     latest: Option<Arc<Profile>>,
 }
 
@@ -58,15 +58,15 @@ struct Inner {
     free: Vec<Slot>,
 }
 
-/// The members that the detectors of this process know. A detector makes one for itself; those that
-/// are simulated together share one.
+/// The interned profiles of one or more detectors. A detector normally creates its own. Simulated
+/// detectors share one.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Registry(Mutex<Inner>);
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No code that can panic runs under the lock in a way that leaves it inconsistent.
+        // A panic under the lock cannot leave the data inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,7 +74,7 @@ impl Registry {
         self.lock().index.get(&id).copied()
     }
 
-    /// The slot of the profile's member, held once more.
+    /// Returns the slot of the profile's member and increments its reference count.
     pub(crate) fn acquire(&self, profile: &Arc<Profile>) -> Slot {
         let mut inner = self.lock();
         let id = profile.id();
@@ -95,7 +95,7 @@ impl Registry {
         slot
     }
 
-    /// Lets go of a slot; the last one frees it.
+    /// Decrements a slot's reference count, and frees the slot at zero.
     pub(crate) fn release(&self, slot: Slot) {
         let mut inner = self.lock();
         let Some(known) = inner.known.get_mut(slot.index()) else {
@@ -111,7 +111,7 @@ impl Registry {
         }
     }
 
-    /// The profile of these bytes: the one that is held already, if it is the same.
+    /// Decodes a profile, or returns the interned one if the bytes are equal.
     pub(crate) fn intern(&self, encoded: &[u8]) -> Result<Arc<Profile>, DropReason> {
         let name = Profile::peek_name(Reader(encoded))?;
         let id = MemberId::of(&name);

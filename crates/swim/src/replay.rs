@@ -1,4 +1,4 @@
-//! Which datagrams of a sender were seen, and how many it may send.
+//! Replay protection and rate limiting per sender.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,29 @@ use crate::event::DropReason;
 use crate::micros::Micros;
 use crate::profile::{Endpoint, MemberId};
 
-/// Most datagrams taken from one member in a second. Only authenticated ones count, so that nobody
-/// can use up another's share; a healthy member sends some tens, in a storm some hundreds.
+/// Maximum number of datagrams accepted from one member per second. Only authenticated datagrams
+/// count, so an attacker cannot use up a member's quota. A healthy member sends tens per second,
+/// and hundreds in a gossip storm.
 const MAX_DATAGRAMS_PER_SECOND: u32 = 2_000;
-/// A row that has no window.
+/// The window index of a row that has no window.
 pub(crate) const NO_WINDOW: u32 = u32::MAX;
 
-/// The sequence numbers seen of one life of one sender: the highest, and which of the 63 below it
-/// (RFC 4303 section 3.4.3). UDP reorders, so that "only ever upwards" would drop good datagrams.
+/// The sequence numbers received from one boot id of a sender: the highest, and a bitmap of the 63
+/// below it (RFC 4303, section 3.4.3). UDP reorders datagrams, so requiring increasing numbers
+/// would drop valid ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Window {
     pub(crate) boot_id: u64,
     highest: u64,
-    /// Bit i: `highest - i` was seen.
+    /// Bit i is set if `highest - i` was received.
     seen: u64,
-    /// The second that is being counted, and how many datagrams it has brought.
+    /// The current second of the rate limit. `count` is the number of datagrams in it.
     second: u32,
     count: u32,
 }
 
 impl Window {
-    /// Of this life nothing was seen yet.
+    /// Creates an empty window for a boot id.
     pub(crate) fn of_life(boot_id: u64) -> Self {
         Self {
             boot_id,
@@ -36,7 +38,7 @@ impl Window {
         }
     }
 
-    /// Takes note of a datagram; an error if it is a replay, of an earlier life, or one too many.
+    /// Records a datagram. Fails if it is a replay, has an old boot id, or exceeds the rate limit.
     pub(crate) fn accept(
         &mut self,
         now: Micros,
@@ -52,7 +54,7 @@ impl Window {
         if !self.note(sequence) && !planted("swim.takes-replays") {
             return Err(DropReason::Replayed);
         }
-        // Wraps after 136 years.
+        // 32 bits of seconds last for 136 years.
         let second = u32::try_from(now.0 / 1_000_000).unwrap_or(u32::MAX);
         if second != self.second {
             (self.second, self.count) = (second, 0);
@@ -84,8 +86,8 @@ impl Window {
     }
 }
 
-/// The windows of all senders heard in this life: those of members stand beside the table, found by
-/// the number in their row; those of others, who may be about to join or were forgotten, by id.
+/// The replay windows of all senders since this node started. A member's window is found by the
+/// index in its row. Windows of non-members, which are joining or were removed, are found by id.
 #[derive(Debug)]
 pub(crate) struct Windows {
     members: Vec<Window>,
@@ -104,7 +106,7 @@ impl Windows {
         }
     }
 
-    /// Takes note of a datagram of a member; `number` is its row's.
+    /// Records a datagram from a member. `number` is the window index in its row.
     pub(crate) fn accept_member(
         &mut self,
         now: Micros,
@@ -120,7 +122,7 @@ impl Windows {
         window.accept(now, sender.boot_id, sequence)
     }
 
-    /// Takes note of a datagram of somebody who is no member.
+    /// Records a datagram from a non-member.
     pub(crate) fn accept_stranger(
         &mut self,
         now: Micros,
@@ -128,7 +130,7 @@ impl Windows {
         sequence: u64,
     ) -> Result<(), DropReason> {
         if !self.strangers.contains_key(&sender.id) && self.strangers.len() >= self.max_strangers {
-            // The one whose last word is longest ago can be missed best.
+            // Evict the sender that has been silent longest.
             let oldest = self
                 .strangers
                 .iter()
@@ -141,12 +143,12 @@ impl Windows {
         window.accept(now, sender.boot_id, sequence)
     }
 
-    /// The newest life heard of somebody who is no member.
+    /// Returns the newest boot id received from a non-member.
     pub(crate) fn stranger_boot(&self, id: MemberId) -> Option<u64> {
         self.strangers.get(&id).map(|window| window.boot_id)
     }
 
-    /// A stranger becomes a member: the number for its row.
+    /// Moves a non-member's window to the members, and returns the index for its row.
     pub(crate) fn adopt(&mut self, id: MemberId) -> u32 {
         let Some(window) = self.strangers.remove(&id) else {
             return NO_WINDOW;
@@ -156,7 +158,8 @@ impl Windows {
         number
     }
 
-    /// A member is forgotten: what was heard of it stays known, or its old datagrams would be new.
+    /// Moves a removed member's window to the non-members. Otherwise its old datagrams could be
+    /// replayed.
     pub(crate) fn dismiss(&mut self, number: u32, id: MemberId) {
         if number == NO_WINDOW {
             return;
@@ -176,7 +179,7 @@ impl Windows {
             return number;
         }
         if self.members.len() == self.members.capacity() {
-            // Growing by an eighth instead of doubling keeps what a member costs near its size.
+            // Grow by an eighth instead of doubling, to keep the memory per member low.
             self.members.reserve_exact(self.members.len() / 8 + 16);
         }
         self.members.push(Window::default());

@@ -1,4 +1,4 @@
-//! Names to addresses, in the background: a slow name server never holds up a probe.
+//! Resolves host names in the background, so that a slow DNS server never delays a probe.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,18 +7,19 @@ use std::time::Duration;
 use rivven_core_types::{Address, MonoTime};
 use tokio::task::JoinSet;
 
-/// How long the addresses of a member that is alive are used before they are looked up again.
+/// Cache lifetime of the addresses of an alive member.
 const REFRESH: Duration = Duration::from_secs(30);
-/// The same for any other name, which may be moving, and the pause after a failed lookup.
+/// Cache lifetime for any other name, whose host may be moving. Also the delay after a failed
+/// lookup.
 const RETRY: Duration = Duration::from_secs(1);
-/// Most addresses kept of one name.
+/// Maximum number of addresses cached per name.
 const MAX_ADDRESSES_PER_NAME: usize = 64;
-/// Most names kept.
+/// Maximum number of cached names.
 const MAX_NAMES: usize = 16 * 1024;
-/// Most lookups at once.
+/// Maximum number of concurrent lookups.
 const MAX_LOOKUPS: usize = 64;
 
-/// What a finished lookup brings.
+/// The result of a lookup.
 pub(crate) type Resolved = (Address, Vec<SocketAddr>);
 
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ struct Cached {
     addresses: Vec<SocketAddr>,
     ask_again_at: MonoTime,
     in_flight: bool,
-    /// Whether a member that is alive advertises this name.
+    /// Whether an alive member advertises this name.
     is_alive: bool,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// A resolver of addresses that a socket bound to `local` can send to.
+    /// Creates a resolver that returns only addresses reachable from a socket bound to `local`.
     pub(crate) fn new(local: SocketAddr) -> Self {
         Self {
             local: local.ip(),
@@ -48,8 +49,8 @@ impl Resolver {
         }
     }
 
-    /// The addresses known of `to` now. A name not known yet has none: its lookup is started, and
-    /// whoever sends will send again.
+    /// Returns the cached addresses of `to`, and starts a lookup if they are missing or expired. An
+    /// unknown name has no addresses yet, and the protocol's retries cover the lost datagram.
     pub(crate) fn addresses(&mut self, now: MonoTime, to: &Address) -> Vec<SocketAddr> {
         let has_capacity = self.lookups.len() < MAX_LOOKUPS;
         let cached = self.entry(to);
@@ -61,7 +62,8 @@ impl Resolver {
         addresses
     }
 
-    /// The member at `name` has restarted or changed its state. It may have moved, so the name is looked up again.
+    /// Resolves `name` again after its member restarted or changed state, because the member may
+    /// have moved.
     pub(crate) fn member_changed(&mut self, now: MonoTime, name: &Address, is_alive: bool) {
         let cached = self.entry(name);
         (cached.is_alive, cached.ask_again_at) = (is_alive, now);
@@ -75,19 +77,19 @@ impl Resolver {
         self.names.entry(name.clone()).or_default()
     }
 
-    /// The next finished lookup; never, while none runs. Cancel safe.
+    /// Waits for the next finished lookup. Stays pending while none is running. Cancel safe.
     pub(crate) async fn next(&mut self) -> Resolved {
         loop {
             match self.lookups.join_next().await {
                 Some(Ok(resolved)) => return resolved,
-                // A lookup ends in a join error only when the runtime shuts down.
+                // A lookup fails with a join error only when the runtime shuts down.
                 Some(Err(_)) => {}
                 None => return std::future::pending().await,
             }
         }
     }
 
-    /// Keeps what a lookup brought; a failed one keeps the old answer and is tried again.
+    /// Caches the result of a lookup. A failed lookup keeps the old addresses and is retried.
     pub(crate) fn store(&mut self, now: MonoTime, (name, addresses): Resolved) {
         let Some(cached) = self.names.get_mut(&name) else {
             return;

@@ -1,25 +1,26 @@
-//! Whom this node watches at every second turn: the live member that follows it in the order of the ids.
+//! Tracks this node's successor on the ring of live member ids, which it probes every second
+//! period.
 //!
-//! Rounds in random orders leave a member unprobed by everybody for seven periods now and then: the times
-//! at which it is probed are as good as independent. On the ring of all ids everybody is watched by the
-//! one before it, so that a crash is noticed within two periods of it at the latest (as Rapid watches over
-//! rings; Suresh et al., USENIX ATC 2018). The other half of the turns goes round all members: it finds
-//! those whose watcher died with them.
+//! With random probe orders alone, probes of a member are nearly independent, and occasionally none
+//! happens for seven periods. On the ring each member is monitored by its predecessor, so a crashed
+//! member is probed within two periods. Rapid also monitors over rings (Suresh et al., USENIX ATC
+//! 2018). The remaining periods cycle through all members, which finds those whose predecessor died
+//! with them.
 
 use crate::profile::MemberId;
 use crate::registry::Slot;
 
-/// The next live member on the ring, kept up to date without an order of all.
+/// The successor on the ring, maintained without sorting all members.
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
-    /// How far ahead, and where.
+    /// The successor's distance on the ring, and its slot.
     next: Option<(u64, Slot)>,
-    /// The next one went: another may be nearer than what is held.
+    /// The successor was removed, so `next` may not be the nearest member.
     stale: bool,
 }
 
 impl Ring {
-    /// A member that is live now.
+    /// Records that a member became live.
     pub(crate) fn gain(&mut self, own: MemberId, id: MemberId, slot: Slot) {
         let ahead = id.0.wrapping_sub(own.0);
         if self.next.is_none_or(|(nearest, _)| ahead < nearest) {
@@ -27,14 +28,14 @@ impl Ring {
         }
     }
 
-    /// A member that is live no longer.
+    /// Records that a member is no longer live.
     pub(crate) fn lose(&mut self, slot: Slot) {
         if self.next.is_some_and(|(_, next)| next == slot) {
             (self.next, self.stale) = (None, true);
         }
     }
 
-    /// The next member; `live` gives all of them, should that be needed.
+    /// Returns the successor. Calls `live` for all live members only if it must be recomputed.
     pub(crate) fn next<I: Iterator<Item = (Slot, MemberId)>>(
         &mut self,
         own: MemberId,

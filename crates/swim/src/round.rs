@@ -1,10 +1,11 @@
-//! The order in which a node probes: a fresh permutation of the table each round, kept in 16 bytes.
+//! The probe order: a new permutation of the table for each round, stored in 16 bytes.
 
 use rivven_core_types::Rng;
 
-/// One round over `0..domain`: a four-round Feistel network with cycle walking visits each number
-/// once in an order that the key decides (Black and Rogaway, "Ciphers with arbitrary finite domains",
-/// 2002). A shuffled list would cost four bytes for every member that a node knows.
+/// One round over `0..domain`, which visits each number once in an order determined by the key.
+///
+/// It is a four-round Feistel network with cycle walking (Black and Rogaway, "Ciphers with
+/// arbitrary finite domains", 2002). A shuffled list would cost four bytes per member.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     key: u64,
@@ -13,7 +14,8 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// The next number; `None` ends the round, and the following call begins one over `0..domain`.
+    /// Returns the next number, or `None` at the end of the round. The following call starts a new
+    /// round over `0..domain`.
     pub(crate) fn next(&mut self, domain: u32, rng: &mut Rng) -> Option<u32> {
         if self.next >= self.domain {
             let fresh = self.domain == 0;
@@ -29,14 +31,15 @@ impl Round {
         }
         let mut value = self.permute(self.next);
         self.next += 1;
-        // At most four times on average: the network is at most four times as large as the domain.
+        // This takes at most four iterations on average, because the permutation's range is at most
+        // four times the domain.
         while value >= self.domain {
             value = self.permute(value);
         }
         Some(value)
     }
 
-    /// One application of a permutation of `0..4^k`, the least such range that holds the domain.
+    /// Applies a permutation of `0..4^k`, the smallest such range that contains the domain.
     fn permute(&self, value: u32) -> u32 {
         let digits = u32::BITS - self.domain.saturating_sub(1).leading_zeros();
         let half = digits.div_ceil(2).max(1);

@@ -1,7 +1,7 @@
-//! What outlives the process: its boot id, and where the others were.
+//! The state that survives a restart: the boot id and the peer addresses.
 //!
-//! A text file: `rivven-swim-state 1`, `boot N`, one `peer host:port` for each of up to 64 members, and
-//! `sum HEX` (FNV-1a) over all before it. It is replaced as a whole.
+//! The file is text: `rivven-swim-state 1`, `boot N`, one `peer host:port` line for each of up to
+//! 64 members, and `sum HEX`, the FNV-1a hash of all preceding lines. It is replaced atomically.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -12,10 +12,10 @@ use rivven_core_types::Address;
 use crate::contact::MAX_SEEDS;
 
 const HEADER: &str = "rivven-swim-state 1";
-/// Longest file that is read.
+/// Maximum number of bytes read from the file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
-/// What the file holds.
+/// The contents of the state file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SavedState {
     pub(crate) boot_id: u64,
@@ -52,11 +52,11 @@ impl SavedState {
         Some(Self { boot_id, peers })
     }
 
-    /// Reads the file; a missing one is a first start.
+    /// Reads the file. A missing file means a first start.
     ///
     /// # Errors
-    /// The operating system's; `InvalidData` if the file is damaged: guessing a boot id could make this
-    /// life older than the last.
+    /// An I/O error, or `InvalidData` if the file is corrupt. A guessed boot id could be lower than
+    /// the previous one.
     pub(crate) fn load(path: &Path) -> std::io::Result<Self> {
         let file = match File::open(path) {
             Ok(file) => file,
@@ -72,10 +72,10 @@ impl SavedState {
         })
     }
 
-    /// Replaces the file durably.
+    /// Replaces the file atomically and durably.
     ///
     /// # Errors
-    /// The operating system's; the old file is whole then.
+    /// An I/O error. The file is never left partly written.
     pub(crate) fn store(&self, path: &Path) -> std::io::Result<()> {
         let fresh = path.with_extension("new");
         let mut file = File::create(&fresh)?;

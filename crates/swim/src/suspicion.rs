@@ -1,4 +1,4 @@
-//! How long a suspected member has to refute: Lifeguard's dynamic timeout.
+//! Lifeguard's dynamic suspicion timeout: how long a suspect has to refute.
 
 use rivven_core_types::planted;
 
@@ -6,36 +6,39 @@ use crate::message::Accusers;
 use crate::micros::Micros;
 use crate::profile::MemberId;
 
-/// The longest timeout, as a multiple of the shortest.
+/// The maximum timeout as a multiple of the minimum.
 const MAX_OVER_MIN: u64 = 6;
-/// How many members besides the first must accuse before the shortest timeout applies.
+/// Confirmations, beyond the first accuser, after which the minimum timeout applies.
 const WANTED_CONFIRMATIONS: usize = 2;
 
-/// How often the accused is asked by each observer itself, a period apart, before it is dead for that
-/// observer: a refutation that was missed is made up for then.
+/// How many times each observer pings the suspect, a period apart, before declaring it dead. The
+/// acks make up for a missed refutation.
 const WARNINGS: u8 = 2;
 
-/// A suspicion that runs. It starts with the longest timeout; every further member that cannot reach
-/// the accused on its own shortens it, by the logarithm of their number (Dadgar, Phillips, Currey:
-/// "Lifeguard", 2017, section IV-B).
+/// A running suspicion.
+///
+/// It starts with the maximum timeout, which falls logarithmically with the number of members that
+/// independently fail to reach the suspect (Dadgar, Phillips, Currey: "Lifeguard", 2017, section
+/// IV-B).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Suspicion {
     pub(crate) started: Micros,
     min: Micros,
     confirmations_wanted: usize,
     pub(crate) accusers: Accusers,
-    /// Put off by so much: this process stood still, or heard nobody.
+    /// Time added to the deadline because this process was paused or received no datagrams.
     put_off: Micros,
-    /// How often the accused is still asked before the end.
+    /// Remaining pings to the suspect before the deadline.
     warnings_left: u8,
-    /// From when another member's report of the death is believed.
+    /// The time from which another member's report of the death is accepted.
     ripe_at: Micros,
-    /// Set by such a report that came earlier: the latest deadline, before `put_off` is added.
+    /// An upper bound on the deadline before `put_off` is added. Set by a report of the death that
+    /// arrives before `ripe_at`.
     latest: Option<Micros>,
 }
 
 impl Suspicion {
-    /// `others` is how many live members there are besides this node and the accused.
+    /// `others` is the number of live members other than this node and the suspect.
     pub(crate) fn new(now: Micros, min: Micros, others: usize, accusers: Accusers) -> Self {
         Self {
             started: now,
@@ -49,13 +52,14 @@ impl Suspicion {
         }
     }
 
-    /// A suspicion on the word of somebody for whom the member is dead already: the accused gets twice
-    /// the shortest timeout, whoever else accuses.
+    /// Starts a suspicion from another member's report of a death. The timeout is twice the
+    /// minimum, regardless of confirmations.
     pub(crate) fn by_hearsay(now: Micros, min: Micros) -> Self {
         Self::new(now, min.times(2), 0, Accusers::default())
     }
 
-    /// This suspicion, ending no later than `hearsay`. Its accusers still count, and further ones shorten it.
+    /// Returns this suspicion, limited to end no later than `hearsay`. Its accusers still count,
+    /// and further ones still shorten it.
     pub(crate) fn hastened(self, hearsay: &Self) -> Self {
         Self {
             ripe_at: hearsay.ripe_at,
@@ -64,7 +68,7 @@ impl Suspicion {
         }
     }
 
-    /// Whether the accuser is new and counts.
+    /// Adds a confirmation. Returns whether the accuser is new and was still needed.
     pub(crate) fn confirm(&mut self, accuser: MemberId) -> bool {
         self.accusers.as_slice().len() <= self.confirmations_wanted && self.accusers.add(accuser)
     }
@@ -75,7 +79,7 @@ impl Suspicion {
         }
         let confirmations = self.accusers.as_slice().len().saturating_sub(1);
         let max = self.min.times(MAX_OVER_MIN);
-        // log(n + 1) / log(k + 1) in thousandths; k is at most two.
+        // log(n + 1) / log(k + 1) in thousandths, where k is at most two.
         let thousandths = match (confirmations, self.confirmations_wanted) {
             (n, k) if n >= k => 1000,
             (1, 2) => 631,
@@ -86,13 +90,13 @@ impl Suspicion {
         self.latest.map_or(end, |latest| end.min(latest)) + self.put_off
     }
 
-    /// When the accused is to be warned, or, once it was, when the suspicion ends.
+    /// Returns the time of the next warning ping, or the deadline after the last one.
     pub(crate) fn next_step(&self, interval: Micros) -> Micros {
         self.deadline() - interval.times(u64::from(self.warnings_left))
     }
 
-    /// Takes note of a warning given now; `false` if it had its last one before. The accused always gets
-    /// half a period after a warning, however late others' confirmations have made it.
+    /// Records a warning ping sent now. Returns `false` if none was left. The suspect always gets
+    /// half a period after a warning, even if confirmations have shortened the deadline.
     pub(crate) fn warn(&mut self, now: Micros, interval: Micros) -> bool {
         let Some(left) = self.warnings_left.checked_sub(1) else {
             return false;
@@ -110,7 +114,7 @@ impl Suspicion {
         self.put_off = self.put_off + by;
     }
 
-    /// Whether it has run long enough that another's word that the member is dead is believed.
+    /// Returns whether the suspicion is old enough to accept another member's report of the death.
     pub(crate) fn is_ripe(&self, now: Micros) -> bool {
         now >= self.ripe_at
     }

@@ -1,8 +1,8 @@
-//! Anti-entropy: tables that differ are made equal, whatever gossip missed.
+//! Anti-entropy: reconciles member tables after gossip has missed an update.
 //!
-//! Every ping and answer carries four bytes that sum up the sender's table. Where the sums stay unequal
-//! the node asks for a comparison: it sends 256 sums, one per bucket of members; the peer answers with
-//! what it holds in the buckets that differ, and gets the same back.
+//! Every ping and ack carries a four-byte digest of the sender's table. If the digests keep
+//! differing, the node requests a sync and sends 256 sums, one per bucket of members. The peer
+//! replies with its entries in the buckets that differ, and receives the node's entries in return.
 
 use rivven_core_types::planted;
 
@@ -14,23 +14,23 @@ use crate::micros::Micros;
 use crate::profile::Endpoint;
 use crate::table::bucket_of;
 
-/// Unequal sums in a row before a comparison is asked for, once nothing has changed here for two
-/// periods: while news is on its way, sums differ without anything being missing.
+/// Consecutive digest mismatches that trigger a sync when the table has been stable for two
+/// periods. While updates spread, digests differ although nothing is lost.
 const PATIENCE: u32 = 3;
-/// Unequal sums in a row before a comparison is asked for although things change.
+/// Consecutive digest mismatches that trigger a sync even while the table keeps changing.
 const GREAT_PATIENCE: u32 = 16;
-/// Most datagrams with which one comparison is answered.
+/// Maximum number of datagrams in the reply to one sync.
 const MAX_DATAGRAMS: usize = 40;
-/// Comparisons answered per period.
+/// Maximum number of sync requests served per period.
 const MAX_ANSWERS_PER_PERIOD: u32 = 32;
 
-/// How this node's table compares with others'.
+/// The anti-entropy state of this node.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     unequal: u32,
     changed_at: Micros,
     next_at: Micros,
-    /// Who was asked, until when its answer counts.
+    /// The peer of the pending sync, and the deadline for its reply.
     asked: Option<(Endpoint, Micros)>,
     answers_left: u32,
 }
@@ -58,7 +58,7 @@ impl Comparison {
 }
 
 impl Detector {
-    /// A peer's table sums up to `digest`.
+    /// Compares a peer's digest with the local one, and requests a sync after repeated mismatches.
     pub(crate) fn compare(&mut self, now: Micros, mail: &Mail, digest: u32, out: &mut Vec<Output>) {
         if digest == self.table.digest() || planted("swim.never-compares") {
             self.comparison.unequal = 0;
@@ -119,7 +119,7 @@ impl Detector {
         buckets: &[u8],
         out: &mut Vec<Output>,
     ) -> Result<(), DropReason> {
-        // Only who was asked gets an answer, once.
+        // Reply only to the peer that this node asked, and only once.
         let asked = self.comparison.asked.take();
         let Some((_, until)) = asked.filter(|(peer, _)| *peer == mail.sender) else {
             self.comparison.asked = asked;
@@ -132,8 +132,8 @@ impl Detector {
         Ok(())
     }
 
-    /// Sends what is held in these buckets, this node included, in as many datagrams as it takes up to
-    /// the bound; what is left over the next comparison brings.
+    /// Sends the entries in `buckets`, including this node's own, in at most [`MAX_DATAGRAMS`]
+    /// datagrams. The next sync sends any remainder.
     fn send_rows(
         &mut self,
         now: Micros,
@@ -153,7 +153,7 @@ impl Detector {
         if bucket_bit(buckets, bucket_of(self.me.id())) {
             put_update(&mut bytes, end, &self.me.update(true));
         }
-        // Not always from the same end: what does not fit this time does the next.
+        // Start at a random row, so that rows that do not fit now are sent in a later sync.
         let total = self.table.len();
         let skip = usize::try_from(self.rng.below(total as u64 + 1)).unwrap_or(0);
         let rows = self

@@ -1,4 +1,4 @@
-//! What this node holds of the other members: one row of 24 bytes each, found by slot.
+//! The member table: one row of 24 bytes per other member, indexed by slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use crate::ring::Ring;
 use crate::round::{Round, mix};
 use crate::suspicion::Suspicion;
 
-/// Draws before a random member is searched for one by one.
+/// Random draws before the search for a member falls back to a linear scan.
 const MAX_DRAWS: usize = 32;
-/// `Row::since` counts in units of 2^16 microseconds: 65.5 ms, for 8.9 years.
+/// `Row::since` counts units of 2^16 microseconds (65.5 ms), which covers 8.9 years.
 const SINCE_SHIFT: u32 = 16;
 
-/// What is held of one member.
+/// The entry of one member.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// `None`: nothing is held.
+    /// `None` if the row is unused.
     profile: Option<Arc<Profile>>,
     pub(crate) incarnation: u32,
     since: u32,
-    /// The number of its replay window.
+    /// The index of the member's replay window.
     pub(crate) window: u32,
     pub(crate) state: MemberState,
 }
@@ -45,13 +45,13 @@ impl Default for Row {
 }
 
 impl Row {
-    /// Since when it is in its state, to 65 ms.
+    /// Returns when the member entered its state, with a resolution of 65 ms.
     pub(crate) fn since(&self) -> Micros {
         Micros(u64::from(self.since) << SINCE_SHIFT)
     }
 }
 
-/// Evidence to be stored.
+/// An entry to store.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) profile: Arc<Profile>,
@@ -59,27 +59,27 @@ pub(crate) struct Held {
     pub(crate) state: MemberState,
 }
 
-/// The other members. This node is not among them.
+/// The other members. This node has no row.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) registry: Arc<Registry>,
     rows: Vec<Row>,
     len: usize,
     live: usize,
-    /// Sums over the live members, this node included, by the first byte of their ids: equal tables
-    /// have equal sums, whatever order they were learnt in.
+    /// Hash sums of the live members and this node, bucketed by the first byte of the id. Equal
+    /// tables have equal sums, regardless of the order of updates.
     sums: Vec<u32>,
     digest: u32,
     own: (MemberId, u32),
     suspects: BTreeMap<Slot, Suspicion>,
     deadlines: BTreeSet<(Micros, Slot)>,
-    /// When tombstones expire.
+    /// The expiry time of each tombstone.
     graves: BTreeMap<Slot, Micros>,
     round: Round,
     ring: Ring,
-    /// Whether the ring has the next turn.
+    /// Whether the latest probe went to the ring successor.
     watches: bool,
-    /// The protocol period, by which warnings go.
+    /// The protocol period, which spaces the warning pings.
     interval: Micros,
 }
 
@@ -107,7 +107,7 @@ impl Table {
         self.len
     }
 
-    /// How many other members are live.
+    /// Returns the number of other live members.
     pub(crate) const fn live(&self) -> usize {
         self.live
     }
@@ -126,7 +126,7 @@ impl Table {
         self.rows.get_mut(slot.index())
     }
 
-    /// The member at that slot, if it is alive or suspected.
+    /// Returns the member in `slot` if it is alive or suspected.
     pub(crate) fn live_at(&self, slot: Slot) -> Option<(&Arc<Profile>, &Row)> {
         self.get(slot).filter(|(_, row)| row.state.is_live())
     }
@@ -136,8 +136,8 @@ impl Table {
         rows.filter_map(|(slot, row)| row.profile.as_ref().map(|profile| (slot, profile, row)))
     }
 
-    /// Stores evidence; the caller has checked that it is greater. Suspicions and tombstones are set by
-    /// [`Table::suspect`] and [`Table::bury`].
+    /// Stores an entry and clears its timers. The caller has checked that it supersedes the stored
+    /// one, and sets new timers with [`Table::suspect`] or [`Table::bury`].
     pub(crate) fn store(&mut self, now: Micros, held: Held) -> Slot {
         let slot = self.find(held.profile.id());
         let slot = slot.unwrap_or_else(|| self.registry.acquire(&held.profile));
@@ -195,7 +195,7 @@ impl Table {
         self.digest = self.digest.wrapping_add(by);
     }
 
-    /// What this node holds of itself, or nothing once it has left.
+    /// Updates this node's own contribution to the digest, which is zero after it has left.
     pub(crate) fn set_own(&mut self, profile: &Profile, incarnation: u32, left: bool) {
         let (id, before) = self.own;
         self.shift(id, before.wrapping_neg());
@@ -208,12 +208,12 @@ impl Table {
         self.shift(profile.id(), hash);
     }
 
-    /// Equal for equal tables.
+    /// Returns a digest that is equal for equal tables.
     pub(crate) const fn digest(&self) -> u32 {
         self.digest
     }
 
-    /// The sums per bucket.
+    /// Returns the sum of each bucket.
     pub(crate) fn sums(&self) -> &[u32] {
         &self.sums
     }
@@ -249,18 +249,18 @@ impl Table {
         self.graves.remove(&slot);
     }
 
-    /// When the first suspicion runs out, or its member is to be warned.
+    /// Returns the earliest time at which a suspicion expires or needs a warning ping.
     pub(crate) fn next_deadline(&self) -> Micros {
         self.deadlines.first().map_or(Micros::NEVER, |(at, _)| *at)
     }
 
-    /// A member whose suspicion has run out, or that is to be warned.
+    /// Returns a member whose suspicion has expired or needs a warning ping.
     pub(crate) fn overdue(&self, now: Micros) -> Option<Slot> {
         let first = self.deadlines.first().filter(|(at, _)| *at <= now);
         first.map(|(_, slot)| *slot)
     }
 
-    /// Moves every running suspicion's end.
+    /// Extends the deadline of every running suspicion.
     pub(crate) fn put_off_suspicions(&mut self, by: Micros) {
         for suspicion in self.suspects.values_mut() {
             suspicion.put_off(by);
@@ -272,19 +272,19 @@ impl Table {
             .collect();
     }
 
-    /// A tombstone that has expired.
+    /// Returns an expired tombstone.
     pub(crate) fn expired(&self, now: Micros) -> Option<Slot> {
         let mut graves = self.graves.iter();
         graves.find(|(_, at)| **at <= now).map(|(slot, _)| *slot)
     }
 
-    /// The tombstone that expires first.
+    /// Returns the tombstone that expires first.
     pub(crate) fn oldest_grave(&self) -> Option<Slot> {
         let graves = self.graves.iter().min_by_key(|(_, at)| **at);
         graves.map(|(slot, _)| *slot)
     }
 
-    /// Forgets a member: its profile and the number of its window.
+    /// Removes a member, and returns its profile and the index of its replay window.
     pub(crate) fn forget(&mut self, slot: Slot) -> Option<(Arc<Profile>, u32)> {
         self.clear_timers(slot);
         self.subtract(slot);
@@ -296,7 +296,8 @@ impl Table {
         Some((profile, gone.window))
     }
 
-    /// Whose turn it is: by turns the next live member on the ring, and the next one of the round.
+    /// Returns the next member to probe, alternating between the ring successor and the round-robin
+    /// order.
     pub(crate) fn next_turn(&mut self, rng: &mut Rng) -> Option<Slot> {
         self.watches = !self.watches;
         if self.watches {
@@ -315,8 +316,8 @@ impl Table {
         self.ring.next(self.own.0, live)
     }
 
-    /// The next live member of the round. The order is drawn anew when a round is through (section 4.3
-    /// of the SWIM paper: bounds the time until this node probes a member to two rounds).
+    /// Returns the next live member of the round. Each round has a new random order, so this node
+    /// probes every member within two rounds (SWIM paper, section 4.3).
     fn next_in_round(&mut self, rng: &mut Rng) -> Option<Slot> {
         let domain = u32::try_from(self.rows.len()).unwrap_or(u32::MAX);
         let mut ends = 0;
@@ -330,7 +331,7 @@ impl Table {
         None
     }
 
-    /// A random member of those that `wanted` takes.
+    /// Returns a random member that satisfies `wanted`.
     pub(crate) fn random(
         &self,
         rng: &mut Rng,
@@ -355,7 +356,7 @@ impl Table {
         all.find_map(take)
     }
 
-    /// A random dead member: one that may not know it.
+    /// Returns a random dead member. It may be running and unaware of its state.
     pub(crate) fn random_dead(&self, rng: &mut Rng) -> Option<Slot> {
         let at = rng.below(self.graves.len() as u64);
         let at = usize::try_from(at).unwrap_or(0);
@@ -377,7 +378,7 @@ impl Drop for Table {
     }
 }
 
-/// The bucket of a member.
+/// Returns the anti-entropy bucket of a member.
 pub(crate) const fn bucket_of(id: MemberId) -> usize {
     id.0.to_be_bytes()[0] as usize
 }
@@ -388,14 +389,16 @@ fn digest_of(profile: &Profile, incarnation: u32) -> u32 {
     u32::try_from(hash >> 32).unwrap_or(0)
 }
 
-/// Whether a tombstone of this age is still told to third parties, and believed of one that is not
-/// known. Silence in the last quarter lets it expire everywhere, although not everybody saw the death
-/// at the same moment: who forgets first is not told again by who forgets last.
+/// Returns whether a tombstone of this age is still gossiped, and still accepted for an unknown
+/// member.
+///
+/// Nodes record a death at different times. Without silence in the last quarter of the TTL, a node
+/// that expires the tombstone late would reintroduce it on the others.
 pub(crate) fn is_told(age: Micros, tombstone_ttl: Micros) -> bool {
     age <= Micros(tombstone_ttl.0 / 4 * 3)
 }
 
-/// Binary digits of `n`: 1 + floor(log2 n); zero for zero.
+/// Returns the bit length of `n`: 1 + floor(log2 n), or zero for zero.
 pub(crate) const fn binary_digits(n: usize) -> u32 {
     usize::BITS - n.leading_zeros()
 }

@@ -53,17 +53,17 @@ pub(crate) fn record(event: &Event) {
     }
 }
 
-/// Counts a datagram that is not one.
+/// Counts a failed receive as a dropped datagram.
 pub(crate) fn record_receive_error() {
     counter!("rivven_swim_datagrams_dropped_total", "reason" => "receive_error").increment(1);
 }
 
-/// Publishes this node's own health.
+/// Publishes the local health multiplier.
 pub(crate) fn record_health(score: u32) {
     gauge!("rivven_swim_health_score").set(f64::from(score));
 }
 
-/// Publishes how many members do not hold the key that this node prefers.
+/// Publishes how many members lack this node's primary key.
 pub(crate) fn record_keys(lacking: usize) {
     let lacking = u32::try_from(lacking).unwrap_or(u32::MAX);
     gauge!("rivven_swim_members_without_primary_key").set(f64::from(lacking));

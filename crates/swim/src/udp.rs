@@ -1,4 +1,4 @@
-//! The operating system's UDP behind the datagram port.
+//! The `Datagram` implementation for the operating system's UDP sockets.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,10 +13,10 @@ pub struct UdpDatagram {
 }
 
 impl UdpDatagram {
-    /// Binds `address`; port 0 takes a free one.
+    /// Binds `address`. Port 0 picks a free port.
     ///
     /// # Errors
-    /// The operating system's.
+    /// The operating system's error.
     pub async fn bind(address: SocketAddr) -> std::io::Result<Self> {
         Ok(Self {
             socket: UdpSocket::bind(address).await?,
@@ -31,7 +31,8 @@ impl Datagram for UdpDatagram {
         payload: &'a [u8],
         mut to: SocketAddr,
     ) -> BoxFuture<'a, std::io::Result<()>> {
-        // A socket takes an IPv4 address only in the form of its own family.
+        // An IPv6 socket needs an IPv4 destination in mapped form, and an IPv4 socket needs it
+        // unmapped.
         if let IpAddr::V4(ip) = to.ip().to_canonical() {
             to.set_ip(if self.is_ipv6 {
                 ip.to_ipv6_mapped().into()

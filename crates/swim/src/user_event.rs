@@ -1,4 +1,4 @@
-//! Small messages of the application, told to every member once.
+//! User events: small application messages, gossiped to every member and delivered at most once.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +11,7 @@ use crate::profile::{Endpoint, MemberId};
 use crate::registry::Slot;
 use crate::replay::Window;
 
-/// Events that are being told at once; a further one pushes out the oldest.
+/// Maximum number of events being gossiped at once. A new event evicts the oldest.
 const MAX_PENDING: usize = 64;
 
 #[derive(Debug)]
@@ -22,11 +22,12 @@ struct Pending {
     told: u16,
 }
 
-/// The events under way, and which were seen.
+/// The events being gossiped, and the record of those already received.
 #[derive(Debug, Default)]
 pub(crate) struct UserEvents {
     pending: VecDeque<Pending>,
-    /// Of members alone: forgotten with them, never before, or their events would go round again.
+    /// A window per member. It is removed only with the member, because its events would otherwise
+    /// circulate again.
     seen: BTreeMap<MemberId, Window>,
     next_seq: u32,
 }
@@ -48,7 +49,7 @@ impl UserEvents {
         });
     }
 
-    /// Whether the event is new.
+    /// Records an event, and returns whether it is new.
     fn note(&mut self, origin: Endpoint, seq: u32) -> bool {
         let window = self.seen.entry(origin.id).or_default();
         if origin.boot_id < window.boot_id {
@@ -57,16 +58,16 @@ impl UserEvents {
         if origin.boot_id > window.boot_id {
             *window = Window::of_life(origin.boot_id);
         }
-        // The first number is 1, as the window begins at zero.
+        // Sequence numbers start at 1, because the window starts at zero.
         window.note(u64::from(seq))
     }
 
-    /// A member is forgotten, and with it which of its events were seen.
+    /// Drops the window of a removed member.
     pub(crate) fn forget(&mut self, id: MemberId) {
         self.seen.remove(&id);
     }
 
-    /// Appends the least told events that fit.
+    /// Appends the events that fit, least transmitted first.
     pub(crate) fn pick(&mut self, limit: u16, bytes: &mut Vec<u8>, end: usize) {
         let mut order: Vec<&mut Pending> = self.pending.iter_mut().collect();
         order.sort_by_key(|pending| pending.told);
@@ -94,7 +95,7 @@ impl Detector {
         self.events.tell(origin, seq, payload);
     }
 
-    /// Takes an event in, once, and tells it on.
+    /// Delivers a new event and queues it for gossip.
     pub(crate) fn admit_event(
         &mut self,
         origin: Endpoint,
@@ -102,7 +103,8 @@ impl Detector {
         payload: &[u8],
         out: &mut Vec<Output>,
     ) {
-        // From somebody not known yet it is not taken, so that it can be taken when it comes again.
+        // Ignore an event from an unknown member without recording it, so that a later copy is
+        // accepted.
         let slot: Option<Slot> = self.table.find(origin.id);
         let Some((profile, _)) = slot.and_then(|slot| self.table.get(slot)) else {
             return;

@@ -1,39 +1,39 @@
-//! What the network does to datagrams, and what a run counts.
+//! The network faults of a run, and its counters.
 
-/// What goes wrong on the way.
+/// The network faults to inject.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Faults {
-    /// Lost datagrams in a thousand, each for itself.
+    /// Datagrams per thousand that are lost independently.
     pub loss_per_mille: u64,
-    /// Bursts in which a node's incoming datagrams are all lost, per node and minute.
+    /// Bursts per node and minute in which all of the node's incoming datagrams are lost.
     pub bursts_per_minute: u64,
     /// How long a burst lasts, in milliseconds.
     pub burst_ms: u64,
-    /// Duplicated datagrams in a thousand.
+    /// Datagrams per thousand that are duplicated.
     pub duplicates_per_mille: u64,
-    /// Datagrams in a thousand that come up to 30 ms late, behind later ones.
+    /// Datagrams per thousand that are delayed by up to 30 ms, and so reordered.
     pub reordered_per_mille: u64,
-    /// Datagrams in a thousand that come again up to 5 s later.
+    /// Datagrams per thousand that are replayed up to 5 s later.
     pub replayed_per_mille: u64,
-    /// Datagrams in a thousand that lose their ends or have a bit flipped.
+    /// Datagrams per thousand that are truncated or have a bit flipped.
     pub damaged_per_mille: u64,
 }
 
-/// What a run counted.
+/// The counters of a run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Measured {
     /// Datagrams sent.
     pub datagrams: u64,
-    /// Bytes of them.
+    /// Bytes sent.
     pub bytes: u64,
-    /// The longest one.
+    /// Size of the largest datagram, in bytes.
     pub longest: usize,
-    /// Datagrams that arrived.
+    /// Datagrams delivered.
     pub delivered: u64,
-    /// Probes that failed.
+    /// Failed probes.
     pub failed_probes: u64,
-    /// Suspicions, each observer's counted.
+    /// Suspicions, counted once per observer.
     pub suspicions: u64,
-    /// Times that an observer took a running node for dead.
+    /// Times that an observer declared a running node dead.
     pub false_deaths: u64,
 }

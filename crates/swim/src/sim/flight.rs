@@ -1,24 +1,24 @@
-//! Datagrams under way, in the order of their arrival.
+//! Datagrams in flight, ordered by arrival time.
 
 use bytes::Bytes;
 
-/// What the network made of a datagram.
+/// What the network did to a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It arrives once at most.
+    /// The datagram arrives at most once.
     Only,
-    /// It arrives several times; all have the first one's number.
+    /// The datagram is duplicated. All copies have the same `sent` number.
     OneOfSeveral,
-    /// Not all of its bytes arrive as they were sent.
+    /// The datagram is corrupted.
     Damaged,
 }
 
-/// One datagram under way.
+/// A datagram in flight.
 pub(super) struct Flight {
     pub(super) at: u64,
-    /// Breaks ties.
+    /// Breaks ties between equal arrival times.
     pub(super) number: u64,
-    /// Which datagram it is.
+    /// Identifies the original datagram.
     pub(super) sent: u64,
     pub(super) from: u32,
     pub(super) to: u32,

@@ -1,27 +1,27 @@
-//! What must hold at every step, whatever the network does.
+//! The invariants that must hold at every step under any network faults.
 
 use super::flight::Kind;
 use super::network::{Held, Simulation};
 use crate::table::binary_digits;
 use crate::{DropReason, Event, MemberState, ProbeOutcome};
 
-/// How often, in inputs, what a node still has to tell is looked through.
+/// Number of inputs between two checks of a node's gossip queue.
 const LOOKS_EVERY: u64 = 256;
 
 impl Simulation {
-    /// A rule is broken: a run that is watched for that ends with it, any other at once.
+    /// Reports a violated invariant. Panics unless [`Simulation::tolerate`] was called.
     fn violate(&mut self, what: String) {
         let what = format!("at {:?}: {what}", self.now());
         assert!(self.tolerant, "{what}");
         self.broken.get_or_insert(what);
     }
 
-    /// Goes on after a broken rule; [`Simulation::broken`] says which one it was.
+    /// Continues after a violation instead of panicking. [`Simulation::broken`] reports it.
     pub(crate) fn tolerate(&mut self) {
         self.tolerant = true;
     }
 
-    /// The first rule that was broken.
+    /// Returns the first violation.
     pub(super) fn broken(&self) -> Option<&str> {
         self.broken.as_deref()
     }
@@ -65,7 +65,7 @@ impl Simulation {
             }
             Event::Dropped { reason } => {
                 self.dropped = true;
-                // Nobody may be so loud that an honest peer has to cut it off.
+                // An honest member must never trigger a peer's rate limit.
                 if *reason == DropReason::RateLimited {
                     self.violate(format!("{observer} had to cut off a member"));
                 }
@@ -74,7 +74,7 @@ impl Simulation {
         }
     }
 
-    /// A datagram has been handled: damaged ones, and those that were taken before, have no effect.
+    /// Checks that a corrupt or already accepted datagram was dropped.
     pub(super) fn check_datagram(&mut self, to: u32, number: u64, kind: Kind) {
         if self.dropped {
             return;
@@ -90,7 +90,7 @@ impl Simulation {
         }
     }
 
-    /// What a node still has to tell, and how often it has told it, is bounded.
+    /// Checks that no queued update was transmitted more often than the limit.
     pub(super) fn check_bounds(&mut self, node: u32) {
         self.inputs += 1;
         if !self.inputs.is_multiple_of(LOOKS_EVERY) {
@@ -107,7 +107,7 @@ impl Simulation {
         }
     }
 
-    /// The rules that a change of what is held can break.
+    /// Checks the invariants that a change of a member's entry can violate.
     fn check(&mut self, observer: u32, subject: u32, held: Held) {
         let before = self.held.insert((observer, subject), held);
         if before >= Some(held) {

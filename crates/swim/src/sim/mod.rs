@@ -1,12 +1,17 @@
-//! A discrete-event simulation of many detectors: latency, loss, cuts, pauses and clocks from one seed,
-//! with the protocol's invariants checked at every event. It runs the same core as production, and the
-//! rule tests, the scenarios and `cargo xtask bench swim` share it.
+//! A discrete-event simulation of many detectors.
 //!
-//! Invariants, checked at each step: only a member raises its own incarnation; what an observer holds
-//! of a member only grows by (boot id, incarnation, state), so that nobody rises from the dead; no
-//! datagram is longer than [`crate::MAX_SWIM_DATAGRAM_BYTES`], damaged ones are never taken and others
-//! once; no piece of news is told more often than the bound; nobody is so loud that an honest peer has
-//! to cut it off.
+//! One seed determines latency, loss, partitions, pauses and clock drift. The simulation runs the
+//! production state machine. The rule tests, the scenarios and `cargo xtask bench swim` share it.
+//!
+//! It checks these invariants as it runs:
+//!
+//! - Only a member itself raises its incarnation.
+//! - An observer's entry for a member only increases by (boot id, incarnation, state), so a stale
+//!   update never revives a dead member.
+//! - No datagram exceeds [`crate::MAX_SWIM_DATAGRAM_BYTES`].
+//! - A corrupt datagram is never accepted, and any other at most once.
+//! - No update is transmitted more often than the limit.
+//! - No honest member triggers a peer's rate limit.
 
 mod faults;
 mod flight;

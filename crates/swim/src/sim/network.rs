@@ -19,17 +19,17 @@ use crate::{
 };
 
 const PORT: u16 = 7946;
-/// Least one-way latency, and the mean of the exponential part on top, in microseconds.
+/// The minimum one-way latency and the mean of an added exponential delay, in microseconds.
 const LATENCY_US: u64 = 300;
 const LATENCY_EXTRA_US: f64 = 500.0;
-/// Datagrams that a paused node's socket keeps.
+/// Number of datagrams that a paused node's socket buffers.
 const SOCKET_BUFFER: usize = 256;
-/// Racks that the nodes are spread over.
+/// Number of racks that the nodes are spread over.
 const RACKS: u32 = 3;
 
 pub(super) struct Node {
     pub(super) detector: Detector,
-    /// When its timer is due, in simulated time; stale entries of the heap differ from it.
+    /// When the node's timer is due, in simulated time. Heap entries with another time are stale.
     due: u64,
     pub(super) boot_id: u64,
     pub(super) incarnation: u64,
@@ -37,15 +37,15 @@ pub(super) struct Node {
     buffered: usize,
     lossy_from: u64,
     lossy_until: u64,
-    /// Its clock gains so many microseconds in a second.
+    /// Microseconds that the node's clock gains per second.
     drift_ppm: i64,
 }
 
 type Cut = Box<dyn Fn(u32, u32) -> bool>;
-/// What an observer held of a member: boot id, incarnation, state.
+/// An observer's entry for a member: boot id, incarnation and state.
 pub(super) type Held = (u64, u64, MemberState);
 
-/// Detectors and the datagrams between them, under virtual time.
+/// A set of detectors and the network between them, in virtual time.
 pub struct Simulation {
     pub(super) nodes: Vec<Option<Node>>,
     registry: Arc<Registry>,
@@ -54,22 +54,22 @@ pub struct Simulation {
     pub(super) now: u64,
     number: u64,
     rng: Rng,
-    /// What every node is configured with, but for its boot id.
+    /// The configuration of every node, except for its boot id.
     pub config: SwimConfig,
-    /// What goes wrong.
+    /// The network faults to inject.
     pub faults: Faults,
     cut: Option<Cut>,
     pub(super) measured: Measured,
-    /// Changes of members: when, at whom, what. Cleared by the caller.
+    /// Member changes as (time, observer, event). The caller clears it.
     pub trace: Vec<(Duration, u32, Event)>,
     pub(super) names: HashMap<NodeName, u32>,
     pub(super) held: BTreeMap<(u32, u32), Held>,
     out: Vec<Output>,
     pub(super) first_failed: Option<u64>,
     hash: u64,
-    /// Whether the datagram at hand was dropped.
+    /// Whether the current datagram was dropped.
     pub(super) dropped: bool,
-    /// Of the datagrams that arrive several times, those that were taken.
+    /// The duplicated datagrams of which a copy was accepted.
     pub(super) taken: BTreeSet<u64>,
     pub(super) inputs: u64,
     pub(super) tolerant: bool,
@@ -100,7 +100,7 @@ fn node_at(address: SocketAddr) -> Option<u32> {
     }
 }
 
-/// The name of a simulated node.
+/// Returns the name of a simulated node.
 pub(crate) fn name(node: u32) -> NodeName {
     NodeName::new(format!("node-{node}")).expect("letters, a dash and digits")
 }
@@ -111,7 +111,7 @@ fn info(node: u32) -> NodeInfo {
 }
 
 impl Simulation {
-    /// A network without nodes, authenticated.
+    /// Creates an authenticated network without nodes.
     pub fn new(seed: u64) -> Self {
         let secret = SharedSecret::new("the secret of the simulation").expect("it is long enough");
         Self {
@@ -145,7 +145,7 @@ impl Simulation {
         }
     }
 
-    /// A network of `count` nodes that all know each other already.
+    /// Creates a network of `count` nodes that already know each other.
     pub fn acquainted(seed: u64, count: u32, config: impl FnOnce(&mut SwimConfig)) -> Self {
         let mut network = Self::new(seed);
         config(&mut network.config);
@@ -164,13 +164,13 @@ impl Simulation {
         network
     }
 
-    /// Starts a node that knows nobody.
+    /// Starts a node that knows no other members.
     pub fn start(&mut self, node: u32, boot_id: u64) {
         self.place(node, info(node), boot_id);
     }
 
-    /// Starts another process under the name of node `original`, at the address of `node`, which asks
-    /// `seed`.
+    /// Starts a second process with the name of node `original` at the address of `node`. It joins
+    /// through `seed`.
     pub fn impersonate(&mut self, node: u32, original: u32, boot_id: u64, seed: u32) {
         let address = address(node);
         let info = NodeInfo::new(name(original), address.into(), address.into());
@@ -209,20 +209,20 @@ impl Simulation {
         self.schedule(node);
     }
 
-    /// Starts a node that asks `seed`.
+    /// Starts a node that joins through `seed`.
     pub fn join(&mut self, node: u32, boot_id: u64, seed: u32) {
         self.start(node, boot_id);
         self.input(node, Input::Join(vec![address(seed).into()]));
     }
 
-    /// The node's process ends without a word.
+    /// Crashes the node.
     pub fn kill(&mut self, node: u32) {
         if let Some(place) = self.nodes.get_mut(node as usize) {
             *place = None;
         }
     }
 
-    /// The node stands still, as under SIGSTOP; its socket keeps what comes.
+    /// Pauses the node, like SIGSTOP. Its socket buffers incoming datagrams.
     pub fn pause(&mut self, node: u32, pause: Duration) {
         let until = self.now + micros(pause);
         if let Some(node) = self.node_mut(node) {
@@ -230,63 +230,63 @@ impl Simulation {
         }
     }
 
-    /// The node's clock runs fast (or slow) from now on.
+    /// Makes the node's clock run fast or slow by `ppm` parts per million.
     pub fn drift(&mut self, node: u32, ppm: i64) {
         if let Some(node) = self.node_mut(node) {
             node.drift_ppm = ppm;
         }
     }
 
-    /// Cuts off the datagrams from the first to the second node wherever this says so.
+    /// Drops every datagram for which `cut(from, to)` returns `true`.
     pub fn cut(&mut self, cut: impl Fn(u32, u32) -> bool + 'static) {
         self.cut = Some(Box::new(cut));
     }
 
-    /// All datagrams get through again.
+    /// Removes the network partition.
     pub fn heal(&mut self) {
         self.cut = None;
     }
 
-    /// Virtual time since the start.
+    /// Returns the virtual time since the start.
     pub fn now(&self) -> Duration {
         Duration::from_micros(self.now)
     }
 
-    /// What was counted since the start, or since [`Simulation::reset`].
+    /// Returns the counters since the start or the last [`Simulation::reset`].
     pub const fn measured(&self) -> Measured {
         self.measured
     }
 
-    /// Counts anew.
+    /// Resets the counters and the trace.
     pub fn reset(&mut self) {
         self.measured = Measured::default();
         self.first_failed = None;
         self.trace.clear();
     }
 
-    /// When the first probe failed since the last reset.
+    /// Returns the time of the first failed probe since the last reset.
     pub fn first_failed_probe(&self) -> Option<Duration> {
         self.first_failed.map(Duration::from_micros)
     }
 
-    /// Depends on every datagram and every change: equal for equal runs.
+    /// Returns a hash of every datagram and member change. Equal runs have equal hashes.
     pub const fn trace_hash(&self) -> u64 {
         self.hash
     }
 
-    /// The running nodes.
+    /// Returns the running nodes.
     pub fn running(&self) -> impl Iterator<Item = u32> {
         let numbered = (0u32..).zip(&self.nodes);
         numbered.filter_map(|(number, node)| node.as_ref().map(|_| number))
     }
 
-    /// What one node believes of another.
+    /// Returns the state of `node` according to `observer`.
     pub fn state(&self, observer: u32, node: u32) -> Option<MemberState> {
         let observer = self.nodes.get(observer as usize)?.as_ref()?;
         observer.detector.state_of(&name(node))
     }
 
-    /// The detector of a running node.
+    /// Returns the detector of a running node.
     pub fn detector(&self, node: u32) -> Option<&Detector> {
         self.nodes.get(node as usize)?.as_ref().map(|n| &n.detector)
     }
@@ -295,27 +295,26 @@ impl Simulation {
         self.nodes.get_mut(node as usize)?.as_mut()
     }
 
-    /// Whether every other running node holds `node` for `state`.
+    /// Returns whether every other running node sees `node` in `state`.
     pub fn all_hold(&self, node: u32, state: MemberState) -> bool {
         let mut others = self.running().filter(|other| *other != node);
         others.all(|other| self.state(other, node) == Some(state))
     }
 
-    /// Whether every running node holds exactly `count` others for live, and none of them for
-    /// suspected.
+    /// Returns whether every running node sees exactly `count` other members as alive or suspected.
     pub fn all_know(&self, count: usize) -> bool {
         let mut running = self.nodes.iter().flatten();
         running.all(|node| node.detector.live_others() == count)
     }
 
-    /// Whether all running nodes hold the same table.
+    /// Returns whether all running nodes have the same table digest.
     pub fn is_agreed(&self) -> bool {
         let mut digests = self.nodes.iter().flatten();
         let first = digests.next().map(|node| node.detector.table.digest());
         digests.all(|node| Some(node.detector.table.digest()) == first)
     }
 
-    /// Gives one node an input, and carries out what follows.
+    /// Passes an input to a node and performs the outputs.
     pub fn input(&mut self, node: u32, input: Input<'_>) {
         let mut out = std::mem::take(&mut self.out);
         let now = self.now;
@@ -329,7 +328,7 @@ impl Simulation {
         self.schedule(node);
     }
 
-    /// Calls the detector itself, for what is no input.
+    /// Calls a detector directly, for operations that are not an [`Input`].
     pub fn with_detector<T>(
         &mut self,
         node: u32,
@@ -345,7 +344,7 @@ impl Simulation {
         Some(result)
     }
 
-    /// A stranger's datagram of that length which passes every check before the tag.
+    /// Returns a forged datagram of `length` bytes that passes every check before the tag.
     pub fn forgery(&self, length: usize) -> Vec<u8> {
         let held = self.nodes.iter().flatten().next();
         let envelope = held.map(|node| &node.detector.envelope);
@@ -356,7 +355,7 @@ impl Simulation {
         bytes
     }
 
-    /// Delivers bytes of a stranger's making.
+    /// Delivers arbitrary bytes from an address outside the cluster.
     pub fn inject(&mut self, to: u32, payload: &[u8]) {
         let from = SocketAddr::from(([192, 0, 2, 1], PORT));
         self.input(to, Input::Datagram { from, payload });
@@ -375,7 +374,7 @@ impl Simulation {
         }
     }
 
-    /// Adds to the trace, eight bytes at a time: every datagram goes through here.
+    /// Mixes bytes into the trace hash. It takes eight at a time, because every datagram is hashed.
     pub(super) fn mix(&mut self, bytes: &[u8]) {
         let mut hash = self.hash ^ bytes.len() as u64;
         let mut words = bytes.chunks_exact(8);
@@ -394,7 +393,7 @@ impl Simulation {
     }
 
     fn latency(&mut self) -> u64 {
-        // 53 random bits make a number in (0, 1].
+        // 53 random bits give a number in (0, 1].
         #[expect(
             clippy::cast_precision_loss,
             clippy::cast_possible_truncation,
@@ -437,7 +436,7 @@ impl Simulation {
         if self.chance(faults.replayed_per_mille) {
             copies.push(at + self.rng.below(5_000_000));
         }
-        // A join request is bound to nobody and does nothing: it may come as often as it likes.
+        // A join request has no receiver and no effect, so accepting it repeatedly is allowed.
         let bound = payload.get(1).is_some_and(|flags| flags & 2 == 0);
         let kind = if copies.is_empty() || !bound {
             Kind::Only
@@ -493,15 +492,15 @@ impl Simulation {
         }
     }
 
-    /// Runs for a span of virtual time.
+    /// Advances virtual time by `span`.
     pub fn run(&mut self, span: Duration) {
         let end = self.now + micros(span);
         while self.step(end) {}
         self.now = end;
     }
 
-    /// Runs until `condition` holds (looked at every `every`) and says how long it took; `None` if it
-    /// did not within `limit`.
+    /// Runs until `condition` holds, checking it at intervals of `every`. Returns the elapsed time,
+    /// or `None` after `limit`.
     pub fn until(
         &mut self,
         limit: Duration,
@@ -563,7 +562,7 @@ impl Simulation {
         if node.paused_until > now {
             if node.buffered < SOCKET_BUFFER {
                 node.buffered += 1;
-                // Behind the timer that wakes the node.
+                // Deliver after the timer that resumes the node.
                 let at = node.paused_until + 1;
                 self.fly(Flight { at, ..flight });
             }
@@ -584,7 +583,7 @@ impl Simulation {
         self.check_datagram(flight.to, flight.sent, flight.kind);
     }
 
-    /// Bursts of loss begin at random, each node's for itself.
+    /// Returns whether the node is in a loss burst. Bursts start at random, independently per node.
     fn is_in_burst(&mut self, node: u32) -> bool {
         let faults = self.faults;
         if faults.bursts_per_minute == 0 {
@@ -603,13 +602,13 @@ impl Simulation {
 }
 
 impl Node {
-    /// Simulated time on this node's clock.
+    /// Converts simulated time to this node's clock.
     pub(super) fn local(&self, now: u64) -> u64 {
         let gained = i128::from(now) * i128::from(self.drift_ppm) / 1_000_000;
         u64::try_from(i128::from(now) + gained).unwrap_or(0)
     }
 
-    /// When this node's clock shows `local`, in simulated time, rounded up.
+    /// Converts a time on this node's clock to simulated time, rounding up.
     fn simulated(&self, local: u64) -> u64 {
         if self.drift_ppm == 0 {
             return local;

@@ -1,4 +1,4 @@
-//! What happened to single nodes of a run, so that it can happen to detectors by themselves.
+//! Records the inputs of individual nodes, for replay against a standalone detector.
 
 use std::net::SocketAddr;
 
@@ -8,16 +8,16 @@ use rivven_core_types::MonoTime;
 use super::network::{Simulation, at};
 use crate::envelope::Binding;
 
-/// What happened to one node: when on its clock, and the datagram if it was one.
+/// One input of a node: its local time, and the datagram unless the input was a timeout.
 pub type Recorded = (MonoTime, Option<(SocketAddr, Bytes)>);
 
 impl Simulation {
-    /// Keeps what happens to this node from now on.
+    /// Starts recording the node's inputs.
     pub fn record(&mut self, node: u32) {
         self.recorded.insert(node, Vec::new());
     }
 
-    /// What happened to a node since [`Simulation::record`]: its timers and datagrams.
+    /// Returns the node's timeouts and datagrams since [`Simulation::record`].
     pub fn recorded(&self, node: u32) -> &[Recorded] {
         self.recorded.get(&node).map_or(&[], Vec::as_slice)
     }
@@ -30,8 +30,8 @@ impl Simulation {
         }
     }
 
-    /// What the envelope alone takes of a message: opens a datagram of a node's, and seals one with the
-    /// same body to its sender. `None` if it does not open.
+    /// Runs only the envelope code, for benchmarks: verifies a datagram addressed to `node`, and
+    /// tags a reply with the same body. Returns `None` if verification fails.
     pub fn open_and_seal(&mut self, node: u32, payload: &[u8]) -> Option<Bytes> {
         let envelope = &mut self.node_mut(node)?.detector.envelope;
         let opened = envelope.open(payload).ok()?;

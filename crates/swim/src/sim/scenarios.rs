@@ -1,4 +1,4 @@
-//! What is asked of a failure detector, each as one run from one seed.
+//! Standard scenarios for a failure detector. Each is one run from one seed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,18 +9,18 @@ use crate::{Event, Input, MemberState, SwimConfig};
 
 const STEP: Duration = Duration::from_millis(5);
 
-/// How a crash was noticed, in time since it.
+/// The detection times of a crash, measured from the crash.
 #[derive(Debug, Clone, Copy)]
 pub struct Crash {
-    /// The first probe of it failed.
+    /// When the first probe failed.
     pub first_failed_probe: Option<Duration>,
-    /// The first survivor took it for dead.
+    /// When the first survivor declared the node dead.
     pub first_dead: Option<Duration>,
-    /// Every survivor did.
+    /// When all survivors had declared the node dead.
     pub all_dead: Option<Duration>,
 }
 
-/// One node of `count` crashes.
+/// Crashes one of `count` nodes.
 pub fn crash(seed: u64, count: u32, faults: Faults, limit: Duration) -> Crash {
     let mut network = Simulation::acquainted(seed, count, |_| {});
     network.faults = faults;
@@ -58,16 +58,16 @@ pub(super) fn is_death_of(event: &Event, node: u32) -> bool {
         if *name == super::network::name(node))
 }
 
-/// What happened while nobody crashed.
+/// The result of a run without crashes.
 #[derive(Debug, Clone, Copy)]
 pub struct FalseAlarms {
-    /// What was counted after the first two seconds.
+    /// The counters, excluding the first two seconds.
     pub measured: Measured,
-    /// How many of the other nodes a node holds for alive at the end, on average.
+    /// The average number of other members that a node sees as live at the end.
     pub known_at_the_end: f64,
 }
 
-/// `count` nodes run for `span` on a bad network, and none of them crashes.
+/// Runs `count` nodes for `span` on a faulty network, without crashes.
 pub fn false_alarms(
     seed: u64,
     count: u32,
@@ -98,7 +98,8 @@ pub fn false_alarms(
     }
 }
 
-/// Nodes 1 to `count` start at once and ask node 0: the time until all know all.
+/// Starts `count` nodes at once, all joining through node 0. Returns the time until all know each
+/// other.
 pub fn join_through_one(seed: u64, count: u32, limit: Duration) -> Option<Duration> {
     let mut network = Simulation::new(seed);
     network.start(0, 1);
@@ -109,7 +110,8 @@ pub fn join_through_one(seed: u64, count: u32, limit: Duration) -> Option<Durati
     network.until(limit, STEP, |network| network.all_know(others))
 }
 
-/// Half of the nodes die at once: the time until every survivor knows of all of them.
+/// Crashes half of the nodes at once. Returns the time until every survivor has detected all
+/// crashes.
 pub fn mass_failure(seed: u64, count: u32, limit: Duration) -> Option<Duration> {
     let mut network = Simulation::acquainted(seed, count, |_| {});
     network.run(Duration::from_secs(3));
@@ -122,8 +124,8 @@ pub fn mass_failure(seed: u64, count: u32, limit: Duration) -> Option<Duration> 
     took.filter(|_| false_deaths == 0)
 }
 
-/// Half of the nodes cannot reach the other half for `cut`, then they can: the time until all know all
-/// again. Also the false deaths after the cut among those who never lost contact.
+/// Partitions the cluster in half for `cut`, then heals it. Returns the time until the views
+/// converge, and the number of false deaths after healing among nodes of the same side.
 pub fn heal_after_partition(
     seed: u64,
     count: u32,
@@ -148,8 +150,8 @@ pub fn heal_after_partition(
     (took, of_the_same_side.count())
 }
 
-/// A node crashes and starts again `pause` later with the next boot id: the time from then until it is
-/// alive everywhere.
+/// Crashes a node and restarts it after `pause` with the next boot id. Returns the time from the
+/// restart until all nodes see it as alive.
 pub fn restart(seed: u64, count: u32, pause: Duration, limit: Duration) -> Option<Duration> {
     let mut network = Simulation::acquainted(seed, count, |_| {});
     network.run(Duration::from_secs(2));
@@ -162,8 +164,8 @@ pub fn restart(seed: u64, count: u32, pause: Duration, limit: Duration) -> Optio
     })
 }
 
-/// Every node restarts, one each `pause`: whether all know all of the new lives within `limit` of the
-/// last one.
+/// Restarts every node in turn, with `pause` after each stop and each start. Returns the time until
+/// the views then converge, or `None` after `limit`.
 pub fn rolling_restart(
     seed: u64,
     count: u32,
@@ -184,8 +186,8 @@ pub fn rolling_restart(
     })
 }
 
-/// Some nodes stand still for 3 s every 10 s: the times that a node which never stood still was taken
-/// for dead, by anybody.
+/// Pauses `slow` nodes for 3 s every 10 s. Returns how often any observer declared a node dead that
+/// was never paused.
 pub fn slow_members(seed: u64, count: u32, slow: u32, span: Duration) -> usize {
     let mut network = Simulation::acquainted(seed, count, |_| {});
     network.run(Duration::from_secs(2));
@@ -205,7 +207,7 @@ pub fn slow_members(seed: u64, count: u32, slow: u32, span: Duration) -> usize {
     healthy.count()
 }
 
-/// A node leaves: the time until all others know, and whether anybody suspected it.
+/// Makes a node leave. Returns the time until all others know, and whether any node suspected it.
 pub fn leave(seed: u64, count: u32, limit: Duration) -> (Option<Duration>, bool) {
     let mut network = Simulation::acquainted(seed, count, |_| {});
     network.run(Duration::from_secs(2));

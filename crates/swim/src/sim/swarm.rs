@@ -1,5 +1,5 @@
-//! Random runs: a cluster of some size, some faults, a story of crashes, cuts and restarts, and then
-//! peace, in which everything must come right again.
+//! Randomized runs. Each picks a cluster size, network faults and a sequence of crashes, partitions
+//! and restarts. A fault-free phase follows, in which the cluster must converge.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,25 +12,25 @@ use super::network::Simulation;
 use super::scenarios::is_death_of;
 use crate::Input;
 
-/// How long the views may take to agree once the network is whole again: the search for the lost goes
-/// every 5 s and finds one of them at a time.
+/// Time allowed for the views to converge after the faults stop. A node contacts only one dead
+/// member every 5 s.
 const PEACE: Duration = Duration::from_secs(45);
-/// How long a crash may stay unnoticed by anybody, in peace.
+/// Time allowed for all nodes to detect a crash in the fault-free phase.
 const NOTICED: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug, Clone)]
 pub struct Played {
-    /// The rule that was broken, and when.
+    /// The violated invariant and its time, if any.
     pub broken: Option<String>,
-    /// What was counted.
+    /// The counters.
     pub measured: Measured,
-    /// Equal for equal seeds.
+    /// A hash that is equal for equal seeds.
     pub trace_hash: u64,
 }
 
-/// Plays one seed.
+/// Runs the scenario that `seed` determines.
 pub fn swarm(seed: u64) -> Played {
     let mut story = Story::new(seed);
     let broken = match seed % 4 {
@@ -51,7 +51,7 @@ struct Story {
     network: Simulation,
     rng: Rng,
     count: u32,
-    /// The last life of each node, and whether it runs.
+    /// Each node's latest boot id, and whether it is running.
     lives: BTreeMap<u32, (u64, bool)>,
 }
 
@@ -90,7 +90,7 @@ impl Story {
         self.run(Duration::from_millis(millis))
     }
 
-    /// A bad network, but none that may cost anybody its life.
+    /// Injects network faults that are too mild to justify any death.
     fn mild(&mut self) -> Result<(), String> {
         self.run(Duration::from_secs(2))?;
         self.network.faults = Faults {
@@ -115,14 +115,14 @@ impl Story {
         }
     }
 
-    /// Half cannot reach the other half for longer than any suspicion; then it can.
+    /// Partitions the cluster in half for longer than any suspicion timeout, then heals it.
     fn partition(&mut self) -> Result<(), String> {
         self.run(Duration::from_secs(2))?;
         let half = self.count / 2;
         let side = move |node: u32| node < half;
         self.network.cut(move |from, to| side(from) != side(to));
         let cut = Duration::from_secs(8 + self.rng.below(8));
-        // With its trace, which tells who died meanwhile.
+        // Keep the trace, which records the deaths during the partition.
         self.network.run(cut);
         self.network.heal();
         self.network.run(Duration::from_secs(15));
@@ -191,7 +191,7 @@ impl Story {
         }
     }
 
-    /// One direction, or both, or one half from the other.
+    /// Blocks a node's outgoing traffic, isolates the node, or partitions the cluster in half.
     fn cut(&mut self, node: u32) {
         let half = self.count / 2;
         match self.rng.below(3) {
@@ -210,7 +210,7 @@ impl Story {
         Ok(())
     }
 
-    /// Metadata and events of some members.
+    /// Makes a random member change its metadata or broadcast an event.
     fn chatter(&mut self) {
         let node = u32::try_from(self.rng.below(u64::from(self.count))).unwrap_or(0);
         let length = usize::try_from(self.rng.below(513)).unwrap_or(0);
@@ -223,8 +223,8 @@ impl Story {
         self.network.input(node, input);
     }
 
-    /// The network is whole, everybody runs: all know all, nobody doubts anybody, and a crash is
-    /// noticed.
+    /// Stops all faults and restarts all nodes. Then checks that the views converge, that no member
+    /// is suspected, and that a crash is detected.
     fn peace(&mut self) -> Result<(), String> {
         self.network.heal();
         self.network.faults = Faults::default();
