@@ -1,25 +1,28 @@
-//! What the operator may choose.
+//! Placement strategies and their configuration.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::error::PlacementError;
 
-/// As much of an unknown name is repeated in an error.
+/// Maximum number of characters of an unknown name that an error repeats.
 const MAX_SHOWN_CHARS: usize = 64;
 
-/// Version of the placement algorithms, stored with each topic: any change of an answer raises it.
+/// The version of the placement algorithms, to be stored with each topic. Any change of a result
+/// increases it.
 ///
-/// 1: the first. 2: [`PlacementStrategy::Balanced`] keeps whoever is short of leaderships for the
-/// place of the leader, and [`PlacementStrategy::ConsistentHash`] compares half as many bits.
+/// - 1: the initial version.
+/// - 2: [`PlacementStrategy::Balanced`] reserves the nodes with the fewest leaderships for the
+///   leader position, and [`PlacementStrategy::ConsistentHash`] compares half as many hash bits.
 pub const ALGORITHM_VERSION: u16 = 2;
 
-/// Whether partitions may be added to a topic that algorithms of `version` have placed. Those of an
-/// earlier version stay where they are, and the new ones are placed beside them by the present
-/// algorithms.
+/// Checks whether this build may add partitions to a topic placed by algorithm `version`.
+///
+/// Partitions placed by an older version stay where they are, and the current algorithms place the
+/// new ones.
 ///
 /// # Errors
-/// [`PlacementError::NewerAlgorithm`] for a version beyond [`ALGORITHM_VERSION`].
+/// [`PlacementError::NewerAlgorithm`] if `version` is above [`ALGORITHM_VERSION`].
 pub const fn check_version(version: u16) -> Result<(), PlacementError> {
     if version > ALGORITHM_VERSION {
         return Err(PlacementError::NewerAlgorithm {
@@ -30,45 +33,47 @@ pub const fn check_version(version: u16) -> Result<(), PlacementError> {
     Ok(())
 }
 
-/// Most virtual nodes that a node of weight 100 may have.
+/// Upper bound of [`PlacementConfig::virtual_nodes`].
 pub const MAX_VIRTUAL_NODES: u32 = 4_096;
-/// Greatest scatter width of [`PlacementStrategy::Copyset`].
+/// Maximum scatter width of [`PlacementStrategy::Copyset`].
 pub const MAX_SCATTER_WIDTH: u16 = 1_000;
 
 /// How nodes are chosen for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum PlacementStrategy {
-    /// A hash ring with virtual nodes (Karger et al., STOC 1997) under bounded loads (Mirrokni,
-    /// Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads", SODA 2018): no node holds
-    /// more than 1.1 times its share, no node leads more than its share.
+    /// A hash ring with virtual nodes (Karger et al., STOC 1997) and bounded loads (Mirrokni,
+    /// Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads", SODA 2018). Where racks
+    /// allow, no node holds more than 1.1 times its share of replicas or leads more than its share.
     #[default]
     ConsistentHash,
-    /// Striped over the nodes in an order that alternates racks, as Kafka does; the start is a hash
-    /// of the topic, so that small topics do not pile up. Ignores loads and weights (but weight 0).
+    /// Stripes partitions over the nodes in an order that alternates racks, as Kafka does. A hash
+    /// of the topic picks the first node, so that small topics do not pile up. Ignores loads and
+    /// weights, but skips nodes of weight 0.
     RoundRobin,
-    /// The least loaded node for its weight, distinct racks first.
+    /// Picks the least loaded nodes relative to their weights, preferring distinct racks.
     LeastLoaded,
-    /// Racks in turn, and in each rack the least loaded node: every rack leads its share.
+    /// Takes racks in turn and picks the least loaded node in each, so that every rack leads its
+    /// share.
     RackAware,
-    /// Weighted rendezvous hashing (Thaler and Ravishankar, 1998; Resch, 2014): what a node gets
-    /// depends on no other node and on no load.
+    /// Weighted rendezvous hashing (Thaler and Ravishankar, 1998; Resch, 2014). A node's score for
+    /// a partition depends neither on other nodes nor on load.
     Rendezvous,
-    /// Recommended: even to within one replica and one leader in each rack, within the topic first and
-    /// over all topics second.
+    /// The recommended strategy. Within each rack, nodes differ by at most one replica and one
+    /// leader. It balances within the topic first, and across all topics second.
     Balanced,
-    /// Few distinct replica sets (Cidon et al., "Copysets", USENIX ATC 2013): the loss of as many nodes
-    /// as there are replicas seldom hits all replicas of a partition; a lost node is rebuilt from
-    /// fewer peers.
+    /// Uses few distinct replica sets (Cidon et al., "Copysets", USENIX ATC 2013). Losing as many
+    /// nodes as the replication factor then rarely loses a partition. In exchange, a lost node is
+    /// rebuilt from fewer peers.
     Copyset {
-        /// With how many other nodes a node shares partitions, at least; 1 to
+        /// The minimum number of other nodes that a node shares partitions with, from 1 to
         /// [`MAX_SCATTER_WIDTH`].
         scatter_width: u16,
     },
 }
 
-/// The strategies but for [`PlacementStrategy::Copyset`], under the names that files and stored topics
-/// have.
+/// The names of the strategies in configuration files and stored topics, except for
+/// [`PlacementStrategy::Copyset`].
 const NAMES: [(&str, PlacementStrategy); 6] = [
     ("consistent_hash", PlacementStrategy::ConsistentHash),
     ("round_robin", PlacementStrategy::RoundRobin),
@@ -92,8 +97,8 @@ impl fmt::Display for PlacementStrategy {
 impl FromStr for PlacementStrategy {
     type Err = PlacementError;
 
-    /// Reads what `Display` writes: `balanced`, `copyset:10`. [`PlacementError::UnknownStrategy`] for
-    /// anything else; the scatter width is checked by [`PlacementConfig::validate`].
+    /// Parses the `Display` form, such as `balanced` or `copyset:10`. Any other text gives
+    /// [`PlacementError::UnknownStrategy`]. [`PlacementConfig::validate`] checks the scatter width.
     fn from_str(text: &str) -> Result<Self, PlacementError> {
         let known = NAMES.iter().find(|(name, _)| *name == text);
         let copyset = || {
@@ -111,16 +116,16 @@ impl FromStr for PlacementStrategy {
     }
 }
 
-/// What racks count for.
+/// How strictly replicas are spread over racks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RackMode {
-    /// As many racks as there are replicas (or racks), or an error.
+    /// Requires one rack per replica, or all racks if there are fewer. Fails otherwise.
     Strict,
-    /// As many racks as have room; full racks, and with
-    /// [`PlacementOptions::max_skew_percent`] overloaded ones, are done without.
+    /// Uses as many racks as have capacity. Skips full racks, and with
+    /// [`PlacementOptions::max_skew_percent`] also overloaded ones.
     #[default]
     Prefer,
-    /// Nothing.
+    /// Ignores racks.
     Off,
 }
 
@@ -129,14 +134,16 @@ pub enum RackMode {
 pub struct PlacementConfig {
     /// How nodes are chosen. Default: [`PlacementStrategy::ConsistentHash`].
     pub strategy: PlacementStrategy,
-    /// Whether replicas go to distinct racks before they share one. Default: `true`. Nodes without
-    /// a rack count as one rack together, since nothing tells them apart (as in Kafka). Distinct
-    /// racks come before even loads: in a cluster with very uneven racks the nodes of a small rack
-    /// carry more, unless `max_partitions_per_node` or [`PlacementOptions::max_skew_percent`] stops it.
+    /// Whether replicas go to distinct racks before they share one. Default: `true`.
+    ///
+    /// Nodes without a rack count as one rack, as in Kafka. Distinct racks take precedence over
+    /// even load, so the nodes of a small rack carry more, unless `max_partitions_per_node` or
+    /// [`PlacementOptions::max_skew_percent`] limits them.
     pub rack_aware: bool,
-    /// Points on the ring of a node of weight 100; other weights in proportion. Default: 150.
+    /// The number of ring points of a node of weight 100. It scales with the weight. Default: 150.
     pub virtual_nodes: u32,
-    /// Most replicas on one node, a leader counted once; 0 = no limit. Default: 0.
+    /// Maximum number of replicas on one node, including those that it leads. 0 means no limit.
+    /// Default: 0.
     pub max_partitions_per_node: u32,
 }
 
@@ -152,8 +159,12 @@ impl Default for PlacementConfig {
 }
 
 impl PlacementConfig {
-    /// Checks the ranges. [`PlacementError::InvalidVirtualNodes`] if `virtual_nodes` is 0 or more
-    /// than [`MAX_VIRTUAL_NODES`]; [`PlacementError::InvalidScatterWidth`] likewise.
+    /// Checks that the values are in range.
+    ///
+    /// # Errors
+    /// [`PlacementError::InvalidVirtualNodes`] if `virtual_nodes` is 0 or above
+    /// [`MAX_VIRTUAL_NODES`]. [`PlacementError::InvalidScatterWidth`] if the scatter width is 0 or
+    /// above [`MAX_SCATTER_WIDTH`].
     pub fn validate(&self) -> Result<(), PlacementError> {
         if !(1..=MAX_VIRTUAL_NODES).contains(&self.virtual_nodes) {
             return Err(PlacementError::InvalidVirtualNodes {
@@ -174,7 +185,7 @@ impl PlacementConfig {
         }
     }
 
-    /// The cap on replicas of one node; the greatest number if there is none.
+    /// Returns the maximum number of replicas per node, or `u64::MAX` without a limit.
     pub(crate) fn cap(&self) -> u64 {
         match self.max_partitions_per_node {
             0 => u64::MAX,
@@ -183,13 +194,14 @@ impl PlacementConfig {
     }
 }
 
-/// What a [`crate::PartitionPlacer`] may be told beyond its [`PlacementConfig`].
+/// Rack options of a [`crate::PartitionPlacer`], in addition to its [`PlacementConfig`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlacementOptions {
-    /// What racks count for; `None`: [`RackMode::Prefer`] if `rack_aware`, else [`RackMode::Off`].
+    /// How strictly replicas are spread over racks. `None` means [`RackMode::Prefer`] if
+    /// `rack_aware` is set, and [`RackMode::Off`] otherwise.
     pub rack_mode: Option<RackMode>,
-    /// With [`RackMode::Prefer`]: by how many percent of its share a node may be overloaded for the
-    /// sake of distinct racks; 0 = without limit. Default: 0.
+    /// With [`RackMode::Prefer`], the percentage by which a node may exceed its share in order to
+    /// keep racks distinct. 0 means no limit. Default: 0.
     pub max_skew_percent: u32,
 }
 

@@ -1,101 +1,103 @@
-//! Why a partition could not be placed.
+//! The crate's error type.
 
 use rivven_core_types::{InvalidId, NodeName};
 
-/// Why a partition could not be placed. In every case the placer is unchanged.
+/// An error from placing partitions or configuring the placer. The placer is unchanged in every
+/// case.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacementError {
-    /// Fewer nodes than replicas. Retry after nodes were added, or ask for fewer replicas.
+    /// There are fewer nodes than replicas. Add nodes or lower the replication factor.
     #[error("{needed} replicas need {needed} nodes, but only {available} can take any")]
     NotEnoughNodes {
-        /// Replicas asked for.
+        /// The requested number of replicas.
         needed: usize,
-        /// Nodes that may hold one: known, and of a weight above 0.
+        /// The number of eligible nodes: those that are present and have a weight above 0.
         available: usize,
     },
-    /// There are enough nodes, but too many of them are full. Retry after nodes were added, after
-    /// partitions were deleted, or with a greater `max_partitions_per_node`.
+    /// There are enough nodes, but too many are full. Add nodes, delete partitions, or raise
+    /// `max_partitions_per_node`.
     #[error(
         "{needed} replicas need {needed} nodes, but only {available} hold fewer than \
          max_partitions_per_node = {cap}"
     )]
     NoCapacity {
-        /// Replicas asked for.
+        /// The requested number of replicas.
         needed: usize,
-        /// Nodes that may hold one and are not full.
+        /// The number of eligible nodes that are not full.
         available: usize,
         /// The configured `max_partitions_per_node`.
         cap: u32,
     },
-    /// [`crate::RackMode::Strict`] asks for more racks than have room. Retry after nodes were added to
-    /// other racks, or with [`crate::RackMode::Prefer`].
+    /// [`crate::RackMode::Strict`] requires more racks than have free capacity. Add nodes to other
+    /// racks, or use [`crate::RackMode::Prefer`].
     #[error("{needed} distinct racks are needed, but only {available} have a node with room")]
     NoRackCapacity {
-        /// Racks needed: as many as replicas, or as there are.
+        /// The required number of racks: the replication factor, or all racks if there are fewer.
         needed: usize,
-        /// Racks with an open node.
+        /// The number of racks that can hold a replica.
         available: usize,
     },
-    /// The replication factor is 0 or beyond the limit. Retrying cannot help.
+    /// The replication factor is 0 or above the limit. Not retriable.
     #[error("replication factor {replication_factor} is out of range 1..={max}")]
     InvalidReplicationFactor {
-        /// The factor asked for.
+        /// The requested factor.
         replication_factor: usize,
-        /// Greatest factor allowed.
+        /// The maximum factor.
         max: usize,
     },
-    /// The partition index or count is beyond the limit. Retrying cannot help.
+    /// The partition index or count is above the limit. Not retriable.
     #[error("partition index or count {partition} exceeds the {max} partitions of a topic")]
     PartitionOutOfRange {
-        /// The index (from 0) or the count asked for.
+        /// The requested zero-based index or count.
         partition: u32,
-        /// Most partitions of a topic.
+        /// The maximum number of partitions of a topic.
         max: u32,
     },
-    /// A given replica list names a node twice. Retrying cannot help.
+    /// A replica list names a node twice. Not retriable.
     #[error("the replica list names node {node} twice")]
     DuplicateReplica {
-        /// The node named twice.
+        /// The duplicate node.
         node: NodeName,
     },
-    /// The topic's name is not valid. Retrying cannot help.
+    /// The topic name is not valid. Not retriable.
     #[error(transparent)]
     InvalidTopic(#[from] InvalidId),
-    /// The configuration's `virtual_nodes` is out of range. Retrying cannot help.
+    /// The configured `virtual_nodes` is out of range. Not retriable.
     #[error("virtual_nodes {virtual_nodes} is out of range 1..={max}")]
     InvalidVirtualNodes {
-        /// The configured number.
+        /// The configured value.
         virtual_nodes: u32,
-        /// Greatest number allowed.
+        /// The maximum value.
         max: u32,
     },
-    /// No strategy has this name. Retrying cannot help.
+    /// No strategy has this name. Not retriable.
     #[error(
         "unknown placement strategy {found:?}; known are consistent_hash, round_robin, least_loaded, \
          rack_aware, rendezvous, balanced, copyset:<scatter width>"
     )]
     UnknownStrategy {
-        /// The name, cut if it is long.
+        /// The name, truncated if it is long.
         found: String,
     },
-    /// A later version of the algorithms has placed the topic. Ask a node that runs it.
+    /// The topic was placed by a newer algorithm version. Send the request to a node that has that
+    /// version.
     #[error(
         "the topic was placed by version {found} of the algorithms, and this node knows no later one \
          than {known}: upgrade it, or ask a node that is"
     )]
     NewerAlgorithm {
-        /// The topic's version.
+        /// The topic's algorithm version.
         found: u16,
-        /// The version of this build.
+        /// The algorithm version of this build.
         known: u16,
     },
-    /// The `scatter_width` of the copyset strategy is out of range. Retrying cannot help.
+    /// The `scatter_width` of the copyset strategy is out of range. Not retriable.
     #[error("scatter_width {scatter_width} is out of range 1..={max}")]
     InvalidScatterWidth {
-        /// The configured number.
+        /// The configured value.
         scatter_width: u16,
-        /// Greatest number allowed.
+        /// The maximum value.
         max: u16,
     },
     /// A node name or rack name is not valid. Not retriable.

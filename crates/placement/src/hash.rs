@@ -1,11 +1,14 @@
-//! XXH64, written out here so that placements never change with a dependency or a standard library.
+//! XXH64, implemented here so that an update of a dependency or of the standard library never
+//! changes a placement.
 //!
-//! Source: the xxHash specification, "XXH64 Algorithm Description". `std`'s hashers are unfit: their
-//! algorithm is unspecified, and `str`'s `Hash` appends a byte that is an implementation detail.
+//! Source: the xxHash specification, "XXH64 Algorithm Description". The hashers of `std` are
+//! unsuitable: their algorithm is unspecified, and `Hash` for `str` appends an
+//! implementation-defined byte.
 
 use crate::small_key::SmallKey;
 
-/// Seeds of the hashes: they name this version of the algorithm. Another algorithm takes others.
+/// The hash seeds. They are part of this algorithm version, and another algorithm must use other
+/// seeds.
 pub(crate) const NODE_SEED: u64 = 0x7269_7676_656e_0001;
 const KEY_SEED: u64 = 0x7269_7676_656e_0002;
 const PAIR_SEED: u64 = 0x7269_7676_656e_0003;
@@ -38,7 +41,8 @@ fn avalanche(mut hash: u64) -> u64 {
     hash ^ (hash >> 32)
 }
 
-/// The 64-bit xxHash of `input` under `seed`: the same on every machine, for ever.
+/// Returns the XXH64 hash of `input` with `seed`. The result is stable across machines and
+/// releases.
 #[inline]
 pub(crate) fn xxh64(input: &[u8], seed: u64) -> u64 {
     let (stripes, _) = input.as_chunks::<32>();
@@ -80,7 +84,8 @@ fn mix_word(hash: u64, word: [u8; 8]) -> u64 {
         .wrapping_add(PRIME_4)
 }
 
-/// Mixes in what is behind the last stripe, or behind the last whole word of that.
+/// Mixes in the bytes after the last 32-byte stripe, or a suffix of them that starts at a word
+/// boundary.
 #[inline]
 fn finish(mut hash: u64, tail: &[u8]) -> u64 {
     let (words, tail) = tail.as_chunks::<8>();
@@ -102,17 +107,17 @@ fn finish(mut hash: u64, tail: &[u8]) -> u64 {
     avalanche(hash)
 }
 
-/// Hashes the partitions of one topic: its name is mixed in once.
+/// Hashes the partitions of one topic, processing the topic name only once.
 #[derive(Debug)]
 pub(crate) struct TopicKey {
-    /// The name and a zero byte, which no name holds: no two keys are spelt the same.
+    /// The name followed by a zero byte. No name contains a zero byte, so keys are unambiguous.
     key: SmallKey,
     prefix: usize,
-    /// What all partitions begin with, unless the key makes up a stripe.
+    /// The hash state after the prefix. `None` if the whole key is at least one stripe long.
     begun: Option<Begun>,
 }
 
-/// The hash of the whole words of a prefix, and its rest with room for a partition.
+/// The hash of a prefix's whole words, and its remaining bytes with space for a partition index.
 #[derive(Debug)]
 struct Begun {
     hash: u64,
@@ -129,7 +134,8 @@ impl TopicKey {
         let length = prefix + size_of::<u32>();
         let begun = (length < 32).then(|| {
             let (words, tail) = key.bytes().as_chunks::<8>();
-            // Without a stripe the state is the seed and the length.
+            // For inputs shorter than a stripe, the initial state depends only on the seed and the
+            // length.
             let hash = KEY_SEED.wrapping_add(PRIME_5).wrapping_add(length as u64);
             let mut rest = [0; 11];
             rest[..tail.len()].copy_from_slice(tail);
@@ -142,7 +148,7 @@ impl TopicKey {
         Self { key, prefix, begun }
     }
 
-    /// The hash of a partition.
+    /// Returns the hash of a partition.
     #[inline]
     pub(crate) fn partition(&mut self, partition: u32) -> u64 {
         if let Some(begun) = &mut self.begun {
@@ -155,16 +161,16 @@ impl TopicKey {
         xxh64(self.key.bytes(), KEY_SEED)
     }
 
-    /// The hash of the topic.
+    /// Returns the hash of the topic.
     pub(crate) fn topic(&self) -> u64 {
         let name = self.key.bytes().split(|byte| *byte == 0).next();
         xxh64(name.unwrap_or_default(), KEY_SEED)
     }
 }
 
-/// A number for a pair of hashes: that of a partition and that of a node, say.
+/// Combines two hashes, such as a partition's and a node's.
 pub(crate) fn pair_hash(a: u64, b: u64) -> u64 {
-    // One round of XXH64 for the second, mixed into the first.
+    // Apply one XXH64 round to the second hash and merge it into the first.
     avalanche(merge(a ^ PAIR_SEED, b))
 }
 

@@ -1,8 +1,8 @@
-//! Who holds what: the nodes, the table of assignments, and the loads that follow from it.
+//! The placer's state: the nodes, the assignment table and the resulting loads.
 //!
-//! Names are turned into small numbers once: a *slot* is the number of a name for as long as the
-//! ledger lives, a *position* is an index into the present members, which are sorted by name. Only
-//! positions and names take part in decisions, so that the order of joining never shows.
+//! Node names map to small integers. A *slot* identifies a name for the lifetime of the ledger. A
+//! *position* is an index into the current members, which are sorted by name. Decisions use only
+//! positions and names, so the order of adding nodes never affects a result.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use rivven_core_types::{NodeName, RackId, TopicName};
 
 use crate::table::Table;
 
-/// What one node carries.
+/// The load of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NodeLoad {
-    /// Partition replicas on the node, those it is the preferred leader of included.
+    /// The number of replicas on the node, including those that it is the preferred leader of.
     pub replicas: u64,
-    /// Partitions whose preferred leader the node is.
+    /// The number of partitions that have the node as preferred leader.
     pub leaders: u64,
 }
 
@@ -24,7 +24,7 @@ impl NodeLoad {
         self.replicas == 0 && self.leaders == 0
     }
 
-    /// Counts one replica more. Saturating: a count can only reach its limit after 2^64 of them.
+    /// Counts one more replica. The counters saturate, which would take 2^64 replicas.
     #[inline]
     fn credit(&mut self, leads: bool) {
         self.replicas = self.replicas.saturating_add(1);
@@ -47,10 +47,10 @@ impl NodeLoad {
     }
 }
 
-/// The number of a node's name.
+/// The permanent index of a node name.
 pub(crate) type Slot = u32;
 
-/// A node that may be given partitions.
+/// A node that is currently in the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub(crate) name: NodeName,
@@ -62,16 +62,16 @@ pub(crate) struct Member {
 #[derive(Debug, Clone)]
 struct Known {
     name: NodeName,
-    /// Where it is among the members; `None` if it is not there now.
+    /// The node's index in the members, or `None` if it is not a member now.
     position: Option<usize>,
 }
 
-/// What a node carries: side by side, since most decisions need both.
+/// A node's total load and topic load, stored together because most decisions read both.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Loads {
-    /// Of all topics.
+    /// The load from all topics.
     pub(crate) all: NodeLoad,
-    /// Of the topic in focus.
+    /// The load from the focused topic.
     pub(crate) topic: NodeLoad,
 }
 
@@ -79,31 +79,31 @@ pub(crate) struct Loads {
 #[derive(Debug, Clone, Default)]
 struct TopicTable {
     partitions: Table,
-    /// The loads within the topic, by slot, if they are more trouble to count than to keep; empty while
-    /// the topic is in focus.
+    /// The topic's load per slot, cached if that is cheaper than recounting. Empty while the topic
+    /// is focused.
     loads: Vec<(Slot, NodeLoad)>,
     totals: NodeLoad,
 }
 
-/// The nodes, sorted by name, and the table. Loads always equal what the table says; a node that
-/// leaves and comes back finds its load again.
+/// The nodes, sorted by name, and the assignment table. The loads always match the table, so a node
+/// that is removed and added again has its previous load.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ledger {
     members: Vec<Member>,
     known: Vec<Known>,
     slots: BTreeMap<NodeName, Slot>,
-    /// Every topic but the one in focus.
+    /// Every topic except the focused one.
     topics: BTreeMap<TopicName, TopicTable>,
-    /// The topic that was used last.
+    /// The focused topic: the one used most recently.
     focus: Option<(TopicName, TopicTable)>,
-    /// By slot; of nodes that are not there too.
+    /// The loads by slot, including those of removed nodes.
     loads: Vec<Loads>,
-    /// Sum over the members.
+    /// The sum of the current members' loads.
     totals: NodeLoad,
 }
 
 fn number(length: usize) -> Slot {
-    // More than 2^32 names do not fit into memory.
+    // More than 2^32 names do not fit in memory.
     Slot::try_from(length).unwrap_or(Slot::MAX)
 }
 
@@ -126,7 +126,7 @@ impl Ledger {
         self.known.get(slot as usize)?.position
     }
 
-    /// The name that a slot was given out for.
+    /// Returns the name of a slot.
     pub(crate) fn name_of_slot(&self, slot: Slot) -> &NodeName {
         &self.known[slot as usize].name
     }
@@ -137,7 +137,7 @@ impl Ledger {
             .map(|m| self.loads(m.slot).all)
     }
 
-    /// The number of a name, given out at first sight.
+    /// Returns the slot of a name, allocating one on first use.
     pub(crate) fn slot(&mut self, node: &NodeName) -> Slot {
         if let Some(slot) = self.slots.get(node) {
             return *slot;
@@ -152,7 +152,7 @@ impl Ledger {
         slot
     }
 
-    /// Adds or replaces a node. Returns whether anything that places partitions changed.
+    /// Adds or updates a node. Returns whether anything that affects placement changed.
     pub(crate) fn put_member(
         &mut self,
         name: &NodeName,
@@ -183,7 +183,7 @@ impl Ledger {
         }
     }
 
-    /// Removes a node; what the table says of it stays. Returns whether it was there.
+    /// Removes a node but keeps its assignments. Returns whether it was a member.
     pub(crate) fn remove_member(&mut self, node: &NodeName) -> bool {
         let Some(at) = self.position(node) else {
             return false;
@@ -201,7 +201,7 @@ impl Ledger {
         }
     }
 
-    /// Adds load to a node that no table accounts for: replicas that are placed elsewhere.
+    /// Adds load to a node for replicas that are not in the table.
     pub(crate) fn add_load(&mut self, node: &NodeName, load: NodeLoad) {
         let slot = self.slot(node);
         self.loads[slot as usize].all.add(load);
@@ -210,7 +210,7 @@ impl Ledger {
         }
     }
 
-    /// Makes `topic` the one in focus.
+    /// Makes `topic` the focused topic.
     pub(crate) fn focus(&mut self, topic: &str) -> Result<(), rivven_core_types::InvalidId> {
         if self.is_focus(topic) {
             return Ok(());
@@ -242,7 +242,7 @@ impl Ledger {
         let Some((name, mut table)) = self.focus.take() else {
             return;
         };
-        // Whichever costs less when the topic is in focus again.
+        // Cache the loads only if restoring them is cheaper than recounting the replicas.
         let keep = table.totals.replicas > self.loads.len() as u64;
         for (slot, loads) in (0..).zip(&mut self.loads) {
             let load = std::mem::take(&mut loads.topic);
@@ -255,13 +255,13 @@ impl Ledger {
         }
     }
 
-    /// What a node carries.
+    /// Returns the loads of a node.
     #[inline]
     pub(crate) fn loads(&self, slot: Slot) -> Loads {
         self.loads.get(slot as usize).copied().unwrap_or_default()
     }
 
-    /// What the topic in focus holds in all.
+    /// Returns the total load of the focused topic.
     #[inline]
     pub(crate) fn topic_totals(&self) -> NodeLoad {
         self.focus
@@ -270,21 +270,21 @@ impl Ledger {
             .unwrap_or_default()
     }
 
-    /// The replicas of a partition of the topic in focus.
+    /// Returns the replicas of a partition of the focused topic.
     #[inline]
     pub(crate) fn focused_replicas(&self, partition: u32) -> &[Slot] {
         let focus = self.focus.as_ref();
         focus.map_or(&[], |(_, table)| table.partitions.get(partition))
     }
 
-    /// Makes room for as many partitions more of the topic in focus.
+    /// Reserves capacity for more partitions of the focused topic.
     pub(crate) fn reserve(&mut self, partitions: usize) {
         if let Some((_, table)) = &mut self.focus {
             table.partitions.reserve(partitions);
         }
     }
 
-    /// The replicas of any partition.
+    /// Returns the replicas of a partition of any topic.
     pub(crate) fn replicas(&self, topic: &str, partition: u32) -> &[Slot] {
         if self.is_focus(topic) {
             return self.focused_replicas(partition);
@@ -302,7 +302,7 @@ impl Ledger {
         all.map(|(name, table)| (name, &table.partitions)).collect()
     }
 
-    /// Every distinct set of replicas in the table whose nodes are all members, as sorted positions.
+    /// Returns every distinct replica set whose nodes are all members, as sorted positions.
     pub(crate) fn replica_sets(&self) -> std::collections::BTreeSet<Vec<usize>> {
         let focus = self.focus.as_ref().map(|(_, table)| table);
         let tables = self.topics.values().chain(focus);
@@ -317,8 +317,8 @@ impl Ledger {
         sets
     }
 
-    /// Counts one replica more of the topic in focus on a member, which [`Self::append`] is to be told of;
-    /// returns what it carries then.
+    /// Counts one more replica of the focused topic on a member, and returns its new loads. The
+    /// caller must also pass the replica to [`Self::append`].
     #[inline]
     pub(crate) fn credit(&mut self, slot: Slot, leads: bool) -> Loads {
         let loads = &mut self.loads[slot as usize];
@@ -327,8 +327,8 @@ impl Ledger {
         *loads
     }
 
-    /// Writes the replicas of the first partitions of the topic in focus, of which the table has nothing,
-    /// as counted by [`Self::credit`]: `factor` of each, one partition after the other.
+    /// Stores the first partitions of the focused topic, which must have none yet. `replicas` holds
+    /// `factor` slots per partition, all already counted by [`Self::credit`].
     pub(crate) fn append(&mut self, replicas: &[Slot], factor: usize) {
         let Some((_, table)) = self.focus.as_mut() else {
             return;
@@ -344,8 +344,8 @@ impl Ledger {
         self.totals.add(placed);
     }
 
-    /// Writes the replicas, all of them members, of a partition of the topic in focus of which the table
-    /// has nothing.
+    /// Stores the replicas of an unassigned partition of the focused topic. All of them must be
+    /// members.
     #[inline]
     pub(crate) fn record_new(&mut self, partition: u32, replicas: &[Slot]) {
         let Some((_, table)) = self.focus.as_mut() else {
@@ -363,8 +363,8 @@ impl Ledger {
         }
     }
 
-    /// Writes the replicas of a partition of the topic in focus into the table in place of what was
-    /// there; an empty list takes the partition out.
+    /// Replaces the replicas of a partition of the focused topic. An empty list removes the
+    /// partition.
     pub(crate) fn record(&mut self, partition: u32, replicas: &[Slot]) {
         let Some((_, table)) = self.focus.as_mut() else {
             return;
@@ -390,7 +390,7 @@ impl Ledger {
         }
     }
 
-    /// Takes a whole topic out of the table. Returns whether it was there.
+    /// Removes a topic from the table, and returns whether it was present.
     pub(crate) fn forget_topic(&mut self, topic: &TopicName) -> bool {
         self.unfocus();
         let Some(table) = self.topics.remove(topic) else {

@@ -1,4 +1,4 @@
-//! The placer: nodes in, replicas out.
+//! The placer, which assigns replicas to nodes.
 
 use rivven_core_types::limits::{MAX_PARTITIONS_PER_TOPIC, MAX_REPLICATION_FACTOR};
 use rivven_core_types::{NodeInfo, NodeName, RackId, TopicName};
@@ -25,22 +25,23 @@ const DEFAULT_WEIGHT: u32 = 100;
 
 /// Decides which nodes hold a partition and which of them leads it.
 ///
-/// It keeps the table of what it has assigned, or was told with [`Self::adopt`], and balances new
-/// partitions against it. It is a plain value: the same nodes (added in any order) and the same
-/// sequence of assignments give the same replicas in every process. Its size is that of the table:
-/// the caller's metadata bounds nodes and partitions.
+/// The placer stores every assignment that it made or received through [`Self::adopt`], and
+/// balances new partitions against them. It is deterministic: the same nodes, added in any order,
+/// and the same sequence of assignments give the same replicas in every process. Its memory grows
+/// with the number of nodes and partitions, which the caller must bound.
 #[derive(Debug, Clone)]
 pub struct PartitionPlacer {
     config: PlacementConfig,
     options: PlacementOptions,
     ledger: Ledger,
     derived: Derived,
-    /// Replicas of the topic in focus that are about to be placed in one go; 0 if that is not known.
+    /// The number of replicas of the focused topic that the current batch has yet to place, or 0 if
+    /// unknown.
     expected: usize,
 }
 
-/// What follows from the rest, made when first needed after a change, so that adding a thousand nodes
-/// sorts once.
+/// Caches derived from the ledger. They are built on first use after a change, so that adding a
+/// thousand nodes sorts only once.
 #[derive(Debug, Clone, Default)]
 struct Derived {
     topology: Option<Topology>,
@@ -51,14 +52,14 @@ struct Derived {
 }
 
 impl Derived {
-    /// The membership has changed.
+    /// Invalidates the caches after a change of the nodes.
     fn forget_members(&mut self) {
         self.topology = None;
         self.ring = None;
         self.forget_table();
     }
 
-    /// The table has changed otherwise than by an assignment, or another topic is in focus.
+    /// Invalidates the load-dependent caches after a change other than a new assignment.
     fn forget_table(&mut self) {
         self.balancer = None;
         self.copysets = None;
@@ -73,13 +74,13 @@ impl Default for PartitionPlacer {
 }
 
 impl PartitionPlacer {
-    /// A placer without nodes. An invalid configuration is reported by the first assignment; call
-    /// [`PlacementConfig::validate`] to learn of it earlier.
+    /// Creates a placer without nodes. The first assignment reports an invalid configuration. Call
+    /// [`PlacementConfig::validate`] to check it earlier.
     pub fn new(config: PlacementConfig) -> Self {
         Self::with_options(config, PlacementOptions::default())
     }
 
-    /// As [`Self::new`], with more to choose.
+    /// Like [`Self::new`], with additional rack options.
     pub fn with_options(config: PlacementConfig, options: PlacementOptions) -> Self {
         Self {
             config,
@@ -90,8 +91,10 @@ impl PartitionPlacer {
         }
     }
 
-    /// Adds a node, or replaces what is known of one of that name. A node of weight 0 (one that is
-    /// being drained, say) keeps what it has and is given nothing new.
+    /// Adds a node, or updates the rack and weight of the node with that name. The addresses are
+    /// ignored: [`Self::add_named`] needs none.
+    ///
+    /// A node of weight 0, such as one being drained, keeps its replicas and receives no new ones.
     pub fn add_node(&mut self, node: &NodeInfo) {
         self.put(&node.name, node.rack.as_ref(), node.weight);
     }
@@ -141,8 +144,10 @@ impl PartitionPlacer {
         NodeName::new(name).is_ok_and(|name| self.remove_node(&name))
     }
 
-    /// Removes a node, which is given nothing from now on. The table still names it: ask for the
-    /// partition again to have it replaced. Returns whether it was there.
+    /// Removes a node, and returns whether it was present.
+    ///
+    /// The node receives no new replicas, but existing assignments still name it. To replace it,
+    /// assign those partitions again or call [`Self::plan_rebalance`].
     pub fn remove_node(&mut self, node: &NodeName) -> bool {
         let removed = self.ledger.remove_member(node);
         if removed {
@@ -151,37 +156,41 @@ impl PartitionPlacer {
         removed
     }
 
-    /// Counts load on a node for partitions that are placed elsewhere, so that new ones are balanced
-    /// against them without the whole table.
+    /// Adds load to a node for partitions that this placer does not store. New partitions are then
+    /// balanced against that load without adopting every assignment.
     pub fn add_load(&mut self, node: &NodeName, load: NodeLoad) {
         self.ledger.add_load(node, load);
         self.derived.forget_table();
     }
 
-    /// The names of the nodes, sorted.
+    /// Returns the names of the nodes in sorted order.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeName> {
         self.ledger.members().iter().map(|m| &m.name)
     }
 
-    /// What a node carries; `None` for one that was not added.
+    /// Returns a node's load, or `None` if the node is not present.
     pub fn node_load(&self, node: &NodeName) -> Option<NodeLoad> {
         self.ledger.load(node)
     }
 
-    /// The replicas of a partition as the table has them, preferred leader first.
+    /// Returns the stored replicas of a partition, preferred leader first, or `None` if it is
+    /// unassigned.
     pub fn assignment(&self, topic: impl AsRef<str>, partition: u32) -> Option<Vec<NodeName>> {
         let held = self.ledger.replicas(topic.as_ref(), partition);
         (!held.is_empty()).then(|| self.names(held))
     }
 
-    /// Assigns `replication_factor` distinct nodes to a partition; the first is the preferred leader.
+    /// Assigns `replication_factor` distinct nodes to a partition. The first is the preferred
+    /// leader.
     ///
-    /// Asking again gives the same answer. If a replica's node was removed since, or the factor was
-    /// changed, the replicas that remain keep their place and only what is missing is chosen anew
-    /// (what is too much is cut at the end).
+    /// Repeating the call returns the same replicas. If a node was removed or the factor changed
+    /// since, the remaining replicas keep their order and only the missing ones are chosen. A lower
+    /// factor drops replicas from the end.
     ///
-    /// An error leaves the placer as it was: [`PlacementError::NotEnoughNodes`] and
-    /// [`PlacementError::NoCapacity`] may pass once there are more nodes; the others will not.
+    /// # Errors
+    /// [`PlacementError::NotEnoughNodes`], [`PlacementError::NoCapacity`] and
+    /// [`PlacementError::NoRackCapacity`] can be fixed by adding nodes. The other errors mean an
+    /// invalid argument or configuration. An error leaves the placer unchanged.
     pub fn assign_partition(
         &mut self,
         topic: impl AsRef<str>,
@@ -195,8 +204,11 @@ impl PartitionPlacer {
         Ok(self.names(&assigned))
     }
 
-    /// Assigns the partitions `0..partitions` of a topic, all or none; the answer is in their order.
-    /// Errors as [`Self::assign_partition`].
+    /// Assigns the partitions `0..partitions` of a topic, either all or none. Returns their
+    /// replicas in partition order.
+    ///
+    /// # Errors
+    /// As for [`Self::assign_partition`].
     pub fn assign_topic(
         &mut self,
         topic: impl AsRef<str>,
@@ -208,7 +220,7 @@ impl PartitionPlacer {
         Ok(placed.iter().map(names).collect())
     }
 
-    /// As [`Self::assign_topic`], without a copy of any name.
+    /// Like [`Self::assign_topic`], but borrows the node names instead of cloning them.
     pub fn place_topic(
         &mut self,
         topic: impl AsRef<str>,
@@ -220,7 +232,7 @@ impl PartitionPlacer {
         self.focus(topic)?;
         let count = usize::try_from(partitions).unwrap_or(usize::MAX);
         let mut assigned: Vec<Slot> = Vec::with_capacity(count.saturating_mul(replication_factor));
-        // What the table has of the topic, to be put back if it cannot be placed whole.
+        // The topic's current assignments, to restore if a partition cannot be placed.
         let mut before: Vec<Held> = Vec::new();
         if self.ledger.topic_totals().replicas > 0 {
             let held = |partition| Held::from_slice(self.ledger.focused_replicas(partition));
@@ -258,8 +270,8 @@ impl PartitionPlacer {
         })
     }
 
-    /// Places a topic that holds nothing where the strategy is [`PlacementStrategy::Balanced`] and
-    /// nothing is in its way, which takes a fraction of the time; returns whether it did.
+    /// The fast path of [`PlacementStrategy::Balanced`] for a new topic when no limit applies.
+    /// Returns whether it placed the topic.
     fn place_plainly(
         &mut self,
         key: &mut TopicKey,
@@ -283,7 +295,8 @@ impl PartitionPlacer {
             return false;
         }
         let racks_matter = rules.rack_mode != RackMode::Off;
-        // The next hash is computed beside the choice, which waits for memory most of the time.
+        // Compute the next hash ahead, so that it overlaps with the selection, which mostly waits
+        // for memory.
         let mut next = key.partition(0);
         for partition in 0..partitions {
             let hash = std::mem::replace(&mut next, key.partition(partition.wrapping_add(1)));
@@ -296,8 +309,8 @@ impl PartitionPlacer {
         true
     }
 
-    /// Swaps leaders among the partitions that were just placed anew, until no node leads more than
-    /// its share or nothing can be done about it. What was placed before keeps its leader.
+    /// Swaps leaders within the newly placed partitions until no node leads more than its share or
+    /// no swap helps. Partitions placed earlier keep their leader.
     fn even_out_leaders(&mut self, before: &[Held], assigned: &mut [Slot], factor: usize) {
         let Some(topology) = &self.derived.topology else {
             return;
@@ -334,9 +347,14 @@ impl PartitionPlacer {
         }
     }
 
-    /// Takes over an assignment made before (from the replicated metadata), so that later ones are
-    /// balanced against it. It may name nodes that are not there now; an empty list forgets the
-    /// partition. Fails on a name given twice, a partition out of range or an invalid topic name.
+    /// Records an existing assignment, for example from replicated metadata, so that later ones are
+    /// balanced against it.
+    ///
+    /// `replicas` may name nodes that are not present. An empty list removes the partition.
+    ///
+    /// # Errors
+    /// Fails on a duplicate node, too many replicas, a partition index out of range, an invalid
+    /// topic name or an invalid configuration.
     pub fn adopt(
         &mut self,
         topic: impl AsRef<str>,
@@ -356,7 +374,7 @@ impl PartitionPlacer {
         Ok(())
     }
 
-    /// Forgets a deleted topic, so that its load no longer counts. Returns whether it was there.
+    /// Removes a deleted topic, so that its load no longer counts. Returns whether it was present.
     pub fn forget_topic(&mut self, topic: impl AsRef<str>) -> bool {
         let forgotten = TopicName::new(topic).is_ok_and(|t| self.ledger.forget_topic(&t));
         if forgotten {
@@ -504,16 +522,16 @@ impl PartitionPlacer {
     }
 }
 
-/// The replicas of a topic's partitions, as [`PartitionPlacer::place_topic`] has placed them.
+/// The replicas of a topic's partitions, as returned by [`PartitionPlacer::place_topic`].
 #[derive(Debug)]
 pub struct PlacedTopic<'a> {
     ledger: &'a Ledger,
-    /// Partition after partition.
+    /// The replicas of all partitions, concatenated in partition order.
     slots: Vec<Slot>,
     replication_factor: usize,
 }
 
-/// The nodes of one partition, preferred leader first.
+/// An iterator over the nodes of one partition, preferred leader first.
 #[derive(Debug, Clone)]
 pub struct Replicas<'a> {
     ledger: &'a Ledger,
@@ -521,7 +539,7 @@ pub struct Replicas<'a> {
 }
 
 impl PlacedTopic<'_> {
-    /// The partitions in their order.
+    /// Iterates over the partitions in index order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Replicas<'_>> {
         self.slots
             .chunks(self.replication_factor)

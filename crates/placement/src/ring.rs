@@ -1,19 +1,20 @@
-//! The hash ring: the points of all nodes, sorted once per change of the membership.
+//! The hash ring: the points of all nodes, sorted once per change of the nodes.
 
 use crate::hash::{NODE_SEED, xxh64};
 use crate::ledger::Member;
 
-/// The weight whose points are exactly `virtual_nodes`.
+/// The weight that gets exactly `virtual_nodes` points.
 const STANDARD_WEIGHT: u64 = 100;
-/// Most points of one node, whatever its weight: more do not balance better, they cost memory.
+/// Maximum number of points per node at any weight. More points cost memory without improving the
+/// balance.
 const MAX_POINTS_PER_NODE: u64 = 8_192;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Point {
-    /// The upper half of the hash: a ring has far fewer points than that tells apart, and twice as
-    /// many of them lie in a cache.
+    /// The upper half of the hash. 32 bits are enough for the number of points, and twice as many
+    /// points fit in the CPU cache.
     hash: u32,
-    /// Position of the member; they are sorted by name: equal hashes order by name.
+    /// The member's position. Members are sorted by name, so equal hashes are ordered by name.
     node: u32,
 }
 
@@ -27,15 +28,14 @@ fn upper_half(hash: u64) -> u32 {
 pub(crate) struct Ring {
     points: Vec<Point>,
     members: usize,
-    /// For each value of the upper bits of a hash, the first point at or behind it: where a search
-    /// begins.
+    /// For each hash prefix, the first point at or after it. A lookup starts there.
     starts: Vec<u32>,
-    /// By how many bits a hash is shifted to give an index into `starts`.
+    /// The right shift that turns a hash into an index into `starts`.
     shift: u32,
 }
 
 impl Ring {
-    /// Builds the ring of `members`, which are sorted by name.
+    /// Builds the ring of `members`, which must be sorted by name.
     pub(crate) fn build(members: &[Member], virtual_nodes: u32) -> Self {
         let mut points = Vec::new();
         for (node, member) in (0u32..).zip(members) {
@@ -44,8 +44,8 @@ impl Ring {
                 0 => 0,
                 _ => share.clamp(1, MAX_POINTS_PER_NODE),
             };
-            // The replica number is the seed and not a part of the text, so that no node's name can
-            // be read as another's name with a number behind it.
+            // The virtual node's number goes into the seed instead of the text, so that a name
+            // cannot collide with another name plus a number.
             let point = |replica: u64| Point {
                 hash: upper_half(xxh64(
                     member.name.as_str().as_bytes(),
@@ -56,7 +56,7 @@ impl Ring {
             points.extend((0..count).map(point));
         }
         points.sort_unstable();
-        // A few points to each: they lie in one line of the cache.
+        // Use a few points per prefix, so that they fit in one cache line.
         let bits = (points.len().next_power_of_two().ilog2().saturating_sub(2)).clamp(1, 20);
         let shift = u32::BITS - bits;
         let mut starts = Vec::with_capacity(1 << bits);
@@ -65,7 +65,7 @@ impl Ring {
             while points.get(at).is_some_and(|p| p.hash >> shift < prefix) {
                 at += 1;
             }
-            // At most 1,000 brokers of 8,192 points each.
+            // There are at most 1,000 brokers with 8,192 points each.
             starts.push(u32::try_from(at).unwrap_or(u32::MAX));
         }
         Self {
@@ -76,7 +76,7 @@ impl Ring {
         }
     }
 
-    /// Starts a walk around the ring from where `hash` falls.
+    /// Starts a walk around the ring at `hash`.
     #[inline]
     pub(crate) fn walk<'a>(&'a self, hash: u64, scratch: &'a mut WalkScratch) -> Walk<'a> {
         let hash = upper_half(hash);
@@ -94,10 +94,10 @@ impl Ring {
     }
 }
 
-/// Which nodes a walk has met; kept from one walk to the next, so that a walk costs no allocation.
+/// The nodes that a walk has visited. It is reused between walks to avoid allocations.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WalkScratch {
-    /// Per member: the number of the walk that met it last.
+    /// Per member: the number of the last walk that visited it.
     met_in: Vec<u32>,
     walk: u32,
     order: Vec<u32>,
@@ -115,8 +115,8 @@ impl WalkScratch {
     }
 }
 
-/// One walk around the ring: distinct nodes in the order in which they are met, found on demand.
-/// Several passes over the nodes met so far still go around the ring only once.
+/// A walk around the ring that lazily yields distinct nodes in ring order. Repeated passes over the
+/// visited nodes traverse the ring only once.
 #[derive(Debug)]
 pub(crate) struct Walk<'a> {
     rest: std::iter::Chain<std::slice::Iter<'a, Point>, std::slice::Iter<'a, Point>>,
@@ -124,7 +124,7 @@ pub(crate) struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// The `n`th distinct node, from 0; `None` once all have been met.
+    /// Returns the `n`th distinct node, counting from 0, or `None` if there are no more.
     #[inline]
     pub(crate) fn nth_node(&mut self, n: usize) -> Option<usize> {
         let scratch = &mut *self.scratch;

@@ -2,10 +2,10 @@
 
 use rivven_core_types::limits::MAX_TOPIC_NAME_BYTES;
 
-/// A topic's name, a separator and a partition.
+/// The size of a topic name, a separator and a partition index.
 const MAX_KEY_BYTES: usize = MAX_TOPIC_NAME_BYTES + 5;
 
-/// Bytes to be hashed; what exceeds [`MAX_KEY_BYTES`] is left out, which no valid name does.
+/// A hash input. Bytes beyond [`MAX_KEY_BYTES`] are dropped, which never happens for a valid name.
 #[derive(Debug)]
 pub(crate) struct SmallKey {
     bytes: [u8; MAX_KEY_BYTES],

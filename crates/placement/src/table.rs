@@ -4,10 +4,10 @@ use smallvec::SmallVec;
 
 use crate::ledger::Slot;
 
-/// The replicas of a partition, preferred leader first; the usual few without an allocation.
+/// The replicas of a partition, preferred leader first. Up to four are stored inline.
 pub(crate) type Held = SmallVec<[Slot; 4]>;
 
-/// Partitions by index. Most are added in order, at the end.
+/// The partitions sorted by index. Most are appended in order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
     rows: Vec<(u32, Held)>,
@@ -18,7 +18,7 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// Makes room for as many partitions more.
+    /// Reserves capacity for `partitions` more rows.
     pub(crate) fn reserve(&mut self, partitions: usize) {
         self.rows.reserve(partitions);
     }
@@ -38,7 +38,7 @@ impl Table {
         self.find(partition).map_or(&[], |at| &self.rows[at].1)
     }
 
-    /// Adds a partition behind all others; returns whether it is one.
+    /// Appends a partition if its index is above all others, and returns whether it did.
     #[inline]
     pub(crate) fn push(&mut self, partition: u32, replicas: &[Slot]) -> bool {
         let last = self.rows.last().is_none_or(|(last, _)| *last < partition);
@@ -48,7 +48,8 @@ impl Table {
         last
     }
 
-    /// Puts `replicas` in the place of what is returned; an empty list takes the partition out.
+    /// Sets a partition's replicas and returns the previous ones. An empty list removes the
+    /// partition.
     pub(crate) fn replace(&mut self, partition: u32, replicas: &[Slot]) -> Held {
         match self.find(partition) {
             Ok(at) if replicas.is_empty() => self.rows.remove(at).1,

@@ -1,34 +1,34 @@
-//! What follows from the membership alone: racks and weights.
+//! Rack and weight data derived from the set of nodes.
 
 use rivven_core_types::RackId;
 
 use crate::hash::{NODE_SEED, xxh64};
 use crate::ledger::{Member, Slot};
 
-/// What decisions need of a member, in few bytes: thousands are looked at in no order.
+/// The fields of a member that selection reads. It is compact, because thousands are accessed in
+/// random order.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seat {
     pub(crate) slot: Slot,
     pub(crate) weight: u32,
-    /// The index of its rack.
+    /// The index of the member's rack.
     pub(crate) rack: u32,
 }
 
-/// The racks and weights of the members, by position.
+/// The racks and weights of the members, indexed by position.
 #[derive(Debug, Clone)]
 pub(crate) struct Topology {
     /// Per member: its slot, weight and rack.
     pub(crate) seats: Vec<Seat>,
     /// Per member: the index of its rack.
     pub(crate) rack_of: Vec<usize>,
-    /// Per rack: the positions of its members of a weight above 0, sorted by name.
+    /// Per rack: the positions of its members with a weight above 0, sorted by name.
     pub(crate) racks: Vec<Vec<usize>>,
-    /// Per rack: how many members of a weight above 0 it has.
+    /// Per rack: the number of members with a weight above 0.
     pub(crate) eligible: Vec<usize>,
     /// Per member: the hash of its name.
     pub(crate) hashes: Vec<u64>,
-    /// Per member: its place in an order that alternates racks; only those of a weight above 0 have
-    /// one.
+    /// Per member: its index in an order that alternates racks, or `None` for weight 0.
     pub(crate) stripe: Vec<Option<usize>>,
     /// Sum of the weights.
     pub(crate) total_weight: u64,
@@ -37,7 +37,8 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// Of `members`, which are sorted by name. Without a rack counts as one rack.
+    /// Builds the topology of `members`, which must be sorted by name. Members without a rack form
+    /// one rack.
     pub(crate) fn new(members: &[Member]) -> Self {
         let mut names: Vec<Option<&RackId>> = members.iter().map(|m| m.rack.as_ref()).collect();
         names.sort_unstable();
@@ -69,13 +70,13 @@ impl Topology {
         }
     }
 
-    /// Racks that have a node which may be given something.
+    /// Returns the number of racks that have a node with a weight above 0.
     pub(crate) fn usable_racks(&self) -> usize {
         self.eligible.iter().filter(|count| **count > 0).count()
     }
 }
 
-/// Takes a node of each rack in turn until all are taken.
+/// Orders the nodes by taking one from each rack in turn.
 fn stripe(racks: &[Vec<usize>], members: usize) -> Vec<Option<usize>> {
     let mut places = vec![None; members];
     let longest = racks.iter().map(Vec::len).max().unwrap_or(0);

@@ -5,7 +5,7 @@ use super::types::{Limiting, NodeState, Phase};
 use crate::config::RackMode;
 use crate::hash::pair_hash;
 
-/// Replaces what is lost, then empties the nodes that are to be emptied.
+/// Replaces lost replicas, then empties the draining nodes.
 pub(super) fn repair(model: &mut Model<'_>) {
     for phase in [Phase::Repair, Phase::Drain] {
         for partition in 0..model.partitions() {
@@ -29,8 +29,8 @@ pub(super) fn repair(model: &mut Model<'_>) {
     }
 }
 
-/// Which node is to take the replica at `place`: of the racks that the partition uses least, the node
-/// that lacks most for its share.
+/// Chooses the target for the replica at `place`: within the racks that the partition uses least,
+/// the node that is furthest below its share.
 fn choose_target(model: &Model<'_>, partition: usize, place: usize) -> Option<usize> {
     let replicas = model.replicas(partition);
     let racks_matter = model.goals.rack_mode != RackMode::Off;
@@ -47,7 +47,7 @@ fn choose_target(model: &Model<'_>, partition: usize, place: usize) -> Option<us
         if model.goals.rack_mode == RackMode::Strict && crowd >= per_rack {
             continue;
         }
-        // Any rack is as good as another that stays within what each may hold.
+        // All racks that stay within the per-rack limit rank equally.
         let crowded = crowd.saturating_sub(per_rack.saturating_sub(1));
         for node in nodes {
             if model.nodes[*node].load() >= cap || replicas.contains(&number(*node)) {
@@ -71,12 +71,13 @@ fn choose_target(model: &Model<'_>, partition: usize, place: usize) -> Option<us
     best.map(|(_, node)| node)
 }
 
-/// What decides between targets, the most important first: crowded racks, need, how much of the topic
-/// is there already, and a hash.
+/// Ranks targets by rack crowding, then need, then the node's replica count for the topic, then a
+/// hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(usize, (u8, u64), usize, u64);
 
-/// Below its share, at it, above it; and how full it would be for its weight.
+/// Returns whether the node is below (0), within (1) or at the top of (2) its share, and its
+/// relative load with one more replica.
 fn need(model: &Model<'_>, node: usize) -> (u8, u64) {
     let share = model.shares[node];
     let load = model.nodes[node].load();
@@ -87,7 +88,7 @@ fn need(model: &Model<'_>, node: usize) -> (u8, u64) {
     } else {
         2
     };
-    // The share stands for the weight. In thousandths, so that small shares still compare.
+    // The share reflects the weight. Thousandths keep small shares comparable.
     let full = load.saturating_add(1).saturating_mul(1_000) / share.high.max(1);
     (class, full)
 }
@@ -130,8 +131,8 @@ fn report(model: &mut Model<'_>, partition: usize, place: usize) {
     }
 }
 
-/// Moves replicas out of racks that hold more of a partition than they must. Returns whether none is
-/// left.
+/// Moves replicas out of racks that hold more of a partition than necessary. Returns whether no
+/// violation remains.
 pub(super) fn spread_racks(model: &mut Model<'_>) -> bool {
     if model.goals.rack_mode == RackMode::Off {
         return true;
@@ -143,7 +144,7 @@ pub(super) fn spread_racks(model: &mut Model<'_>) -> bool {
                 .node(model.replicas(partition)[place])
                 .map(|node| model.nodes[node].rack);
             let target = choose_target(model, partition, place);
-            // Only into a rack that has room for it, or nothing is gained.
+            // A move helps only if the target rack is below its limit.
             let per_rack = model.per_rack(model.replicas(partition).len());
             let gains = target.filter(|to| {
                 let into = model.nodes[*to].rack;
@@ -159,7 +160,8 @@ pub(super) fn spread_racks(model: &mut Model<'_>) -> bool {
     spread
 }
 
-/// The replica to be moved of a rack that holds too many: one on a full node, and not the leader.
+/// Chooses the replica to move out of a crowded rack. It prefers the fullest node, and then a
+/// follower.
 fn crowded_place(model: &Model<'_>, partition: usize) -> Option<usize> {
     let replicas = model.replicas(partition);
     let per_rack = model.per_rack(replicas.len());
@@ -176,13 +178,13 @@ fn crowded_place(model: &Model<'_>, partition: usize) -> Option<usize> {
         .map(|(place, _)| place)
 }
 
-/// Evens out: as long as a node is off its share there is a giver above and a taker below.
+/// Moves replicas from nodes above their share to nodes below it.
 pub(super) fn even_out(model: &mut Model<'_>) {
     if is_even_enough(model) {
         return;
     }
-    // One pass is enough unless racks stand in the way, when a move may clear it for another. Each move
-    // lessens what the nodes are off in all, so that this ends.
+    // One pass suffices unless racks block a move that another move then enables. The loop ends
+    // because every move reduces the total deviation.
     loop {
         let before = model.shifts;
         fill_the_short(model);
@@ -193,7 +195,7 @@ pub(super) fn even_out(model: &mut Model<'_>) {
     }
 }
 
-/// Whether no node is so far off that anything is worth a move.
+/// Returns whether every node is within the tolerance.
 fn is_even_enough(model: &Model<'_>) -> bool {
     let percent = u64::from(model.goals.tolerance_percent);
     if percent == 0 {
@@ -211,15 +213,16 @@ fn usable(model: &Model<'_>) -> Vec<usize> {
     model.racks.iter().flatten().copied().collect()
 }
 
-/// Brings every node up to its share.
+/// Raises every node to its share.
 fn fill_the_short(model: &mut Model<'_>) {
     let mut short: Vec<usize> = usable(model);
     short.retain(|node| model.nodes[*node].load() < model.shares[*node].low);
-    // Nodes that once could not be filled; what is filled later does not change that.
+    // A node that cannot be filled is dropped from the list, because filling others does not change
+    // that.
     while let Some((at, to)) = neediest(model, &short) {
         let lacking = model.shares[to].low - model.nodes[to].load();
         let found = givers(model, to).into_iter().find_map(|from| {
-            // One that is at its share gives no more than the one that it may be without.
+            // A source without surplus gives only the one replica that it can spare.
             let surplus = model.nodes[from]
                 .load()
                 .saturating_sub(model.shares[from].high);
@@ -250,7 +253,7 @@ fn neediest(model: &Model<'_>, short: &[usize]) -> Option<(usize, usize)> {
         .max_by_key(|(_, node)| (lacking(*node), std::cmp::Reverse(*node)))
 }
 
-/// Who may give to `to`: those above their share first, of its own rack first, the fullest first.
+/// Returns the possible sources for `to`, ordered by: above their share, in the same rack, fullest.
 fn givers(model: &Model<'_>, to: usize) -> Vec<usize> {
     let mut givers: Vec<(bool, bool, u64, usize)> = Vec::new();
     for from in usable(model) {
@@ -265,7 +268,7 @@ fn givers(model: &Model<'_>, to: usize) -> Vec<usize> {
     givers.into_iter().map(|(_, _, _, from)| from).collect()
 }
 
-/// Brings every node down to its share, to nodes that have not quite reached theirs.
+/// Lowers every node to its share, by moving replicas to nodes below the top of theirs.
 fn relieve_the_full(model: &mut Model<'_>) {
     for from in usable(model) {
         while model.nodes[from].load() > model.shares[from].high {
@@ -290,8 +293,10 @@ fn relieve_the_full(model: &mut Model<'_>) {
     }
 }
 
-/// Up to `most` replicas that go best from one node to the other, the best first: of topics of which the one
-/// has much and the other little, not the leader, small. None if every one of them would crowd a rack.
+/// Returns up to `most` replicas to move from `from` to `to`, best first.
+///
+/// It prefers topics with many replicas on the source and few on the target, then followers, then
+/// small replicas. Replicas that would crowd a rack are excluded.
 fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(usize, usize)> {
     let (rack_from, rack_to) = (model.nodes[from].rack, model.nodes[to].rack);
     let same_rack = rack_from == rack_to || model.goals.rack_mode == RackMode::Off;
@@ -302,7 +307,7 @@ fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(u
         let end = model.topic_end(*first as usize);
         let count = held[at..].partition_point(|p| *p < end);
         let there = model.topic_count(to, *first as usize);
-        // What there is least reason to move is the greatest.
+        // A higher value makes the topic a worse candidate.
         let reluctance = usize::MAX / 2 + there - count;
         let start = ranked.len();
         for partition in held[at..at + count].iter().map(|p| *p as usize) {
@@ -317,7 +322,7 @@ fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(u
                 ranked.push((rank, partition, place));
             }
         }
-        // Each that moves leaves one less of the topic here and makes one more there.
+        // Each move takes one of the topic's replicas from the source and adds one to the target.
         ranked[start..].sort_unstable();
         for (earlier, ((reluctance, ..), ..)) in ranked[start..].iter_mut().enumerate() {
             *reluctance += 2 * earlier;

@@ -1,23 +1,23 @@
-//! Even leaders by augmenting paths.
+//! Evens out leaders with augmenting paths.
 //!
-//! Partitions are edges from the node that leads them to the nodes that could. Moving one leadership
-//! along each edge of a path from a node with too many to a node with too few changes nothing for the
-//! nodes between. As in bipartite matching (Berge 1957), no path means that no choice of leaders is
-//! more even. Leaders move without any data being copied.
+//! A partition is an edge from its leader to each of its other replicas. Moving one leadership
+//! along every edge of a path from an overloaded to an underloaded node leaves the nodes in between
+//! unchanged. As in bipartite matching (Berge 1957), the leaders are as even as possible when no
+//! such path exists. Moving a leader copies no data.
 
-/// Bounds of what each node should lead.
+/// The minimum and maximum number of partitions that each node should lead.
 #[derive(Debug, Clone)]
 struct Bounds {
     low: Vec<u64>,
     high: Vec<u64>,
 }
 
-/// The shares of nodes by weight.
+/// Computes the nodes' leader shares by weight.
 struct Shares {
-    /// Sums of leaders and of weights.
+    /// The total number of leaders. `whole` is the total weight.
     total: u128,
     whole: u128,
-    /// Few weights differ from the one before, and a division of 128 bits is slow.
+    /// The last result. Consecutive weights are usually equal, and 128-bit division is slow.
     last: Option<(u32, (u64, u64))>,
 }
 
@@ -30,7 +30,7 @@ impl Shares {
         }
     }
 
-    /// `floor` and `ceil` of the share of a node of `weight`.
+    /// Returns the floor and the ceiling of the share of a node of `weight`.
     fn of(&mut self, weight: u32) -> (u64, u64) {
         if let Some((known, share)) = self.last
             && known == weight
@@ -48,7 +48,7 @@ impl Shares {
     }
 }
 
-/// `ceil` and `floor` of each node's share of the sum of `leaders`.
+/// Returns the floor and the ceiling of each node's share of all leaders.
 fn bounds(leaders: &[u64], weights: &[u32]) -> Bounds {
     let total = leaders.iter().map(|n| u128::from(*n)).sum();
     let whole = weights.iter().map(|w| u128::from(*w)).sum();
@@ -57,8 +57,8 @@ fn bounds(leaders: &[u64], weights: &[u32]) -> Bounds {
     Bounds { low, high }
 }
 
-/// Whether no node leads more than its share of `total` leaders, up to less than one; `loads` are
-/// leaders and weight of each that matters, `whole` is the sum of all weights.
+/// Returns whether no node leads more than its share of `total`, rounded up. `loads` yields the
+/// leader count and weight of each relevant node, and `whole` is the sum of all weights.
 pub(crate) fn are_within_shares(
     mut loads: impl Iterator<Item = (u64, u32)>,
     total: u64,
@@ -68,8 +68,8 @@ pub(crate) fn are_within_shares(
     loads.all(|(held, weight)| held <= shares.of(weight).1)
 }
 
-/// Whether no node is further off its share than `tolerance_percent` of it, or than one; without
-/// tolerance nothing is even enough.
+/// Returns whether every node is within `tolerance_percent` of its share, or within one leader.
+/// Always `false` for a tolerance of 0.
 pub(super) fn is_even_enough(leaders: &[u64], weights: &[u32], tolerance_percent: u32) -> bool {
     let bounds = bounds(leaders, weights);
     let percent = u64::from(tolerance_percent);
@@ -81,8 +81,8 @@ pub(super) fn is_even_enough(leaders: &[u64], weights: &[u32], tolerance_percent
         })
 }
 
-/// For each partition the nodes that may lead it, the present leader first; one after the other, since
-/// there are as many lists as partitions.
+/// The candidate leaders of each partition, current leader first. The lists are concatenated to
+/// avoid one allocation per partition.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Candidates {
     nodes: Vec<usize>,
@@ -90,7 +90,7 @@ pub(crate) struct Candidates {
 }
 
 impl Candidates {
-    /// Those of the next partition; none if it keeps its leader.
+    /// Appends the candidates of the next partition. An empty list keeps its leader.
     pub(crate) fn push(&mut self, nodes: impl Iterator<Item = usize>) {
         self.nodes.extend(nodes);
         self.ends.push(self.nodes.len());
@@ -105,7 +105,7 @@ impl Candidates {
     }
 }
 
-/// The partitions that each node leads, in ascending order: a chain for each.
+/// For each node, a linked list of the partitions that it leads, in ascending order.
 struct Leads {
     first: Vec<Option<usize>>,
     next: Vec<Option<usize>>,
@@ -118,7 +118,7 @@ impl Leads {
             first: vec![None; nodes],
             next: vec![None; partitions],
         };
-        // From the last one on, so that each goes to the front.
+        // Iterate in reverse, so that each partition is prepended.
         for partition in (0..partitions).rev() {
             if let Some(leader) = candidates.of(partition).first() {
                 leads.next[partition] = leads.first[*leader].replace(partition);
@@ -127,7 +127,7 @@ impl Leads {
         leads
     }
 
-    /// Takes a partition out of one chain and puts it into another.
+    /// Moves a partition from one node's list to another's.
     fn transfer(&mut self, partition: usize, from: usize, to: usize) {
         let after = self.next[partition];
         *self.link(from, partition) = after;
@@ -136,7 +136,7 @@ impl Leads {
         self.next[partition] = after;
     }
 
-    /// What points to the first partition of the node's chain that is not before `partition`.
+    /// Returns the link to the first partition in the node's list that is not below `partition`.
     fn link(&mut self, node: usize, partition: usize) -> &mut Option<usize> {
         let mut before = None;
         let mut at = self.first[node];
@@ -151,16 +151,16 @@ impl Leads {
     }
 }
 
-/// The state of the search for paths.
+/// The state of the search for augmenting paths.
 struct Search {
     leaders: Vec<u64>,
     weights: Vec<u32>,
     bounds: Bounds,
-    /// Per partition: the nodes that may lead it; the leader's index among them.
+    /// Per partition: its candidate leaders. `led_by` has the index of the current one.
     candidates: Candidates,
     led_by: Vec<usize>,
     leads: Leads,
-    /// Per node: the number of the search that reached it last, and by which partition from where.
+    /// Per node: the last search that reached it, and the partition through which it did.
     reached: Vec<(u64, usize)>,
     searches: u64,
 }
@@ -170,9 +170,11 @@ impl Search {
         self.candidates.of(partition)[self.led_by[partition]]
     }
 
-    /// Finds the shortest path from `from` to a node for which `wanted` holds and moves one leadership
-    /// along it. What a failed search has reached is `barren`: no later path for the same purpose
-    /// leads through it, since none leads out of it.
+    /// Finds the shortest path from `from` to a node that satisfies `wanted`, and moves one
+    /// leadership along it.
+    ///
+    /// A failed search marks the nodes that it reached as `barren`. No path leads from them to a
+    /// wanted node, so later searches with the same goal skip them.
     fn augment(
         &mut self,
         from: usize,
@@ -209,14 +211,14 @@ impl Search {
         false
     }
 
-    /// Whether one leadership more on `to` and one fewer on `from` is more even.
+    /// Returns whether moving one leadership from `from` to `to` improves the balance.
     fn improves(&self, from: usize, to: usize) -> bool {
         let product = |count: u64, weight: u32| u128::from(count) * u128::from(weight);
         product(self.leaders[from], self.weights[to])
             > product(self.leaders[to].saturating_add(1), self.weights[from])
     }
 
-    /// Moves the leaderships along the path that ends at `to`, backwards.
+    /// Moves the leaderships along the path from `from` to `to`, starting at its end.
     fn shift(&mut self, from: usize, to: usize) {
         let mut node = to;
         while node != from {
@@ -233,10 +235,10 @@ impl Search {
     }
 }
 
-/// Chooses leaders so that no node leads more than its share, where that is possible.
+/// Chooses leaders so that no node leads more than its share, where possible.
 ///
-/// `leaders` counts what each node leads in all. Returns the partitions whose leader changes, with the
-/// place of the new one in their list.
+/// `leaders` is each node's total leader count. Returns the partitions whose leader changes, each
+/// with the new leader's index in its candidate list.
 pub(crate) fn even_out(
     leaders: Vec<u64>,
     weights: Vec<u32>,
@@ -262,7 +264,7 @@ pub(crate) fn even_out(
             && (search.augment(node, &mut without_short, short)
                 || search.augment(node, &mut without_room, room))
         {}
-        // More than its share all the same: at least as little more as possible.
+        // If the node is still above its share, reduce the excess as far as possible.
         while search.leaders[node] > search.bounds.high[node]
             && search.augment(node, &mut vec![false; nodes], |s, n| s.improves(node, n))
         {}
@@ -275,7 +277,7 @@ pub(crate) fn even_out(
         .collect()
 }
 
-/// Brings nodes that lead less than their share up to it, from nodes that lead more than the least.
+/// Raises nodes below their share, taking leaderships from nodes above their lower bound.
 fn lift(search: &mut Search) {
     let nodes = search.leaders.len();
     let short = |s: &Search, n: usize| s.leaders[n] < s.bounds.low[n];

@@ -1,17 +1,17 @@
-//! From the present assignment to a good one with the fewest moves.
+//! Plans the fewest moves from the current assignment to a balanced one.
 //!
-//! [`plan`] is a pure function. Its phases follow each other, and none undoes what an earlier one
-//! achieved:
-//! 1. *repair*: replicas that are missing, or on nodes that are gone, get another node;
-//! 2. *drain*: nodes that are to be emptied give everything away;
-//! 3. *rack*: partitions whose replicas share a rack without need are spread;
-//! 4. *balance*: nodes above their share give to nodes below it, and nothing else moves, so that the
-//!    number of moves is the least possible: the sum of what the nodes hold beyond their shares;
-//! 5. *leaders*: the preferred leaders are evened out, which copies nothing.
+//! [`plan`] is a pure function. Its phases run in order, and no phase undoes an earlier one:
 //!
-//! The shares follow from weights, caps and what racks allow. Since every move brings a node nearer to
-//! its share and shares do not depend on the moves, planning again after some of the moves were made
-//! gives the rest of them.
+//! 1. *repair* replaces replicas that are missing or on lost nodes.
+//! 2. *drain* moves all replicas off draining nodes.
+//! 3. *rack* spreads partitions whose replicas share a rack unnecessarily.
+//! 4. *balance* moves replicas only from nodes above their share to nodes below it. The number of
+//!    moves is therefore minimal: the sum of all nodes' excess.
+//! 5. *leaders* evens out the preferred leaders, which copies no data.
+//!
+//! Shares follow from weights, caps and rack constraints, and do not depend on the moves. Every
+//! move brings a node closer to its share, so planning again after some moves yields the remaining
+//! ones.
 
 mod balance;
 pub(crate) mod leaders;
@@ -37,37 +37,38 @@ pub use types::{
 };
 pub use waves::Limits;
 
-/// How often the phases are gone through while something cannot be placed.
+/// Maximum number of passes over the phases while a replica cannot be placed.
 const MAX_ATTEMPTS: usize = 16;
 
-/// What is to be done, and what it achieves. See [`plan`].
+/// The moves of a rebalance and their effect. See [`plan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// [`Assignment::version`] of the assignment it starts from: if that has changed, plan again.
+    /// The [`Assignment::version`] that the plan is based on. Plan again if the version has
+    /// changed.
     pub base_version: u64,
-    /// The replicas to be copied, in the order of their importance.
+    /// The replica moves, most important first.
     pub moves: Vec<Move>,
-    /// Changes of the preferred leader among replicas that a partition has (then): nothing is copied.
+    /// Changes of the preferred leader, to apply after the partition's moves. They copy no data.
     pub leader_moves: Vec<LeaderMove>,
-    /// How even the cluster is now.
+    /// The balance of the current assignment.
     pub before: Stats,
-    /// How even it is once all is done.
+    /// The balance after the whole plan.
     pub after: Stats,
-    /// Each node, by number: what it has and what it will have.
+    /// Each node's load before and after, sorted by node id.
     pub nodes: Vec<NodeSummary>,
-    /// What cannot be achieved, and what is lacking for it.
+    /// The goals that cannot be met, and the resources that are lacking.
     pub shortages: Vec<Shortage>,
-    /// All replicas of the cluster, as it should be.
+    /// The target number of replicas in the whole cluster.
     pub total_replicas: u64,
 }
 
 impl Plan {
-    /// Whether there is nothing to be done.
+    /// Returns whether the plan changes nothing.
     pub fn is_empty(&self) -> bool {
         self.moves.is_empty() && self.leader_moves.is_empty()
     }
 
-    /// Bytes to be copied.
+    /// Returns the total number of bytes to copy.
     pub fn bytes(&self) -> u64 {
         self.moves
             .iter()
@@ -75,14 +76,17 @@ impl Plan {
     }
 }
 
-/// Plans the way from `current` to an assignment that fits `view` and `goals`. The order of the nodes
-/// and partitions given does not matter; of two entries for one node or partition the first counts.
+/// Plans the moves from `current` to an assignment that fits `view` and `goals`.
+///
+/// The order of nodes and partitions does not matter. If a node or partition is listed twice, the
+/// first entry counts. [`PartitionPlacer::plan_rebalance`](crate::PartitionPlacer::plan_rebalance)
+/// is a simpler form that works with names.
 pub fn plan(current: &Assignment, view: &ClusterView, goals: &Goals) -> Plan {
     let mut model = Model::new(current, view, goals);
     let before = stats::summarize(&model);
     let loads_before = stats::loads(&model);
     model.shares = shares::compute(&model);
-    // Evening out may make room for what could not be placed at first.
+    // Balancing may free capacity for replicas that could not be placed in an earlier pass.
     for _ in 0..MAX_ATTEMPTS {
         let before = model.shifts;
         model.shortages.clear();
@@ -94,7 +98,7 @@ pub fn plan(current: &Assignment, view: &ClusterView, goals: &Goals) -> Plan {
     if goals.leaders {
         elect(&mut model);
     }
-    // Back to where it was, by way of another node.
+    // Drop moves that returned a replica to its original node.
     model.moves.retain(|step| step.from != Some(step.to));
     let leader_moves = model.leader_moves(current);
     let after = stats::summarize(&model);
@@ -110,13 +114,14 @@ pub fn plan(current: &Assignment, view: &ClusterView, goals: &Goals) -> Plan {
     }
 }
 
-/// One pass of the phases. Returns whether each achieved all it is for, but for the balance.
+/// Runs the replica phases once. Returns whether repair, drain and rack spreading all succeeded.
 fn arrange(model: &mut Model<'_>) -> bool {
     balance::repair(model);
     let mut spread = true;
     if model.goals.racks {
         spread = balance::spread_racks(model);
-        // A node of weight 0 may have given something away: what it keeps is not to be divided.
+        // A node of weight 0 may have lost replicas, and those that it keeps are excluded from the
+        // shares.
         model.shares = shares::compute(model);
     }
     if model.goals.balance {
@@ -125,11 +130,12 @@ fn arrange(model: &mut Model<'_>) -> bool {
     spread && model.shortages.is_empty()
 }
 
-/// Evens the leaders out among the nodes that are to keep what they have.
+/// Evens out the preferred leaders among the active nodes.
 fn elect(model: &mut Model<'_>) {
     let mut leaders = vec![0u64; model.nodes.len()];
     let mut candidates = leaders::Candidates::default();
-    // A list has the usable replicas alone: this is where they are among all.
+    // Candidate lists hold only the replicas on active nodes. This maps them to positions in the
+    // full list.
     let mut places = Vec::with_capacity(model.partitions());
     for partition in 0..model.partitions() {
         let replicas = model.replicas(partition).iter().enumerate();
@@ -162,7 +168,8 @@ fn elect(model: &mut Model<'_>) {
 }
 
 impl Model<'_> {
-    /// Partitions whose first replica, once their moves are made, is another than it should be.
+    /// Returns a leader move for each partition whose first replica after its moves is not the
+    /// chosen leader.
     fn leader_moves(&self, current: &Assignment) -> Vec<LeaderMove> {
         let mut moved: BTreeMap<PartitionId, Vec<&Move>> = BTreeMap::new();
         for step in &self.moves {

@@ -1,4 +1,4 @@
-//! The assignment in numbers: what the phases work on.
+//! The index-based form of an assignment, on which the planner's phases work.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::types::{
 use crate::config::RackMode;
 use crate::hash::{NODE_SEED, xxh64};
 
-/// No node: the replica is missing or was on one that is gone.
+/// Marks a replica that is missing or was on a lost node.
 pub(super) const NOBODY: u32 = u32::MAX;
 
 #[derive(Debug, Clone)]
@@ -21,17 +21,17 @@ pub(super) struct Node {
     pub(super) weight: u32,
     pub(super) state: NodeState,
     pub(super) hash: u64,
-    /// The partitions it holds, sorted.
+    /// The node's partitions, sorted.
     pub(super) held: Vec<u32>,
 }
 
 impl Node {
-    /// Keeps what it has.
+    /// Returns whether the node keeps its replicas.
     pub(super) fn is_active(&self) -> bool {
         self.state == NodeState::Active
     }
 
-    /// May be given replicas.
+    /// Returns whether the node can receive replicas.
     pub(super) fn is_usable(&self) -> bool {
         self.is_active() && self.weight > 0
     }
@@ -41,35 +41,35 @@ impl Node {
     }
 }
 
-/// Nodes, partitions and replicas by number.
+/// Nodes, partitions and replicas, addressed by index.
 pub(super) struct Model<'a> {
     pub(super) goals: &'a Goals,
     /// Sorted by id.
     pub(super) nodes: Vec<Node>,
-    /// How many racks there are, and per rack the usable nodes.
+    /// Per rack: its usable nodes.
     pub(super) racks: Vec<Vec<usize>>,
-    /// What each node should hold.
+    /// Per node: its target replica count.
     pub(super) shares: Vec<Share>,
-    /// Per partition, sorted by id: where it stands in the assignment given.
+    /// Per partition, in id order: its index in the input assignment.
     pub(super) source: Vec<usize>,
     ids: Vec<PartitionId>,
     bytes: Vec<u64>,
-    /// Per partition: the first of its topic, and the first of the next topic.
+    /// Per partition: the index range of its topic's partitions.
     topic: Vec<(u32, u32)>,
-    /// The replicas of all partitions, one after the other.
+    /// The replicas of all partitions, concatenated.
     slots: Vec<u32>,
     begin: Vec<usize>,
     pub(super) moves: Vec<Move>,
-    /// How often a replica was moved.
+    /// The number of times that any replica was moved.
     pub(super) shifts: u64,
     pub(super) shortages: Vec<Shortage>,
-    /// Per slot: what is given up when it moves.
+    /// Per slot: the node that held the replica in the input.
     original: Vec<Option<BrokerId>>,
-    /// Per slot that moves: its move.
+    /// Per moved slot: its index in `moves`.
     move_of_slot: BTreeMap<usize, usize>,
 }
 
-/// A number for an index: there are at most a few million of anything.
+/// Narrows an index to 32 bits. There are at most a few million of anything.
 pub(super) fn number(index: usize) -> u32 {
     u32::try_from(index).unwrap_or(NOBODY)
 }
@@ -176,7 +176,7 @@ impl<'a> Model<'a> {
         self.node(slot).map(|node| self.nodes[node].id)
     }
 
-    /// The cap on a node's replicas.
+    /// Returns the maximum number of replicas per node.
     pub(super) fn cap(&self) -> u64 {
         match self.goals.max_partitions_per_node {
             0 => u64::MAX,
@@ -184,7 +184,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// How many replicas of a partition with `factor` of them a rack may hold.
+    /// Returns how many of a partition's `factor` replicas one rack may hold.
     pub(super) fn per_rack(&self, factor: usize) -> usize {
         if self.goals.rack_mode == RackMode::Off {
             return factor;
@@ -193,7 +193,7 @@ impl<'a> Model<'a> {
         factor.div_ceil(usable.max(1))
     }
 
-    /// How many replicas of the partition, but for the one at `except`, are in a rack.
+    /// Counts the partition's replicas in `rack`, excluding the one at position `except`.
     pub(super) fn in_rack(&self, partition: usize, rack: usize, except: usize) -> usize {
         let replicas = self.replicas(partition).iter().enumerate();
         replicas
@@ -203,7 +203,7 @@ impl<'a> Model<'a> {
             .count()
     }
 
-    /// How many partitions of the topic of `partition` the node holds.
+    /// Counts the node's partitions that belong to the same topic as `partition`.
     pub(super) fn topic_count(&self, node: usize, partition: usize) -> usize {
         let (start, end) = self.topic[partition];
         let held = &self.nodes[node].held;
@@ -214,7 +214,7 @@ impl<'a> Model<'a> {
         self.topic[partition].1
     }
 
-    /// Moves the replica at `place` to the node `to`.
+    /// Moves the replica at position `place` to node `to`.
     pub(super) fn shift(&mut self, partition: usize, place: usize, to: usize, phase: Phase) {
         self.shifts += 1;
         let at = self.begin[partition] + place;
@@ -230,7 +230,7 @@ impl<'a> Model<'a> {
         }
         self.slots[at] = number(to);
         let target = self.nodes[to].id;
-        // A replica that moves a second time goes to its last place at once.
+        // A replica that moves again goes directly to its final node.
         if let Some(earlier) = self.move_of_slot.get(&at) {
             self.moves[*earlier].to = target;
             return;
@@ -245,7 +245,7 @@ impl<'a> Model<'a> {
         });
     }
 
-    /// Takes note that a replica cannot be placed.
+    /// Records that a replica cannot be placed.
     pub(super) fn fall_short(
         &mut self,
         limiting: Limiting,
@@ -266,7 +266,8 @@ impl<'a> Model<'a> {
     }
 }
 
-/// The nodes by id, and per rack the usable ones. Nodes without a rack are one rack together.
+/// Returns the nodes sorted by id, and the usable nodes of each rack. Nodes without a rack form one
+/// rack.
 fn nodes_of(view: &ClusterView) -> (Vec<Node>, Vec<Vec<usize>>) {
     let mut order: Vec<usize> = (0..view.nodes.len()).collect();
     order.sort_by_key(|at| view.nodes[*at].id);

@@ -1,16 +1,17 @@
-//! What each node should hold: water-filling by weight under caps and under what racks allow.
+//! Computes each node's target replica count by weighted water-filling, subject to caps and rack
+//! constraints.
 
 use super::model::Model;
 use crate::config::RackMode;
 
-/// What a node should hold: from `low` to `high`, which differ by one at most.
+/// A node's target replica count, from `low` to `high`. The two differ by at most one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Share {
     pub(super) low: u64,
     pub(super) high: u64,
 }
 
-/// Something that takes a part of a whole in proportion to its weight, within bounds.
+/// A rack or node that takes a share proportional to its weight, within bounds.
 #[derive(Debug, Clone, Copy)]
 struct Taker {
     weight: u128,
@@ -18,7 +19,7 @@ struct Taker {
     most: u128,
 }
 
-/// A part: a whole number once a bound has fixed it, else a fraction.
+/// A share as a fraction. It is an integer once it has been clamped to a bound.
 #[derive(Debug, Clone, Copy)]
 struct Part {
     numerator: u128,
@@ -42,19 +43,20 @@ impl Part {
     }
 }
 
-/// Divides `total` (a fraction) among `takers`. Those whose proportional part breaks a bound get the
-/// bound, first those of the side that is further off, and the others divide what is left, until
-/// nobody breaks one; in whole arithmetic.
+/// Divides the fraction `total` among `takers`, in integer arithmetic.
+///
+/// Each iteration clamps the takers that violate a bound: the upper or the lower bounds, whichever
+/// are violated more in total. The others divide the remainder, until no bound is violated.
 fn divide(total: Part, takers: &[Taker]) -> Vec<Part> {
     let mut parts: Vec<Option<Part>> = vec![None; takers.len()];
     loop {
         let fixed: u128 = parts.iter().flatten().map(|p| p.numerator).sum();
-        // The fixed ones are whole: what is left has the denominator of the total.
+        // Clamped shares are integers, so the remainder has the denominator of the total.
         let left = total.numerator.saturating_sub(fixed * total.denominator);
         let free = || takers.iter().zip(&parts).filter(|(_, part)| part.is_none());
         let weight: u128 = free().map(|(taker, _)| taker.weight).sum::<u128>().max(1);
         let denominator = total.denominator * weight;
-        // Everything over the common denominator.
+        // All values below are numerators over the common denominator.
         let of = |taker: &Taker| left * taker.weight;
         let above = |t: &Taker| of(t).saturating_sub(t.most.saturating_mul(denominator));
         let below = |t: &Taker| t.least.saturating_mul(denominator).saturating_sub(of(t));
@@ -82,8 +84,8 @@ fn divide(total: Part, takers: &[Taker]) -> Vec<Part> {
     }
 }
 
-/// The share of each node. A node that may not be given anything has what it holds, and one that is
-/// to be emptied nothing.
+/// Computes the share of each node. An active node of weight 0 keeps its current load, and a
+/// draining node gets zero.
 pub(super) fn compute(model: &Model<'_>) -> Vec<Share> {
     let mut pinned = 0u128;
     let mut shares = vec![Share::default(); model.nodes.len()];
@@ -119,7 +121,8 @@ pub(super) fn compute(model: &Model<'_>) -> Vec<Share> {
     shares
 }
 
-/// What a rack may and must take: with as many racks as replicas, one of each partition at most.
+/// Computes the minimum and maximum load of each rack. With at least as many racks as replicas, a
+/// rack takes at most one replica per partition.
 fn rack_takers(model: &Model<'_>, cap: u128) -> Vec<Taker> {
     let usable = model.racks.iter().filter(|rack| !rack.is_empty()).count();
     let mut factors = std::collections::BTreeMap::<usize, u128>::new();
@@ -155,8 +158,8 @@ fn rack_takers(model: &Model<'_>, cap: u128) -> Vec<Taker> {
     relax(takers, model, cap)
 }
 
-/// Where the racks together cannot take everything, those with room take more than one each, as
-/// [`RackMode::Prefer`] has it.
+/// Lifts the per-rack limit if the racks cannot hold all replicas otherwise, as
+/// [`RackMode::Prefer`] does.
 fn relax(mut takers: Vec<Taker>, model: &Model<'_>, cap: u128) -> Vec<Taker> {
     let most: u128 = takers.iter().map(|t| t.most).sum();
     if most < u128::from(model.total_slots()) {

@@ -1,43 +1,43 @@
-//! Figures of an assignment that a person can read.
+//! Summary statistics of an assignment.
 
 use rivven_core_types::BrokerId;
 
 use super::model::{Model, NOBODY};
 use super::types::NodeState;
 
-/// How even an assignment is.
+/// How balanced an assignment is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
-    /// Fewest and most replicas on a node that may be given some.
+    /// The minimum and maximum replica count of the nodes that can receive replicas.
     pub replicas: (u64, u64),
-    /// Mean replicas of these nodes, in thousandths.
+    /// The mean replica count of those nodes, in thousandths.
     pub mean_replicas_milli: u64,
-    /// Fewest and most preferred leaders of these nodes.
+    /// The minimum and maximum number of preferred leaders on those nodes.
     pub leaders: (u64, u64),
-    /// Replicas that are missing or lost.
+    /// The number of missing or lost replicas.
     pub missing: u64,
-    /// Replicas on nodes that are to be emptied.
+    /// The number of replicas on draining nodes.
     pub to_drain: u64,
-    /// Partitions with more replicas in a rack than there must be.
+    /// The number of partitions with more replicas in one rack than necessary.
     pub rack_violations: u64,
 }
 
-/// What a node has and will have.
+/// A node's load before and after a plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeSummary {
-    /// Which node.
+    /// The node's id.
     pub node: BrokerId,
-    /// Replicas before and after.
+    /// The replica count before and after.
     pub replicas: (u64, u64),
-    /// Preferred leaders before and after.
+    /// The number of preferred leaders before and after.
     pub leaders: (u64, u64),
-    /// Replicas that it is given.
+    /// The number of replicas that move to the node.
     pub incoming: u64,
-    /// Replicas that it gives away.
+    /// The number of replicas that move off the node.
     pub outgoing: u64,
 }
 
-/// Replicas and leaders of each node.
+/// Returns the replica and leader count of each node.
 pub(super) fn loads(model: &Model<'_>) -> Vec<(u64, u64)> {
     let mut loads: Vec<(u64, u64)> = model.nodes.iter().map(|n| (n.load(), 0)).collect();
     for partition in 0..model.partitions() {

@@ -1,4 +1,4 @@
-//! What is planned with, and what a plan consists of.
+//! The inputs and outputs of the planner.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,85 +7,88 @@ use rivven_core_types::{BrokerId, PartitionId, RackId, TopicId};
 
 use crate::config::{PlacementConfig, PlacementOptions, RackMode};
 
-/// What is to become of a node.
+/// How the planner treats a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum NodeState {
-    /// Keeps its replicas and takes more.
+    /// The node keeps its replicas and accepts more.
     #[default]
     Active,
-    /// Is to be emptied.
+    /// All replicas must move off the node.
     Draining,
-    /// Its replicas are lost: they are replaced first.
+    /// The node's replicas are lost, and are replaced first.
     Gone,
 }
 
 /// A node as the planner sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewNode {
-    /// Its number.
+    /// The node's id.
     pub id: BrokerId,
-    /// Its failure domain.
+    /// The node's failure domain.
     pub rack: Option<RackId>,
-    /// Its relative capacity; 0: keeps what it has and is given nothing.
+    /// The node's relative capacity. A node of weight 0 keeps its replicas and receives no new
+    /// ones.
     pub weight: u32,
-    /// What is to become of it.
+    /// How the planner treats the node.
     pub state: NodeState,
 }
 
-/// The nodes.
+/// The nodes of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterView {
-    /// In any order. A replica on a node that is not among them counts as lost.
+    /// The nodes, in any order. A replica on an unlisted node counts as lost.
     pub nodes: Vec<ViewNode>,
 }
 
-/// Where a partition is, or is on its way to.
+/// The replicas of a partition, or their target if a reassignment is in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacedPartition {
-    /// Which one.
+    /// The partition's id.
     pub id: PartitionId,
-    /// Its replicas, the preferred leader first.
+    /// The replicas, preferred leader first.
     pub replicas: Vec<BrokerId>,
-    /// How many there should be.
+    /// The target number of replicas.
     pub replication_factor: usize,
-    /// The size of one replica.
+    /// The size of one replica, in bytes.
     pub bytes: u64,
 }
 
-/// The table.
+/// The current replicas of all partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Assignment {
-    /// In any order.
+    /// The partitions, in any order.
     pub partitions: Vec<PlacedPartition>,
-    /// Of what version of the metadata.
+    /// The version of the metadata that the assignment was read from.
     pub version: u64,
 }
 
-/// What a plan is to achieve beside repairing and draining.
+/// The goals of a plan, in addition to repairing and draining.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Goals {
-    /// What racks count for. Default: [`RackMode::Prefer`].
+    /// How strictly replicas are spread over racks. Default: [`RackMode::Prefer`].
     pub rack_mode: RackMode,
-    /// Whether partitions whose replicas share a rack without need are spread. Default: yes.
+    /// Whether to spread partitions whose replicas share a rack unnecessarily. Default: `true`.
     pub racks: bool,
-    /// Whether replicas are evened out. Default: yes.
+    /// Whether to even out replicas. Default: `true`.
     pub balance: bool,
-    /// Whether preferred leaders are evened out. Default: yes.
+    /// Whether to even out preferred leaders. Default: `true`.
     pub leaders: bool,
-    /// The topics whose preferred leaders may change; those of the others count all the same. `None`: all.
-    /// Default: all.
+    /// The topics whose preferred leaders may change. Leaders of other topics still count as load.
+    /// Default: `None`, which means all topics.
     pub leaders_of: Option<BTreeSet<TopicId>>,
-    /// How far, in percent of its share, a node may be off before anything is evened out; once
-    /// it is further off, everything is. One replica is always tolerated then. 0: as even as can be.
-    /// Default: 0. A planner that acts by itself needs some: it should not move data
-    /// for every topic that is created.
+    /// How far a node may deviate from its share, in percent, before balancing starts. Default: 0,
+    /// which always balances.
+    ///
+    /// Once one node exceeds the tolerance, the whole cluster is balanced. A non-zero value always
+    /// tolerates a deviation of one replica. An automatic rebalancer needs a tolerance, or every
+    /// new topic would move data.
     pub tolerance_percent: u32,
-    /// Most replicas on one node; 0 = no limit.
+    /// Maximum number of replicas on one node. 0 means no limit.
     pub max_partitions_per_node: u32,
 }
 
 impl Goals {
-    /// Everything, as evenly as can be, within what `config` allows.
+    /// Returns the default goals, with the rack mode and the cap of `config`.
     pub fn of(config: &PlacementConfig) -> Self {
         Self {
             rack_mode: PlacementOptions::default().rack_mode(config),
@@ -109,17 +112,17 @@ impl Default for Goals {
     }
 }
 
-/// Why a replica moves; the order is that of importance.
+/// The reason for a move, most important first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Phase {
-    /// The replica is lost.
+    /// The replica is lost or missing.
     Repair,
-    /// Its node is to be emptied.
+    /// The replica's node is draining.
     Drain,
-    /// It shares a rack with another without need.
+    /// The replica shares a rack with another one unnecessarily.
     Rack,
-    /// Its node holds more than its share, or the other less.
+    /// The source node is above its share, or the target node is below its share.
     Balance,
 }
 
@@ -134,23 +137,23 @@ impl fmt::Display for Phase {
     }
 }
 
-/// One replica that goes elsewhere.
+/// The move of one replica to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Move {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// Whose replica is given up; `None` if one was missing.
+    /// The node that loses the replica, or `None` if the replica was missing.
     pub from: Option<BrokerId>,
-    /// Who gets one.
+    /// The node that receives the replica.
     pub to: BrokerId,
-    /// Why.
+    /// The reason for the move.
     pub phase: Phase,
-    /// How much is copied.
+    /// The number of bytes to copy.
     pub bytes: u64,
 }
 
 impl Move {
-    /// The replicas after this move: the new one takes the place of the old one.
+    /// Returns the replica list after this move. The new replica takes the position of the old one.
     pub fn apply(&self, replicas: &[BrokerId]) -> Vec<BrokerId> {
         let mut after = replicas.to_vec();
         let place = self
@@ -167,16 +170,16 @@ impl Move {
 /// A change of the preferred leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderMove {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The preferred leader once the partition's moves are made.
+    /// The first replica after the partition's replica moves.
     pub from: BrokerId,
-    /// Who is to be it.
+    /// The new preferred leader.
     pub to: BrokerId,
 }
 
 impl LeaderMove {
-    /// The replicas after this change: the two exchange their places.
+    /// Returns the replica list after this change. The old and new leader swap positions.
     pub fn apply(&self, replicas: &[BrokerId]) -> Vec<BrokerId> {
         let mut after = replicas.to_vec();
         if let Some(place) = after.iter().position(|broker| *broker == self.to) {
@@ -186,34 +189,36 @@ impl LeaderMove {
     }
 }
 
-/// What there is too little of.
+/// The resource that a plan lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Limiting {
-    /// Nodes that may be given replicas.
+    /// Nodes that can receive replicas.
     Nodes,
-    /// Room under `max_partitions_per_node`.
+    /// Nodes with capacity under `max_partitions_per_node`.
     Capacity,
     /// Racks, under [`RackMode::Strict`].
     Racks,
-    /// Room under `max_partitions_per_node` in the cluster as a whole: replicas against places.
+    /// Capacity under `max_partitions_per_node` in the whole cluster, compared with the number of
+    /// replicas.
     TotalCapacity,
-    /// Replicas that a partition may have: while one moves, the old and the new one count.
+    /// The maximum number of replicas of a partition. During a move, both the old and the new
+    /// replica count.
     Replicas,
 }
 
-/// Something that cannot be achieved.
+/// A goal that the plan cannot meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
-    /// What there is too little of.
+    /// The lacking resource.
     pub limiting: Limiting,
-    /// How many are needed: by the partition given as example, or in all.
+    /// The amount needed by the example partition, or by the whole cluster.
     pub needed: u64,
-    /// How many there are.
+    /// The amount available.
     pub available: u64,
-    /// How many replicas stay where they are, or missing, for it.
+    /// The number of replicas that cannot be moved or replaced because of this shortage.
     pub replicas: u64,
-    /// One of the partitions.
+    /// One of the affected partitions.
     pub example: Option<PartitionId>,
 }
 

@@ -1,4 +1,4 @@
-//! How much of a plan may be under way at once.
+//! Throttles a plan by splitting its moves into waves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +7,26 @@ use rivven_core_types::BrokerId;
 use super::Plan;
 use super::types::{Move, Phase};
 
-/// Bounds of what is copied at the same time. A partition never has two moves at once.
+/// Limits on concurrent moves. A partition never has two moves in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Most moves that a node takes part in, as giver or taker. Default: 5.
+    /// Maximum number of moves in which a node is the source or the target. Default: 5.
     pub max_moves_per_node: usize,
-    /// Most moves in all. Default: 50.
+    /// Maximum number of moves in the cluster. Default: 50.
     pub max_concurrent: usize,
-    /// Most bytes under way, but always one move; 0 = without limit. Default: 0.
+    /// Maximum bytes in flight in the cluster. One move is always allowed. 0 means no limit.
+    /// Default: 0.
     pub max_bytes_in_flight: u64,
-    /// Most bytes on their way to a node, but always one move; 0 = without limit. Default: 0.
+    /// Maximum bytes in flight to one node. One move is always allowed. 0 means no limit. Default:
+    /// 0.
     pub max_bytes_in_per_node: u64,
-    /// Most bytes on their way from a node, but always one move; 0 = without limit. Default: 0. It
-    /// binds the node that gives a replica up, for the leader that is read from is another at times.
+    /// Maximum bytes in flight from one node. One move is always allowed. 0 means no limit.
+    /// Default: 0.
+    ///
+    /// The limit applies to the node that loses the replica, although the data may be read from a
+    /// leader on another node.
     pub max_bytes_out_per_node: u64,
-    /// Most replicas under way, in percent of all, but always one. Default: 5.
+    /// Maximum percentage of all replicas in flight. One move is always allowed. Default: 5.
     pub max_misplaced_percent: u32,
 }
 
@@ -38,7 +43,7 @@ impl Default for Limits {
     }
 }
 
-/// What is under way at one node.
+/// The moves in flight at one node.
 #[derive(Debug, Clone, Copy, Default)]
 struct Busy {
     moves: usize,
@@ -46,12 +51,12 @@ struct Busy {
     bytes_out: u64,
 }
 
-/// Whether `more` bytes may join those `under_way`.
+/// Returns whether `more` bytes fit in addition to `under_way`, given the limit `most`.
 const fn fits(under_way: u64, more: u64, most: u64) -> bool {
     most == 0 || under_way == 0 || under_way.saturating_add(more) <= most
 }
 
-/// What is under way.
+/// The moves in flight in the cluster.
 struct Under<'a> {
     limits: &'a Limits,
     partitions: BTreeSet<rivven_core_types::PartitionId>,
@@ -76,7 +81,8 @@ impl<'a> Under<'a> {
         }
     }
 
-    /// A lost replica is not copied from its node: only the taker is busy.
+    /// Returns the source node to charge. A repair has none, because a lost replica is not copied
+    /// from its node.
     fn giver(step: &Move) -> Option<BrokerId> {
         step.from.filter(|_| step.phase != Phase::Repair)
     }
@@ -119,9 +125,10 @@ impl<'a> Under<'a> {
 }
 
 impl Plan {
-    /// The moves that may begin now, while `in_flight` are under way. While a partition is under its
-    /// min ISR (`under_min_isr`), only lost replicas are replaced: anything else would take bandwidth
-    /// from what is in danger.
+    /// Returns the moves that may start while `in_flight` are running.
+    ///
+    /// Set `under_min_isr` while any partition is below its minimum ISR. Only repairs start then,
+    /// because other moves would take bandwidth from the partitions at risk.
     pub fn next_wave(&self, in_flight: &[Move], limits: &Limits, under_min_isr: bool) -> Vec<Move> {
         let mut under = Under::new(limits, self.total_replicas);
         in_flight.iter().for_each(|step| under.add(step));
@@ -141,14 +148,14 @@ impl Plan {
         wave
     }
 
-    /// All moves in waves, each begun when the one before is done.
+    /// Splits all moves into waves. Start each wave after the previous one has finished.
     pub fn waves(&self, limits: &Limits) -> Vec<Vec<Move>> {
         let mut left = self.moves.clone();
         let mut waves = Vec::new();
         while !left.is_empty() {
             let mut under = Under::new(limits, self.total_replicas);
             let mut wave = Vec::new();
-            // The first move is always admitted, so that every wave has one.
+            // The first move is always admitted, so no wave is empty.
             left.retain(|step| {
                 let admitted = under.admits(step);
                 if admitted {

@@ -1,17 +1,19 @@
-//! The recommended strategy: even to within one, at the cost of a few memory accesses.
+//! The recommended strategy. It balances to within one replica, in a few memory accesses per
+//! choice.
 //!
-//! Each rack keeps its nodes that carry least as a set of bits. A replica goes to the rack that
-//! carries least for its weight and has none of the partition yet, and there to the next node of that
-//! set behind a place given by the partition's hash. What "carries least" means is the topic's own
-//! replicas first, so that a topic is spread over all nodes even if one of them is new and empty, and
-//! all replicas second, so that the rests of all topics add up evenly. As long as a topic that is
-//! placed in one go will reach every node once more, the second does not matter and is left out: it
-//! would put the same nodes together again and again.
+//! Each rack keeps its least loaded nodes in a bit set. A replica goes to the rack with the lowest
+//! load per weight that does not hold the partition yet. Within the rack it goes to the next node
+//! of the set, starting from a position given by the partition's hash.
 //!
-//! The nodes that lead least are a second set of bits. Followers are taken from outside it where
-//! possible and the leader from inside it, so that whoever is short of leaderships is still to be had
-//! when it is needed: leaders then come out as even as replicas. The choice depends on the loads alone
-//! and not on how they came about.
+//! Load is compared by the topic's own replicas first, so that a topic spreads over all nodes even
+//! if one is new and empty. Total replicas come second, so that the remainders of all topics add up
+//! evenly. While a batch still has more replicas to place than there are nodes, the total is
+//! ignored: it would group the same nodes repeatedly.
+//!
+//! A second bit set holds the nodes with the fewest leaderships. The leader comes from this set and
+//! followers from outside it where possible, so that these nodes remain available as leaders.
+//! Leaders then end up as even as replicas. The choice depends only on the current loads, and not
+//! on their history.
 
 use super::choice::{Choice, Few, Request, Rules, scale};
 use super::least::{CLOSED, Fill, Least, Overlap, fill};
@@ -19,31 +21,31 @@ use crate::error::PlacementError;
 use crate::ledger::{Ledger, Loads, Slot};
 use crate::topology::{Seat, Topology};
 
-/// A hash for each replica of a partition: its upper bits differ from those of the others (Fibonacci
-/// hashing: Knuth, volume 3, 6.4).
+/// Derives a hash for each replica of a partition, with distinct upper bits (Fibonacci hashing:
+/// Knuth, volume 3, 6.4).
 #[inline]
 fn spread(hash: u64, place: usize) -> u64 {
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
     hash.wrapping_mul(GOLDEN.wrapping_add(2 * place as u64))
 }
 
-/// As many racks fit into a word; with more of them the general way is taken.
+/// The number of racks that fit in one word. More racks use the general path.
 const MAX_PLAIN_RACKS: usize = 64;
 
-/// A chosen member: its rack, and its index within it.
+/// A chosen member, as its rack and its index within the rack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Pick {
     rack: usize,
     at: usize,
 }
 
-/// A count plus one, times `of / weight` in units of 2^-16, rounded down; the next one is found without
-/// a division (Bresenham).
+/// The value `(count + 1) * of / weight` in units of 2^-16, rounded down. It advances to the next
+/// count without a division (Bresenham).
 #[derive(Debug, Clone, Copy, Default)]
 struct Steps {
     value: u64,
     remainder: u64,
-    /// What one more adds.
+    /// The increment per count.
     step: u64,
     step_remainder: u64,
     weight: u64,
@@ -68,7 +70,7 @@ impl Steps {
     #[inline]
     const fn advance(&mut self) {
         self.value = self.value.saturating_add(self.step);
-        // Both are less than the weight, a sum of those of nodes.
+        // No overflow: both terms are below the weight, which is a sum of node weights.
         self.remainder += self.step_remainder;
         if self.remainder >= self.weight {
             self.remainder -= self.weight;
@@ -79,22 +81,23 @@ impl Steps {
 
 #[derive(Debug, Clone)]
 struct Rack {
-    /// Positions of its members of a weight above 0.
+    /// The positions of the rack's members with a weight above 0.
     nodes: Vec<usize>,
-    /// Their seats.
+    /// The seats of those members.
     seats: Vec<Seat>,
-    /// Which of them hold least, of the topic and in all.
+    /// The members with the fewest replicas, by topic count and then by total.
     filled: Least,
-    /// Which of them lead least, of the topic and in all.
+    /// The members with the fewest leaderships, by topic count and then by total.
     leading: Least,
-    /// Which of those that hold least lead least, and which do not.
+    /// The members with the fewest replicas, split by whether they also have the fewest
+    /// leaderships.
     short: Overlap,
-    /// Which of them hold anything of the topic.
+    /// The members that hold a replica of the topic.
     touched: Vec<usize>,
-    /// Which of them lead anything of the topic; some of them more than once.
+    /// The members that lead a partition of the topic. May contain duplicates.
     led: Vec<usize>,
     weight: u64,
-    /// What it holds for its weight with one more: of the topic, and in all.
+    /// The rack's topic load per weight with one more replica. `load` is the same for all topics.
     topic: Steps,
     load: Steps,
     open: usize,
@@ -118,14 +121,16 @@ impl Rack {
         }
     }
 
-    /// One of the least filled that is not `taken`; rather one that does not lead least.
+    /// Picks a least loaded member that is not `taken`, preferring one that does not have the
+    /// fewest leaderships.
     #[inline]
     fn follower(&self, hash: u64, taken: impl Fn(usize) -> bool) -> Option<usize> {
         let found = self.short.find_first_alone(hash, &taken);
         found.or_else(|| self.filled.find(hash, taken))
     }
 
-    /// One that may take the place of that at `at`, of those that are filled as little, and leads least.
+    /// Finds a substitute for the member `at` that is equally loaded and has the fewest
+    /// leaderships.
     #[inline]
     fn leader(&self, hash: u64, at: usize, taken: impl Fn(usize) -> bool) -> Option<usize> {
         if !self.filled.is_least(at) {
@@ -134,7 +139,7 @@ impl Rack {
         self.short.find_both(hash, taken)
     }
 
-    /// What the rack would hold for its weight with one more.
+    /// Returns the rack's load per weight with one more replica.
     #[inline]
     const fn fill(&self, heed_totals: bool) -> Fill {
         if self.open == 0 {
@@ -144,7 +149,7 @@ impl Rack {
         fill(self.topic.value, in_all)
     }
 
-    /// Takes note of what one of the nodes would hold, and of what it would lead if that has changed.
+    /// Updates a member's replica fill, and its leader fill if that changed.
     #[inline]
     fn set(&mut self, at: usize, fill: Fill, leads: Option<Fill>) {
         let mut others = self.filled.set(at, fill);
@@ -159,21 +164,21 @@ impl Rack {
     }
 }
 
-/// The fills of all nodes and racks for the topic in focus. It is made anew when anything but its own
-/// choices changes.
+/// The fills of all nodes and racks for the focused topic. It is rebuilt after any change other
+/// than its own choices.
 #[derive(Debug, Clone)]
 pub(crate) struct Balancer {
     racks: Vec<Rack>,
     rack_fills: Least,
-    /// The replicas that were chosen last.
+    /// The most recently chosen replicas.
     picks: Vec<Pick>,
     cap: u64,
     max_rack_weight: u64,
-    /// Members that may be given anything.
+    /// The number of members with a weight above 0.
     usable: usize,
-    /// Whether the replicas of all topics count, beside those of this one.
+    /// Whether the fills include total replicas in addition to the topic's.
     heed_totals: bool,
-    /// The fills are those of another topic.
+    /// Whether the fills belong to the previously focused topic.
     stale: bool,
 }
 
@@ -195,13 +200,13 @@ impl Balancer {
         this
     }
 
-    /// Another topic is in focus.
+    /// Marks the fills as stale after the focused topic changed.
     pub(crate) fn change_topic(&mut self) {
         self.stale = true;
     }
 
-    /// Makes the fills those of the topic in focus, of which `expected` replicas are about to be placed
-    /// (0 if that is not known).
+    /// Updates the fills for the focused topic. `expected` is the number of replicas about to be
+    /// placed, or 0 if unknown.
     pub(crate) fn prepare(&mut self, ledger: &Ledger, topology: &Topology, expected: usize) {
         let heed_totals = expected <= self.usable;
         let same = heed_totals == self.heed_totals;
@@ -217,7 +222,8 @@ impl Balancer {
         }
     }
 
-    /// A topic that holds nothing yet: only those that hold something of the one before count anew.
+    /// Switches to an empty topic. Only the members that held replicas of the previous topic need
+    /// an update.
     fn begin_topic(&mut self, topology: &Topology) {
         let mut racks = std::mem::take(&mut self.racks);
         for rack in &mut racks {
@@ -274,7 +280,8 @@ impl Balancer {
         self.racks = racks;
     }
 
-    /// Whether there is nothing to weigh but the fills: no limits, and enough nodes.
+    /// Returns whether the fast path applies: no cap, no skew limit, enough nodes and at most 64
+    /// racks.
     pub(crate) const fn is_plain(&self, rules: &Rules, replication_factor: usize) -> bool {
         rules.cap == u64::MAX
             && rules.max_skew_percent == 0
@@ -282,7 +289,8 @@ impl Balancer {
             && self.racks.len() <= MAX_PLAIN_RACKS
     }
 
-    /// As [`Self::select`] where [`Self::is_plain`] holds and nothing survives; the choice is kept.
+    /// The fast path of [`Self::select`], for [`Self::is_plain`] without surviving replicas. Stores
+    /// the choice in `picks`.
     #[inline]
     fn select_plainly(&mut self, hash: u64, factor: usize, racks_matter: bool) {
         let (mut served, mut exhausted) = (0u64, 0u64);
@@ -293,7 +301,7 @@ impl Balancer {
             let hash = spread(hash, self.picks.len());
             let Some(rack) = self.rack_fills.find_outside(hash, served | exhausted) else {
                 if served == 0 {
-                    // Not reached: there are enough nodes.
+                    // Unreachable, because there are enough nodes.
                     break;
                 }
                 served = 0;
@@ -313,8 +321,9 @@ impl Balancer {
         self.elect(hash, true, crowded);
     }
 
-    /// Chooses the replicas of a partition that has none where [`Self::is_plain`] holds, and takes note
-    /// of them here and in the ledger's loads; the first of `slots` is the preferred leader.
+    /// Places an unassigned partition on the fast path, which requires [`Self::is_plain`]. Updates
+    /// the fills and the ledger's loads, and appends the replicas to `slots`, preferred leader
+    /// first.
     #[inline]
     pub(crate) fn place_plainly(
         &mut self,
@@ -330,7 +339,7 @@ impl Balancer {
         });
     }
 
-    /// Chooses the replicas; the first is the preferred leader. Positions of members.
+    /// Chooses the replicas as member positions, preferred leader first.
     pub(crate) fn select(&mut self, request: &Request<'_>) -> Result<Few, PlacementError> {
         let factor = request.replication_factor;
         let racks_matter = request.rules.rack_mode != crate::config::RackMode::Off;
@@ -342,7 +351,7 @@ impl Balancer {
         self.rack_fills.settle();
         let mut chosen = Few::from_slice(request.survivors);
         self.picks.clear();
-        // Racks that have had their replica in this round, and racks that can give none at all.
+        // The racks that received a replica in this round, and the racks that cannot take any.
         let mut served = Few::new();
         let mut exhausted = Few::new();
         let mut heed_skew = racks_matter && request.rules.max_skew_percent > 0;
@@ -362,7 +371,7 @@ impl Balancer {
                     exhausted.clear();
                     continue;
                 }
-                // `Choice::new` has counted enough open nodes.
+                // Unreachable, because `Choice::new` counted enough open nodes.
                 return Err(PlacementError::NotEnoughNodes {
                     needed: request.replication_factor,
                     available: chosen.len(),
@@ -385,7 +394,8 @@ impl Balancer {
         if !request.survivors.is_empty() {
             return Ok(chosen);
         }
-        // Which of two that hold as much of the topic holds more in all may matter to racks.
+        // Under a skew limit, two nodes with equal topic load may differ in total load, so the
+        // leader must not be substituted.
         self.elect(request.hash, request.rules.max_skew_percent == 0, true);
         Ok(self.positions())
     }
@@ -395,15 +405,16 @@ impl Balancer {
         self.picks.iter().map(position).collect()
     }
 
-    /// Puts whoever leads least first: one of the chosen, or one that may just as well take the place of
-    /// one of them if there may be `others`. `crowded`: a rack may hold two of the chosen.
+    /// Moves the pick with the fewest leaderships to the front. If `others` is set, an equally
+    /// loaded node of the same rack may replace a pick. `crowded` means that a rack may hold two
+    /// picks.
     #[inline]
     fn elect(&mut self, hash: u64, others: bool, crowded: bool) {
         let mut best: Option<((Fill, u64), usize, usize)> = None;
         for (place, pick) in self.picks.iter().enumerate() {
             let rack = &self.racks[pick.rack];
             let hash = spread(hash, place);
-            // Nobody in the rack leads less than its least.
+            // Skip a rack whose minimum cannot beat the best candidate.
             if best.is_some_and(|(other, ..)| other <= (rack.leading.least(), hash)) {
                 continue;
             }
@@ -428,7 +439,7 @@ impl Balancer {
         }
     }
 
-    /// The racks of the survivors have had their turn, unless every rack has as many.
+    /// Marks the racks of surviving replicas as served, unless every rack holds equally many.
     fn serve_survivors(&self, request: &Request<'_>, choice: &Choice<'_>, served: &mut Few) {
         let least = choice.least_used();
         for node in request.survivors {
@@ -439,12 +450,12 @@ impl Balancer {
         }
     }
 
-    /// Takes note of one more replica on each of those chosen last, of which the first leads.
+    /// Updates the fills for the most recent picks, of which the first is the leader.
     pub(crate) fn update(&mut self, ledger: &Ledger, topology: &Topology) {
         self.note(topology, |_, slot| ledger.loads(slot));
     }
 
-    /// As [`Self::update`], with what each carries by its place and slot.
+    /// Like [`Self::update`], with `loads` supplying each pick's loads from its position and slot.
     #[inline]
     fn note(&mut self, topology: &Topology, mut loads: impl FnMut(usize, Slot) -> Loads) {
         for (place, pick) in self.picks.iter().enumerate() {
@@ -480,7 +491,7 @@ impl Balancer {
         }
     }
 
-    /// What a member of `weight` would hold for it with one more.
+    /// Returns a member's replica load per weight with one more replica.
     #[inline]
     fn fill_of(&self, topology: &Topology, weight: u32, Loads { all, topic }: Loads) -> Fill {
         if all.replicas >= self.cap {
@@ -494,7 +505,7 @@ impl Balancer {
         fill(part(topic.replicas), in_all)
     }
 
-    /// What a member of `weight` would lead for it with one more.
+    /// Returns a member's leader load per weight with one more leadership.
     #[inline]
     fn leads_of(&self, topology: &Topology, weight: u32, Loads { all, topic }: Loads) -> Fill {
         if all.replicas >= self.cap {

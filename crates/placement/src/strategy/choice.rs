@@ -1,4 +1,4 @@
-//! What all strategies share: which nodes may be chosen, and what racks and caps say about them.
+//! The logic that all strategies share: node eligibility, rack rules and caps.
 
 use smallvec::SmallVec;
 
@@ -7,10 +7,10 @@ use crate::error::PlacementError;
 use crate::ledger::{Ledger, Loads, NodeLoad};
 use crate::topology::Topology;
 
-/// Positions of members, or counts per rack; the usual few without an allocation.
+/// Member positions or per-rack counts. Up to four are stored inline.
 pub(crate) type Few = SmallVec<[usize; 4]>;
 
-/// What is asked for, and the state it is asked in.
+/// A partition to place, with the placer's current state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request<'a> {
     pub(crate) ledger: &'a Ledger,
@@ -19,39 +19,40 @@ pub(crate) struct Request<'a> {
     /// The hash of topic and partition.
     pub(crate) hash: u64,
     pub(crate) replication_factor: usize,
-    /// Positions of the members that hold the partition already, preferred leader first; they stay.
+    /// The positions of the members that already hold the partition, preferred leader first. They
+    /// are kept.
     pub(crate) survivors: &'a [usize],
 }
 
 /// The configured limits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
-    /// Most replicas on a node.
+    /// Maximum number of replicas on a node.
     pub(crate) cap: u64,
     pub(crate) rack_mode: RackMode,
     /// See [`crate::PlacementOptions::max_skew_percent`].
     pub(crate) max_skew_percent: u32,
 }
 
-/// The replicas of one partition while they are being chosen.
+/// The state of choosing one partition's replicas.
 #[derive(Debug)]
 pub(crate) struct Choice<'a> {
     ledger: &'a Ledger,
     pub(crate) topology: &'a Topology,
     rules: Rules,
     needed: usize,
-    /// What the topic and the cluster hold once this partition is placed.
+    /// The topic's load after this partition is placed. `totals` is the same for the cluster.
     pub(crate) topic_totals: NodeLoad,
     pub(crate) totals: NodeLoad,
     pub(crate) chosen: Few,
-    /// Per rack: replicas of this partition in it.
+    /// Per rack: the number of this partition's replicas.
     used: Few,
-    /// Per rack: nodes that could still be chosen.
+    /// Per rack: the number of nodes that can still be chosen.
     open: Few,
 }
 
 impl<'a> Choice<'a> {
-    /// Begins with the survivors; fails if there cannot be enough nodes.
+    /// Starts with the surviving replicas. Fails if there are not enough nodes or racks.
     pub(crate) fn new(request: &Request<'a>) -> Result<Self, PlacementError> {
         let Request {
             ledger, topology, ..
@@ -113,7 +114,7 @@ impl<'a> Choice<'a> {
             let needed = needed.min(self.topology.usable_racks());
             let reachable = self.used.iter().zip(&self.open);
             let available = reachable.filter(|(used, open)| **used + **open > 0).count();
-            // Survivors that share a rack take the place of one in another.
+            // Survivors that share a rack use up replicas that could have gone to other racks.
             let racks_held = self.used.iter().filter(|used| **used > 0).count();
             let lost = survivors.len().saturating_sub(racks_held);
             let attainable = available.min(self.needed.saturating_sub(lost));
@@ -132,19 +133,20 @@ impl<'a> Choice<'a> {
         self.chosen.len() >= self.needed
     }
 
-    /// Whether the node may be chosen: it has capacity, is not full and not chosen yet.
+    /// Returns whether the node can be chosen: it has a weight, is not full, and is not chosen yet.
     #[inline]
     pub(crate) fn is_open(&self, node: usize) -> bool {
         self.weight(node) > 0 && self.has_room(node, self.load(node))
     }
 
-    /// Whether the node, which has a weight and carries `load`, is not full and not chosen yet.
+    /// Returns whether a node with `load` is below the cap and not chosen yet. The caller checks
+    /// the weight.
     #[inline]
     pub(crate) fn has_room(&self, node: usize, load: NodeLoad) -> bool {
         load.replicas < self.rules.cap && !self.chosen.contains(&node)
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub(crate) fn nodes(&self) -> usize {
         self.topology.seats.len()
     }
@@ -154,13 +156,13 @@ impl<'a> Choice<'a> {
         self.topology.seats[node].weight
     }
 
-    /// What the node carries, in all and of the topic.
+    /// Returns the node's total load and topic load.
     #[inline]
     pub(crate) fn loads(&self, node: usize) -> Loads {
         self.ledger.loads(self.topology.seats[node].slot)
     }
 
-    /// What the node carries in all.
+    /// Returns the node's total load.
     #[inline]
     pub(crate) fn load(&self, node: usize) -> NodeLoad {
         self.loads(node).all
@@ -174,7 +176,8 @@ impl<'a> Choice<'a> {
         self.chosen.push(node);
     }
 
-    /// The fewest replicas that a rack with an open node holds: the racks to go to next.
+    /// Returns the lowest replica count among racks with an open node. The next replica should go
+    /// to such a rack.
     #[inline]
     pub(crate) fn least_used(&self) -> usize {
         let racks = self.used.iter().zip(&self.open);
@@ -185,7 +188,8 @@ impl<'a> Choice<'a> {
             .unwrap_or(0)
     }
 
-    /// The rack rules that the node breaks, as bits: the more important, the higher.
+    /// Returns the rack rules that choosing the node would violate, as bits. Higher bits are more
+    /// important.
     #[inline]
     pub(crate) fn rack_breaches(&self, node: usize, least_used: usize) -> u8 {
         if self.rules.rack_mode == RackMode::Off {
@@ -196,13 +200,14 @@ impl<'a> Choice<'a> {
         u8::from(overloaded) << 1 | u8::from(crowded)
     }
 
-    /// Whether the node's rack holds more of the partition than another with room.
+    /// Returns whether the node's rack holds more of the partition's replicas than another rack
+    /// with capacity.
     #[inline]
     fn is_crowded(&self, node: usize, least_used: usize) -> bool {
         self.used[self.topology.seats[node].rack as usize] > least_used
     }
 
-    /// Whether the node holds more than racks may ask of it.
+    /// Returns whether the node has reached the limit of `max_skew_percent`.
     pub(crate) fn is_overloaded(&self, node: usize) -> bool {
         let percent = match (self.rules.rack_mode, self.rules.max_skew_percent) {
             (RackMode::Strict | RackMode::Off, _) | (_, 0) => return false,
@@ -212,15 +217,15 @@ impl<'a> Choice<'a> {
         self.load(node).replicas >= bound
     }
 
-    /// The least number of which one more exceeds the part of `total` times `slack` that is due to a
-    /// node of `weight`.
+    /// Returns the load limit of a node of `weight`: its share of `total` times the fraction
+    /// `slack`, rounded up.
     #[inline]
     pub(crate) fn bound(&self, weight: u32, total: u64, slack: (u64, u64)) -> u64 {
         bound(total, (weight, self.topology.total_weight), slack)
     }
 
-    /// Puts the chosen node that leads least for its weight first; `hash` decides between equals. Does
-    /// nothing once somebody leads.
+    /// Moves the chosen node with the fewest leaderships per weight to the front. A hash breaks
+    /// ties. Does nothing if a surviving replica already leads.
     pub(crate) fn elect(&mut self, request: &Request<'_>) {
         if !request.survivors.is_empty() {
             return;
@@ -245,15 +250,16 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// What the node would carry for its weight with one more than `held`, in units of which the
-    /// heaviest counts 65,536 for one replica.
+    /// Returns the node's load per weight with `held + 1` replicas. One replica on the heaviest
+    /// node counts 65,536.
     pub(crate) fn scaled(&self, node: usize, held: u64) -> u64 {
         let count = held.saturating_add(1);
         scale(count, self.weight(node), self.topology.max_weight)
     }
 }
 
-/// `count` for a node of `weight`, comparable between weights; saturates.
+/// Scales `count` by `weight`, so that loads of nodes with different weights are comparable.
+/// Saturates.
 #[inline]
 pub(crate) fn scale(count: u64, weight: u32, max_weight: u32) -> u64 {
     if weight == max_weight {
@@ -262,11 +268,11 @@ pub(crate) fn scale(count: u64, weight: u32, max_weight: u32) -> u64 {
     part(count, u64::from(max_weight) << 16, u64::from(weight))
 }
 
-/// `a * b / c`, rounded down; saturates. `c` = 0 counts as 1.
+/// Returns `a * b / c`, rounded down and saturating. A `c` of 0 is treated as 1.
 #[inline]
 pub(crate) fn part(a: u64, b: u64, c: u64) -> u64 {
     let c = c.max(1);
-    // A division of 128 bits takes several times as long.
+    // Avoid the 128-bit division, which is several times slower.
     match a.checked_mul(b) {
         Some(product) => product / c,
         None => {
@@ -276,7 +282,7 @@ pub(crate) fn part(a: u64, b: u64, c: u64) -> u64 {
     }
 }
 
-/// `ceil(slack * total * weight / total weight)`; `weights` is the pair.
+/// Returns `ceil(slack * total * weight / total weight)`. `weights` is (weight, total weight).
 fn bound(total: u64, weights: (u32, u64), slack: (u64, u64)) -> u64 {
     let product = (slack.0.checked_mul(total)).and_then(|n| n.checked_mul(u64::from(weights.0)));
     let divisor = slack.1.checked_mul(weights.1);

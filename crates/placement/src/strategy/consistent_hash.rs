@@ -1,12 +1,13 @@
-//! The choice of replicas on a hash ring under bounded loads.
+//! Chooses replicas on a hash ring with bounded loads.
 //!
-//! A node is *bounded* when it already holds `ceil((1 + e) * total * weight / total weight)`, where
-//! `total` counts what will be placed once this partition is (Mirrokni et al., algorithm of section
-//! 2). Leaders have `e` = 0, so that they spread as evenly as whole numbers can; replicas have `e` =
-//! 1/10. Both hold within the topic first, so that no topic lies on one node because that node
-//! happens to be the emptiest, and over all topics second. The first node of the walk that breaks no
-//! bound is taken; if every node breaks one, the one that breaks the least important bound, and
-//! among equals the least loaded for its weight. All of it is integer arithmetic.
+//! A node is at its bound when it holds `ceil((1 + e) * total * weight / total weight)`, where
+//! `total` includes the partition being placed (Mirrokni et al., algorithm of section 2). Leaders
+//! use `e` = 0, so that they spread as evenly as possible. Replicas use `e` = 1/10.
+//!
+//! Both bounds apply within the topic first, so that a topic does not concentrate on the emptiest
+//! node, and across all topics second. The walk takes the first node that violates no bound. If
+//! every node violates one, it takes the node with the least important violation, and then the
+//! lowest load per weight. All arithmetic uses integers.
 
 use std::cmp::Ordering;
 
@@ -20,7 +21,7 @@ const REPLICA_SLACK: (u64, u64) = (11, 10);
 /// `1 + e` for leaders, as a fraction.
 const LEADER_SLACK: (u64, u64) = (1, 1);
 
-/// Chooses the replicas; the first is the preferred leader. Positions of members.
+/// Chooses the replicas as member positions, preferred leader first.
 pub(crate) fn select(
     request: &Request<'_>,
     ring: &Ring,
@@ -29,8 +30,8 @@ pub(crate) fn select(
     let mut choice = Choice::new(request)?;
     let mut walk = ring.walk(request.hash, scratch);
     let mut bounds = Bounds::new(&choice, u32::MAX);
-    // Where the walk was when a follower was found, and how much its rack held: whoever was passed over
-    // on the way there is passed over again as long as no rack has become less crowded than the others.
+    // The step at which the last follower was found, and `least_used` at that time. The nodes
+    // skipped before that step stay ineligible until `least_used` changes.
     let mut passed = (0, usize::MAX);
     while !choice.is_complete() {
         let leads = choice.chosen.is_empty();
@@ -47,7 +48,8 @@ pub(crate) fn select(
             None => least_bad(&choice, &mut walk, (&mut bounds, leads), least_used),
         };
         let Some(node) = node else {
-            // `Choice::new` has counted enough open nodes, and each has a point on the ring.
+            // Unreachable: `Choice::new` counted enough open nodes, and each has a point on the
+            // ring.
             return Err(PlacementError::NotEnoughNodes {
                 needed: request.replication_factor,
                 available: choice.chosen.len(),
@@ -58,7 +60,7 @@ pub(crate) fn select(
     Ok(choice.chosen)
 }
 
-/// The bounds of nodes of one weight; most clusters have a single one.
+/// The bounds for nodes of one weight. Most clusters have only one weight.
 struct Bounds {
     weight: u32,
     leaders: NodeBounds,
@@ -85,7 +87,7 @@ impl Bounds {
     }
 }
 
-/// The first node of the walk, from a step on, that breaks nothing, and its step.
+/// Returns the step and the first node, from step `from` on, that violates no rule.
 fn first_free(
     choice: &Choice<'_>,
     walk: &mut Walk<'_>,
@@ -95,7 +97,7 @@ fn first_free(
     let mut step = from;
     while let Some(node) = walk.nth_node(step) {
         if choice.rack_breaches(node, least_used) == 0 {
-            // Whoever is on the ring has a weight.
+            // Every node on the ring has a weight above 0.
             let weight = choice.weight(node);
             if bounds.weight != weight {
                 *bounds = Bounds::new(choice, weight);
@@ -110,7 +112,7 @@ fn first_free(
     None
 }
 
-/// The node that breaks the least important bound; of several the least loaded.
+/// Returns the node with the least important violation. Ties go to the least loaded node.
 fn least_bad(
     choice: &Choice<'_>,
     walk: &mut Walk<'_>,
@@ -131,7 +133,7 @@ fn least_bad(
         }
         let racks = choice.rack_breaches(node, least_used);
         let breaches = racks << 4 | breaches(loads, bounds, leads);
-        // Strictly better only, so that equals keep the order of the walk.
+        // Require a strict improvement, so that ties follow the order of the walk.
         let better = best.is_none_or(|(fewest, other)| {
             breaches
                 .cmp(&fewest)
@@ -145,7 +147,7 @@ fn least_bad(
     best.map(|(_, node)| node)
 }
 
-/// The bounds that the node breaks, as bits: the more important, the higher.
+/// Returns the bounds that the node would violate, as bits. Higher bits are more important.
 #[inline]
 fn breaches(loads: Loads, bounds: &Bounds, leads: bool) -> u8 {
     let (in_topic, in_all) = (loads.topic, loads.all);
@@ -155,7 +157,7 @@ fn breaches(loads: Loads, bounds: &Bounds, leads: bool) -> u8 {
         | u8::from(in_all.replicas >= bounds.replicas.in_all)
 }
 
-/// Which of two nodes carries less for its weight.
+/// Compares the load per weight of two nodes.
 fn compare_load(choice: &Choice<'_>, a: usize, b: usize, leads: bool) -> Ordering {
     let weights = (choice.weight(a), choice.weight(b));
     let (a, b) = (choice.load(a), choice.load(b));

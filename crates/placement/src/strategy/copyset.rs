@@ -1,11 +1,11 @@
-//! Few distinct replica sets.
+//! The copyset strategy, which uses few distinct replica sets.
 //!
-//! With replicas anywhere, a hundred nodes have tens of thousands of replica sets, and the loss of any
-//! three nodes hits some partition's only three. Here all partitions share few sets: each node is
-//! in `ceil(scatter width / (replicas - 1))` of them, which is also with how many peers it shares
-//! partitions. Source: Cidon et al., "Copysets: Reducing the Frequency of Data Loss in Cloud Storage",
-//! USENIX ATC 2013; sets that exist stay and new ones are opened for nodes that have too few, as in
-//! their "Tiered Replication", USENIX ATC 2015.
+//! With unconstrained placement, a hundred nodes have tens of thousands of replica sets, and losing
+//! any three nodes is likely to lose some partition. Here each node belongs to
+//! `ceil(scatter width / (replicas - 1))` sets, so it shares partitions with about `scatter width`
+//! peers (Cidon et al., "Copysets: Reducing the Frequency of Data Loss in Cloud Storage", USENIX
+//! ATC 2013). Existing sets are kept, and new ones are created for nodes in too few sets, as in the
+//! same authors' "Tiered Replication" (USENIX ATC 2015).
 
 use std::collections::BTreeSet;
 
@@ -15,16 +15,16 @@ use crate::hash::pair_hash;
 use crate::ledger::Ledger;
 use crate::topology::Topology;
 
-/// The sets in use for one replication factor.
+/// The replica sets in use for one replication factor.
 #[derive(Debug, Clone)]
 pub(crate) struct Copysets {
     replication_factor: usize,
-    /// Each sorted; positions of members.
+    /// Each set is a sorted list of member positions.
     sets: Vec<Vec<usize>>,
 }
 
 impl Copysets {
-    /// The sets of the table, and as many more as give every node its scatter width.
+    /// Collects the sets in the table, and adds sets until every node has its scatter width.
     pub(crate) fn new(
         ledger: &Ledger,
         topology: &Topology,
@@ -85,8 +85,8 @@ impl Copysets {
         self.replication_factor == replication_factor
     }
 
-    /// Chooses the set that carries least; if replicas survive, one that holds them, else single nodes
-    /// that carry least. The member that leads least leads.
+    /// Chooses the least loaded set that contains all surviving replicas. Falls back to the least
+    /// loaded nodes if no set is usable. The member with the fewest leaderships leads.
     pub(crate) fn select(&self, request: &Request<'_>) -> Result<Few, PlacementError> {
         let mut choice = Choice::new(request)?;
         let free = |node: &usize| request.survivors.contains(node) || choice.is_open(*node);
@@ -116,7 +116,8 @@ impl Copysets {
     }
 }
 
-/// A set with `first` in it: at each step a node of another rack that is in the fewest sets.
+/// Builds a set that contains `first`. Each step adds a node from the least used rack, preferring
+/// the node that is in the fewest sets.
 fn open_set(
     topology: &Topology,
     first: usize,

@@ -1,18 +1,18 @@
-//! Which of many carry least, found without looking at all of them.
+//! Finds the least loaded items without scanning all of them.
 
-/// What something would carry for its weight with one more: of the topic in the upper half, in all in
-/// the lower. The least goes first.
+/// An item's load per weight with one more replica. The upper half is the topic load and the lower
+/// half the total load. The smallest fill is chosen first.
 pub(crate) type Fill = u128;
-/// Cannot be given anything.
+/// The fill of an item that cannot take a replica.
 pub(crate) const CLOSED: Fill = u128::MAX;
 
-/// The fill of its two parts.
+/// Combines a topic load and a total load into a fill.
 #[inline]
 pub(crate) const fn fill(topic: u64, in_all: u64) -> Fill {
     (topic as Fill) << 64 | in_all as Fill
 }
 
-/// A set of indices that knows whether it is empty.
+/// A bit set of indices that tracks its size.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Bits {
     words: Vec<u64>,
@@ -38,7 +38,7 @@ impl Bits {
         self.words[word] & bit != 0
     }
 
-    /// Puts an index in or takes it out.
+    /// Inserts or removes an index.
     #[inline]
     fn set(&mut self, at: usize, is_in: bool) {
         let (word, bit) = Self::split(at);
@@ -48,7 +48,7 @@ impl Bits {
         self.count = self.count + usize::from(after > before) - usize::from(after < before);
     }
 
-    /// Puts in what `word` gives for each 64.
+    /// Overwrites each 64-bit word with the result of `word`.
     fn fill(&mut self, word: impl Fn(usize) -> u64) {
         self.count = 0;
         for (at, bits) in self.words.iter_mut().enumerate() {
@@ -57,7 +57,8 @@ impl Bits {
         }
     }
 
-    /// The next one at or behind `from`, begun anew behind the last, that is not `excluded`.
+    /// Returns the first index at or after `from` that is not `excluded`, wrapping around at the
+    /// end.
     #[inline]
     fn next(&self, from: usize, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         if self.count == 0 {
@@ -66,7 +67,8 @@ impl Bits {
         let (first, behind) = (from / 64, u64::MAX << (from % 64));
         let mut word = first;
         let mut bits = self.words[first] & behind;
-        // The first word twice: what is behind the place at the beginning, what is before it at the end.
+        // Visit the first word twice: first its bits from `from` on, and last its bits before
+        // `from`.
         for _ in 0..=self.words.len() {
             while bits != 0 {
                 let found = word * 64 + bits.trailing_zeros() as usize;
@@ -89,14 +91,14 @@ impl Bits {
     }
 }
 
-/// A set of things with fills, of which one with the least fill is found quickly.
+/// Items with fills, indexed for fast access to those with the minimum fill.
 #[derive(Debug, Clone)]
 pub(crate) struct Least {
     fills: Vec<Fill>,
     least: Fill,
-    /// Those that have the least fill; none if all are closed.
+    /// The items with the minimum fill. Empty if all are closed.
     bits: Bits,
-    /// A lesser one was put in since the least was looked for.
+    /// Whether a fill below `least` may have been set since the last rebuild.
     outdated: bool,
 }
 
@@ -123,7 +125,7 @@ impl Least {
         self.fills[at]
     }
 
-    /// The least fill of all.
+    /// Returns the minimum fill.
     #[inline]
     pub(crate) const fn least(&self) -> Fill {
         self.least
@@ -134,7 +136,7 @@ impl Least {
         self.bits.contains(at)
     }
 
-    /// Looks for the least in one pass: what is found before a lesser one counts no more.
+    /// Recomputes the minimum in one pass. Each new minimum clears the bits set so far.
     fn rebuild(&mut self) {
         self.least = CLOSED;
         self.outdated = false;
@@ -157,14 +159,14 @@ impl Least {
         self.bits.count = words.iter().map(|word| word.count_ones() as usize).sum();
     }
 
-    /// Sets one; returns whether others may have become the least, or are it no longer.
+    /// Sets one fill. Returns whether other items may have entered or left the minimum set.
     #[inline]
     pub(crate) fn set(&mut self, at: usize, fill: Fill) -> bool {
         self.put(at, fill);
         self.settle()
     }
 
-    /// Sets one of several, after which [`Self::settle`] is to be called.
+    /// Sets one fill of a batch. Call [`Self::settle`] after the batch.
     #[inline]
     pub(crate) fn put(&mut self, at: usize, fill: Fill) {
         self.fills[at] = fill;
@@ -172,15 +174,16 @@ impl Least {
         self.bits.set(at, fill == self.least && fill != CLOSED);
     }
 
-    /// Sets one where nothing but [`Self::find_outside`] is called before [`Self::settle`], which then looks at
-    /// all of them.
+    /// Sets one fill without updating the bit set. Only [`Self::find_outside`] may be called before
+    /// the next [`Self::settle`], which rescans all items.
     #[inline]
     pub(crate) fn put_unsettled(&mut self, at: usize, fill: Fill) {
         self.fills[at] = fill;
         self.outdated = true;
     }
 
-    /// Replaces the topic's part of one of several, unless it is closed; then as [`Self::put`].
+    /// Like [`Self::put`], but replaces only the topic half of the fill. A closed item stays
+    /// closed.
     #[inline]
     pub(crate) fn restart(&mut self, at: usize, topic: u64) {
         let before = self.fills[at];
@@ -190,7 +193,7 @@ impl Least {
         }
     }
 
-    /// Looks for the least again if what was put in asks for it. Returns as [`Self::set`].
+    /// Recomputes the minimum if necessary. The result is as for [`Self::set`].
     #[inline]
     pub(crate) fn settle(&mut self) -> bool {
         let outdated = self.outdated || self.bits.count == 0;
@@ -200,24 +203,25 @@ impl Least {
         outdated
     }
 
-    /// One of the least filled, the next behind a place that `hash` gives, that is not `excluded`; if
-    /// all of them are, the least filled of the others.
+    /// Returns the first minimum item that is not `excluded`, starting from a position given by
+    /// `hash`. If all are excluded, returns the least filled of the remaining items.
     #[inline]
     pub(crate) fn find(&self, hash: u64, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         let length = self.fills.len();
         let from = start(length, hash);
         let found = self.bits.next(from, &excluded);
-        // Among racks that differ in size, and in small racks, one may have to look further.
+        // The fallback is needed for racks of unequal size and within small racks.
         found.or_else(|| self.first_of_the_least(from, excluded))
     }
 
-    /// The least of those that are neither `excluded` nor closed; of several, the next behind `from`.
+    /// Returns the least filled item that is neither `excluded` nor closed. Ties go to the first
+    /// one at or after `from`.
     #[inline]
     fn first_of_the_least(&self, from: usize, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         let (mut least, mut found) = (CLOSED, usize::MAX);
         for (at, fill) in self.fills.iter().enumerate() {
             let fill = if excluded(at) { CLOSED } else { *fill };
-            // Which one it is cannot be foreseen: no branches.
+            // Branch-free, because the outcome is unpredictable.
             let sooner = (fill == least) & (at >= from) & (found < from);
             let better = (fill < least) | sooner;
             least = if better { fill } else { least };
@@ -228,14 +232,14 @@ impl Least {
 }
 
 impl Least {
-    /// Whether looking at all of them is the quickest.
+    /// Returns whether there are so few items that a scan is fastest.
     #[inline]
     pub(crate) const fn is_small(&self) -> bool {
         self.fills.len() <= 8
     }
 
-    /// As [`Self::find`] for at most 64 things, of which those are excluded whose bits are set. If there
-    /// are few, nobody need have called [`Self::settle`].
+    /// Like [`Self::find`] for at most 64 items, with the exclusions as a bit mask. A small set
+    /// does not need [`Self::settle`] first.
     #[inline]
     pub(crate) fn find_outside(&self, hash: u64, excluded: u64) -> Option<usize> {
         let from = start(self.fills.len(), hash);
@@ -252,14 +256,14 @@ impl Least {
     }
 }
 
-/// The upper half of the product: a number below `length`, without a division.
+/// Maps `hash` to `0..length` without a division, by taking the upper half of the product.
 #[inline]
 fn start(length: usize, hash: u64) -> usize {
     let from = (u128::from(hash) * length as u128) >> 64;
     usize::try_from(from).unwrap_or(0)
 }
 
-/// Those of two sets with the least fills that are in both, and those that are in the first alone.
+/// The intersection and the difference of two minimum sets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Overlap {
     length: usize,
@@ -279,14 +283,14 @@ impl Overlap {
         this
     }
 
-    /// Any may have changed.
+    /// Recomputes all items.
     pub(crate) fn rebuild(&mut self, first: &Least, second: &Least) {
         let (first, second) = (&first.bits.words, &second.bits.words);
         self.both.fill(|word| first[word] & second[word]);
         self.first_alone.fill(|word| first[word] & !second[word]);
     }
 
-    /// This one may have changed.
+    /// Recomputes the item `at`.
     #[inline]
     pub(crate) fn renew(&mut self, at: usize, first: &Least, second: &Least) {
         let (first, second) = (first.is_least(at), second.is_least(at));
@@ -294,13 +298,14 @@ impl Overlap {
         self.first_alone.set(at, first && !second);
     }
 
-    /// The next of those in both behind a place that `hash` gives.
+    /// Returns the next item in both sets, starting from a position given by `hash`.
     #[inline]
     pub(crate) fn find_both(&self, hash: u64, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         self.both.next(start(self.length, hash), excluded)
     }
 
-    /// The next of those in the first alone behind a place that `hash` gives.
+    /// Returns the next item that is only in the first set, starting from a position given by
+    /// `hash`.
     #[inline]
     pub(crate) fn find_first_alone(
         &self,

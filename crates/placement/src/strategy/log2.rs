@@ -1,10 +1,9 @@
-//! Binary logarithms in fixed point: exact to the last bit everywhere, unlike `f64::ln`, whose
-//! result is the platform's.
+//! Fixed-point binary logarithms. Unlike `f64::ln`, they give the same bits on every platform.
 
-/// Bits behind the point.
+/// Number of fractional bits.
 const FRACTION_BITS: u32 = 32;
-/// Bits of the table's index; between its entries the logarithm is interpolated, which is off by less
-/// than 2^-18 of a bit.
+/// Number of bits of the table index. Values between entries are interpolated, with an error below
+/// 2^-18.
 const INDEX_BITS: u32 = 8;
 
 /// `log2(1 + i / 2^INDEX_BITS)`.
@@ -20,7 +19,7 @@ const fn table() -> [u64; (1 << INDEX_BITS) + 1] {
     table
 }
 
-/// One bit of the logarithm for each squaring of the mantissa.
+/// Computes one bit of the logarithm per squaring of the mantissa.
 const fn log2_of(index: u128) -> u64 {
     const ONE: u128 = 1 << 63;
     let mut mantissa = ONE + (index << (63 - INDEX_BITS));
@@ -41,11 +40,11 @@ const fn log2_of(index: u128) -> u64 {
     log
 }
 
-/// `-log2(x / 2^64)` in units of 2^-32; 0 counts as 1.
+/// Returns `-log2(x / 2^64)` in units of 2^-32. An `x` of 0 is treated as 1.
 pub(super) fn negative_log2(x: u64) -> u64 {
     let x = x.max(1);
     let exponent = u64::from(x.ilog2());
-    // The bits behind the leading one, at the top of the word.
+    // The bits after the leading one, aligned to the top of the word.
     let mantissa = x << x.leading_zeros() << 1;
     let index = usize::try_from(mantissa >> (64 - INDEX_BITS)).unwrap_or(0);
     let rest = (mantissa << INDEX_BITS) >> FRACTION_BITS;

@@ -1,4 +1,4 @@
-//! How the replicas of one partition are chosen, strategy by strategy.
+//! The strategies that choose the replicas of one partition.
 
 pub(crate) mod balanced;
 pub(crate) mod choice;

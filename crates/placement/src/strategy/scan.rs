@@ -1,21 +1,21 @@
-//! The strategies that look at every node for every replica.
+//! The strategies that scan all nodes for every replica.
 
 use super::choice::{Choice, Few, Request};
 use super::log2::negative_log2;
 use crate::error::PlacementError;
 use crate::hash::pair_hash;
 
-/// The partition as the striping strategies see it.
+/// A partition's coordinates for the striping strategies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stripe {
-    /// The hash of the topic: where its first partition begins.
+    /// The topic's hash, which determines the start of its first partition.
     pub(crate) topic: u64,
     /// The partition's index.
     pub(crate) partition: u32,
 }
 
-/// Chooses, replica after replica, the open node with the least `(rack breaches, key)`; among equals
-/// the first by name.
+/// Chooses each replica as the open node with the smallest `(rack breaches, key)`. Ties go to the
+/// first name.
 fn select_by<K: Ord>(
     request: &Request<'_>,
     key: impl Fn(&Choice<'_>, usize) -> K,
@@ -35,7 +35,7 @@ fn select_in<'a, K: Ord>(
             .filter(|node| choice.is_open(*node))
             .min_by_key(|node| (choice.rack_breaches(*node, least_used), key(&choice, *node)));
         let Some(node) = best else {
-            // `Choice::new` has counted enough open nodes.
+            // Unreachable, because `Choice::new` counted enough open nodes.
             return Err(PlacementError::NotEnoughNodes {
                 needed: request.replication_factor,
                 available: choice.chosen.len(),
@@ -46,7 +46,7 @@ fn select_in<'a, K: Ord>(
     Ok(choice)
 }
 
-/// The least loaded nodes, of which the one that leads least leads.
+/// Chooses the least loaded nodes. The one with the fewest leaderships leads.
 pub(crate) fn least_loaded(request: &Request<'_>) -> Result<Few, PlacementError> {
     let mut choice = select_in(request, |choice, node| {
         let load = choice.scaled(node, choice.load(node).replicas);
@@ -56,7 +56,8 @@ pub(crate) fn least_loaded(request: &Request<'_>) -> Result<Few, PlacementError>
     Ok(choice.chosen)
 }
 
-/// Racks in turn from one that the partition begins with; in each rack the least loaded node.
+/// Takes racks in turn, starting at one that depends on the partition, and the least loaded node in
+/// each.
 pub(crate) fn rack_aware(request: &Request<'_>, stripe: Stripe) -> Result<Few, PlacementError> {
     let topology = request.topology;
     let mut turn = vec![0u64; topology.racks.len()];
@@ -79,8 +80,8 @@ pub(crate) fn rack_aware(request: &Request<'_>, stripe: Stripe) -> Result<Few, P
     })
 }
 
-/// Striped over an order of nodes that alternates racks; the distance from the leader to the
-/// followers grows by one each time around, so that not always the same nodes go together.
+/// Stripes over a node order that alternates racks. The offset from the leader to the followers
+/// grows by one with each cycle, which varies the replica sets.
 pub(crate) fn round_robin(request: &Request<'_>, stripe: Stripe) -> Result<Few, PlacementError> {
     let topology = request.topology;
     let nodes: usize = topology.eligible.iter().sum();
@@ -96,7 +97,8 @@ pub(crate) fn round_robin(request: &Request<'_>, stripe: Stripe) -> Result<Few, 
         if choice.chosen.is_empty() {
             distance
         } else {
-            // The leader's own place comes last: it is taken, unless a survivor leads.
+            // The leader's own position ranks last. It is already taken unless a surviving replica
+            // leads.
             distance
                 .checked_sub(1)
                 .map_or(count, |behind| (behind + others - shift) % others)
@@ -104,11 +106,11 @@ pub(crate) fn round_robin(request: &Request<'_>, stripe: Stripe) -> Result<Few, 
     })
 }
 
-/// Weighted rendezvous hashing: the score of a node is `-log(u) / weight`, with `u` a hash of the
-/// partition and the node's name; the least scores win, whatever other nodes there are.
+/// Weighted rendezvous hashing. A node's score is `-log(u) / weight`, where `u` is a hash of the
+/// partition and the node's name. The lowest scores win, and no score depends on other nodes.
 pub(crate) fn rendezvous(request: &Request<'_>) -> Result<Few, PlacementError> {
     let score = |hash: &u64, weight: u32| {
-        // The logarithm has 38 bits; the shift keeps what a division by the weight would lose.
+        // The logarithm has 38 bits. The shift preserves precision in the division by the weight.
         (negative_log2(pair_hash(request.hash, *hash)) << 25) / u64::from(weight.max(1))
     };
     let members = request.ledger.members().iter();
