@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,51 @@ pub struct InitialMember {
     pub name: NodeName,
     /// Where its peers reach it.
     pub address: Address,
+}
+
+impl InitialMember {
+    /// Parses a comma-separated list such as `"a=10.0.0.1:7000,b=10.0.0.2:7000"`. An empty string
+    /// is an empty list.
+    ///
+    /// # Errors
+    /// [`RaftStoreError::Config`] names the malformed entry.
+    pub fn parse_list(list: &str) -> Result<Vec<Self>, RaftStoreError> {
+        let entries = list.split(',').filter(|entry| !entry.trim().is_empty());
+        entries.map(str::parse).collect()
+    }
+
+    /// Rejects an address that a listener can bind but a peer cannot dial.
+    pub(crate) fn check_address(&self) -> Result<(), RaftStoreError> {
+        if self.address.is_unspecified() || self.address.port() == 0 {
+            refuse("member", format!("peers cannot connect to \"{self}\""))?;
+        }
+        Ok(())
+    }
+}
+
+/// Parses `name=host:port`.
+impl FromStr for InitialMember {
+    type Err = RaftStoreError;
+
+    fn from_str(text: &str) -> Result<Self, RaftStoreError> {
+        let malformed = |reason: &dyn fmt::Display| RaftStoreError::Config {
+            field: "member",
+            reason: format!("{text:?} is not name=host:port: {reason}"),
+        };
+        let parts = text.split_once('=');
+        let (name, address) = parts.ok_or_else(|| malformed(&"it has no '='"))?;
+        Ok(Self {
+            name: name.trim().parse().map_err(|e| malformed(&e))?,
+            address: address.trim().parse().map_err(|e| malformed(&e))?,
+        })
+    }
+}
+
+/// Writes `name=host:port`.
+impl fmt::Display for InitialMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.name, self.address)
+    }
 }
 
 impl Default for RaftNodeConfig {

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use rivven_core_types::{ClusterId, Incarnation, InvalidId, NodeName, RaftGroupId};
+use rivven_core_types::{BindError, ClusterId, Incarnation, InvalidId, NodeName, RaftGroupId};
 
 /// Why the Raft store could not be opened, started or driven.
 #[derive(Debug, thiserror::Error)]
@@ -165,6 +166,32 @@ pub enum RaftStoreError {
     /// This node was opened with a state machine of its own and has no built-in key-value state.
     #[error("no built-in key-value state: the node was opened with another state machine")]
     NoKeyValueState,
+    /// The listener could not be bound. The node is not started.
+    #[error("cannot bind the Raft node's listener: {0}")]
+    Listen(#[source] BindError),
+    /// The group had no leader with a quorum before the deadline. The node keeps trying.
+    #[error("the Raft group is not ready after {waited:?}: {}", waiting_for.join("; "))]
+    #[non_exhaustive]
+    NotReady {
+        /// The deadline.
+        waited: Duration,
+        /// The peers that hold this node up, each with the reason.
+        waiting_for: Vec<String>,
+    },
+    /// The group knows this node's name with another data directory. The node keeps running, but
+    /// does not vote or receive the log until it is removed and added again.
+    #[error(
+        "{by} knows a member {name} with another data directory. Either initial_members points at \
+         another cluster, or this node has lost its data: then call `remove_member` and \
+         `add_member` for {name} on a running member"
+    )]
+    #[non_exhaustive]
+    NameTaken {
+        /// This node's name.
+        name: NodeName,
+        /// The member that reported the conflict.
+        by: NodeName,
+    },
 }
 
 impl RaftStoreError {

@@ -30,6 +30,7 @@ impl IoExecutor for ThreadExecutor {
 /// asks. For the simulator only, whose disk does not block: a
 /// foreign thread would let a paused clock run ahead of the I/O.
 #[derive(Debug, Clone, Copy, Default)]
+#[doc(hidden)]
 pub struct InlineExecutor;
 
 impl IoExecutor for InlineExecutor {

@@ -17,7 +17,7 @@ use rivven_core_types::{
 };
 
 use crate::error::RaftStoreError;
-use crate::instance::Instance;
+use crate::instance::{Context, Instance};
 use crate::messages::raft_group_of;
 use crate::receiver::Incall;
 use crate::runtime::timeout;
@@ -56,6 +56,10 @@ fn core_error(error: impl ToString) -> RaftStoreError {
 impl RaftHandle {
     pub(crate) const fn new(shared: Arc<Shared>) -> Self {
         Self { shared }
+    }
+
+    pub(crate) fn context(&self) -> &Context {
+        &self.shared.context
     }
 
     /// Runs a call into the core as this node.

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    Address, BoxFuture, NodeName, PeerRpc, ProposeError, Proposed, Proposer, RpcError, RpcRequest,
-    RpcResponse, StateMachine,
+    Address, Bind, Endpoint, PeerIdentity, PeerRpc, ProposeError, Proposed, Proposer, RpcHandler,
+    StateMachine,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use crate::builder::RaftNodeBuilder;
+use crate::client::{DEFAULT_DEADLINE, RaftClient, reason_of};
+use crate::cluster::{self, Fallback, Link, Router};
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
@@ -22,8 +25,6 @@ use crate::machine::guard;
 use crate::status::{RaftState, Voter};
 use crate::supervisor::Shared;
 
-/// Deadline of [`RaftNode::propose`] and [`RaftNode::kv_get`].
-const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
 /// Longest wait for a standalone node to lead itself.
 const STANDALONE_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -42,6 +43,13 @@ pub struct RaftNode {
     shared: Arc<Shared>,
     stage: Stage,
     kv: Option<KvReader>,
+    client: RaftClient,
+    /// Whether the caller supplied the network, through [`RaftNode::open`].
+    has_own_rpc: bool,
+    listener: Option<Box<dyn Bind>>,
+    fallback: Fallback,
+    /// The task that forms the group and shuts the endpoint down, with its stop signal.
+    network: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl fmt::Debug for RaftNode {
@@ -52,22 +60,12 @@ impl fmt::Debug for RaftNode {
     }
 }
 
-/// For a node without peers.
-#[derive(Debug, Clone, Copy)]
-struct NoPeers;
-
-impl PeerRpc for NoPeers {
-    fn call(
-        &self,
-        peer: &NodeName,
-        _request: RpcRequest,
-    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
-        let peer = peer.clone();
-        Box::pin(async { Err(RpcError::UnknownPeer { peer }) })
-    }
-}
-
 impl RaftNode {
+    /// Returns a builder that opens and starts a node, optionally with your own state machine.
+    pub fn builder(config: RaftNodeConfig) -> RaftNodeBuilder {
+        RaftNodeBuilder::new(config)
+    }
+
     /// Opens a node with the built-in key-value state machine ([`crate::KvCommand`]) and no peers,
     /// on the operating system's disk.
     ///
@@ -85,6 +83,15 @@ impl RaftNode {
         config: RaftNodeConfig,
         options: RaftNodeOptions,
     ) -> Result<Self, RaftStoreError> {
+        Self::open_dir(config, options, None).await
+    }
+
+    /// Opens a node that has no network yet. Without `machine` it uses the built-in one.
+    pub(crate) async fn open_dir(
+        config: RaftNodeConfig,
+        options: RaftNodeOptions,
+        machine: Option<Box<dyn StateMachine>>,
+    ) -> Result<Self, RaftStoreError> {
         config.validate()?;
         let identity = Identity::load_or_create(
             &options.vfs,
@@ -92,11 +99,20 @@ impl RaftNode {
             &config.name()?,
             &*options.entropy,
         )?;
-        let machine = KvStateMachine::new();
-        let reader = machine.reader();
-        let rpc = Arc::new(NoPeers);
-        let mut node = Self::open(config, identity, options, Box::new(machine), rpc).await?;
-        node.kv = Some(reader);
+        let (machine, kv) = match machine {
+            Some(machine) => (machine, None),
+            None => {
+                let machine = KvStateMachine::new();
+                let reader = machine.reader();
+                (Box::new(machine) as Box<dyn StateMachine>, Some(reader))
+            }
+        };
+        let link = Arc::new(Link::default());
+        let rpc = Arc::clone(&link);
+        let mut node = Self::open(config, identity, options, machine, rpc).await?;
+        node.kv = kv;
+        node.client.link = link;
+        node.has_own_rpc = false;
         Ok(node)
     }
 
@@ -119,6 +135,7 @@ impl RaftNode {
         rpc: Arc<dyn PeerRpc>,
     ) -> Result<Self, RaftStoreError> {
         config.validate()?;
+        let name = identity.node_name.clone();
         let context = Arc::new(Context {
             config,
             options,
@@ -130,11 +147,103 @@ impl RaftNode {
         });
         let store = context.options.runtime.enter(context.open()).await?;
         let shared = Arc::new(Shared::new(context));
+        let client = RaftClient {
+            handle: RaftHandle::new(Arc::clone(&shared)),
+            link: Arc::default(),
+            name,
+            deadline: DEFAULT_DEADLINE,
+        };
         Ok(Self {
             shared,
             stage: Stage::Opened(Box::new(store)),
             kv: None,
+            client,
+            has_own_rpc: true,
+            listener: None,
+            fallback: Fallback::default(),
+            network: None,
         })
+    }
+
+    /// Gives the node a network, such as `rivven_transport::Listener`. Call it before
+    /// [`RaftNode::start`], which binds the listener and reports any error.
+    ///
+    /// The node then forms a group with its [`initial_members`](RaftNodeConfig::initial_members),
+    /// and accepts proposals and reads whether or not it is the leader.
+    pub fn listen(&mut self, listener: impl Bind) {
+        self.set_listener(Box::new(listener));
+    }
+
+    pub(crate) fn set_listener(&mut self, listener: Box<dyn Bind>) {
+        if matches!(self.stage, Stage::Opened(_)) {
+            self.listener = Some(listener);
+        } else {
+            tracing::warn!("RaftNode::listen has no effect after start");
+        }
+    }
+
+    /// Passes all requests that are not Raft's to `handler`, so that an application can share the
+    /// node's endpoint. Use [`RpcKind::user`](crate::RpcKind::user) for their kinds.
+    ///
+    /// You can call this before or after the start. It replaces the previous handler.
+    pub fn serve(&self, handler: Arc<dyn RpcHandler>) {
+        *guard(&self.fallback) = Some(handler);
+    }
+
+    /// The endpoint, through which an application can call the other members by name. `None`
+    /// unless the node was started with a listener.
+    pub fn endpoint(&self) -> Option<Arc<dyn Endpoint>> {
+        self.client.endpoint()
+    }
+
+    /// Checks that the configuration fits the network, and binds the listener if there is one.
+    async fn bind(&self) -> Result<(), RaftStoreError> {
+        let group = self.shared.group();
+        let refuse = |reason| Err(RaftStoreError::NotStartable { group, reason });
+        let config = &self.shared.context.config;
+        let others = config.initial_members.iter();
+        let mut others = others.filter(|member| member.name != self.client.name);
+        let Some(listener) = &self.listener else {
+            if !self.has_own_rpc && others.next().is_some() {
+                return refuse(
+                    "initial_members names other nodes, but this node has no network: call \
+                     `node.listen(Listener::with_secret(address, secret)?)` before `start`",
+                );
+            }
+            return Ok(());
+        };
+        if self.has_own_rpc {
+            return refuse("`listen` cannot replace the network that was passed to `open`");
+        }
+        if config.standalone {
+            return refuse(
+                "a standalone node cannot `listen`: for a group that starts with one member, \
+                 list only this node in initial_members",
+            );
+        }
+        for member in &config.initial_members {
+            member.check_address()?;
+        }
+        let identity = guard(&self.shared.context.identity).clone();
+        let has_log = matches!(&self.stage, Stage::Opened(store) if !store.log.is_blank());
+        if has_log && identity.cluster_id.is_none() {
+            return refuse(
+                "the data directory holds a group that was formed without `listen`, such as a \
+                 standalone node's: a new member needs an empty data directory",
+            );
+        }
+        let bound = listener.bind(PeerIdentity {
+            name: identity.node_name,
+            incarnation: identity.incarnation,
+            cluster: identity.cluster_id,
+        });
+        let endpoint = bound.await.map_err(RaftStoreError::Listen)?;
+        for member in others {
+            endpoint.add_peer(member.name.clone(), member.address.clone());
+        }
+        *guard(&self.client.link.cluster) = identity.cluster_id;
+        self.client.link.endpoint.get_or_init(|| endpoint);
+        Ok(())
     }
 
     /// Starts the Raft core and its supervisor. A standalone node forms its group of one on the
@@ -144,6 +253,9 @@ impl RaftNode {
     /// [`RaftStoreError::NotStartable`] on a second call, or when a standalone node finds other
     /// voters in its store; [`RaftStoreError::Raft`], [`RaftStoreError::Timeout`].
     pub async fn start(&mut self) -> Result<(), RaftStoreError> {
+        if matches!(self.stage, Stage::Opened(_)) {
+            self.bind().await?;
+        }
         let refuse = |reason| RaftStoreError::NotStartable {
             group: self.shared.group(),
             reason,
@@ -159,12 +271,24 @@ impl RaftNode {
         };
         let context = &self.shared.context;
         let hooks = context.options.runtime.clone();
-        let instance = hooks.enter(context.run(*store)).await?;
+        let instance = hooks.enter(context.run(*store)).await;
+        if let (Err(_), Some(endpoint)) = (&instance, self.endpoint()) {
+            endpoint.shutdown().await;
+        }
+        let instance = instance?;
         self.shared.adopt(Arc::new(instance));
         let (stop, stopped) = oneshot::channel();
         let supervise = Arc::clone(&self.shared).supervise(stopped);
         let supervisor = hooks.spawn(supervise);
         self.stage = Stage::Running { stop, supervisor };
+        if let Some(endpoint) = self.endpoint() {
+            endpoint.serve(Arc::new(Router {
+                client: self.client(),
+                fallback: Arc::clone(&self.fallback),
+            }));
+            let (stop, stopped) = oneshot::channel();
+            self.network = Some((stop, hooks.spawn(cluster::run(self.client(), stopped))));
+        }
         if self.shared.context.config.standalone {
             let alone = self.start_alone().await;
             if alone.is_err() {
@@ -221,6 +345,29 @@ impl RaftNode {
             }
             Stage::Closed => {}
         }
+        if let Some((stop, task)) = self.network.take() {
+            drop(stop);
+            if let Err(error) = task.await {
+                tracing::error!(%error, "the Raft node's endpoint did not shut down cleanly");
+            }
+        }
+    }
+
+    /// Waits until the group has a leader and this node has caught up with it.
+    ///
+    /// # Errors
+    /// As [`RaftClient::ready`]. The error names the peers that hold this node up, and why.
+    pub async fn ready(&self, deadline: Duration) -> Result<(), RaftStoreError> {
+        self.client.ready(deadline).await
+    }
+
+    /// A cloneable client for proposals, reads and membership changes.
+    pub fn client(&self) -> RaftClient {
+        self.client.clone()
+    }
+
+    fn is_listening(&self) -> bool {
+        self.client.link.endpoint.get().is_some()
     }
 
     /// A handle for everybody else. Valid before the start too.
@@ -238,6 +385,9 @@ impl RaftNode {
     /// # Errors
     /// Those of [`Proposer::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
+        if self.is_listening() {
+            return self.client.propose(command).await;
+        }
         self.handle()
             .propose(self.shared.group(), command, DEFAULT_DEADLINE)
             .await
@@ -252,6 +402,9 @@ impl RaftNode {
         &self,
         commands: Vec<Bytes>,
     ) -> Result<Vec<Result<Proposed, ProposeError>>, ProposeError> {
+        if self.is_listening() {
+            return self.client.propose_batch(commands).await;
+        }
         self.handle()
             .propose_batch(commands, DEFAULT_DEADLINE)
             .await
@@ -264,6 +417,11 @@ impl RaftNode {
     /// [`RaftStoreError::Unavailable`]. Nothing changes.
     pub async fn kv_get(&self, key: &[u8]) -> Result<Option<Bytes>, RaftStoreError> {
         let reader = self.kv.as_ref().ok_or(RaftStoreError::NoKeyValueState)?;
+        if self.is_listening() {
+            let confirmed = self.client.read_barrier().await;
+            confirmed.map_err(|error| RaftStoreError::Unavailable(reason_of(error)))?;
+            return Ok(reader.get(key));
+        }
         match self.handle().read_barrier(DEFAULT_DEADLINE).await {
             Ok(_) => Ok(reader.get(key)),
             Err(ProposeError::NotLeader { leader }) => Err(RaftStoreError::NotLeader { leader }),

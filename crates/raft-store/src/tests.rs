@@ -7,6 +7,7 @@ mod crash;
 mod determinism;
 mod failed_sync;
 mod lease;
+mod listening;
 mod membership;
 mod node;
 mod offline;

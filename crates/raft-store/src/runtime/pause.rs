@@ -61,6 +61,7 @@ pin_project! {
     /// A task that stands still while its node does ([`NodeScope::pause`]); in production it just runs. It must
     /// be polled by one task from first to last.
     #[derive(Debug)]
+    #[doc(hidden)]
     pub struct Held<F> {
         #[pin]
         task: F,

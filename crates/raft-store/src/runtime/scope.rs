@@ -31,6 +31,7 @@ pub enum RuntimeHooks {
     Production,
     /// As the scope says. Only for a paused current-thread runtime, with
     /// [`InlineExecutor`](crate::InlineExecutor) and a disk in memory.
+    #[doc(hidden)]
     Simulated(NodeScope),
 }
 
@@ -48,6 +49,7 @@ impl RuntimeHooks {
     }
 
     /// A task of the node that was not spawned here: it stands still while the node does.
+    #[doc(hidden)]
     pub fn hold<F: Future>(&self, task: F) -> Held<F> {
         Held::new(self.scope(), task)
     }
@@ -90,6 +92,7 @@ struct Life {
 /// whatever task they come. With equal seeds, equal calls at equal times and a deterministic
 /// network, a run on a paused current-thread tokio runtime repeats itself exactly.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct NodeScope {
     host: Arc<Host>,
     life: Arc<Mutex<Life>>,

@@ -1,0 +1,134 @@
+//! [`RaftNodeBuilder`]: opens and starts a node in one expression.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rivven_core_types::{Bind, RpcHandler, StateMachine};
+
+use crate::config::{RaftNodeConfig, RaftNodeOptions};
+use crate::error::RaftStoreError;
+use crate::node::RaftNode;
+use crate::typed::{ReplicatedState, TypedMachine, TypedNode};
+
+/// Configures and starts a node; see [`RaftNode::builder`].
+///
+/// The node replicates the built-in key-value map unless you call [`state`](Self::state) or
+/// [`state_machine`](Self::state_machine). `S` is the type that was passed to `state`.
+#[must_use = "a builder does nothing until `start` is awaited"]
+pub struct RaftNodeBuilder<S = ()> {
+    parts: Parts,
+    state: S,
+}
+
+struct Parts {
+    config: RaftNodeConfig,
+    options: RaftNodeOptions,
+    machine: Option<Box<dyn StateMachine>>,
+    listener: Option<Box<dyn Bind>>,
+    handler: Option<Arc<dyn RpcHandler>>,
+}
+
+impl<S> fmt::Debug for RaftNodeBuilder<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RaftNodeBuilder")
+            .field("config", &self.parts.config)
+            .field("options", &self.parts.options)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S> RaftNodeBuilder<S> {
+    /// Sets the network; see [`RaftNode::listen`]. Required unless the node is standalone.
+    pub fn listen(mut self, listener: impl Bind) -> Self {
+        self.parts.listener = Some(Box::new(listener));
+        self
+    }
+
+    /// Sets the handler of the application's own requests; see [`RaftNode::serve`].
+    pub fn serve(mut self, handler: Arc<dyn RpcHandler>) -> Self {
+        self.parts.handler = Some(handler);
+        self
+    }
+
+    /// Replaces the default limits, file system and executors.
+    pub fn options(mut self, options: RaftNodeOptions) -> Self {
+        self.parts.options = options;
+        self
+    }
+}
+
+impl RaftNodeBuilder {
+    pub(crate) fn new(config: RaftNodeConfig) -> Self {
+        let parts = Parts {
+            config,
+            options: RaftNodeOptions::default(),
+            machine: None,
+            listener: None,
+            handler: None,
+        };
+        Self { parts, state: () }
+    }
+
+    /// Replicates a serde value with typed commands. `initial` is the state before the first
+    /// command, and must be the same on every member and at every start.
+    pub fn state<S: ReplicatedState>(self, initial: S) -> RaftNodeBuilder<S> {
+        RaftNodeBuilder {
+            parts: self.parts,
+            state: initial,
+        }
+    }
+
+    /// Replicates a state machine that encodes its own commands and snapshots. [`RaftNode::open`]
+    /// states the requirements. [`state`](Self::state) takes less code.
+    pub fn state_machine(mut self, machine: impl StateMachine) -> Self {
+        self.parts.machine = Some(Box::new(machine));
+        self
+    }
+
+    /// Opens the data directory and starts the node. It does not wait for the other members.
+    ///
+    /// # Errors
+    /// As [`RaftNode::with_config`] and [`RaftNode::start`]. [`RaftStoreError::NotStartable`] if
+    /// the node is not standalone and has no listener.
+    pub async fn start(self) -> Result<RaftNode, RaftStoreError> {
+        self.parts.start().await
+    }
+}
+
+impl<S: ReplicatedState> RaftNodeBuilder<S> {
+    /// Opens the data directory and starts the node. It does not wait for the other members.
+    ///
+    /// # Errors
+    /// As [`RaftNode::with_config`] and [`RaftNode::start`]. [`RaftStoreError::NotStartable`] if
+    /// the node is not standalone and has no listener.
+    pub async fn start(mut self) -> Result<TypedNode<S>, RaftStoreError> {
+        let machine = TypedMachine::new(self.state);
+        let live = machine.live();
+        self.parts.machine = Some(Box::new(machine));
+        Ok(TypedNode::new(self.parts.start().await?, live))
+    }
+}
+
+impl Parts {
+    async fn start(self) -> Result<RaftNode, RaftStoreError> {
+        if !self.config.standalone && self.listener.is_none() {
+            return Err(RaftStoreError::NotStartable {
+                group: self.options.group,
+                reason: "the node has no network: call `listen` on the builder, or set `standalone`",
+            });
+        }
+        let mut node = RaftNode::open_dir(self.config, self.options, self.machine).await?;
+        if let Some(listener) = self.listener {
+            node.set_listener(listener);
+        }
+        if let Some(handler) = self.handler {
+            node.serve(handler);
+        }
+        if let Err(error) = node.start().await {
+            // Close the store now, so that the caller can open the directory again.
+            node.shutdown().await;
+            return Err(error);
+        }
+        Ok(node)
+    }
+}

@@ -1,0 +1,341 @@
+//! Forms a group from `initial_members` with `RAFT_BOOTSTRAP` requests.
+//!
+//! The member with the smallest name is the founder, and only the founder initializes the log:
+//!
+//! 1. It probes the others until *all* respond, have the same member list, have no log and have
+//!    joined no other cluster. A majority is not enough: two members that lost their data
+//!    directories would form a second group.
+//! 2. It stores the cluster id in its identity file, and then has each of the others store it. A
+//!    node stores one cluster id and never another.
+//! 3. It initializes the log with the Raft ids from the responses of step 2.
+//!
+//! Every step can be repeated after a crash. The cluster id is the founder's incarnation, so only
+//! the data directory that started a formation can complete it.
+//!
+//! A Raft id derives from the name and the incarnation. A member that lost its data directory
+//! therefore has a new id, which the group does not count until an operator adds the node again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rivven_core_types::{
+    Address, ClusterId, Lane, NodeName, PeerRpc as _, RaftNodeId, RpcError, RpcKind, RpcRequest,
+    RpcResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::client::RaftClient;
+use crate::error::RaftStoreError;
+use crate::machine::guard;
+use crate::messages::{decode_answer, decode_request, encode_answer, encode_request};
+use crate::runtime::{RaftInstant, sleep};
+use crate::status::Voter;
+
+/// Pause between two rounds of probes.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Deadline of a probe.
+const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+/// Deadline of a request that makes the peer sync its identity file.
+const JOIN_DEADLINE: Duration = Duration::from_secs(10);
+/// Interval between log lines about a group that has not formed.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Members and their addresses. A node that does not list itself has no address for itself.
+type Roster = BTreeMap<NodeName, Option<Address>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Asks for a [`Report`] and changes nothing.
+    Probe,
+    /// The founder asks an initial member to store the cluster id.
+    Found { cluster: ClusterId, roster: Roster },
+    /// The leader of an existing group asks a new member to store the cluster id.
+    Invite { cluster: ClusterId, voters: Roster },
+}
+
+/// The response to every [`Request`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) raft_id: RaftNodeId,
+    cluster: Option<ClusterId>,
+    /// Whether the node's log has a membership.
+    pub(crate) initialized: bool,
+    /// The node's `initial_members`, and the node itself.
+    roster: Roster,
+    /// The Raft id that the node's membership has for the caller's name.
+    caller: Option<RaftNodeId>,
+}
+
+/// The result of one round of probes.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The peers that hold this node up, each with the reason.
+    pub(crate) obstacles: Vec<String>,
+    /// A member that knows this node's name under another Raft id.
+    pub(crate) name_taken_by: Option<NodeName>,
+    /// The agreed member list, if this node is the founder and can form the group now.
+    agreed: Option<Roster>,
+}
+
+fn roster(client: &RaftClient) -> Roster {
+    let listed = client.handle.context().config.initial_members.iter();
+    let mut roster: Roster = listed
+        .map(|member| (member.name.clone(), Some(member.address.clone())))
+        .collect();
+    roster.entry(client.name.clone()).or_default();
+    roster
+}
+
+/// Whether the names are equal, and so is every address that both lists have.
+fn agree(ours: &Roster, theirs: &Roster) -> bool {
+    let mut addresses = ours.values().zip(theirs.values());
+    ours.keys().eq(theirs.keys()) && addresses.all(|(a, b)| a.is_none() || b.is_none() || a == b)
+}
+
+fn display(roster: &Roster) -> String {
+    let entry = |(name, address): (&NodeName, &Option<Address>)| match address {
+        Some(address) => format!("{name}={address}"),
+        None => name.to_string(),
+    };
+    roster.iter().map(entry).collect::<Vec<_>>().join(",")
+}
+
+fn disagreement(ours: &Roster, theirs: &Roster) -> String {
+    let (ours, theirs) = (display(ours), display(theirs));
+    format!("has a different member list: [{theirs}] instead of [{ours}]")
+}
+
+/// The id of the cluster that this data directory would found.
+fn own_cluster(client: &RaftClient) -> ClusterId {
+    let incarnation = guard(&client.handle.context().identity).incarnation;
+    ClusterId::from_bytes(*incarnation.as_bytes())
+}
+
+pub(crate) async fn call(
+    client: &RaftClient,
+    peer: &NodeName,
+    request: &Request,
+) -> Result<Report, RpcError> {
+    let request = RpcRequest {
+        kind: RpcKind::RAFT_BOOTSTRAP,
+        lane: Lane::Rpc,
+        meta: encode_request(client.handle.group(), request)?,
+        body: Bytes::new(),
+        deadline: match request {
+            Request::Probe => PROBE_DEADLINE,
+            Request::Found { .. } | Request::Invite { .. } => JOIN_DEADLINE,
+        },
+    };
+    decode_answer(&client.link.call(peer, request).await?)
+}
+
+pub(crate) async fn probe(client: &RaftClient, peer: &NodeName) -> Result<Report, RpcError> {
+    call(client, peer, &Request::Probe).await
+}
+
+/// Handles a `RAFT_BOOTSTRAP` request.
+pub(super) async fn serve(
+    client: RaftClient,
+    caller: NodeName,
+    request: RpcRequest,
+) -> Result<RpcResponse, RpcError> {
+    let (name, ours) = (&client.name, roster(&client));
+    let cluster = match decode_request(&request)? {
+        Request::Probe => None,
+        Request::Found { cluster, roster } => {
+            if !agree(&ours, &roster) || ours.keys().next() != Some(&caller) {
+                let text = format!("{name} {}", disagreement(&roster, &ours));
+                return Err(RpcError::Refused(text));
+            }
+            Some(cluster)
+        }
+        Request::Invite { cluster, voters } => {
+            let is_listed = |(voter, address)| ours.get(voter) == Some(address);
+            if ours.len() > 1 && !voters.iter().any(is_listed) {
+                let text = format!("{name} lists none of this group's voters in initial_members");
+                return Err(RpcError::Refused(text));
+            }
+            Some(cluster)
+        }
+    };
+    if let Some(cluster) = cluster {
+        let joined = join(&client, cluster).await;
+        joined.map_err(|error| RpcError::Refused(error.to_string()))?;
+    }
+    let status = client.handle.status();
+    let mut members = status.voters.iter().chain(&status.learners);
+    encode_answer(&Report {
+        raft_id: client.raft_id(),
+        cluster: client.link.cluster(),
+        initialized: !status.voters.is_empty(),
+        roster: ours,
+        caller: members.find(|m| m.name == caller).map(|m| m.raft_id),
+    })
+}
+
+/// Stores the cluster id durably and passes it to the endpoint. Both happen in one job on the I/O
+/// thread, so that cancellation cannot separate them.
+async fn join(client: &RaftClient, cluster: ClusterId) -> Result<(), RaftStoreError> {
+    if client.link.cluster() == Some(cluster) {
+        return Ok(());
+    }
+    let instance = client.handle.instance();
+    let instance = instance.map_err(RaftStoreError::Unavailable)?;
+    let mut identity = guard(&client.handle.context().identity).clone();
+    let link = Arc::clone(&client.link);
+    let stored = instance.store.machine.files().run(move |()| {
+        identity.set_cluster_id(cluster)?;
+        if let Some(endpoint) = link.endpoint.get() {
+            endpoint.set_cluster_id(cluster);
+        }
+        *guard(&link.cluster) = Some(cluster);
+        Ok(())
+    });
+    let closed = |error: std::io::Error| RaftStoreError::Unavailable(error.to_string());
+    stored.await.map_err(closed)?
+}
+
+/// Probes the other members: those of the membership, or the initial ones if there is none yet.
+pub(crate) async fn survey(client: &RaftClient) -> Survey {
+    if client.handle.is_initialized() {
+        survey_members(client).await
+    } else {
+        survey_initial_members(client).await
+    }
+}
+
+async fn survey_members(client: &RaftClient) -> Survey {
+    let members = client.other_members();
+    let reports = join_all(members.iter().map(|member| probe(client, &member.name))).await;
+    let mut survey = Survey::default();
+    for (member, report) in members.iter().zip(reports) {
+        let obstacle = match report {
+            Err(error) => format!("failed: {error}"),
+            Ok(report) if report.raft_id != member.raft_id => {
+                "has lost its data directory and must be replaced".to_owned()
+            }
+            Ok(report) if report.initialized && report.caller != Some(client.raft_id()) => {
+                "does not list this node as a member".to_owned()
+            }
+            Ok(_) => continue,
+        };
+        let text = format!("{} at {} {obstacle}", member.name, member.address);
+        survey.obstacles.push(text);
+    }
+    survey
+}
+
+async fn survey_initial_members(client: &RaftClient) -> Survey {
+    let listed = &client.handle.context().config.initial_members;
+    let others: Vec<_> = listed.iter().filter(|m| m.name != client.name).collect();
+    let reports = join_all(others.iter().map(|member| probe(client, &member.name))).await;
+    let mut ours = roster(client);
+    let founder = ours.keys().next().unwrap_or(&client.name).clone();
+    let is_founder = founder == client.name;
+    let (joined, own_cluster) = (client.link.cluster(), own_cluster(client));
+    let mut survey = Survey::default();
+    for (member, report) in others.into_iter().zip(reports) {
+        let obstacle = match report {
+            Err(error) => format!("failed: {error}"),
+            Ok(report) if report.initialized => match report.caller {
+                Some(id) if id == client.raft_id() => "has not sent the log yet".to_owned(),
+                // A node that has the cluster id is being added, and the peer may lag.
+                Some(_) if joined.is_none() => {
+                    survey.name_taken_by = Some(member.name.clone());
+                    "knows this node's name with another data directory: call remove_member and \
+                     add_member on a running member"
+                        .to_owned()
+                }
+                _ => "is in a group without this node: call add_member there".to_owned(),
+            },
+            Ok(report) if !agree(&ours, &report.roster) => disagreement(&ours, &report.roster),
+            Ok(report) if is_founder && report.cluster.is_some_and(|id| id != own_cluster) => {
+                "has no log, but joined a cluster that this data directory did not found: if no \
+                 member has a log, empty all data directories"
+                    .to_owned()
+            }
+            Ok(mut report) => {
+                // A node that does not list itself learns its address from the others.
+                if let Some(own @ None) = ours.get_mut(&client.name) {
+                    *own = report.roster.remove(&client.name).flatten();
+                }
+                continue;
+            }
+        };
+        let text = format!("{} at {} {obstacle}", member.name, member.address);
+        survey.obstacles.push(text);
+    }
+    if !survey.obstacles.is_empty() {
+        return survey;
+    }
+    if listed.is_empty() {
+        let text = "initial_members is empty, and no group has added this node with add_member";
+        survey.obstacles.push(text.to_owned());
+    } else if !is_founder {
+        let text = format!("{founder} has not formed the group yet");
+        survey.obstacles.push(text);
+    } else if joined.is_some_and(|id| id != own_cluster) {
+        let text = "the group that added this node has not sent the log yet";
+        survey.obstacles.push(text.to_owned());
+    } else {
+        survey.agreed = Some(ours);
+    }
+    survey
+}
+
+/// Returns when the log has a membership, either written here or received from a leader.
+pub(super) async fn form(client: &RaftClient) {
+    let mut next_log = RaftInstant::after(LOG_INTERVAL);
+    while !client.handle.is_initialized() {
+        let mut survey = survey_initial_members(client).await;
+        if let Some(roster) = survey.agreed
+            && let Err(reason) = found(client, roster).await
+        {
+            survey.obstacles.push(reason);
+        }
+        if next_log.left().is_zero() {
+            next_log = RaftInstant::after(LOG_INTERVAL);
+            let waiting_for = survey.obstacles.join("; ");
+            tracing::warn!(%waiting_for, "this node is not in a Raft group yet");
+        }
+        *guard(&client.link.obstacles) = survey.obstacles;
+        sleep(PROBE_INTERVAL).await;
+    }
+    guard(&client.link.obstacles).clear();
+}
+
+/// Steps 2 and 3 of the protocol.
+async fn found(client: &RaftClient, roster: Roster) -> Result<(), String> {
+    let cluster = own_cluster(client);
+    join(client, cluster).await.map_err(|e| e.to_string())?;
+    let request = Request::Found {
+        cluster,
+        roster: roster.clone(),
+    };
+    let mut voters = Vec::new();
+    for (name, address) in roster {
+        let address = address.ok_or_else(|| format!("no member lists an address for {name}"))?;
+        let raft_id = if name == client.name {
+            client.raft_id()
+        } else {
+            let report = call(client, &name, &request).await;
+            let report = report.map_err(|error| format!("{name} at {address} failed: {error}"))?;
+            if report.initialized {
+                return Err(format!("{name} at {address} already has a log"));
+            }
+            report.raft_id
+        };
+        voters.push(Voter {
+            raft_id,
+            name,
+            address,
+        });
+    }
+    let initialized = client.handle.initialize(voters).await;
+    initialized.map_err(|error| error.to_string())?;
+    tracing::info!(%cluster, "formed the Raft group");
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! `RAFT_PROPOSE`: a member forwards commands or a membership change to the leader.
+//!
+//! The request's `meta` holds the group and a [`Request`]. Commands and their outcomes travel in
+//! the body. The leader never forwards a request further.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::limits::{MAX_RPC_FRAME_BYTES, MAX_RPC_META_BYTES};
+use rivven_core_types::wire::{self, WireError};
+use rivven_core_types::{
+    Lane, LogIndex, NodeName, PeerRpc as _, ProposeError, Proposed, RpcError, RpcKind, RpcRequest,
+    RpcResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use super::members::{self, Change, ChangeOutcome};
+use crate::client::{Outcomes, RaftClient};
+use crate::messages::{VERSION, decode_answer, decode_request, encode_answer, encode_request};
+
+/// Maximum size of the encoded commands or outcomes of one request, in bytes.
+const MAX_BODY_BYTES: usize = MAX_RPC_FRAME_BYTES - 2 * MAX_RPC_META_BYTES;
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Request {
+    Commands,
+    Change(Change),
+}
+
+/// [`ProposeError`] on the wire.
+#[derive(Debug, Serialize, Deserialize)]
+enum Failure {
+    NotLeader(Option<NodeName>),
+    NotInitialized,
+    TooLarge { length: usize, max: usize },
+    NotUnderstood(String),
+    Overloaded,
+    Unknown(String),
+    Unavailable(String),
+}
+
+type WireOutcomes = Result<Vec<Result<(u64, Bytes), Failure>>, Failure>;
+
+impl Failure {
+    fn new(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { leader } => Self::NotLeader(leader),
+            ProposeError::NotInitialized => Self::NotInitialized,
+            ProposeError::TooLarge { length, max } => Self::TooLarge { length, max },
+            ProposeError::NotUnderstood { reason } => Self::NotUnderstood(reason),
+            ProposeError::Overloaded => Self::Overloaded,
+            ProposeError::Unavailable { reason } => Self::Unavailable(reason),
+            ProposeError::Unknown { reason } => Self::Unknown(reason),
+            other => Self::Unknown(other.to_string()),
+        }
+    }
+
+    fn into_error(self) -> ProposeError {
+        match self {
+            Self::NotLeader(leader) => ProposeError::NotLeader { leader },
+            Self::NotInitialized => ProposeError::NotInitialized,
+            Self::TooLarge { length, max } => ProposeError::TooLarge { length, max },
+            Self::NotUnderstood(reason) => ProposeError::NotUnderstood { reason },
+            Self::Overloaded => ProposeError::Overloaded,
+            Self::Unknown(reason) => ProposeError::Unknown { reason },
+            Self::Unavailable(reason) => ProposeError::Unavailable { reason },
+        }
+    }
+}
+
+/// Whether the peer certainly did not run the request. This is stricter than
+/// [`RpcError::maybe_executed`], since `Malformed` and `Shutdown` can also follow the execution.
+const fn was_not_executed(error: &RpcError) -> bool {
+    matches!(
+        error,
+        RpcError::UnknownPeer { .. }
+            | RpcError::Unreachable { .. }
+            | RpcError::Overloaded { .. }
+            | RpcError::Handshake { .. }
+            | RpcError::UnknownKind { .. }
+            | RpcError::Refused(_)
+    )
+}
+
+/// Converts an error of encoding a proposal.
+pub(crate) fn not_encoded(error: WireError) -> ProposeError {
+    match error {
+        WireError::TooLong { length, max } => ProposeError::TooLarge { length, max },
+        other => ProposeError::NotUnderstood {
+            reason: other.to_string(),
+        },
+    }
+}
+
+async fn call(
+    client: &RaftClient,
+    leader: &NodeName,
+    (request, body): (Request, Bytes),
+    deadline: Duration,
+) -> Result<RpcResponse, RpcError> {
+    let request = RpcRequest {
+        kind: RpcKind::RAFT_PROPOSE,
+        lane: Lane::Rpc,
+        meta: encode_request(client.handle.group(), &request)?,
+        body,
+        deadline,
+    };
+    client.link.call(leader, request).await
+}
+
+/// Sends `commands` to `leader` once. An `Err` means that none of them was appended.
+pub(crate) async fn propose(
+    client: &RaftClient,
+    leader: &NodeName,
+    commands: &[Bytes],
+    deadline: Duration,
+) -> Result<Outcomes, ProposeError> {
+    let body = wire::encode(VERSION, &commands, MAX_BODY_BYTES).map_err(not_encoded)?;
+    let unknown = |reason: String| Ok(vec![Err(ProposeError::Unknown { reason }); commands.len()]);
+    let response = match call(client, leader, (Request::Commands, body), deadline).await {
+        Ok(response) => response,
+        Err(RpcError::TooLarge { length, max, .. }) => {
+            return Err(ProposeError::TooLarge { length, max });
+        }
+        Err(error) if was_not_executed(&error) => {
+            let reason = error.to_string();
+            return Err(ProposeError::Unavailable { reason });
+        }
+        Err(error) => return unknown(error.to_string()),
+    };
+    let proposed = |(index, result)| Proposed {
+        index: LogIndex::new(index),
+        result,
+    };
+    match wire::decode::<WireOutcomes>(VERSION, &response.body, MAX_BODY_BYTES) {
+        Ok(Ok(outcomes)) if outcomes.len() == commands.len() => Ok(outcomes
+            .into_iter()
+            .map(|outcome| outcome.map(proposed).map_err(Failure::into_error))
+            .collect()),
+        Ok(Ok(_)) => unknown(format!("{leader} sent the wrong number of results")),
+        Ok(Err(Failure::Unknown(reason))) => unknown(reason),
+        Ok(Err(failure)) => Err(failure.into_error()),
+        Err(error) => unknown(format!("cannot decode the response of {leader}: {error}")),
+    }
+}
+
+/// Sends a membership change to `leader` once.
+pub(crate) async fn change(
+    client: &RaftClient,
+    leader: &NodeName,
+    change: &Change,
+    deadline: Duration,
+) -> ChangeOutcome {
+    let request = (Request::Change(change.clone()), Bytes::new());
+    let response = call(client, leader, request, deadline).await;
+    match response.and_then(|response| decode_answer(&response)) {
+        Ok(outcome) => outcome,
+        Err(error) if was_not_executed(&error) => ChangeOutcome::Retry(error.to_string()),
+        Err(error) => ChangeOutcome::Unknown(format!("the membership change: {error}")),
+    }
+}
+
+/// Handles a `RAFT_PROPOSE` request. Once it has proposed anything it returns no `Err`, which the
+/// sender would take as permission to send the request again.
+pub(super) async fn serve(
+    client: RaftClient,
+    request: RpcRequest,
+) -> Result<RpcResponse, RpcError> {
+    if let Request::Change(change) = decode_request(&request)? {
+        // Stop early enough for the reason of a timeout to reach the sender.
+        let deadline = request.deadline - request.deadline / 10;
+        return encode_answer(&members::apply(&client, &change, deadline).await);
+    }
+    let commands: Vec<Bytes> = wire::decode(VERSION, &request.body, MAX_BODY_BYTES)
+        .map_err(|error| RpcError::Malformed(error.to_string()))?;
+    let proposed = client.handle.propose_batch(commands, request.deadline);
+    let encode = |outcome: Result<Proposed, ProposeError>| match outcome {
+        Ok(proposed) => Ok((proposed.index.get(), proposed.result)),
+        Err(error) => Err(Failure::new(error)),
+    };
+    let outcomes: WireOutcomes = match proposed.await {
+        Ok(outcomes) => Ok(outcomes.into_iter().map(encode).collect()),
+        Err(error) => Err(Failure::new(error)),
+    };
+    let body = wire::encode(VERSION, &outcomes, MAX_BODY_BYTES).or_else(|error| {
+        let reason = format!("the leader cannot send the results: {error}");
+        let unknown: WireOutcomes = Err(Failure::Unknown(reason));
+        wire::encode(VERSION, &unknown, MAX_BODY_BYTES)
+    });
+    Ok(RpcResponse {
+        meta: Bytes::new(),
+        body: body.unwrap_or_default(),
+    })
+}

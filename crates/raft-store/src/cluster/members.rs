@@ -1,0 +1,177 @@
+//! The leader's part of adding and removing members by name.
+
+use std::time::Duration;
+
+use rivven_core_types::{Address, NodeName, RaftNodeId};
+use serde::{Deserialize, Serialize};
+
+use super::bootstrap::{self, PROBE_INTERVAL, Report, Request};
+use crate::client::RaftClient;
+use crate::error::RaftStoreError;
+use crate::runtime::{RaftInstant, sleep, timeout_at};
+use crate::status::{Member, RaftStatus};
+
+/// Interval between checks whether a learner has caught up.
+const CATCH_UP_CHECK: Duration = Duration::from_millis(20);
+/// Maximum wait for a leadership transfer before it is requested again.
+const TRANSFER_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Add { name: NodeName, address: Address },
+    Remove { name: NodeName },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ChangeOutcome {
+    Done,
+    /// The node is not the leader, or was not reached.
+    Retry(String),
+    Refused(String),
+    NotAMember(NodeName),
+    /// The change may still complete. The text says what was being waited for.
+    Unknown(String),
+}
+
+fn refused<T>(reason: String) -> Result<T, RaftStoreError> {
+    Err(RaftStoreError::MembershipRefused(reason))
+}
+
+/// Makes the change if this node is the leader.
+pub(crate) async fn apply(
+    client: &RaftClient,
+    change: &Change,
+    deadline: Duration,
+) -> ChangeOutcome {
+    let until = RaftInstant::after(deadline);
+    // The barrier confirms the leadership and commits the changes of earlier terms.
+    let is_confirmed =
+        client.handle.is_leader() && client.handle.read_barrier(deadline).await.is_ok();
+    if !is_confirmed {
+        return ChangeOutcome::Retry(format!("{} is not a leader with a quorum", client.name));
+    }
+    let result = match change {
+        Change::Add { name, address } => add(client, name, address, until).await,
+        Change::Remove { name } => remove(client, name, until).await,
+    };
+    match result {
+        Ok(()) => ChangeOutcome::Done,
+        Err(RaftStoreError::MembershipRefused(reason)) => ChangeOutcome::Refused(reason),
+        Err(RaftStoreError::UnknownMember(name)) => ChangeOutcome::NotAMember(name),
+        Err(RaftStoreError::Timeout(what)) => ChangeOutcome::Unknown(what),
+        Err(error) => ChangeOutcome::Retry(error.to_string()),
+    }
+}
+
+async fn add(
+    client: &RaftClient,
+    name: &NodeName,
+    address: &Address,
+    until: RaftInstant,
+) -> Result<(), RaftStoreError> {
+    let handle = &client.handle;
+    let membership = handle.membership()?;
+    let existing = membership.members().find(|member| member.name == *name);
+    match existing {
+        Some(member) if member.address != *address => {
+            let at = &member.address;
+            return refused(format!("{name} is a member at {at}: remove it first"));
+        }
+        Some(_) if *name == client.name => return Ok(()),
+        Some(_) => {}
+        None => client.link.add_peer(name, address),
+    }
+    let check = |report: &Report| match existing {
+        Some(member) if member.raft_id != report.raft_id => refused(format!(
+            "{name} is a member with another data directory: remove it first"
+        )),
+        None if report.initialized => refused(format!(
+            "{name} already has a log: a new member needs an empty data directory"
+        )),
+        _ => Ok(report.raft_id),
+    };
+    check(&ask(client, name, &Request::Probe, until).await?)?;
+    let Some(cluster) = client.link.cluster() else {
+        return refused("this node has no network: call listen before start".to_owned());
+    };
+    let voters = membership.voters.iter();
+    let voters = voters.map(|voter| (voter.name.clone(), Some(voter.address.clone())));
+    let voters = voters.collect();
+    let raft_id = check(&ask(client, name, &Request::Invite { cluster, voters }, until).await?)?;
+    let learner = Member {
+        raft_id,
+        name: name.clone(),
+        address: address.clone(),
+    };
+    handle.add_learner(learner, until.left()).await?;
+    catch_up(client, name, raft_id, until).await?;
+    handle.promote(raft_id, until.left()).await
+}
+
+/// Sends `request` to a new member, and retries while the member is unreachable.
+async fn ask(
+    client: &RaftClient,
+    name: &NodeName,
+    request: &Request,
+    until: RaftInstant,
+) -> Result<Report, RaftStoreError> {
+    use rivven_core_types::RpcError::{Handshake, Refused};
+    let mut what = format!("{name} to respond");
+    loop {
+        match timeout_at(until, bootstrap::call(client, name, request)).await {
+            Ok(Ok(report)) => return Ok(report),
+            Ok(Err(error @ (Handshake { .. } | Refused(_)))) => return refused(error.to_string()),
+            Ok(Err(error)) => what = format!("{name} to respond: {error}"),
+            Err(_) => {}
+        }
+        if until.left() <= PROBE_INTERVAL {
+            return Err(RaftStoreError::Timeout(what));
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Waits until the learner has every entry that is committed now.
+async fn catch_up(
+    client: &RaftClient,
+    name: &NodeName,
+    id: RaftNodeId,
+    until: RaftInstant,
+) -> Result<(), RaftStoreError> {
+    let committed = client.handle.status().committed;
+    while client.handle.membership()?.matched.get(&id).copied() < committed {
+        if !client.handle.is_leader() {
+            return Err(RaftStoreError::NotLeader { leader: None });
+        }
+        if until.left() <= CATCH_UP_CHECK {
+            let what = format!("the learner {name} to catch up");
+            return Err(RaftStoreError::Timeout(what));
+        }
+        sleep(CATCH_UP_CHECK).await;
+    }
+    Ok(())
+}
+
+async fn remove(
+    client: &RaftClient,
+    name: &NodeName,
+    until: RaftInstant,
+) -> Result<(), RaftStoreError> {
+    let handle = &client.handle;
+    let membership = handle.membership()?;
+    let member = membership.members().find(|member| member.name == *name);
+    let member = member.ok_or_else(|| RaftStoreError::UnknownMember(name.clone()))?;
+    if *name != client.name {
+        return handle.remove_member(member.raft_id, until.left()).await;
+    }
+    // A leader cannot remove itself. It transfers leadership, and the caller retries.
+    let others = membership.voters.iter().filter(|voter| voter.name != *name);
+    let Some(successor) = others.max_by_key(|voter| membership.matched.get(&voter.raft_id)) else {
+        return refused(format!("{name} is the last voter"));
+    };
+    handle.transfer_leadership(&successor.name).await?;
+    let moved = |status: &RaftStatus| status.leader.as_ref() != Some(name);
+    let wait = handle.wait_status(TRANSFER_WAIT.min(until.left()), "a new leader", moved);
+    let leader = wait.await.ok().and_then(|status| status.leader);
+    Err(RaftStoreError::NotLeader { leader })
+}
