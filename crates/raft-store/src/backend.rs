@@ -1,4 +1,5 @@
-//! redb's file through the [`VfsFile`] port, so that the simulator can lose and fail its writes.
+//! Gives redb its file through [`VfsFile`], so that the simulator can drop writes and make them
+//! fail.
 
 use std::io;
 use std::sync::Arc;

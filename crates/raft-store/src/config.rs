@@ -1,4 +1,4 @@
-//! What is configured: [`RaftNodeConfig`] by the operator, [`RaftNodeOptions`] by the embedder.
+//! Settings: [`RaftNodeConfig`] for the operator, [`RaftNodeOptions`] for the embedding program.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,41 +14,47 @@ use crate::error::RaftStoreError;
 use crate::executor::ThreadExecutor;
 use crate::runtime::RuntimeHooks;
 
-/// Greatest heartbeat interval and election timeout, in milliseconds.
+/// Maximum heartbeat interval and election timeout, in milliseconds.
 const MAX_TIMEOUT_MS: u64 = 60_000;
-/// Most members of the first voter set.
+/// Maximum length of `initial_members`.
 const MAX_INITIAL_MEMBERS: usize = 7;
 
 /// The operator's configuration of a Raft node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftNodeConfig {
-    /// The node's name: 1 to 128 letters, digits, `.`, `_`, `-`. It must stay the same for the life
-    /// of the data directory.
+    /// The node's name: 1 to 128 letters, digits, `.`, `_` or `-`. It cannot change once the data
+    /// directory exists.
     pub node_id: String,
-    /// Run alone: a group of one voter on the same durable path, which initializes itself.
+    /// Whether the node runs alone. It then forms a group of one voter, with the same durability as
+    /// a cluster member.
     pub standalone: bool,
-    /// Where the identity file and the directory `raft` live.
+    /// The directory that holds the identity file and the `raft` subdirectory.
     pub data_dir: PathBuf,
-    /// Pause between a leader's heartbeats, in milliseconds.
+    /// Interval between a leader's heartbeats, in milliseconds.
     pub heartbeat_interval_ms: u64,
-    /// Least random election timeout, in milliseconds.
+    /// Lower bound of the random election timeout, in milliseconds.
     pub election_timeout_min_ms: u64,
-    /// Greatest random election timeout, in milliseconds. It is also the leader's lease: a follower
-    /// stands only after this time plus a random timeout.
+    /// Upper bound of the random election timeout, in milliseconds. It is also the leader's lease:
+    /// a follower starts an election only after this time plus a random timeout.
     pub election_timeout_max_ms: u64,
-    /// Least number of applied entries between two snapshots; see also
+    /// Minimum number of applied entries between two snapshots. See also
     /// [`RaftLimits::snapshot_min_log_bytes`].
     pub snapshot_threshold: u64,
-    /// The first voters, by name. Empty: the node waits to be told its members.
+    /// The voters that form the group, at most 7. All of them must have the same list, but a node
+    /// may omit itself. A list that names other nodes requires
+    /// [`RaftNode::listen`](crate::RaftNode::listen).
+    ///
+    /// If the list is empty, the node waits to be initialized or added to a group. Once the node is
+    /// in a group, the list only supplies alternative addresses for its members.
     pub initial_members: Vec<InitialMember>,
 }
 
-/// One of the first voters.
+/// One of the voters that form a group. It parses from `"name=host:port"`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its name.
+    /// The member's `node_id`.
     pub name: NodeName,
-    /// Where its peers reach it.
+    /// The address at which its peers reach it.
     pub address: Address,
 }
 
@@ -120,8 +126,8 @@ fn refuse(field: &'static str, reason: impl Into<String>) -> Result<(), RaftStor
 }
 
 impl RaftNodeConfig {
-    /// The heartbeat and election times of the `fast` preset (50, 150 and 200 ms): shorter
-    /// failover at the price of needless elections on a stalling host.
+    /// Sets the `fast` preset: a heartbeat of 50 ms and an election timeout of 150 to 200 ms.
+    /// Failover is faster, but a host that stalls causes more needless elections.
     #[must_use]
     pub fn fast(mut self) -> Self {
         self.heartbeat_interval_ms = 50;
@@ -183,7 +189,7 @@ impl RaftNodeConfig {
         Ok(())
     }
 
-    /// The node's name, checked.
+    /// Parses `node_id`.
     ///
     /// # Errors
     /// [`RaftStoreError::InvalidId`].
@@ -192,39 +198,44 @@ impl RaftNodeConfig {
     }
 }
 
-/// The bounds of a Raft node. The defaults suit production; tests make them small.
+/// The resource limits of a Raft node. The defaults suit production; tests use smaller values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftLimits {
-    /// Most proposals in flight; more are refused as overloaded.
+    /// Maximum number of proposals in flight. Further ones are rejected as overloaded.
     pub max_inflight_proposals: usize,
-    /// Most operations that wait for the log writer; beyond it the Raft core waits.
+    /// Maximum number of operations queued for the log writer. When the queue is full, the Raft
+    /// core waits.
     pub max_queued_writes: usize,
-    /// Most bytes of entries kept in memory for readers (those that are not in the database yet always are).
+    /// Maximum bytes of entries cached in memory for readers. Entries that are not yet in the
+    /// database stay cached regardless.
     pub tail_cache_bytes: usize,
-    /// Most bytes of entries in one AppendEntries, though always at least one entry.
+    /// Maximum bytes of entries in one AppendEntries request. A single larger entry is still sent.
     pub max_append_bytes: usize,
-    /// Least log bytes between two snapshots; the last snapshot's size counts if it is greater.
+    /// Minimum log bytes between two snapshots. If the last snapshot is larger, its size is the
+    /// minimum instead.
     pub snapshot_min_log_bytes: u64,
-    /// Entries kept behind a snapshot for followers that lag.
+    /// Number of entries kept after a snapshot covers them, for lagging followers.
     pub logs_kept_behind_snapshot: u64,
-    /// About how many bytes of them at most, in bytes: long entries are kept in smaller number.
+    /// Approximate maximum size of those entries, in bytes. Fewer are kept if they are large.
     pub log_bytes_kept_behind_snapshot: u64,
-    /// Entries that are purged at once; fewer wait for the next snapshot.
+    /// Minimum number of entries to purge at once. A smaller number waits for the next snapshot.
     pub purge_batch_entries: u64,
-    /// Greatest snapshot that is accepted from a peer or written, in bytes. By default the disk is the only
-    /// limit: a state that has outgrown this one could never be rid of its log again.
+    /// Maximum size of a snapshot that is written or accepted from a peer, in bytes. By default
+    /// only the disk limits it, because the log of a state that exceeds this limit can never be
+    /// purged.
     pub max_snapshot_bytes: u64,
-    /// Bytes per chunk of a snapshot in transfer.
+    /// Size of the chunks in which a snapshot is sent, in bytes.
     pub snapshot_chunk_bytes: usize,
-    /// Most bytes per second with which a snapshot is sent to one peer: it shares the network and both disks with
-    /// the writes of the group. 0 is no limit.
+    /// Maximum rate at which a snapshot is sent to one peer, in bytes per second; 0 means
+    /// unlimited. The transfer competes with the group's writes for the network and both disks.
     pub snapshot_bytes_per_second: u64,
     /// Deadline of one snapshot transfer.
     pub install_snapshot_timeout: Duration,
-    /// Most bytes of writes that each half of the journal takes, up to 512 KiB, before they are moved into the
-    /// database together, while the other half takes more; 0 moves each at once.
+    /// Bytes that each half of the journal collects, up to 512 KiB, before its writes are moved
+    /// into the database together. New writes go to the other half meanwhile. With 0, each write
+    /// goes to the database immediately.
     pub journal_bytes: usize,
-    /// Restarts of a failed Raft core within a minute before the node gives up.
+    /// How often per minute a failed Raft core is restarted before the node fails permanently.
     pub max_restarts_per_minute: u32,
 }
 
@@ -249,27 +260,30 @@ impl Default for RaftLimits {
     }
 }
 
-/// What the embedder plugs into a Raft node.
+/// The dependencies and limits that the embedding program supplies. The defaults suit production.
 #[derive(Clone)]
 pub struct RaftNodeOptions {
-    /// Which group this node takes part in.
+    /// The group that this node is a member of.
     pub group: RaftGroupId,
-    /// The disk.
+    /// The file system.
     pub vfs: Arc<dyn Vfs>,
-    /// Random bytes for identities and transfer ids.
+    /// The source of random bytes for identities and transfer ids.
     pub entropy: Arc<dyn Entropy>,
     /// Runs the log writer, the log reader and the snapshot writer.
     pub io: SharedIoExecutor,
-    /// Bounds.
+    /// Resource limits.
     pub limits: RaftLimits,
-    /// Whence time, randomness and tasks come.
+    /// The source of time, randomness and tasks. Only a simulator changes it.
     pub runtime: RuntimeHooks,
-    /// Whether this node reads on its lease ([`RaftHandle::lease_barrier`](crate::RaftHandle::lease_barrier))
-    /// and keeps its promise for the leases of others over restarts, for which each start takes
-    /// `election_timeout_max_ms` longer. All voters must have it on, with the same
-    /// `election_timeout_max_ms`, and all their clocks must run within
-    /// 5 % of the true time and never stand still: not even while a machine sleeps, or a virtual one is
-    /// suspended or moved. Off by default.
+    /// Enables lease reads ([`RaftHandle::lease_barrier`](crate::RaftHandle::lease_barrier)). Off
+    /// by default.
+    ///
+    /// The node then also honours another leader's lease across its own restart, so each start
+    /// takes `election_timeout_max_ms` longer.
+    ///
+    /// All voters must enable it and use the same `election_timeout_max_ms`. Their clocks must run
+    /// within 5 % of real time and must never stop, even while a machine sleeps or a virtual
+    /// machine is suspended or migrated.
     pub lease_reads: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The redb tables: what is stored, how it is checked, and the transactions that change it.
+//! The redb tables: their records, their integrity checks and the transactions that change them.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -20,17 +20,17 @@ use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, VoteRecord, entry_byt
 
 /// Version byte of every record.
 const RECORD_VERSION: u8 = 1;
-/// Format of the database as a whole. Since 2 the newest changes are in the journal beside it, since 3 in either
-/// half of that.
+/// Format version of the database. Since format 2 the newest changes are in a separate journal
+/// file. Since format 3 they can be in either half of it.
 const FORMAT: u32 = 3;
-/// The oldest format that is understood, and raised when it is opened.
+/// The oldest readable format. Opening such a database upgrades it.
 const OLDEST_FORMAT: u32 = 2;
-/// Longest record: a command of the greatest length and its envelope.
+/// Maximum size of a record: the largest command plus its envelope.
 const MAX_RECORD_BYTES: usize = limits::MAX_COMMAND_BYTES + 64 * 1024;
 /// Memory that redb may use for pages; recent entries are served from the tail cache instead.
 const PAGE_CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// Bytes that are copied at once.
+/// Buffer size for copying a database, in bytes.
 const COPY_BYTES: usize = 1024 * 1024;
 
 const LOG: TableDefinition<'_, (u32, u64), &[u8]> = TableDefinition::new("log");
@@ -44,7 +44,7 @@ const KEY_SNAPSHOT: &str = "snapshot";
 const KEY_PREVIOUS: &str = "previous";
 const KEY_SETTLED: &str = "settled";
 
-/// Whose database this is.
+/// The format and the owner of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct StoreRecord {
     format: u32,
@@ -66,7 +66,7 @@ pub(crate) enum Change {
     /// Removes every entry above the given index; `None` removes all.
     TruncateAfter(Option<u64>),
     Purge(LogIdRecord),
-    /// A newer snapshot, and the one that stays behind it in case that it cannot be read one day.
+    /// A new snapshot, and the older one that is kept in case the new one becomes unreadable.
     Snapshot {
         newest: SnapshotRecord,
         previous: Option<SnapshotRecord>,
@@ -74,22 +74,22 @@ pub(crate) enum Change {
     Committed(LogIdRecord),
 }
 
-/// What a database holds, read whole when it is opened.
+/// The contents of a database, as loaded when it is opened.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
     pub(crate) vote: Option<VoteRecord>,
     pub(crate) committed: Option<LogIdRecord>,
     pub(crate) purged: Option<LogIdRecord>,
     pub(crate) snapshot: Option<SnapshotRecord>,
-    /// The snapshot before it, if the log still reaches back to it.
+    /// The previous snapshot, if the log still reaches back to it.
     pub(crate) previous: Option<SnapshotRecord>,
     /// The newest entries, for the tail cache.
     pub(crate) tail: Vec<Entry>,
     pub(crate) last: Option<LogId>,
     pub(crate) terms: TermEnds,
-    /// The least index that the log holds.
+    /// The lowest index in the log.
     pub(crate) begin: u64,
-    /// Bytes of the entries above the snapshot.
+    /// Size of the entries after the snapshot, in bytes.
     pub(crate) bytes_since_snapshot: u64,
 }
 
@@ -108,7 +108,7 @@ fn seal<T: Serialize>(context: &[u8], value: &T) -> Result<Vec<u8>, String> {
     Ok(record)
 }
 
-/// The checksum covers the record's key, so that a record under a wrong key is noticed too.
+/// The checksum also covers the record's key, which detects a record stored under the wrong key.
 fn checksum(context: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(context), body)
 }
@@ -146,8 +146,8 @@ pub(crate) fn database_path(data_dir: &Path, group: RaftGroupId) -> PathBuf {
 }
 
 impl Db {
-    /// Makes a database that holds nothing but whose it is. Until the rename it has another name, so
-    /// that a crash half-way never leaves a broken database under the real one.
+    /// Creates a database that holds only its owner record. It is written under a temporary name
+    /// and then renamed, so that a crash never leaves a partial database under the real name.
     pub(crate) fn create(
         vfs: &dyn Vfs,
         path: &Path,
@@ -192,7 +192,7 @@ impl Db {
         Self::open_file(vfs, path, OpenMode::ReadWrite, group)
     }
 
-    /// Opens a copy in memory: whatever redb repairs, the file stays as it is.
+    /// Opens an in-memory copy, so that redb's repairs do not change the file.
     pub(crate) fn open_copy(
         file: &dyn VfsFile,
         path: &Path,
@@ -260,7 +260,7 @@ impl Db {
         &self.path
     }
 
-    /// Says that there is a journal from now on.
+    /// Records that the database now has a journal.
     pub(crate) fn begin_journal(&self) -> Result<(), RaftStoreError> {
         self.transaction(|txn| {
             let mut meta = txn.open_table(META).map_err(redb::Error::from)?;
@@ -268,8 +268,8 @@ impl Db {
         })
     }
 
-    /// Says that this build writes here from now on. One that would overlook a part of the journal cannot open
-    /// the database any more.
+    /// Upgrades the format version, so that an older build, which would miss part of the journal,
+    /// can no longer open the database.
     pub(crate) fn raise_format(&self, incarnation: Incarnation) -> Result<(), RaftStoreError> {
         if self.store()?.is_some_and(|store| store.format == FORMAT) {
             return Ok(());
@@ -284,7 +284,8 @@ impl Db {
         })
     }
 
-    /// The last frame of the journal whose changes are here; `None` if there is no journal.
+    /// The number of the last journal frame that was moved into the database; `None` if there is no
+    /// journal.
     pub(crate) fn settled(&self) -> Result<Option<u64>, RaftStoreError> {
         let txn = self
             .database
@@ -307,7 +308,7 @@ impl Db {
         self.get_meta(&meta, KEY_STORE)
     }
 
-    /// The incarnation whose database this is; `None` if it holds nothing at all.
+    /// The incarnation that owns the database; `None` if the database is empty.
     pub(crate) fn incarnation(&self) -> Result<Option<Incarnation>, RaftStoreError> {
         let Some(store) = self.store()? else {
             return Ok(None);
@@ -329,8 +330,8 @@ impl Db {
         Ok(Some(store.incarnation))
     }
 
-    /// Reads and checks everything: each record's checksum, contiguous indexes, terms that never
-    /// fall. Keeps the newest entries of at most `tail_bytes`.
+    /// Reads the whole store. Verifies each record's checksum, that indexes are contiguous and that
+    /// terms never decrease. Keeps the newest entries, up to `tail_bytes`.
     pub(crate) fn load(&self, tail_bytes: usize) -> Result<Stored, RaftStoreError> {
         let txn = self
             .database
@@ -402,7 +403,7 @@ impl Db {
         record.decode().map_err(corrupt)
     }
 
-    /// Reads the entries of `range`, stopping after `max_bytes` though not before the first entry.
+    /// Reads the entries in `range`, up to `max_bytes` but at least one.
     pub(crate) fn entries(
         &self,
         range: Range<u64>,
@@ -428,8 +429,9 @@ impl Db {
         Ok(entries)
     }
 
-    /// Applies `changes` in order in one transaction, durable when this returns; with them the journal is settled
-    /// up to this frame. After an error the store must be given up: what is on disk is unknown.
+    /// Applies `changes` in order in one durable transaction, and records `settled` as the last
+    /// journal frame in the database. After an error the store must not be used, because the state
+    /// on disk is unknown.
     pub(crate) fn commit(&self, changes: &[Change], settled: u64) -> Result<(), RaftStoreError> {
         self.transaction(|txn| {
             let mut log = txn.open_table(LOG).map_err(redb::Error::from)?;

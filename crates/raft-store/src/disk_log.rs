@@ -1,4 +1,4 @@
-//! What is durable of a group: its database, and in front of that the journal that takes most writes.
+//! A group's durable log: the database, and the write-ahead journal that takes most writes first.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use crate::journal::{JOURNAL_BYTES, Journal};
 /// Version byte of a frame.
 const FRAME_VERSION: u8 = 1;
 
-/// The log of one group on its disk. After an error it must be given up.
+/// The on-disk log of one group. It must not be used after an error.
 #[derive(Debug)]
 pub(crate) struct DiskLog {
     db: SharedDb,
     journal: Journal,
     half_bytes: usize,
-    /// What the half of the journal holds that is written, in order.
+    /// The changes in the active half of the journal, in order.
     fresh: Vec<Change>,
 }
 
-/// Moves into the database what only its journal holds. The journal itself stays as it is.
+/// Applies to the database the changes that only the journal holds. The journal is not modified.
 pub(crate) fn replay(
     vfs: &dyn Vfs,
     db: &Db,
@@ -37,7 +37,7 @@ pub(crate) fn replay(
         let corrupt = |error| RaftStoreError::corrupt(journal.path(), "frame", error);
         changes.extend(decoded.map_err(corrupt)?);
     }
-    // Also when the only new frame was cut short: its number must not be used again.
+    // Commit even if the only new frame was torn, so that its number is not reused.
     if journal.last() > settled {
         db.commit(&changes, journal.last())?;
     }
@@ -45,8 +45,8 @@ pub(crate) fn replay(
 }
 
 impl DiskLog {
-    /// Opens the log of a database, which has everything when this returns. Of each half of the journal, which
-    /// is made if there is none yet, at most `half_bytes` are used.
+    /// Opens the log, creating the journal if there is none. When this returns, the database holds
+    /// every change. At most `half_bytes` of each journal half are used.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         db: Db,
@@ -67,7 +67,7 @@ impl DiskLog {
         })
     }
 
-    /// The database, for readers. It lacks what is in the journal alone.
+    /// The database, for readers. It lacks the changes that are only in the journal.
     pub(crate) const fn db(&self) -> &SharedDb {
         &self.db
     }
@@ -77,8 +77,8 @@ impl DiskLog {
         self.fresh.is_empty()
     }
 
-    /// Makes changes durable in the journal, all or none of them. Gives them back if this half has no room
-    /// for them.
+    /// Writes changes to the journal, durably and atomically. Returns them if they do not fit into
+    /// the active half.
     pub(crate) fn write(
         &mut self,
         changes: Vec<Change>,
@@ -92,8 +92,8 @@ impl DiskLog {
         Ok(None)
     }
 
-    /// Goes on in the other half, which must have been moved into the database. What this one holds is to be
-    /// moved next.
+    /// Switches to the other half of the journal, whose changes must already be in the database.
+    /// Returns the changes of the half that was active, which the caller must move next.
     pub(crate) fn turn(&mut self) -> Vec<Change> {
         self.journal.turn();
         std::mem::take(&mut self.fresh)
@@ -104,7 +104,7 @@ impl DiskLog {
         self.journal.last()
     }
 
-    /// Puts changes into the database, which must have everything before them.
+    /// Commits changes to the database, which must already hold all earlier ones.
     pub(crate) fn commit(&self, changes: &[Change]) -> Result<(), RaftStoreError> {
         self.db.commit(changes, self.journal.last())
     }

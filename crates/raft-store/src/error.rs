@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use rivven_core_types::{BindError, ClusterId, Incarnation, InvalidId, NodeName, RaftGroupId};
 
-/// Why the Raft store could not be opened, started or driven.
+/// An error from opening, starting or operating a Raft node.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RaftStoreError {
-    /// A configuration value is out of range. Nothing was touched; not retriable.
+    /// A configuration value is invalid. Nothing changed; not retriable.
     #[error("invalid Raft configuration: {field}: {reason}")]
     Config {
         /// The offending field.
@@ -18,34 +18,35 @@ pub enum RaftStoreError {
         /// What is wrong with it, and what is allowed.
         reason: String,
     },
-    /// An identifier is not valid. Nothing was touched; not retriable.
+    /// An identifier is invalid. Nothing changed; not retriable.
     #[error(transparent)]
     InvalidId(#[from] InvalidId),
-    /// A file operation failed. What was being written must be taken as unknown; the store is closed.
+    /// A file operation failed. The outcome of a write in progress is unknown, and the store is
+    /// closed.
     #[error("{action} {}: {source}", path.display())]
     Io {
         /// What was attempted.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// Stored bytes are not what was written. Nothing was changed; not retriable. The node must not
-    /// go on with a guess: restore the file, or rejoin with an empty data directory.
+    /// Stored data is corrupt. Nothing changed; not retriable. Restore the file, or rejoin with an
+    /// empty data directory.
     #[error("corrupt {what} in {}: {reason}", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// Which record.
+        /// The corrupt record.
         what: String,
-        /// How it was noticed.
+        /// How the corruption was detected.
         reason: String,
     },
-    /// The database behind an existing identity is gone, empty or another one's. A node that went on
-    /// under the same Raft id could vote twice in one term (the Raft paper, section 5.2, needs a
-    /// durable vote), so it refuses.
+    /// The identity file exists, but its database is missing, empty or belongs to another
+    /// incarnation. The node refuses to start, because under the same Raft id it could vote twice
+    /// in one term (section 5.2 of the Raft paper requires a durable vote).
     #[error(
         "the Raft store {} of incarnation {incarnation} is lost: {reason}; restore it. Only once the \
          cluster has removed this member: move the whole data directory away, and the node rejoins \
@@ -60,7 +61,7 @@ pub enum RaftStoreError {
         /// What was found instead.
         reason: String,
     },
-    /// The data directory belongs to another node name. Nothing was changed; not retriable.
+    /// The data directory belongs to a node with another name. Nothing changed; not retriable.
     #[error("the data directory {} belongs to node {found}, not to {expected}", path.display())]
     ForeignIdentity {
         /// The identity file.
@@ -70,7 +71,7 @@ pub enum RaftStoreError {
         /// The stored name.
         found: NodeName,
     },
-    /// The node is already part of another cluster. Nothing was changed; not retriable.
+    /// The node already belongs to another cluster. Nothing changed; not retriable.
     #[error("this node belongs to cluster {ours}; it cannot join {theirs}")]
     ForeignCluster {
         /// The stored cluster.
@@ -78,17 +79,17 @@ pub enum RaftStoreError {
         /// The cluster that was to be set.
         theirs: ClusterId,
     },
-    /// The file was written by a later version. Nothing was changed; use that version.
+    /// A later version wrote the file. Nothing changed; run that version.
     #[error("{} has format {found}; this build reads up to {supported}", path.display())]
     FormatTooNew {
         /// The file.
         path: PathBuf,
         /// The format found.
         found: u32,
-        /// The greatest format understood.
+        /// The newest format that this build reads.
         supported: u32,
     },
-    /// The file was written by a build from before the first release. Nothing was changed.
+    /// A build from before the first release wrote the file. Nothing changed.
     #[error(
         "{} has format {found}; this build reads from {oldest} on: let the node join again with an empty data directory",
         path.display()
@@ -98,19 +99,19 @@ pub enum RaftStoreError {
         path: PathBuf,
         /// The format found.
         found: u32,
-        /// The least format understood.
+        /// The oldest format that this build reads.
         oldest: u32,
     },
-    /// The state in a snapshot is of another version: its build is needed. The file is sound, nothing was
-    /// changed.
+    /// The state in a snapshot is from another version, which is needed to read it. The file is
+    /// intact, and nothing changed.
     #[error("{}: {reason}; run the version that the other nodes run", path.display())]
     StateUnsupported {
         /// The snapshot.
         path: PathBuf,
-        /// What is not understood.
+        /// What this build does not understand.
         reason: String,
     },
-    /// A snapshot is compressed with a codec that this build does not have. The file is sound, nothing was
+    /// A snapshot is compressed with a codec that this build lacks. The file is intact, and nothing
     /// changed.
     #[error(
         "{} is compressed with codec {codec}, which this build does not read: it needs the feature \
@@ -123,47 +124,49 @@ pub enum RaftStoreError {
         /// The codec byte.
         codec: u8,
     },
-    /// The store is open in this or another process. Retry when the other one has ended.
+    /// The store is already open, in this process or another. Retry after it has been closed.
     #[error("the Raft store {} is in use by another process", path.display())]
     AlreadyOpen {
         /// The database file.
         path: PathBuf,
     },
-    /// `start` was called twice, or after `shutdown`. Nothing changed.
+    /// `start` was called twice or after `shutdown`, or the node's network, configuration and store
+    /// do not fit together. Nothing changed.
     #[error("Raft group {group} cannot be started: {reason}")]
     NotStartable {
         /// The group.
         group: RaftGroupId,
-        /// Why.
+        /// Why the node cannot start.
         reason: &'static str,
     },
-    /// The Raft core refused or failed. Whether state changed depends on the text; a running node's
-    /// supervisor rebuilds the core.
+    /// The Raft core rejected a request or failed. The text indicates whether any state changed. If
+    /// the core failed, the supervisor of a running node rebuilds it.
     #[error("Raft: {0}")]
     Raft(String),
     /// The group already has members, or this node is not among those given. Nothing changed.
     #[error("cannot initialize the Raft group: {0}")]
     NotInitializable(String),
-    /// The members cannot be changed like this, or another change is under way: the text says which.
-    /// Nothing changed; retry the latter.
+    /// The membership change is invalid, or another one is in progress; the text says which.
+    /// Nothing changed. Retry in the second case.
     #[error("cannot change the members of the Raft group: {0}")]
     MembershipRefused(String),
-    /// A wait ended before its condition held. Nothing changed; retriable.
+    /// A deadline passed; retriable. A membership change that timed out may still complete.
     #[error("timed out waiting for {0}")]
     Timeout(String),
-    /// This node does not lead the group. Nothing changed; retry at the leader.
+    /// This node is not the leader. Nothing changed; retry at the leader.
     #[error("not the leader; the leader is {}", leader.as_ref().map_or("unknown", |l| l.as_str()))]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeName>,
     },
-    /// No such member. Nothing changed.
+    /// The group has no such member. Nothing changed.
     #[error("{0} is not a member of the Raft group")]
     UnknownMember(NodeName),
-    /// The store is closed, was never started or has failed. Nothing changed.
+    /// The store is closed, was never started or has failed, or no leader was reached in time.
+    /// Nothing changed.
     #[error("the Raft store is not available: {0}")]
     Unavailable(String),
-    /// This node was opened with a state machine of its own and has no built-in key-value state.
+    /// The node was opened with a custom state machine, so it has no built-in key-value state.
     #[error("no built-in key-value state: the node was opened with another state machine")]
     NoKeyValueState,
     /// The listener could not be bound. The node is not started.
@@ -219,7 +222,7 @@ impl RaftStoreError {
         }
     }
 
-    /// Whether a file is not what was written, or gone, rather than out of reach for now.
+    /// Whether a file is corrupt or missing, as opposed to temporarily unreadable.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Corrupt { .. } => true,
@@ -231,7 +234,7 @@ impl RaftStoreError {
         }
     }
 
-    /// Carries the error through openraft's storage traits, which speak [`io::Error`].
+    /// Wraps the error for openraft's storage traits, which use [`io::Error`].
     pub(crate) fn into_io(self) -> io::Error {
         io::Error::other(self)
     }

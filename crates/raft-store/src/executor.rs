@@ -1,11 +1,11 @@
-//! Where I/O loops run: [`ThreadExecutor`] in production, [`InlineExecutor`] in the simulator.
+//! Executors for I/O loops: [`ThreadExecutor`] in production, [`InlineExecutor`] in the simulator.
 
 use std::thread;
 
 use rivven_core_types::{BoxFuture, IoExecutor};
 
-/// One operating-system thread per task, so that a blocking call never holds up an asynchronous
-/// worker (a single slow fsync there would be a missed election).
+/// Runs each I/O task on an operating-system thread of its own, so that blocking calls never stall
+/// an async worker. One slow fsync on a worker could cause a missed election.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ThreadExecutor;
 
@@ -19,16 +19,16 @@ impl IoExecutor for ThreadExecutor {
             Ok(runtime) => runtime.block_on(task),
             Err(error) => tracing::error!(%error, "cannot build the runtime of an I/O thread"),
         };
-        // When the task cannot be run it is dropped, which its owner sees as a closed queue.
+        // If the thread cannot start, the task is dropped and its owner sees a closed queue.
         if let Err(error) = thread::Builder::new().name(label).spawn(run) {
             tracing::error!(name, %error, "cannot start an I/O thread");
         }
     }
 }
 
-/// Runs tasks on the current tokio runtime, within the [`NodeScope`](crate::NodeScope) of whoever
-/// asks. For the simulator only, whose disk does not block: a
-/// foreign thread would let a paused clock run ahead of the I/O.
+/// Runs I/O tasks on the current tokio runtime, in the caller's [`NodeScope`](crate::NodeScope).
+/// Only for the simulator, whose disk does not block. There, a separate thread would let the paused
+/// clock run ahead of the I/O.
 #[derive(Debug, Clone, Copy, Default)]
 #[doc(hidden)]
 pub struct InlineExecutor;

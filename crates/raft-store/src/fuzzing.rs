@@ -1,5 +1,5 @@
-//! The decoders of what peers send, for a fuzzer that feeds them anything, and a way to make a core panic.
-//! Only with feature `fuzzing`.
+//! Entry points for the fuzzer: the decoders of peer messages, and a way to make a core panic.
+//! Requires the `fuzzing` feature.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,8 +24,8 @@ use crate::types::{
     VoteRecord,
 };
 
-/// Has the running core panic between its next commit and the apply, as in openraft's ticket 2116; `false` if
-/// none runs.
+/// Makes the running core panic between its next commit and the apply, as in openraft issue 2116.
+/// Returns `false` if no core is running.
 pub fn panic_at_next_commit(raft: &RaftHandle) -> bool {
     let running = raft.instance();
     running
@@ -33,7 +33,7 @@ pub fn panic_at_next_commit(raft: &RaftHandle) -> bool {
         .is_ok()
 }
 
-/// Longest snapshot here, in bytes.
+/// Maximum size of a fuzzed snapshot, in bytes.
 const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
 
 fn snapshots(vfs: Arc<dyn Vfs>) -> Result<SnapshotDir, RaftStoreError> {
@@ -45,10 +45,10 @@ fn snapshots(vfs: Arc<dyn Vfs>) -> Result<SnapshotDir, RaftStoreError> {
     )
 }
 
-/// The snapshot file of a state, made on the empty disk `vfs`.
+/// Writes a snapshot of `state` to the empty file system `vfs` and returns the file's bytes.
 ///
 /// # Errors
-/// Those of the disk.
+/// Those of the file system.
 pub fn snapshot_file(
     vfs: &Arc<dyn Vfs>,
     state: &dyn StateMachine,
@@ -65,10 +65,10 @@ pub fn snapshot_file(
     bytes.map_err(RaftStoreError::io("read", &file.path))
 }
 
-/// Takes `bytes` for a snapshot file that has arrived on the empty disk `vfs`, and builds its state.
+/// Stores `bytes` as a received snapshot on the empty file system `vfs` and restores its state.
 ///
 /// # Errors
-/// If they are none.
+/// If the bytes are not a valid snapshot.
 pub fn restore_snapshot(
     vfs: Arc<dyn Vfs>,
     prototype: &dyn StateMachine,
@@ -84,10 +84,10 @@ pub fn restore_snapshot(
     opened.restore(prototype).map(drop)
 }
 
-/// How many kinds of messages there are.
+/// The number of message kinds.
 pub const KINDS: u8 = 9;
 
-/// Whether `bytes` are a message of this kind, with everything in it decoded.
+/// Whether `bytes` decode completely as a message of this kind.
 pub fn decodes(kind: u8, bytes: &[u8]) -> bool {
     match kind % KINDS {
         0 => is::<AppendMessage>(bytes),

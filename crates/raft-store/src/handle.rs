@@ -1,4 +1,4 @@
-//! The handle through which everybody else uses a Raft group.
+//! [`RaftHandle`]: the shared, low-level interface of a local node.
 
 mod membership;
 mod proposing;
@@ -27,11 +27,13 @@ use crate::types::{PeerNode, TypeConfig};
 
 pub use membership::RaftMembership;
 
-/// Longest wait of a call that only talks to the local core.
+/// Deadline of a call that involves only the local Raft core.
 const LOCAL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A shared handle to a node of one Raft group. It stays valid while the supervisor rebuilds the
-/// core behind it; calls made meanwhile answer that the store is not available.
+/// A cloneable handle to the local node of a Raft group.
+///
+/// It does not forward proposals to the leader; [`RaftClient`](crate::RaftClient) does. It stays
+/// valid while the supervisor rebuilds the Raft core. Calls during a rebuild fail as unavailable.
 #[derive(Debug, Clone)]
 pub struct RaftHandle {
     shared: Arc<Shared>,
@@ -62,23 +64,23 @@ impl RaftHandle {
         &self.shared.context
     }
 
-    /// Runs a call into the core as this node.
+    /// Runs a future in this node's runtime scope.
     fn enter<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
         self.shared.context.options.runtime.enter(call)
     }
 
-    /// Runs a short call as this node.
+    /// Runs a closure in this node's runtime scope.
     fn in_scope<T>(&self, call: impl FnOnce() -> T) -> T {
         self.shared.context.options.runtime.within(call)
     }
 
-    /// The group.
+    /// The id of the Raft group.
     pub fn group(&self) -> RaftGroupId {
         self.shared.group()
     }
 
-    /// Whether this node leads the group, as far as it knows. A deposed leader learns of it late;
-    /// only [`RaftHandle::read_barrier`] is sure.
+    /// Whether this node believes that it is the leader. A deposed leader may not know yet; only
+    /// [`RaftHandle::read_barrier`] confirms leadership with a quorum.
     pub fn is_leader(&self) -> bool {
         self.shared.members_and_leadership().1
     }
@@ -88,8 +90,8 @@ impl RaftHandle {
         self.shared.term()
     }
 
-    /// The term and the index of the last entry in the local log, by which elections compare logs. `None`
-    /// if the log is empty or the node is not running.
+    /// The term and index of the last entry in the local log, which elections use to compare logs.
+    /// `None` if the log is empty or the node is not running.
     pub fn last_log_id(&self) -> Option<(Term, LogIndex)> {
         let last = self.shared.instance.load_full()?.store.log.last_log_id()?;
         Some((Term::new(last.leader_id.term), LogIndex::new(last.index)))
@@ -101,22 +103,23 @@ impl RaftHandle {
         status.leader.map(|name| (name, status.term))
     }
 
-    /// The leader as last published: for those who ask with every request, since nothing else is copied.
+    /// The leader in the last published status. It copies nothing else, so it is cheap enough to
+    /// call for every request.
     pub fn published_leader(&self) -> Option<NodeName> {
         self.shared.status.borrow().leader.clone()
     }
 
-    /// What the node knows at this moment.
+    /// The node's current status.
     pub fn status(&self) -> RaftStatus {
         self.shared.status_now()
     }
 
-    /// Follows the status, across restarts of the core.
+    /// Watches the status, across restarts of the Raft core.
     pub fn watch_status(&self) -> StatusWatch {
         StatusWatch::new(self.shared.status.subscribe())
     }
 
-    /// Whether the group has members, so that it must not be initialized again.
+    /// Whether this node has a membership. If so, the group must not be initialized again.
     pub fn is_initialized(&self) -> bool {
         self.shared.members_and_leadership().0
     }
@@ -133,12 +136,14 @@ impl RaftHandle {
         self.instance().map_err(RaftStoreError::Unavailable)
     }
 
-    /// Forms the group, on exactly one blank node. The others learn of it from the leader.
+    /// Forms the group. Call it on exactly one uninitialized node; the others receive the
+    /// membership from the leader.
     ///
     /// # Errors
-    /// [`RaftStoreError::NotInitializable`] when the group has members already or this node is not
-    /// among `voters` (nothing changed), [`RaftStoreError::Unavailable`] when not running,
-    /// [`RaftStoreError::Raft`] when the core failed: then check [`RaftHandle::is_initialized`].
+    /// - [`RaftStoreError::NotInitializable`]: the group already has members, or this node is not
+    ///   among `voters`. Nothing changed.
+    /// - [`RaftStoreError::Unavailable`]: the node is not running.
+    /// - [`RaftStoreError::Raft`]: the core failed. Check [`RaftHandle::is_initialized`].
     pub async fn initialize(&self, voters: Vec<Voter>) -> Result<(), RaftStoreError> {
         let count = voters.len();
         let nodes: BTreeMap<u64, PeerNode> = voters
@@ -175,11 +180,12 @@ impl RaftHandle {
         }
     }
 
-    /// Waits until the status satisfies `condition`; returns it.
+    /// Waits for a status that satisfies `condition` and returns it. `what` describes the condition
+    /// in the timeout error.
     ///
     /// # Errors
-    /// [`RaftStoreError::Timeout`] after `deadline`, [`RaftStoreError::Unavailable`] when the node
-    /// is gone.
+    /// [`RaftStoreError::Timeout`] after `deadline`; [`RaftStoreError::Unavailable`] if the node
+    /// was dropped.
     pub async fn wait_status(
         &self,
         deadline: Duration,
@@ -194,8 +200,8 @@ impl RaftHandle {
         }
     }
 
-    /// Asks for a snapshot now; it is written in the background. Without applied entries nothing
-    /// happens.
+    /// Requests a snapshot, which is written in the background. Does nothing if no entry has been
+    /// applied.
     ///
     /// # Errors
     /// [`RaftStoreError::Unavailable`] or [`RaftStoreError::Raft`].
@@ -205,8 +211,8 @@ impl RaftHandle {
         self.enter(ask).await.map_err(core_error)
     }
 
-    /// Hands leadership to the voter `to`. Returns when the request is on its way; follow
-    /// [`RaftHandle::watch_status`] to see it happen. It may fail silently, when `to` lags.
+    /// Starts a leadership transfer to the voter `to`. Use [`RaftHandle::watch_status`] to see it
+    /// complete. If `to` lags, the transfer may fail without an error.
     ///
     /// # Errors
     /// [`RaftStoreError::NotLeader`], [`RaftStoreError::UnknownMember`], or those of
@@ -224,7 +230,8 @@ impl RaftHandle {
             .ok_or_else(|| RaftStoreError::UnknownMember(to.clone()))?
             .raft_id;
         if id.get() == self.shared.context.raft_id() {
-            // openraft would take no more writes and wait for an election that nobody else can win.
+            // On a transfer to itself, openraft would stop accepting writes and wait for an
+            // election that no other node can win.
             return Ok(());
         }
         let transfer = async { instance.raft.trigger().transfer_leader(id.get()).await };
@@ -237,8 +244,8 @@ impl RaftHandle {
         }
     }
 
-    /// The state machine's hash, and the last applied index at which it holds; `None` when nothing
-    /// is applied or the node is not running. Comparable across nodes at equal index.
+    /// The last applied index and the state machine's hash at that index. Hashes of different nodes
+    /// are comparable at equal indexes. `None` if nothing is applied or the node is not running.
     pub fn state_hash(&self) -> Option<(LogIndex, u64)> {
         let instance = self.shared.instance.load_full()?;
         let (index, hash) = instance.store.machine.hash();
@@ -292,8 +299,8 @@ impl RpcHandler for RaftHandle {
         match self.answer(peer, request) {
             Ok(answer) => {
                 let mut answer: BoxFuture<'static, RaftAnswer> = Box::pin(answer);
-                // Begun here and now: the core must get what a lane delivers in the order in which it
-                // came, and tasks start in any order.
+                // Poll once here: the core must receive a lane's requests in arrival order, and
+                // spawned tasks start in any order.
                 match answer.as_mut().now_or_never() {
                     Some(done) => Reply::Now(done),
                     None => Reply::Later(answer),

@@ -1,9 +1,9 @@
-//! Who a node is: the file `IDENTITY` in the data directory.
+//! The `IDENTITY` file in the data directory.
 //!
-//! It is written before the Raft store exists, and says afterwards which stores were made. An
-//! identity whose store has gone is therefore noticed (see [`RaftStoreError::StoreLost`]): under the
-//! same Raft id an empty store could vote twice in one term. KIP-853 guards its voters with a
-//! directory id for the same reason.
+//! The file is written before the Raft store exists, and then records which stores were created. A
+//! lost store is therefore detected ([`RaftStoreError::StoreLost`]). This matters because a node
+//! with an empty store and its old Raft id could vote twice in one term. KIP-853 gives Kafka's
+//! voters a directory id for the same reason.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -21,31 +21,31 @@ use crate::error::RaftStoreError;
 const FILE_NAME: &str = "IDENTITY";
 /// The format that this build writes.
 const FORMAT: u32 = 1;
-/// Longest identity file, in bytes.
+/// Maximum size of the identity file, in bytes.
 const MAX_FILE_BYTES: usize = 16 * 1024;
-/// Most Raft groups of one node.
+/// Maximum number of Raft groups on one node.
 const MAX_GROUPS: usize = 64;
 
-/// Changes of identity files go through here, so that two groups of one process never overwrite
-/// each other's change with a stale copy.
+/// Serializes changes of identity files, so that two groups in one process never overwrite each
+/// other's change with a stale copy.
 static CHANGES: Mutex<()> = Mutex::new(());
 
-/// The identity of one life of a data directory.
+/// The identity of a node, tied to one incarnation of its data directory.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Format of the file.
+    /// The format version of the file.
     pub format: u32,
     /// The cluster this node belongs to; `None` until it has joined one.
     pub cluster_id: Option<ClusterId>,
-    /// The operator's name of the node.
+    /// The node's configured name.
     pub node_name: NodeName,
-    /// This life of the data directory.
+    /// A random id that is assigned when the data directory is first used.
     pub incarnation: Incarnation,
-    /// The id within Raft, derived from name and incarnation.
+    /// The Raft id, derived from the name and the incarnation.
     pub raft_id: RaftNodeId,
     /// The id of the log directory (KIP-858).
     pub log_dir_id: LogDirId,
-    /// The groups whose store has been made and must therefore exist.
+    /// The groups whose store has been created and must therefore exist.
     pub stores_created: BTreeSet<RaftGroupId>,
     vfs: Arc<dyn Vfs>,
     path: PathBuf,
@@ -58,13 +58,12 @@ impl PartialEq for Identity {
 }
 
 impl Identity {
-    /// Loads the identity of `data_dir`, or makes and durably writes a new one in a blank directory.
-    /// Blocks on the disk; call it at start-up or on an I/O thread.
+    /// Loads the identity of `data_dir`. If there is none, creates one and writes it durably. An
+    /// existing file is never replaced. This blocks, so call it at start-up or on an I/O thread.
     ///
     /// # Errors
-    /// [`RaftStoreError::Corrupt`], [`RaftStoreError::FormatTooNew`],
-    /// [`RaftStoreError::ForeignIdentity`] when the directory belongs to another name, or
-    /// [`RaftStoreError::Io`]. A present file is never replaced.
+    /// [`RaftStoreError::ForeignIdentity`] if the directory belongs to another name;
+    /// [`RaftStoreError::Corrupt`], [`RaftStoreError::FormatTooNew`], [`RaftStoreError::Io`].
     pub fn load_or_create(
         vfs: &Arc<dyn Vfs>,
         data_dir: &Path,
@@ -105,16 +104,17 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Reads the identity of `data_dir` without making one. Blocks on the disk.
+    /// Reads the identity of `data_dir` without creating one. Blocks on the disk.
     ///
     /// # Errors
-    /// [`RaftStoreError::Io`] when there is none; [`RaftStoreError::Corrupt`],
+    /// [`RaftStoreError::Io`] if there is none; [`RaftStoreError::Corrupt`],
     /// [`RaftStoreError::FormatTooNew`].
     pub fn read(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<Self, RaftStoreError> {
         Self::load(vfs, &data_dir.join(FILE_NAME))
     }
 
-    /// The cluster that `data_dir` belongs to now, if it has an identity and has joined one.
+    /// Reads the cluster id of `data_dir`. `None` if it has no identity or has not joined a
+    /// cluster.
     pub(crate) fn cluster_of(
         vfs: &Arc<dyn Vfs>,
         data_dir: &Path,
@@ -127,11 +127,11 @@ impl Identity {
         Ok(Self::load(vfs, &path)?.cluster_id)
     }
 
-    /// Sets the cluster, durably. Setting the same one again does nothing.
+    /// Stores the cluster id durably. Setting the same id again does nothing.
     ///
     /// # Errors
-    /// [`RaftStoreError::ForeignCluster`] when another one is set already (nothing changed), or an
-    /// I/O error.
+    /// [`RaftStoreError::ForeignCluster`] if another id is already set (nothing changed), or an I/O
+    /// error.
     pub fn set_cluster_id(&mut self, cluster: ClusterId) -> Result<(), RaftStoreError> {
         self.change(|stored| match stored.cluster_id {
             Some(ours) if ours != cluster => Err(RaftStoreError::ForeignCluster {
@@ -145,12 +145,12 @@ impl Identity {
         })
     }
 
-    /// Whether the store of `group` was made, and must therefore exist.
+    /// Whether the store of `group` was created, and must therefore exist.
     pub fn store_created(&self, group: RaftGroupId) -> bool {
         self.stores_created.contains(&group)
     }
 
-    /// The identity as the file has it now: another holder may have set the cluster since.
+    /// Reads the file again, since another copy of this identity may have set the cluster id.
     ///
     /// # Errors
     /// As [`Identity::load_or_create`].
@@ -316,7 +316,8 @@ impl Fields<'_> {
     }
 }
 
-/// Makes the name of a new data directory durable, and those of any parents that were created with it.
+/// Makes the directory entries of a new data directory durable, including those of any parents that
+/// were created with it.
 fn sync_ancestors(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), RaftStoreError> {
     use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     for parent in data_dir.ancestors().skip(1) {
@@ -327,7 +328,7 @@ fn sync_ancestors(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), RaftStoreError> 
             parent
         };
         match vfs.sync_dir(parent) {
-            // This process has created nothing there.
+            // This process cannot have created anything in such a directory.
             Err(e)
                 if matches!(
                     e.kind(),

@@ -1,5 +1,5 @@
-//! One life of the Raft core: the store opened, the state restored, openraft running on both. The
-//! supervisor throws a failed one away and makes the next.
+//! One instance of the Raft core: an open store, a restored state, and openraft running on both.
+//! The supervisor discards a failed instance and builds a new one.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -28,15 +28,15 @@ use crate::types::TypeConfig;
 use crate::worker::Worker;
 use crate::writer::Writer;
 
-/// Longest wait for one chunk of a snapshot to be written by the peer.
+/// Maximum wait for a peer to write one chunk of a snapshot.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Longest wait for a new core to report what it has loaded.
+/// Maximum wait for a new core to report the state that it has loaded.
 const LOAD_DEADLINE: Duration = Duration::from_secs(30);
 
 pub(crate) type RaftCore = Raft<TypeConfig, Machine>;
 
-/// All that is needed to open a store, again and again.
+/// Everything that is needed to open and reopen a store.
 pub(crate) struct Context {
     pub(crate) config: RaftNodeConfig,
     pub(crate) options: RaftNodeOptions,
@@ -62,8 +62,8 @@ pub(crate) struct Instance {
     pub(crate) lease: Arc<Lease>,
 }
 
-/// openraft's configuration. What it leaves to its defaults loses data or does not fit us in four
-/// places, which a test below holds.
+/// Builds openraft's configuration. Four of its defaults lose data or do not suit this crate; a
+/// test below checks the overrides.
 pub(crate) fn raft_config(
     config: &RaftNodeConfig,
     options: &RaftNodeOptions,
@@ -80,8 +80,8 @@ pub(crate) fn raft_config(
         max_in_snapshot_log_to_keep: options.limits.logs_kept_behind_snapshot,
         purge_batch_size: options.limits.purge_batch_entries,
         enable_pre_vote: Some(true),
-        // A leader that restarts must stand again: its unsynced tail is gone, and under the same
-        // term it would write other entries where followers hold the old ones.
+        // A restarted leader must campaign again. It has lost its unsynced log tail, so in the same
+        // term it would write new entries at indexes where followers hold the old ones.
         enable_leader_restore: Some(planted("raft-store.leader-restored")),
         allow_log_reversion: Some(false),
         ..Config::default()
@@ -105,7 +105,7 @@ impl Context {
         database_path(&self.config.data_dir, self.group())
     }
 
-    /// Opens the log, making it on the first start. Blocks; runs on an I/O thread.
+    /// Opens the log, and creates it on the first start. Blocks, so it runs on an I/O thread.
     fn open_log(&self) -> Result<DiskLog, RaftStoreError> {
         let vfs = &*self.options.vfs;
         let path = self.path();
@@ -140,7 +140,7 @@ impl Context {
         Ok(log)
     }
 
-    /// Everything that blocks, in one go on an I/O thread.
+    /// Does all blocking work of opening the store, as one job on an I/O thread.
     fn open_files(&self) -> Result<(DiskLog, Stored, Core, SnapshotDir), RaftStoreError> {
         let limits = &self.options.limits;
         let vfs = Arc::clone(&self.options.vfs);
@@ -200,7 +200,7 @@ impl Context {
         Ok(Core::new(machine, Some((meta, file))))
     }
 
-    /// A fresh state: the prototype's own image, restored.
+    /// Builds the initial state by restoring the prototype's own image.
     fn blank(&self) -> Result<Box<dyn StateMachine>, RaftStoreError> {
         let broken = |reason: String| RaftStoreError::Config {
             field: "state_machine",
@@ -252,8 +252,8 @@ impl Context {
         let config = Arc::new(raft_config(&self.config, &self.options)?);
         let promise = Duration::from_millis(self.config.election_timeout_max_ms);
         if self.options.lease_reads && !planted("raft-store.promise-forgotten") {
-            // The core does not remember what it has promised before: its last life may have bound itself to
-            // a leader that relies on it still.
+            // The core does not persist lease promises. Wait until any promise of the previous
+            // instance has expired, since a leader may still rely on it.
             sleep(promise).await;
         }
         let lease = Arc::new(Lease::new(promise));
@@ -275,8 +275,8 @@ impl Context {
         match Raft::new(id, config, network, log, machine.clone()).await {
             Ok(raft) => {
                 if !store.log.is_blank() {
-                    // The first metrics are a default without members. Whoever holds a log must
-                    // never look like a blank node, not even for a moment.
+                    // The first metrics are a default without members. A node that has a log must
+                    // never appear uninitialized, even briefly.
                     let loaded = raft.wait(Some(LOAD_DEADLINE));
                     let loaded = loaded.metrics(|m| m.last_log_index.is_some(), "loaded state");
                     loaded
@@ -299,7 +299,7 @@ impl Context {
     }
 }
 
-/// The previous snapshot, if nothing is missing between it and the log.
+/// The previous snapshot, if there is no gap between it and the log.
 fn fallback(stored: &Stored) -> Option<SnapshotRecord> {
     let previous = stored.previous?;
     let purged = stored.purged.map_or(0, |purged| purged.index + 1);
@@ -315,7 +315,7 @@ fn is_empty(vfs: &dyn Vfs, path: &Path) -> Result<bool, RaftStoreError> {
 }
 
 impl Store {
-    /// Stops the state from changing, makes what is queued durable, and closes every file.
+    /// Stops applying entries, makes queued writes durable, and closes every file.
     pub(crate) async fn close(&self) {
         self.machine.close();
         self.log.close().await;
@@ -324,7 +324,7 @@ impl Store {
 }
 
 impl Instance {
-    /// Ends the core, then closes the store.
+    /// Stops the core, then closes the store.
     pub(crate) async fn close(&self) {
         self.store.machine.close();
         if let Err(error) = self.raft.shutdown().await {
@@ -338,7 +338,7 @@ impl Instance {
 mod tests {
     use super::*;
 
-    /// Under openraft's defaults a restarted leader goes on in its old term and loses data.
+    /// With openraft's defaults, a restarted leader continues in its old term and loses data.
     #[test]
     fn a_restarted_leader_stands_again_and_other_dangerous_defaults_are_off() {
         let options = RaftNodeOptions::default();

@@ -1,5 +1,5 @@
-//! The journal in front of the database: a write costs one frame here and one fsync. What one half of it holds
-//! is moved into the database while the other is written.
+//! The write-ahead journal of the database. A write costs one frame and one fsync. While one half
+//! of the journal is written, the contents of the other half are moved into the database.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use rivven_core_types::{Incarnation, JournalError, OpenMode, SectorJournal, Vfs,
 
 use crate::error::RaftStoreError;
 
-/// Length of the file.
+/// Size of the journal file, in bytes.
 pub(crate) const JOURNAL_BYTES: usize = 1024 * 1024;
 
 /// An open journal.
@@ -17,27 +17,26 @@ pub(crate) struct Journal {
     path: PathBuf,
 }
 
-/// The journal that belongs to a database.
+/// The path of a database's journal.
 pub(crate) fn journal_path(database: &Path) -> PathBuf {
     database.with_extension("journal")
 }
 
-/// What every checksum begins with, so that the journal of another group or of another life of the directory
-/// is not taken for this one's.
+/// The seed of every checksum, so that the journal of another group or incarnation is rejected.
 fn key(group: u32, incarnation: Incarnation) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&group.to_le_bytes()), incarnation.as_bytes())
 }
 
 impl Journal {
-    /// Makes the journal of a database that has none, in place of one that a crash left half made.
+    /// Creates the journal of a database that has none, replacing any partial file left by a crash.
     pub(crate) fn create(vfs: &dyn Vfs, database: &Path) -> Result<(), RaftStoreError> {
         let path = journal_path(database);
         let made = SectorJournal::create(vfs, &path, JOURNAL_BYTES);
         made.map_err(RaftStoreError::io("create", &path))
     }
 
-    /// Opens the journal of a database in which everything up to frame `settled` is. Returns the frames
-    /// behind that one.
+    /// Opens the journal of a database that holds all frames up to `settled`. Also returns the
+    /// later frames.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         database: &Path,
@@ -69,7 +68,7 @@ impl Journal {
         }
     }
 
-    /// The greatest number that was ever written.
+    /// The highest frame number that was ever written.
     pub(crate) const fn last(&self) -> u64 {
         self.sectors.last()
     }
@@ -78,8 +77,9 @@ impl Journal {
         &self.path
     }
 
-    /// Writes a frame, durable when this returns. `false`, and nothing is written, if it would end beyond
-    /// `most` bytes of this half. After an error the journal must be given up: what is on disk is unknown.
+    /// Writes a frame durably. Returns `false` and writes nothing if the frame would end beyond
+    /// `most` bytes of the active half. After an error the journal must not be used, because the
+    /// state on disk is unknown.
     pub(crate) fn append(&mut self, frame: &[u8], most: usize) -> Result<bool, RaftStoreError> {
         let written = self.sectors.write(frame, most);
         let written = written.map_err(RaftStoreError::io("write", &self.path))?;
@@ -90,7 +90,7 @@ impl Journal {
         Ok(written)
     }
 
-    /// The next frame begins the other half. Whatever that holds must be in the database.
+    /// Makes the next frame start the other half, whose contents must already be in the database.
     pub(crate) const fn turn(&mut self) {
         self.sectors.turn();
     }

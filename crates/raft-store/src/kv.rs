@@ -1,4 +1,4 @@
-//! The built-in state machine: a small key-value map, so that a node is useful by itself.
+//! The built-in state machine: a small key-value map that makes a node usable without a custom one.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 
 /// Version byte of commands, results and images.
 const VERSION: u8 = 1;
-/// Longest key, in bytes.
+/// Maximum length of a key, in bytes.
 pub const MAX_KV_KEY_BYTES: usize = 1024;
-/// Longest value, in bytes.
+/// Maximum length of a value, in bytes.
 pub const MAX_KV_VALUE_BYTES: usize = 1024 * 1024;
-/// Most keys and values together, in bytes.
+/// Maximum size of all keys and values together, in bytes.
 pub const MAX_KV_TOTAL_BYTES: usize = 256 * 1024 * 1024;
-/// Longest encoded command or result, in bytes.
+/// Maximum size of an encoded command or result, in bytes.
 const MAX_MESSAGE_BYTES: usize = MAX_KV_KEY_BYTES + MAX_KV_VALUE_BYTES + 64;
 
 /// A command to the built-in state machine.
@@ -45,13 +45,13 @@ pub enum KvCommand {
     },
 }
 
-/// The answer to a [`KvCommand`].
+/// The result of a [`KvCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum KvResult {
-    /// The value before the command (put, delete) or at it (get).
+    /// The previous value for a put or a delete, and the current value for a get.
     Value(Option<Bytes>),
-    /// A bound was reached; the state is unchanged.
+    /// A size limit would be exceeded. The state is unchanged.
     TooLarge,
 }
 
@@ -74,26 +74,27 @@ impl KvCommand {
         Self::Delete { key: key.into() }
     }
 
-    /// The command as Raft carries it.
+    /// Encodes the command for a proposal.
     ///
     /// # Errors
-    /// [`WireError::TooLong`] when key and value exceed the bounds.
+    /// [`WireError::TooLong`] if the key and the value exceed the limits.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         wire::encode(VERSION, self, MAX_MESSAGE_BYTES)
     }
 }
 
 impl KvResult {
-    /// Decodes what a proposal answered.
+    /// Decodes the result of a proposal.
     ///
     /// # Errors
-    /// [`WireError`] when the bytes are not a result of the built-in state machine.
+    /// [`WireError`] if the bytes are not a result of the built-in state machine.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         wire::decode(VERSION, bytes, MAX_MESSAGE_BYTES)
     }
 
     fn encode(&self) -> Bytes {
-        // Values are bounded on their way in; an empty answer decodes as an error.
+        // This cannot fail, since values are limited when stored. An empty result would decode as
+        // an error.
         wire::encode(VERSION, self, MAX_MESSAGE_BYTES).unwrap_or_default()
     }
 }
@@ -105,7 +106,8 @@ struct Map {
     hash: u64,
 }
 
-/// Eight bytes at a time: each entry is hashed on every node, twice when it replaces another.
+/// Hashes eight bytes at a time for speed: every node hashes each entry, and on a replacement the
+/// old entry too.
 fn entry_hash(key: &[u8], value: &[u8]) -> u64 {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
     let mix = |hash: u64, word: u64| {
@@ -113,7 +115,7 @@ fn entry_hash(key: &[u8], value: &[u8]) -> u64 {
         product ^ (product >> 32)
     };
     let absorb = |mut hash: u64, bytes: &[u8]| {
-        // The length first: zeros that fill up the last word are no bytes of their own.
+        // Hash the length first, so that the padding of the last word differs from real zero bytes.
         hash = mix(hash, bytes.len() as u64);
         let (words, rest) = bytes.as_chunks::<8>();
         for word in words {
@@ -125,12 +127,12 @@ fn entry_hash(key: &[u8], value: &[u8]) -> u64 {
         }
         mix(hash, u64::from_le_bytes(last))
     };
-    // The sum over entries needs the last bytes spread.
+    // Entry hashes are summed, so the last bytes need one more round of mixing.
     mix(absorb(absorb(MULTIPLIER, key), value), 0)
 }
 
 impl Map {
-    /// Clones the tree once after each freeze, and not otherwise.
+    /// Sets or removes a key. Only the first change after a freeze clones the tree.
     fn replace(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
         let entries = Arc::make_mut(&mut self.entries);
         let old = match &value {
@@ -166,7 +168,7 @@ impl Map {
     }
 }
 
-/// Reads the state of a [`KvStateMachine`] that Raft owns. Clones read the same state.
+/// Reads the state of a [`KvStateMachine`] that a node owns. Clones read the same state.
 #[derive(Debug, Clone, Default)]
 pub struct KvReader(Arc<Mutex<Map>>);
 
@@ -175,7 +177,7 @@ impl KvReader {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The local value of `key`, which may be stale; a linearizable read waits for
+    /// The local value of `key`, which may be stale. For a linearizable read, await
     /// [`crate::RaftHandle::read_barrier`] first.
     pub fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.lock().entries.get(key).cloned()
@@ -192,7 +194,7 @@ impl KvReader {
     }
 }
 
-/// The built-in replicated key-value map, bounded by [`MAX_KV_TOTAL_BYTES`].
+/// The built-in replicated key-value map, limited to [`MAX_KV_TOTAL_BYTES`].
 #[derive(Debug, Default)]
 pub struct KvStateMachine {
     live: KvReader,

@@ -1,11 +1,13 @@
-//! Notices at once that the leader's process has ended, instead of waiting out the election timeout.
+//! Detects the exit of the leader's process immediately, without waiting for the election timeout.
 //!
-//! Every voter that follows keeps one call to its leader open. A process that ends, however it ends, has its
-//! connections closed by its kernel, and the call fails with them. The voter then asks the others for their
-//! pre-votes (Ongaro's thesis, section 9.6) until somebody leads. Nothing rests on the signal: a pre-vote
-//! changes no vote and no term, and nobody gives one, this node included, before the lease of the leader
-//! that it last heard from has passed. So a leader that lives loses nothing when a connection of his breaks,
-//! and where no signal comes (a machine that loses its power closes nothing) the timeouts hold as before.
+//! Every following voter keeps one request to its leader open. When a process exits for any reason,
+//! its kernel closes its connections and the request fails. The voter then requests pre-votes
+//! (Ongaro's thesis, section 9.6) until there is a new leader.
+//!
+//! Safety does not depend on this signal. A pre-vote changes no vote and no term, and no node,
+//! including this one, grants one before the lease of its last leader has expired. A live leader is
+//! therefore unaffected when one of its connections breaks. If no signal arrives, as after a power
+//! loss, the normal election timeout applies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,23 +21,23 @@ use crate::messages::{LeaderWatchAnswer, LeaderWatchMessage, decode_answer, enco
 use crate::runtime::{RaftInstant, WatchReceiver, sleep, timeout};
 use crate::types::{TypeConfig, Vote};
 
-/// How long a leader holds a call, after which it is made again.
+/// How long a leader holds a request open. The follower then repeats it.
 const HOLD: Duration = Duration::from_secs(5);
-/// What a call may take beyond that.
+/// How much longer than `HOLD` a request may take.
 const SLACK: Duration = Duration::from_secs(1);
-/// The pause after a call that says nothing about the leader's process.
+/// Pause after a request whose outcome says nothing about the leader's process.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Attempts per heartbeat interval: the lease ends between two of them.
+/// Pre-vote attempts per heartbeat interval. The lease expires between two of them.
 const ATTEMPTS: u32 = 5;
 
 type Metrics = WatchReceiver<RaftServerMetrics<TypeConfig>>;
 
-/// Whom this voter follows.
+/// The leader that this voter follows.
 struct Followed {
     id: u64,
     name: NodeName,
-    /// This node's place among the voters that may follow: those behind let those before go first, for two
-    /// that stand at once split the votes.
+    /// This node's position among the following voters. Those with a higher rank wait for the lower
+    /// ones, because two simultaneous candidates split the vote.
     rank: u32,
     others: u32,
 }
@@ -57,7 +59,7 @@ fn followed(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Followed> {
     })
 }
 
-/// Runs until the core ends.
+/// Runs until the core stops.
 pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
     let mut metrics = raft.server_metrics();
     loop {
@@ -73,7 +75,8 @@ pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
             match call {
                 Ok(Err(RpcError::ConnectionLost { .. })) => true,
                 Ok(Ok(true)) => false,
-                // He leads no more, or cannot be asked: whoever leads next is told by the metrics.
+                // The node is no longer the leader, or is unreachable. The metrics will report the
+                // next leader.
                 _ => {
                     sleep(PAUSE).await;
                     false
@@ -94,7 +97,7 @@ pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
     }
 }
 
-/// Asks the leader, who answers after a while, or once he leads no more.
+/// Sends the watch request. The leader responds after `HOLD`, or when it loses leadership.
 async fn hold(context: &Context, leader: &Followed) -> Result<bool, RpcError> {
     let message = LeaderWatchMessage {
         target: leader.id,
@@ -112,13 +115,14 @@ async fn hold(context: &Context, leader: &Followed) -> Result<bool, RpcError> {
     Ok(decode_answer::<LeaderWatchAnswer>(&answer)?.leads)
 }
 
-/// Whom this node has voted for or follows.
+/// This node's current vote and leader.
 fn whom(metrics: &mut Metrics) -> (Vote, Option<u64>) {
     let now = metrics.borrow_and_update();
     (now.vote, now.current_leader)
 }
 
-/// Asks for pre-votes until somebody stands or leads, or until the timeouts would have led to an election twice.
+/// Requests pre-votes until there is a candidate or a leader, or until two normal election timeouts
+/// have passed.
 async fn stand(
     context: &Context,
     raft: &RaftCore,
@@ -127,7 +131,7 @@ async fn stand(
 ) -> Result<(), ()> {
     let config = &context.config;
     let lease = Duration::from_millis(config.election_timeout_max_ms);
-    // Long enough for an election: heartbeats are chosen to be.
+    // One heartbeat interval is assumed to be long enough for an election.
     let turn = Duration::from_millis(config.heartbeat_interval_ms);
     let step = turn / ATTEMPTS;
     tracing::info!(leader = %leader.name, "the leader's connection was lost; asking for pre-votes");
@@ -143,10 +147,10 @@ async fn stand(
             changed = metrics.changed() => {
                 changed.map_err(drop)?;
                 if whom(metrics) != begun {
-                    // Somebody stands, or leads.
+                    // There is a candidate or a leader.
                     return Ok(());
                 }
-                // Of something else, such as the members.
+                // Something else changed, such as the membership.
                 continue;
             }
             () = sleep(pause) => {}

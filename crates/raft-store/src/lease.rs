@@ -1,9 +1,11 @@
-//! How lately a quorum has promised this leader to elect nobody else (Ongaro's thesis, section 6.4.1).
+//! The leader lease: how recently a quorum promised not to elect another leader (Ongaro's thesis,
+//! section 6.4.1).
 //!
-//! A voter that takes an AppendEntries gives no vote for `election_timeout_max` after it. openraft keeps a
-//! lease by that, too, but may book an answer with the time of a later request that the answer covers and
-//! that the voter has not seen; such a lease outlives the promise by as long as the answer took. Here counts
-//! when the answered request itself was sent.
+//! A voter that accepts an AppendEntries request grants no vote for the next
+//! `election_timeout_max`. openraft keeps a lease on that basis too. However, it may date a
+//! response by a later request that the response covers but the voter has not seen. Its lease then
+//! outlasts the promise by the response's latency. This module uses the send time of the request
+//! that was actually acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -12,20 +14,21 @@ use std::time::Duration;
 use crate::machine::guard;
 use crate::runtime::RaftInstant;
 
-/// The part of a promise that the leader relies on, in per cent. What is left covers clocks that differ: on
-/// one that is slow by 5 % this part takes 94.7 %, and on one that is as fast the promise ends after 95.2 %.
+/// The share of a promise's duration that the leader relies on, in per cent. The remainder covers
+/// clock drift. On a clock that is 5 % slow this share lasts 94.7 %, and on one that is 5 % fast
+/// the promise ends after 95.2 %.
 const RELIED_ON_PERCENT: u32 = 90;
 
 /// The promises that voters have given to this leader.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    /// By peer, the term of the last request that it took, and when that was sent.
+    /// For each peer, the term and send time of the last request that it accepted.
     promises: Mutex<BTreeMap<u64, (u64, RaftInstant)>>,
     relied_on: Duration,
 }
 
 impl Lease {
-    /// `promise` is how long a voter keeps its word.
+    /// `promise` is how long a voter withholds its vote after it accepts a request.
     pub(crate) fn new(promise: Duration) -> Self {
         Self {
             promises: Mutex::default(),
@@ -33,15 +36,15 @@ impl Lease {
         }
     }
 
-    /// `peer` has taken a request of this leader, sent at `sent` in `term`.
+    /// Records that `peer` accepted a request that this leader sent at `sent` in `term`.
     pub(crate) fn promised(&self, peer: u64, term: u64, sent: RaftInstant) {
         let mut promises = guard(&self.promises);
         let held = promises.entry(peer).or_insert((term, sent));
         *held = (*held).max((term, sent));
     }
 
-    /// Whether nobody else can have been elected so far: a majority of each set of voters is bound to the
-    /// leader `own` of `term`.
+    /// Whether no other leader can have been elected yet: a majority of each voter set has an
+    /// unexpired promise to the leader `own` of `term`.
     pub(crate) fn holds(&self, own: u64, term: u64, voters: &[BTreeSet<u64>]) -> bool {
         let promises = guard(&self.promises);
         let is_bound = |voter: &&u64| {
@@ -85,7 +88,7 @@ mod tests {
         );
         tokio::time::advance(PROMISE * 9 / 10).await;
         assert!(!lease.holds(1, 5, &three));
-        // An answer that was overtaken says nothing new.
+        // An out-of-order response does not shorten the lease.
         lease.promised(2, 5, RaftInstant::after(Duration::ZERO));
         lease.promised(2, 5, sent);
         assert!(lease.holds(1, 5, &three));

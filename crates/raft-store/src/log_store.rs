@@ -1,5 +1,5 @@
-//! openraft's log storage: an in-memory tail that readers see at once, and a queue to the writer
-//! that makes it durable.
+//! openraft's log storage: an in-memory tail that readers see immediately, and a queue to the
+//! writer that makes changes durable.
 
 use std::fmt::Debug;
 use std::io;
@@ -24,34 +24,35 @@ use crate::writer::{Done, Op};
 /// Entries per chunk when a long range is streamed to the state machine.
 const STREAM_CHUNK_ENTRIES: u64 = 512;
 
-/// What the store knows without touching the disk.
+/// The in-memory state of the store.
 #[derive(Debug)]
 pub(crate) struct Memory {
     pub(crate) tail: Tail,
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Whether the writer has not been told of that yet.
+    /// Whether `committed` has yet to be passed to the writer.
     is_committed_news: bool,
     /// Bytes appended since the newest snapshot was frozen.
     log_bytes: u64,
     snapshot: Option<SnapshotRecord>,
     previous: Option<SnapshotRecord>,
-    /// Operations that the writer owes an answer, and since when the oldest of them may wait.
+    /// The number of operations pending at the writer, and the earliest time at which the oldest
+    /// can have been queued.
     waiting: Option<(u64, RaftInstant)>,
-    /// Set once the writer has failed: the store is given up (fail-stop).
+    /// Set once a write has failed. The store then accepts no more writes (fail-stop).
     pub(crate) failed: Option<String>,
     #[cfg(any(test, feature = "fuzzing"))]
     panics_at_commit: bool,
 }
 
-/// A shared handle to the log of one group. Clones are the same log.
+/// A shared handle to the log of one group.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     memory: Arc<Mutex<Memory>>,
     queue: mpsc::Sender<Op>,
     reader: Worker<SharedDb>,
     max_append_bytes: usize,
-    /// Held by whoever records a snapshot: one is built while another one comes in.
+    /// Held while a snapshot is recorded, since one can be built while another is received.
     recording: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -66,7 +67,7 @@ fn gone() -> io::Error {
 impl Memory {
     pub(crate) fn new(stored: Stored, tail_bytes: usize) -> Self {
         let last = stored.last;
-        // The saved index is a hint; it must never point beyond the log that is really here.
+        // The saved commit index is only a hint. It must never point beyond the local log.
         let saved = stored.committed.map(LogId::from);
         let committed = if planted("raft-store.committed-beyond-the-log") {
             saved
@@ -101,14 +102,14 @@ impl Memory {
         self.waiting = Some((count + 1, since));
     }
 
-    /// How much is committed, for the writer, if that is news.
+    /// Takes the commit index for the writer, if it has changed since the last call.
     fn committed_news(&mut self) -> Option<LogIdRecord> {
         let is_news = std::mem::take(&mut self.is_committed_news);
         self.committed.filter(|_| is_news).map(Into::into)
     }
 
-    /// The writer is through with `count` operations that it took at `taken`; whatever else waits came
-    /// later.
+    /// Records that the writer has completed `count` operations that it dequeued at `taken`. All
+    /// other pending operations were queued later.
     pub(crate) fn answered(&mut self, count: u64, taken: RaftInstant) {
         let left = self.waiting.map_or(0, |(all, _)| all.saturating_sub(count));
         self.waiting = (left > 0).then_some((left, taken));
@@ -135,18 +136,19 @@ impl LogStore {
         lock(&self.memory)
     }
 
-    /// Why the store was given up, if it was.
+    /// Why the store has failed, if it has.
     pub(crate) fn failure(&self) -> Option<String> {
         self.memory().failed.clone()
     }
 
-    /// Has the core panic in its next `SaveCommittedAndApply`, one line before that of openraft's ticket 2116.
+    /// Makes the core panic in its next `SaveCommittedAndApply`, one line before the panic of
+    /// openraft issue 2116.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn panic_at_next_commit(&self) {
         self.memory().panics_at_commit = true;
     }
 
-    /// Whether there is, or ever was, an entry.
+    /// Whether the log has never had an entry.
     pub(crate) fn is_blank(&self) -> bool {
         self.memory().tail.last().is_none()
     }
@@ -169,10 +171,11 @@ impl LogStore {
 
     async fn queue(&self, change: Option<Change>, done: Done) -> io::Result<()> {
         let generation = self.memory().tail.generation();
-        // Whoever gives up here has not asked yet: what was counted and never sent would look like a
-        // disk that stands still for ever.
+        // Reserve before counting. If the caller is cancelled here, an operation that was counted
+        // but never sent would look like a permanently stalled disk.
         let permit = self.queue.reserve().await.map_err(|_| gone())?;
-        // Sent under the lock: what is committed must not overtake a truncation that was queued before it.
+        // Send under the lock, so that a commit index cannot overtake a truncation that was queued
+        // before it.
         let mut memory = self.memory();
         memory.asked();
         permit.send(Op::Write {
@@ -195,10 +198,14 @@ impl LogStore {
         self.write_durably(None).await
     }
 
-    /// Records a snapshot whose file is durable. `log_bytes` is what
-    /// [`LogStore::bytes_since_snapshot`] said when its state was frozen. `keeps_log` says that the log
-    /// goes on behind it, so that the snapshot before it stays of use, if it `is_sound`. Returns those that are
-    /// of no use any more: this one itself, when a later one has come in meanwhile.
+    /// Records a snapshot whose file is durable.
+    ///
+    /// `log_bytes` is the value of [`LogStore::bytes_since_snapshot`] when the state was frozen.
+    /// `keeps_log` says that the log before the snapshot is kept. An older snapshot that passes
+    /// `is_sound` then remains as a fallback.
+    ///
+    /// Returns the snapshots that are no longer needed. That is `newest` itself if a later snapshot
+    /// was received meanwhile.
     pub(crate) async fn record_snapshot(
         &self,
         newest: SnapshotRecord,
@@ -231,7 +238,7 @@ impl LogStore {
         Ok(stale)
     }
 
-    /// Writes what is queued, ends both loops and closes the database.
+    /// Writes the queued operations, stops the reader and the writer, and closes the database.
     pub(crate) async fn close(&self) {
         self.reader.close().await;
         let (done, rx) = oneshot::channel();
@@ -273,7 +280,7 @@ impl LogStore {
             .run(move |db| db.entries(wanted, max_bytes))
             .await?;
         let entries = read.map_err(RaftStoreError::into_io)?;
-        // What was purged meanwhile may be missing in front; nothing else may.
+        // Only entries at the start of the range may be missing, if they were purged meanwhile.
         let begin = self.memory().tail.begin();
         let expected = entries.first().map_or(range.end, |e| e.log_id.index);
         let contiguous = (expected..)
@@ -321,7 +328,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.memory().tail.terms().within(&range))
     }
 
-    /// In chunks, so that catching up never holds the whole log in memory.
+    /// Reads in chunks, so that catching up never holds the whole log in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -376,8 +383,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Goes to the writer with the next operation, behind the entries it speaks of: it wakes nobody, and costs
-    /// no fsync of its own.
+    /// Passes the commit index to the writer with the next operation, after the entries that it
+    /// covers. This needs no wake-up and no fsync of its own.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut memory = self.memory();
         memory.committed = committed;
@@ -418,14 +425,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         .await
     }
 
-    /// Nobody reads what is purged; on disk it stays as far as the previous snapshot needs it.
+    /// Hides the purged entries from readers. On disk, those that the previous snapshot needs are
+    /// kept.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let needed = {
             let mut memory = self.memory();
             memory.tail.purge(upto);
             let newest = memory.snapshot.map(|newest| LogId::from(newest.last));
             let previous = memory.previous.map(|previous| LogId::from(previous.last));
-            // Beyond the newest one nothing is kept: the log starts anew behind one that comes in.
+            // A purge beyond the newest snapshot keeps nothing: a snapshot is being received, and
+            // the log restarts after it.
             previous.filter(|_| Some(upto) <= newest)
         };
         let upto = needed.map_or(upto, |needed| upto.min(needed));

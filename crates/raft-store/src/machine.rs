@@ -1,4 +1,4 @@
-//! openraft's state machine over the [`StateMachine`] port.
+//! Implements openraft's state machine on top of the [`StateMachine`] trait.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,9 +18,9 @@ use crate::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
 use crate::types::{Applied, LastMembership, LogId, SnapshotMeta, TypeConfig, entry_bytes};
 use crate::worker::Worker;
 
-/// Most entries that are applied under one lock.
+/// Maximum number of entries applied under one lock.
 const APPLY_CHUNK_ENTRIES: usize = 256;
-/// About how many bytes of them are applied without a pause.
+/// Approximate number of bytes applied before the task yields.
 const APPLY_BYTES: usize = 128 * 1024;
 
 pub(crate) type MachineSnapshot = Snapshot<
@@ -30,7 +30,7 @@ pub(crate) type MachineSnapshot = Snapshot<
     SnapshotFile,
 >;
 
-/// The machine that is never applied to: fresh states are built from it.
+/// The state machine from which new states are restored. It never applies commands.
 pub(crate) type Prototype = Arc<Mutex<Box<dyn StateMachine>>>;
 
 /// The applied state.
@@ -39,14 +39,14 @@ pub(crate) struct Core {
     last_applied: Option<LogId>,
     membership: LastMembership,
     snapshot: Option<(SnapshotMeta, SnapshotFile)>,
-    /// Set when the supervisor has given this state up: a straggling task must not touch what its
-    /// successor publishes.
+    /// Set when the supervisor has discarded this state, so that a leftover task cannot change what
+    /// the next instance publishes.
     closed: bool,
-    /// Why this build cannot go on with this log, if so. The state is worth nothing then.
+    /// Why this build cannot apply the log, if it cannot. The state is then unusable.
     stopped: Option<String>,
 }
 
-/// A shared handle to the applied state. Clones are the same state.
+/// A shared handle to the applied state.
 #[derive(Clone)]
 pub(crate) struct Machine {
     core: Arc<Mutex<Core>>,
@@ -80,7 +80,7 @@ impl Core {
         }
     }
 
-    /// The newest snapshot, or one of nothing.
+    /// The newest snapshot, or an empty one if there is none.
     fn held_snapshot(&self) -> MachineSnapshot {
         let held = self.snapshot.clone();
         let (meta, snapshot) = held.unwrap_or_else(|| {
@@ -93,7 +93,7 @@ impl Core {
         Snapshot { meta, snapshot }
     }
 
-    /// Gives this state up for a reason that a new core over the same log would meet again.
+    /// Discards this state because of an error that a new core would hit again on the same log.
     fn stop(&mut self, reason: String) -> io::Error {
         self.closed = true;
         self.stopped = Some(reason.clone());
@@ -164,18 +164,18 @@ impl Machine {
         }
     }
 
-    /// Stops this state from changing.
+    /// Prevents further changes of this state.
     pub(crate) fn close(&self) {
         guard(&self.core).closed = true;
     }
 
-    /// Why this build cannot go on with this log, if so.
+    /// Why this build cannot apply the log, if it cannot.
     pub(crate) fn stopped(&self) -> Option<String> {
         guard(&self.core).stopped.clone()
     }
 
-    /// The state's hash and the last applied index, taken together; no index once the state machine has
-    /// stopped, for some of the entries after it may be in the state.
+    /// The last applied index and the state's hash, read atomically. There is no index once the
+    /// state machine has stopped, because the state may include some later entries.
     pub(crate) fn hash(&self) -> (Option<LogIndex>, u64) {
         let core = guard(&self.core);
         let applied = core.last_applied.filter(|_| core.stopped.is_none());
@@ -185,7 +185,7 @@ impl Machine {
         )
     }
 
-    /// Whether this is the newest snapshot.
+    /// Whether `path` is the newest snapshot.
     pub(crate) fn holds(&self, path: &Path) -> bool {
         let core = guard(&self.core);
         core.snapshot
@@ -201,7 +201,7 @@ impl Machine {
         &self.files
     }
 
-    /// Records a published file. Returns the older ones that are of no use any more.
+    /// Records a published snapshot file. Returns the snapshots that are no longer needed.
     async fn record(
         &self,
         meta: &SnapshotMeta,
@@ -221,8 +221,8 @@ impl Machine {
         Ok(Vec::new())
     }
 
-    /// Removes older files. Only space is at stake, so a failure is logged; the next start removes
-    /// them again.
+    /// Removes old snapshot files. A failure only wastes space, so it is logged, and the next start
+    /// removes them.
     async fn remove(&self, stale: Vec<SnapshotRecord>) {
         for old in stale {
             let dir = self.dir.clone();
@@ -249,7 +249,7 @@ impl Machine {
     }
 }
 
-/// Writes one frozen state.
+/// Writes one frozen state as a snapshot.
 pub(crate) struct Builder {
     machine: Machine,
     state: Arc<dyn FrozenState>,
@@ -278,8 +278,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let file = match written {
             Ok(file) => file,
             Err(error) => {
-                // An error here would end the core, and the next one would meet it again. Without a newer snapshot the
-                // log only stays longer; openraft takes no note of one that it has.
+                // Returning an error would stop the core, and the next core would fail the same
+                // way. Without a new snapshot the log merely grows. openraft ignores a snapshot
+                // that it already has.
                 tracing::error!(group = machine.dir.group().get(), %error, "no snapshot can be written");
                 observe::snapshot_failure(machine.dir.group());
                 return Ok(guard(&machine.core).held_snapshot());
@@ -290,7 +291,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         {
             let mut core = guard(&machine.core);
             let held = core.snapshot.as_ref().map(|(held, _)| held.last_log_id);
-            // The leader may have sent a later one meanwhile.
+            // The leader may have sent a newer snapshot meanwhile.
             if held <= Some(self.meta.last_log_id) {
                 core.snapshot = Some((self.meta.clone(), file.clone()));
             }
@@ -327,8 +328,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 if bytes >= APPLY_BYTES {
                     guard(&self.core).apply(&mut part)?;
                     bytes = 0;
-                    // After a restart there may be a long log, all of it in memory: without a pause nothing else on
-                    // this thread would have its turn, the heartbeats of the other group among it.
+                    // After a restart there may be a long log, all in memory. Without yielding,
+                    // nothing else on this thread would run, including the heartbeats of another
+                    // group.
                     tokio::task::yield_now().await;
                 }
             }
@@ -362,12 +364,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
         });
         let restored: Result<_, RaftStoreError> = restored.await?;
         let (header, machine) = restored.map_err(|error| match &error {
-            // Its checksums were right: it is an image that this build does not understand.
+            // The checksums were valid, so this build does not understand the image.
             RaftStoreError::Corrupt { .. }
             | RaftStoreError::FormatTooNew { .. }
             | RaftStoreError::StateUnsupported { .. }
             | RaftStoreError::UnknownCodec { .. } => guard(&self.core).stop(error.to_string()),
-            // The next core may well be able to read it.
+            // The error may be transient, and the next core may be able to read the file.
             _ => error.into_io(),
         })?;
         if header.meta().as_ref() != Ok(meta) {
@@ -376,7 +378,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             ));
         }
         let log_bytes = self.log.bytes_since_snapshot().0;
-        // What of the log lies behind it need not be what led to it, and goes.
+        // The local log before the snapshot may differ from the leader's, so it is not kept for a
+        // fallback.
         let (dir, last) = (self.dir.clone(), meta.last_log_id.map(Into::into));
         let published = self.files.run(move |()| dir.publish(&snapshot, last));
         let file = published.await?.map_err(RaftStoreError::into_io)?;

@@ -1,5 +1,5 @@
-//! What nodes of a group say to each other. In front of each message stands the group, so that a
-//! dispatcher can tell groups apart without decoding.
+//! The Raft messages between the members of a group. Each request starts with the group id, so that
+//! a dispatcher can route it without decoding it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rivven_core_types::limits::{MAX_CONTROL_FRAME_BYTES, MAX_RPC_META_BYTES};
@@ -16,7 +16,8 @@ pub(crate) const VERSION: u8 = 1;
 /// AppendEntries; the entries are in the body.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AppendMessage {
-    /// The Raft id the message is for: a wiped node has another one, and must refuse.
+    /// The recipient's Raft id. A node that lost its data directory has another id and must refuse
+    /// the message.
     pub(crate) target: u64,
     pub(crate) vote: VoteRecord,
     pub(crate) prev: Option<LogIdRecord>,
@@ -54,8 +55,8 @@ pub(crate) struct SnapshotMessage {
     pub(crate) vote: VoteRecord,
     pub(crate) last: Option<LogIdRecord>,
     pub(crate) membership: LastMembershipRecord,
-    /// Names the snapshot that is sent, the same in every attempt, so that an attempt goes on where
-    /// the last one stopped.
+    /// Identifies the snapshot. It is the same in every attempt, so that a transfer can resume
+    /// where the last one stopped.
     pub(crate) transfer: u64,
     pub(crate) offset: u64,
     pub(crate) total: u64,
@@ -63,7 +64,7 @@ pub(crate) struct SnapshotMessage {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotAnswer {
-    /// Send what follows from here.
+    /// The sender should continue at this offset.
     Continue { next: u64 },
     /// The snapshot is installed and durable, or was not needed.
     Installed(VoteRecord),
@@ -90,24 +91,24 @@ pub(crate) enum TransferAnswer {
     },
 }
 
-/// Up to where must the asker have applied the log, to read what is committed now?
+/// Asks the leader for the index that the sender must have applied before a linearizable read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReadIndexMessage {
     pub(crate) target: u64,
     pub(crate) from: u64,
-    /// How long the asker waits.
+    /// How long the sender waits.
     pub(crate) deadline_ms: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ReadIndexAnswer {
-    /// A quorum has confirmed the leader since the question came in.
+    /// A quorum confirmed the leader after the request arrived.
     Confirmed { index: u64 },
-    /// Not the leader, or no quorum in time.
+    /// The node is not the leader, or no quorum responded in time.
     Unconfirmed(String),
 }
 
-/// Answer after a while, or once you lead no more.
+/// Asks the leader to respond after `hold_ms`, or as soon as it loses leadership.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaderWatchMessage {
     pub(crate) target: u64,
@@ -124,10 +125,10 @@ fn malformed(error: impl ToString) -> RpcError {
     RpcError::Malformed(error.to_string())
 }
 
-/// The group that a Raft request is for.
+/// Returns the group that a Raft request is addressed to.
 ///
 /// # Errors
-/// [`RpcError::Malformed`] when the message is too short to say.
+/// [`RpcError::Malformed`] if the message is too short to hold a group id.
 pub fn raft_group_of(request: &RpcRequest) -> Result<RaftGroupId, RpcError> {
     let (group, _) = request
         .meta

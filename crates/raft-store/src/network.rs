@@ -1,4 +1,4 @@
-//! openraft's network over the [`PeerRpc`] port.
+//! Implements openraft's network on top of [`PeerRpc`].
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,20 +29,20 @@ use crate::snapshot::{SnapshotDir, SnapshotFile};
 use crate::types::{PeerNode, TypeConfig, Vote};
 use crate::worker::Worker;
 
-/// First and greatest pause after a failure.
+/// Initial and maximum backoff after a failure.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// How often a snapshot chunk is sent again before the attempt is given up.
+/// How often a snapshot chunk is resent before the transfer attempt fails.
 const CHUNK_RETRIES: u32 = 5;
 
-/// AppendEntries requests on the way to one peer at once. While it syncs one batch the next ones arrive,
-/// and it syncs those together.
+/// Maximum AppendEntries requests in flight to one peer. While the peer syncs one batch, the next
+/// ones arrive, and it syncs those together.
 const APPENDS_IN_FLIGHT: usize = 8;
 
 type AppendResponse = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// What every connection of a node shares.
+/// The state shared by a node's clients for all its peers.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) group: RaftGroupId,
@@ -50,20 +50,20 @@ pub(crate) struct Network {
     pub(crate) dir: SnapshotDir,
     pub(crate) files: Worker<()>,
     pub(crate) chunk_bytes: usize,
-    /// Of a snapshot; 0 is no limit.
+    /// Rate limit of a snapshot transfer; 0 means unlimited.
     pub(crate) bytes_per_second: u64,
-    /// How long a request that carries entries may take: the peer answers after its fsync, which may
-    /// well exceed the heartbeat interval that openraft offers.
+    /// Deadline of a request that carries entries. The peer responds after its fsync, which may
+    /// take longer than the heartbeat interval that openraft suggests as the deadline.
     pub(crate) append_deadline: Duration,
     pub(crate) chunk_deadline: Duration,
-    /// How long the peer may take to check and install what it was sent.
+    /// How long the peer may take to verify and install a snapshot.
     pub(crate) install_deadline: Duration,
     /// This node's Raft id.
     pub(crate) own_id: u64,
     pub(crate) lease: Arc<Lease>,
 }
 
-/// The way to one peer.
+/// The client for one peer.
 #[derive(Clone)]
 pub(crate) struct Peer {
     network: Network,
@@ -83,7 +83,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Unreachable makes openraft back off; other errors are retried at once.
+/// Maps an RPC error. openraft backs off after `Unreachable` and retries other errors immediately.
 fn failure(error: &RpcError) -> RPCError<TypeConfig> {
     if error.maybe_executed() {
         RPCError::Network(NetworkError::new(error))
@@ -92,7 +92,7 @@ fn failure(error: &RpcError) -> RPCError<TypeConfig> {
     }
 }
 
-/// Whether sending the same chunk again may help.
+/// Whether the error is transient, so that resending the chunk may succeed.
 const fn is_passing(error: &RpcError) -> bool {
     matches!(
         error,
@@ -142,7 +142,8 @@ impl Peer {
             deadline,
         };
         let answer = self.network.rpc.call(&self.name, request);
-        // The port keeps the deadline; this one keeps a faulty transport from holding a lane.
+        // `PeerRpc` enforces the deadline. This timeout keeps a faulty implementation from blocking
+        // a lane.
         match timeout(deadline, answer).await {
             Ok(response) => decode_answer(&response?),
             Err(_) => Err(RpcError::Timeout {
@@ -179,9 +180,9 @@ impl Peer {
         let until = sent + deadline;
         let answer: AppendAnswer = self.call(call, &message).await.map_err(|e| failure(&e))?;
         if until.left().is_zero() {
-            // This process stood still, and the answer waited for it. openraft books an answer also for
-            // requests that it asked for since, and the leader's lease by those: as old as the lease it
-            // would prove what is not so.
+            // This process was paused while the response waited. openraft also credits a response
+            // to requests that it issued since, and extends the leader's lease from those. A
+            // response as old as the lease would extend it wrongly.
             return Err(failure(&RpcError::Timeout {
                 peer: self.name.clone(),
                 waited: deadline,
@@ -223,8 +224,8 @@ impl Peer {
         ))
     }
 
-    /// Sends a snapshot file, chunk by chunk. A chunk that is lost is sent again; an attempt that
-    /// fails as a whole is taken up by the next one where the receiver says.
+    /// Sends a snapshot file in chunks, and resends lost chunks. If the whole attempt fails, the
+    /// next one resumes at the offset that the receiver reports.
     async fn send(
         &self,
         vote: Vote,
@@ -275,7 +276,8 @@ impl Peer {
                     sleep(BACKOFF.0 * failures).await;
                 }
                 Err(error) => {
-                    // With the last one the peer has judged the whole.
+                    // The peer verifies the whole file after the last chunk, so this error may mean
+                    // that the file is corrupt.
                     if is_last && !is_passing(&error) {
                         self.look_for_damage(&snapshot.snapshot).await;
                     }
@@ -291,7 +293,8 @@ impl Peer {
         bytes: Bytes,
         is_last: bool,
     ) -> Result<SnapshotAnswer, RpcError> {
-        // The answer to the last one comes when the snapshot is checked and installed.
+        // The peer responds to the last chunk only after it has verified and installed the
+        // snapshot.
         let call = Call {
             kind: RpcKind::RAFT_SNAPSHOT,
             lane: Lane::Bulk,
@@ -305,9 +308,9 @@ impl Peer {
         self.call(call, message).await
     }
 
-    /// Equal for equal files: who wrote it, what it covers, how long it is. Should it ever be equal
-    /// for others, length and last entry tell, else the checksum at the end, and the next attempt
-    /// starts over.
+    /// An id that is equal for equal files, derived from the writer, the last entry and the length.
+    /// The receiver detects a collision by the length and the last entry, or else by the final
+    /// checksum. The next attempt then starts over.
     fn transfer_id(&self, snapshot: &MachineSnapshot) -> u64 {
         let (term, index) = snapshot
             .meta
@@ -338,7 +341,7 @@ impl Peer {
                 .map_err(|e| e.to_string())?;
             Ok::<_, String>(Bytes::from(bytes))
         });
-        // A newer snapshot may have replaced the file; openraft then starts over with that one.
+        // A newer snapshot may have replaced the file. openraft then starts over with the new one.
         let failed = |e: String| RpcError::Refused(format!("cannot read the snapshot: {e}"));
         read.await
             .map_err(|e| failed(e.to_string()))?
@@ -346,10 +349,11 @@ impl Peer {
     }
 }
 
-/// Makes a call of each request, `most` at once, and gives their outcomes in order. A request without entries
-/// says no more than how much is committed. It waits while others are on the way, since its answer would wait
-/// for theirs, and whichever comes next says it as well: openraft books an answer for every request that it
-/// covers.
+/// Sends up to `most` requests concurrently and yields their outcomes in order.
+///
+/// A request without entries carries only the commit index. It is held back while others are in
+/// flight, because its response would wait for theirs. Any later request replaces it: that one
+/// carries the commit index too, and openraft credits a response to every request that it covers.
 fn pipelined<'s, S, F>(
     input: S,
     most: usize,
@@ -402,9 +406,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.append(rpc, &option).await
     }
 
-    /// Pipelined. A lane keeps the order of requests while its connection lives; beyond that one may
-    /// overtake another, and its conflict then speaks of a log that the other has completed since.
-    /// openraft would take it for a follower that has lost what it acknowledged.
+    /// Pipelines AppendEntries requests.
+    ///
+    /// A lane preserves request order only within one connection. After a reconnect, a request may
+    /// overtake its predecessor and get a conflict for a gap that the predecessor then fills. Such
+    /// a conflict is reported as a lost connection, or openraft would conclude that the follower
+    /// has lost acknowledged entries.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -440,8 +447,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             }
             let result = response.into_stream_result(prev, last);
             let matched = result.as_ref().map_or(matched, |upto| *upto);
-            // What was sent behind a request that failed, or was taken in part, builds on what is
-            // not there.
+            // Requests sent after a failed or partly accepted one depend on entries that the
+            // follower lacks.
             let goes_on = result.is_ok() && is_whole;
             Some((Ok(result), (goes_on.then_some(calls), matched)))
         });
@@ -533,7 +540,7 @@ mod tests {
     use super::*;
     use crate::types::{Entry, LogId};
 
-    /// A request behind `prev` with so many entries, and how much is committed.
+    /// A request with `entries` entries after index `prev`, and the commit index `commit`.
     fn request(prev: u64, entries: u64, commit: u64) -> AppendEntriesRequest<TypeConfig> {
         let id = |index| LogId::new_term_index(1, index);
         let entry = |index| Entry {
@@ -563,12 +570,12 @@ mod tests {
         };
         let mut outcomes = Box::pin(pipelined(Box::pin(input), 2, call));
 
-        // Nothing is on the way.
+        // Nothing is in flight.
         ask.send(request(5, 0, 4)).unwrap();
         assert!(outcomes.next().now_or_never().is_none());
         let (prev, entries, first) = on_the_way.try_recv().unwrap();
         assert_eq!((prev, entries), (5, 0));
-        // Two more that say what is committed, and then entries.
+        // Two more requests with only a commit index, and then entries.
         for rpc in [request(5, 0, 5), request(5, 0, 5), request(5, 3, 5)] {
             ask.send(rpc).unwrap();
         }
@@ -582,7 +589,7 @@ mod tests {
         assert!(outcomes.next().now_or_never().is_none());
         let (prev, entries, third) = on_the_way.try_recv().unwrap();
         assert_eq!((prev, entries), (8, 1));
-        // The last word is said as soon as nothing is on the way, and before the end.
+        // The last commit index is sent as soon as nothing is in flight, before the stream ends.
         ask.send(request(9, 0, 9)).unwrap();
         drop(ask);
         second.send('b').unwrap();

@@ -1,4 +1,4 @@
-//! The owner of a Raft group's node.
+//! [`RaftNode`]: opens, starts and shuts down one member of a Raft group.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use crate::machine::guard;
 use crate::status::{RaftState, Voter};
 use crate::supervisor::Shared;
 
-/// Longest wait for a standalone node to lead itself.
+/// Maximum wait for a standalone node to become the leader.
 const STANDALONE_DEADLINE: Duration = Duration::from_secs(30);
 
 enum Stage {
@@ -37,8 +37,10 @@ enum Stage {
     Closed,
 }
 
-/// One node of one Raft group: it owns the store and the supervisor. Dropping it ends both without
-/// waiting; [`RaftNode::shutdown`] waits.
+/// One member of one Raft group. It owns the store, the supervisor task and the endpoint, if any.
+///
+/// Dropping the node stops them in the background. [`RaftNode::shutdown`] waits until they have
+/// stopped.
 pub struct RaftNode {
     shared: Arc<Shared>,
     stage: Stage,
@@ -66,16 +68,16 @@ impl RaftNode {
         RaftNodeBuilder::new(config)
     }
 
-    /// Opens a node with the built-in key-value state machine ([`crate::KvCommand`]) and no peers,
-    /// on the operating system's disk.
+    /// Opens a node with the built-in key-value state machine ([`crate::KvCommand`]) on the local
+    /// file system. To run it in a cluster, call [`RaftNode::listen`] before [`RaftNode::start`].
     ///
     /// # Errors
-    /// As [`RaftNode::open`], and those of [`Identity::load_or_create`].
+    /// As [`RaftNode::open`] and [`Identity::load_or_create`].
     pub async fn with_config(config: RaftNodeConfig) -> Result<Self, RaftStoreError> {
         Self::with_options(config, RaftNodeOptions::default()).await
     }
 
-    /// As [`RaftNode::with_config`], with other options.
+    /// Like [`RaftNode::with_config`], with custom options.
     ///
     /// # Errors
     /// As [`RaftNode::with_config`].
@@ -116,17 +118,22 @@ impl RaftNode {
         Ok(node)
     }
 
-    /// Opens a node's store, making it on the first start, and checks every record in it.
+    /// Opens a node that uses the caller's network. It creates the store on the first start and
+    /// verifies every record in it.
     ///
-    /// `state_machine` must be blank and is never applied to itself: it is the prototype from whose
-    /// [`StateMachine::restore`] every state is built, so that a core can be rebuilt in-process. What
-    /// it publishes it must share with the machines that it restores, from
-    /// [`StateMachine::installed`] on.
+    /// The caller passes incoming requests to [`RaftNode::handle`], forms the group with
+    /// [`RaftHandle::initialize`] and forwards proposals to the leader. `initial_members` is not
+    /// used. [`RaftNode::builder`] does all of this for you.
+    ///
+    /// `state_machine` must be in its initial state. It is a prototype that never applies commands:
+    /// every working state is built by its [`StateMachine::restore`], so that the Raft core can be
+    /// rebuilt without restarting the process. Anything that the prototype exposes to readers must
+    /// be shared with the restored machines, which take it over in [`StateMachine::installed`].
     ///
     /// # Errors
-    /// [`RaftStoreError::Config`]; [`RaftStoreError::StoreLost`], [`RaftStoreError::Corrupt`],
-    /// [`RaftStoreError::FormatTooNew`]: a person has to look, nothing was changed;
-    /// [`RaftStoreError::AlreadyOpen`], [`RaftStoreError::Io`].
+    /// - [`RaftStoreError::Config`], [`RaftStoreError::AlreadyOpen`], [`RaftStoreError::Io`].
+    /// - [`RaftStoreError::StoreLost`], [`RaftStoreError::Corrupt`],
+    ///   [`RaftStoreError::FormatTooNew`]: nothing was changed, and an operator must intervene.
     pub async fn open(
         config: RaftNodeConfig,
         identity: Identity,
@@ -246,12 +253,18 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Starts the Raft core and its supervisor. A standalone node forms its group of one on the
-    /// first start and leads it when this returns; any other node without members awaits them.
+    /// Binds the listener, if there is one, and starts the Raft core and its supervisor.
+    ///
+    /// A standalone node forms a group of one on its first start, and is the leader when this
+    /// returns. A node with a listener forms or rejoins its group in the background; see
+    /// [`RaftNode::ready`]. Any other node without a membership waits to be initialized or added.
     ///
     /// # Errors
-    /// [`RaftStoreError::NotStartable`] on a second call, or when a standalone node finds other
-    /// voters in its store; [`RaftStoreError::Raft`], [`RaftStoreError::Timeout`].
+    /// - [`RaftStoreError::NotStartable`]: the node was started before; `initial_members` names
+    ///   other nodes but [`RaftNode::listen`] was not called; or the store or the listener does not
+    ///   match the `standalone` setting.
+    /// - [`RaftStoreError::Config`]: peers cannot connect to an address in `initial_members`.
+    /// - [`RaftStoreError::Listen`], [`RaftStoreError::Raft`], [`RaftStoreError::Timeout`].
     pub async fn start(&mut self) -> Result<(), RaftStoreError> {
         if matches!(self.stage, Stage::Opened(_)) {
             self.bind().await?;
@@ -329,7 +342,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Ends the core, makes everything queued durable and closes the store. Idempotent.
+    /// Stops the Raft core, makes all queued writes durable, and closes the store and the endpoint.
+    /// Idempotent.
     pub async fn shutdown(&mut self) {
         match std::mem::replace(&mut self.stage, Stage::Closed) {
             Stage::Opened(store) => {
@@ -337,7 +351,7 @@ impl RaftNode {
                 hooks.enter(store.close()).await;
             }
             Stage::Running { stop, supervisor } => {
-                // An error means that the supervisor has ended by itself.
+                // The send fails only if the supervisor has already exited.
                 stop.send(()).unwrap_or_default();
                 if let Err(error) = supervisor.await {
                     tracing::error!(%error, "the Raft supervisor did not end cleanly");
@@ -370,7 +384,7 @@ impl RaftNode {
         self.client.link.endpoint.get().is_some()
     }
 
-    /// A handle for everybody else. Valid before the start too.
+    /// A cloneable handle to the local node. It is also valid before the start.
     pub fn handle(&self) -> RaftHandle {
         RaftHandle::new(Arc::clone(&self.shared))
     }
@@ -380,10 +394,11 @@ impl RaftNode {
         &self.shared
     }
 
-    /// Proposes a command and waits up to 10 s until it is applied.
+    /// Proposes a command and waits up to 10 s until the leader has applied it. A node with a
+    /// listener forwards the command to the leader. Any other node must be the leader itself.
     ///
     /// # Errors
-    /// Those of [`Proposer::propose`].
+    /// As [`RaftClient::propose`] with a listener, and as [`Proposer::propose`] without.
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         if self.is_listening() {
             return self.client.propose(command).await;
@@ -393,11 +408,12 @@ impl RaftNode {
             .await
     }
 
-    /// Proposes commands in one go and waits up to 10 s until they are applied; see
-    /// [`RaftHandle::propose_batch`].
+    /// Proposes commands as consecutive log entries and waits up to 10 s until they are applied.
+    /// They are forwarded as in [`RaftNode::propose`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`RaftClient::propose_batch`] with a listener, and as [`RaftHandle::propose_batch`]
+    /// without.
     pub async fn propose_batch(
         &self,
         commands: Vec<Bytes>,
@@ -410,11 +426,12 @@ impl RaftNode {
             .await
     }
 
-    /// Reads a key of the built-in state machine, linearizably; on the leader only.
+    /// Reads a key of the built-in state machine linearizably, on any member, within 10 s. A node
+    /// with a listener waits for a leader if there is none.
     ///
     /// # Errors
-    /// [`RaftStoreError::NoKeyValueState`], [`RaftStoreError::NotLeader`],
-    /// [`RaftStoreError::Unavailable`]. Nothing changes.
+    /// [`RaftStoreError::NoKeyValueState`], [`RaftStoreError::NotLeader`] or
+    /// [`RaftStoreError::Unavailable`].
     pub async fn kv_get(&self, key: &[u8]) -> Result<Option<Bytes>, RaftStoreError> {
         let reader = self.kv.as_ref().ok_or(RaftStoreError::NoKeyValueState)?;
         if self.is_listening() {

@@ -1,4 +1,4 @@
-//! The metrics, by name.
+//! Emits the crate's metrics.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -12,7 +12,8 @@ fn label(group: RaftGroupId) -> String {
     group.to_string()
 }
 
-/// Counts in metrics are floats; above 2^53 they lose the last digits, which no dashboard shows.
+/// Converts a count to a gauge's float. Values above 2^53 lose their last digits, which is harmless
+/// on a dashboard.
 fn gauge_value(value: u64) -> f64 {
     let high = u32::try_from(value >> 32).unwrap_or(u32::MAX);
     let low = u32::try_from(value & u64::from(u32::MAX)).unwrap_or(u32::MAX);
@@ -59,7 +60,8 @@ pub(crate) fn status(before: &RaftStatus, now: &RaftStatus) {
     }
 }
 
-/// The counters of proposals by their outcome. Each is looked up once: a look-up costs more than the count.
+/// Counters of proposals by outcome. Each is cached, because a registry look-up costs more than the
+/// increment.
 #[derive(Debug)]
 pub(crate) struct Outcomes {
     group: RaftGroupId,

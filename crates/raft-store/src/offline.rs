@@ -1,8 +1,8 @@
-//! Looking at the store of a node that does not run: what is in it, whether it is sound, and, as a
-//! last resort, replacing its voters.
+//! Tools for the store of a stopped node: list its contents, verify it and, as a last resort,
+//! replace its voters.
 //!
-//! Everything but [`force_single`] and [`force_voters`] reads alone: the database is copied into memory first, where it is given what
-//! only the journal holds, so that not even redb's own repair touches a file.
+//! Only [`force_single`] and [`force_voters`] write. The other functions copy the database into
+//! memory and replay the journal there, so that not even redb's own repair changes a file.
 
 mod force;
 
@@ -25,9 +25,9 @@ use crate::status::Member;
 use crate::supervisor::member;
 use crate::types::{Entry, LastMembership, LogId, Membership};
 
-/// Greatest database that is looked at, in bytes: it is held in memory.
+/// Maximum size of a database that can be inspected, in bytes. It is held in memory.
 const MAX_DATABASE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
-/// Entries that are read at once.
+/// Number of entries read at once.
 const READ_ENTRIES: u64 = 1_024;
 
 const NOT_A_MEMBER: &str = "this node is no member of its group: it was removed";
@@ -37,7 +37,7 @@ const NOT_A_MEMBER: &str = "this node is no member of its group: it was removed"
 pub struct LogPosition {
     /// The term of the entry.
     pub term: Term,
-    /// Its index.
+    /// The index of the entry.
     pub index: LogIndex,
 }
 
@@ -57,11 +57,12 @@ pub struct SnapshotReport {
     pub path: PathBuf,
     /// Its length in bytes.
     pub bytes: u64,
-    /// What it covers; an error when it is damaged.
+    /// The last entry that it covers, or an error if the file is corrupt.
     pub last: Result<Option<LogPosition>, String>,
-    /// Whether the store names it as its newest.
+    /// Whether the store records it as the newest snapshot.
     pub is_recorded: bool,
-    /// Whether the store names it as the one before the newest, for the case that that is damaged.
+    /// Whether the store records it as the previous snapshot, the fallback if the newest is
+    /// corrupt.
     pub is_previous: bool,
 }
 
@@ -69,48 +70,48 @@ pub struct SnapshotReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreReport {
-    /// The owner.
+    /// The node that owns the store.
     pub node: NodeName,
-    /// The life of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// Its id within Raft.
+    /// Its Raft id.
     pub raft_id: RaftNodeId,
     /// The cluster, once joined.
     pub cluster: Option<rivven_core_types::ClusterId>,
     /// The group.
     pub group: RaftGroupId,
-    /// The vote: its term, for whom, and whether that one was elected.
+    /// The stored vote: the term, the candidate, and whether the candidate was elected.
     pub vote: Option<(Term, RaftNodeId, bool)>,
-    /// The last entry removed behind a snapshot.
+    /// The last entry that was purged after a snapshot.
     pub purged: Option<LogPosition>,
-    /// The least index that the log holds.
+    /// The lowest index in the log.
     pub first: LogIndex,
     /// The last entry.
     pub last: Option<LogPosition>,
-    /// How far the log was known to be committed.
+    /// The last entry known to be committed.
     pub committed: Option<LogPosition>,
-    /// Entries in the log.
+    /// The number of entries in the log.
     pub entries: u64,
-    /// Bytes of the database file.
+    /// Size of the database file, in bytes.
     pub database_bytes: u64,
-    /// The newest membership, its voters first.
+    /// The voters of the newest membership.
     pub voters: Vec<Member>,
     /// Members that do not vote.
     pub learners: Vec<Member>,
     /// The snapshot files of the group.
     pub snapshots: Vec<SnapshotReport>,
-    /// What contradicts itself; empty when the store is sound.
+    /// The inconsistencies found; empty if the store is intact.
     pub problems: Vec<String>,
 }
 
 /// One entry of the log, without its command's bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryReport {
-    /// Where it stands.
+    /// The entry's position.
     pub at: LogPosition,
     /// `blank`, `command` or `membership`.
     pub kind: &'static str,
-    /// Bytes of its command.
+    /// Size of its command, in bytes.
     pub bytes: usize,
 }
 
@@ -138,11 +139,12 @@ fn open_copy(
     Ok((copy, length))
 }
 
-/// Reads and checks the whole store of a group.
+/// Reads and verifies the whole store of a group.
 ///
 /// # Errors
-/// [`RaftStoreError::AlreadyOpen`] while the node runs; [`RaftStoreError::Corrupt`],
-/// [`RaftStoreError::FormatTooNew`] and [`RaftStoreError::Io`] when nothing can be said beyond that.
+/// [`RaftStoreError::AlreadyOpen`] while the node is running. [`RaftStoreError::Corrupt`],
+/// [`RaftStoreError::FormatTooNew`] or [`RaftStoreError::Io`] if the store cannot be read well
+/// enough for a report.
 pub fn inspect(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -157,14 +159,14 @@ pub fn inspect(
     Ok(report)
 }
 
-/// A snapshot that the database names.
+/// A snapshot that the database records.
 struct Named {
     path: PathBuf,
     last: LogPosition,
 }
 
 impl Named {
-    /// What is wrong with its file.
+    /// Checks that the snapshot's file exists, is intact and matches the record.
     fn check(&self, files: &[SnapshotReport]) -> Result<(), String> {
         let path = self.path.display();
         let file = files.iter().find(|file| file.path == self.path);
@@ -176,7 +178,7 @@ impl Named {
     }
 }
 
-/// As [`inspect`], without the problems of the snapshot before the newest, which it returns.
+/// Like [`inspect`], but returns the previous snapshot instead of reporting its problems.
 fn inspect_what_a_start_needs(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -223,7 +225,7 @@ fn inspect_what_a_start_needs(
     let (mut entries, mut problems) = (0, Vec::new());
     each_entry(&db, stored.begin..end, |entry| {
         entries += 1;
-        // After a crash the log may still hold what the snapshot has replaced.
+        // After a crash the log may still hold entries that the snapshot has replaced.
         let is_newer = covered.is_none_or(|covered| entry.log_id.index > covered);
         if let (EntryPayload::Membership(found), true) = (&entry.payload, is_newer) {
             let is_forced = force::is_forced(*membership.log_id(), entry.log_id);
@@ -264,9 +266,9 @@ fn inspect_what_a_start_needs(
     Ok((report, previous))
 }
 
-/// Whether the majorities of two memberships overlap for certain, since both have one set of voters in common
-/// (the Raft paper, section 6), or the second is the first of a group or a single voter that an
-/// earlier release has forced.
+/// Whether `after` is a valid successor of `before`. It is if they share a voter set, so that their
+/// majorities overlap (the Raft paper, section 6). The first membership of a group is also valid,
+/// and so is a single voter that an earlier release forced.
 fn may_follow(before: &Membership, after: &Membership) -> bool {
     let (old, new) = (before.get_joint_config(), after.get_joint_config());
     let is_first = before.voter_ids().next().is_none();
@@ -285,7 +287,7 @@ fn members(membership: &Membership, voters: bool) -> Vec<Member> {
     ids.into_iter().filter_map(known).collect()
 }
 
-/// What each record says may be sound, and still contradict another.
+/// Finds contradictions between records that are individually valid.
 fn find_problems(report: &mut StoreReport, recorded: Option<&Named>) {
     let mut problems = Vec::new();
     let last_term = report.last.map_or(Term::new(0), |last| last.term);
@@ -333,7 +335,7 @@ fn each_entry(
     Ok(())
 }
 
-/// Tells of every entry of the log, in order.
+/// Calls `tell` for every entry of the log, in order.
 ///
 /// # Errors
 /// As [`inspect`].
@@ -360,11 +362,13 @@ pub fn dump(
     })
 }
 
-/// Applies the newest snapshot and the whole log to `blank`, including the entries that are not known to be
-/// committed. The machine publishes its state as it does in a running node.
+/// Applies the newest snapshot and the whole log to `blank`, a state machine in its initial state.
+/// This includes entries that are not known to be committed. The machine publishes its state as it
+/// does in a running node.
 ///
 /// # Errors
-/// As [`inspect`]; [`RaftStoreError::StateUnsupported`] if this build does not understand the snapshot or an entry.
+/// As [`inspect`]; [`RaftStoreError::StateUnsupported`] if this build does not understand the
+/// snapshot or an entry.
 pub fn apply_log(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,

@@ -1,4 +1,4 @@
-//! The answering side of the Raft calls.
+//! Handles incoming Raft requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +25,15 @@ use crate::runtime::{spawn, timeout};
 use crate::snapshot::SnapshotFile;
 use crate::types::{LogId, LogIdRecord, SnapshotMeta, TypeConfig, Vote, VoteRecord};
 
-/// Longest time that a follower's read may keep this node busy.
+/// Maximum time spent on a follower's ReadIndex request.
 const MAX_READ_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Longest time for which a follower's call is held.
+/// Maximum time for which a follower's leader watch is held open.
 const MAX_HOLD: Duration = Duration::from_secs(30);
 
-/// Which snapshot a message is about. The transfer's id has 32 bits of entropy, since a CRC is linear:
-/// alone it would not tell two snapshots of one length apart.
+/// Identifies the snapshot that a chunk belongs to. The transfer id alone has only 32 bits of
+/// entropy, since a CRC is linear, so it would not reliably distinguish two snapshots of equal
+/// length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Announced {
     transfer: u64,
@@ -50,7 +51,7 @@ impl From<&SnapshotMessage> for Announced {
     }
 }
 
-/// A snapshot on its way in.
+/// A snapshot that is being received.
 struct Incoming {
     what: Announced,
     offset: u64,
@@ -58,10 +59,10 @@ struct Incoming {
     at: SnapshotFile,
 }
 
-/// The snapshot that was installed last, for a sender that has not heard of it: its answer was lost.
+/// The last installed snapshot, remembered for a sender that retries because the response was lost.
 struct Installed {
     what: Announced,
-    /// Under which vote it was sent, and what was answered.
+    /// The vote in the request and the vote in the response.
     votes: (VoteRecord, VoteRecord),
 }
 
@@ -69,18 +70,18 @@ struct Installed {
 struct Transfers {
     incoming: Option<Incoming>,
     installed: Option<Installed>,
-    /// How many files were begun: no two ever share a name.
+    /// The number of transfers started, which makes file names unique.
     begun: u64,
 }
 
-/// Answers requests for one life of the core.
+/// Handles requests for one instance of the Raft core.
 #[derive(Clone)]
 pub(crate) struct Receiver {
     machine: Machine,
     transfers: Arc<Mutex<Transfers>>,
 }
 
-/// A request together with what checks it.
+/// The context in which a request is validated and handled.
 pub(crate) struct Incall<'a> {
     pub(crate) raft: &'a RaftCore,
     pub(crate) log: &'a LogStore,
@@ -93,7 +94,8 @@ fn refused(reason: impl ToString) -> RpcError {
 }
 
 impl Incall<'_> {
-    /// The message must be for this life of the data directory, and come from whom it names.
+    /// Checks that the message is addressed to this incarnation, and that the sender's Raft id
+    /// belongs to the authenticated peer.
     fn check(&self, target: u64, sender: u64) -> Result<(), RpcError> {
         if target != self.own_id {
             let text = format!("this node has Raft id {}, not {target}", self.own_id);
@@ -143,9 +145,9 @@ impl Receiver {
         let message: SnapshotMessage = decode_request(&request)?;
         call.check(message.target, message.vote.node)?;
         let transfers = Arc::clone(&self.transfers).lock_owned().await;
-        // From here on the caller may go (the transport drops the answer with its connection): what has
-        // begun ends before the next message is looked at. Were it dropped half-way, the next attempt
-        // would write to the file that openraft is installing.
+        // Use a task, because the transport drops this future if the connection closes. The work
+        // must finish before the next chunk is handled. Otherwise the next attempt could write to
+        // the file that openraft is installing.
         let (receiver, raft, log) = (self.clone(), call.raft.clone(), call.log.clone());
         let taken = spawn(async move {
             let (mut transfers, body) = (transfers, request.body);
@@ -158,7 +160,7 @@ impl Receiver {
         encode_answer(&answer.map_err(|_| refused("the node is stopping"))??)
     }
 
-    /// Takes one chunk, and installs the snapshot that it completes.
+    /// Writes one chunk, and installs the snapshot if that was the last one.
     async fn take(
         &self,
         core: (&RaftCore, &LogStore),
@@ -178,12 +180,12 @@ impl Receiver {
             self.begin(transfers, what).await?;
         }
         let Some(state) = transfers.incoming.as_mut().filter(known) else {
-            // This life knows nothing of what was sent before.
+            // This instance has not received the earlier chunks.
             return Ok(SnapshotAnswer::Continue { next: 0 });
         };
         let length = body.len() as u64;
         if message.offset != state.offset {
-            // Sent again, or a new attempt: it goes on where the last one stopped.
+            // A duplicate chunk or a new attempt: resume where the last one stopped.
             let next = state.offset;
             return Ok(SnapshotAnswer::Continue { next });
         }
@@ -192,13 +194,13 @@ impl Receiver {
             return Err(refused(text));
         }
         let (file, offset) = (Arc::clone(&state.file), state.offset);
-        // Each chunk by itself: one sync of the whole would hold up every log on this disk.
+        // Sync each chunk, since one sync of the whole file would stall every log on this disk.
         let write = move |(): &()| {
             file.write_all_at(&body, offset)
                 .and_then(|()| file.sync_data())
         };
         if let Err(error) = self.machine.files().run(write).await.and_then(|done| done) {
-            // After a failed sync nothing is known of the file.
+            // After a failed sync the content of the file is unknown.
             if let Some(failed) = transfers.incoming.take() {
                 self.discard(failed.at).await;
             }
@@ -259,8 +261,8 @@ impl Receiver {
             last_log_id: message.last.map(LogId::from),
             last_membership: membership,
         };
-        // Whatever is wrong with the file must be found here: an error inside openraft's
-        // installation is fatal to the core.
+        // Verify the file here, because an error during openraft's installation is fatal to the
+        // core.
         let (dir, path) = (self.machine.dir().clone(), done.at.path.clone());
         let checked = self.machine.files().run(move |()| dir.verify(&path));
         let header = match checked.await.map_err(refused)? {
@@ -284,8 +286,9 @@ impl Receiver {
             .install_full_snapshot(vote, snapshot)
             .await
             .map_err(refused)?;
-        // openraft answers at once when the snapshot is not ahead of what is committed here, though
-        // that may lie beyond what is durable. The leader will book the answer as durable.
+        // openraft responds immediately if the snapshot is not ahead of the local commit index,
+        // which may be ahead of the durable log. The leader takes the response as proof of
+        // durability, so sync first.
         if !planted("raft-store.snapshot-without-barrier") {
             log.barrier().await.map_err(refused)?;
         }
@@ -293,7 +296,7 @@ impl Receiver {
         Ok((&answer.vote).into())
     }
 
-    /// Removes a received file that was not adopted (an adopted one has another name by now).
+    /// Removes a received file unless it was installed. An installed file has been renamed by now.
     async fn discard(&self, file: SnapshotFile) {
         let dir = self.machine.dir().clone();
         let removed = self
@@ -344,8 +347,8 @@ async fn vote(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, Rp
     })
 }
 
-/// Confirms the leadership with a quorum before it names the index, so that a deposed leader never
-/// does.
+/// Confirms leadership with a quorum before returning the index, so that a deposed leader never
+/// returns one.
 async fn read_index(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
     let message: ReadIndexMessage = decode_request(request)?;
     call.check(message.target, message.from)?;
@@ -360,7 +363,7 @@ async fn read_index(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcRespon
     })
 }
 
-/// Holds the call while this node leads.
+/// Holds the request open while this node is the leader.
 async fn watch_leader(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
     let message: LeaderWatchMessage = decode_request(request)?;
     call.check(message.target, message.from)?;

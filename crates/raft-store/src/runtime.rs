@@ -1,7 +1,11 @@
-//! The runtime that openraft runs on: tokio's, seen through the [`NodeScope`] of the node whose task
-//! asks. Without a scope, as in production, it is tokio and nothing else. With one, time is the
-//! node's own, randomness comes from its seed, and its tasks can be killed together. Wake-ups are in
-//! a fixed order in both cases, so that a paused current-thread runtime replays a run exactly.
+//! The runtime that openraft runs on: tokio, adapted by the [`NodeScope`] of the calling task.
+//!
+//! In production there is no scope, and the runtime is plain tokio. In a scope, the node has its
+//! own clock, its randomness comes from its seed, and its tasks can be killed together. Wake-ups
+//! have a fixed order in both cases.
+//!
+//! In a scope, a node's timers, randomness, wake-ups and I/O therefore depend only on the seed and
+//! on its inputs, and a paused current-thread runtime replays a run exactly.
 
 mod clock;
 mod pause;
@@ -26,11 +30,11 @@ pub(crate) use scope::{carry, spawn, sync_delay};
 pub(crate) use time::{RaftInstant, sleep, timeout, timeout_at};
 pub(crate) use watch::{FifoWatch, WatchReceiver, WatchSender};
 
-/// Longest time for which a batch of proposals stays open for those that come meanwhile.
+/// Maximum time for which a batch of proposals stays open for further ones.
 const GATHER: Duration = Duration::from_micros(200);
 
-/// openraft's runtime. A value of it exists only in openraft's own test suite; a node runs on the
-/// tokio runtime that it is opened in.
+/// openraft's runtime. Only openraft's test suite creates a value of this type. A node runs on the
+/// tokio runtime in which it was opened.
 #[derive(Debug)]
 pub(crate) struct NodeRuntime {
     tokio: tokio::runtime::Runtime,
@@ -105,9 +109,11 @@ impl AsyncRuntime for NodeRuntime {
             .block_on(scope::enter(self.scope.clone(), future))
     }
 
-    /// The core takes what clients propose by this, one after another, until nothing is left: it is how a batch
-    /// is made. Whoever was woken together with the first has not had its turn yet; a batch of one each would
-    /// cost a write of the log and a message to each follower. So all that is ready has its turn first.
+    /// The core builds a batch by calling this until no proposal is left.
+    ///
+    /// Clients that were woken together with the first one have not run yet, so this yields once
+    /// before it reports an empty queue. Otherwise each proposal would cost its own log write and
+    /// its own message to each follower.
     async fn mpsc_recv_deadline<T: OptionalSend>(
         receiver: &mut <Self::Mpsc as Mpsc>::Receiver<T>,
         deadline: Self::Instant,
@@ -116,8 +122,8 @@ impl AsyncRuntime for NodeRuntime {
             Err(TryRecvError::Empty) => {}
             taken => return taken,
         }
-        // The merging began at the deadline, as there is no linger. Where proposals come without a pause, the core
-        // must not be kept from its other work for longer.
+        // There is no linger, so batching began at `deadline`. Under a constant stream of
+        // proposals, the core must return to its other work after `GATHER`.
         if RaftInstant::now().saturating_duration_since(deadline) > GATHER {
             return Err(TryRecvError::Empty);
         }
@@ -132,7 +138,8 @@ impl AsyncRuntime for NodeRuntime {
         }
     }
 
-    /// Inline under a scope: a foreign thread would let a paused clock run ahead of the work.
+    /// Runs inline in a scope, where a separate thread would let the paused clock run ahead of the
+    /// work.
     fn spawn_blocking<F, T>(f: F) -> impl Future<Output = Result<T, io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,
@@ -157,7 +164,7 @@ mod tests {
         Suite::<NodeRuntime>::test_all();
     }
 
-    /// Under a scope whose clock drifts, on a paused clock.
+    /// Runs on a paused clock, in a scope whose clock drifts.
     #[test]
     fn the_runtime_passes_openrafts_suite_under_a_scope() {
         for ppm in [-10_000, 0, 10_000] {

@@ -3,8 +3,10 @@
 //! ```text
 //! "RVSN" | format u16 | header length u32 | header | crc32c u32 | frames of the image
 //! ```
-//! Little-endian. The header says whose state it is; the image is the state machine's own, in [`frames`]
-//! that each have a checksum. Every later format begins the same way, up to the first checksum.
+//!
+//! Integers are little-endian. The header identifies the group, the cluster and the log position.
+//! The image is the state machine's own encoding, split into checksummed [`frames`]. Every future
+//! format must keep this layout up to the first checksum.
 
 mod frames;
 #[cfg(test)]
@@ -28,9 +30,9 @@ use crate::types::{LastMembershipRecord, LogId, LogIdRecord, SnapshotMeta};
 const MAGIC: [u8; 4] = *b"RVSN";
 const FORMAT: u16 = 2;
 const HEADER_VERSION: u8 = 1;
-/// Length of the fixed part in front of the header.
+/// Length of the fixed prefix before the header.
 const PREFIX_BYTES: usize = 10;
-/// Longest header: a membership of the greatest size and its addresses.
+/// Maximum size of a header, enough for the largest membership and its addresses.
 const MAX_HEADER_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,21 +52,21 @@ impl SnapshotHeader {
     }
 }
 
-/// A snapshot on disk: what openraft hands around as the snapshot's data.
+/// A snapshot on disk. openraft passes this around as the snapshot's data.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
 }
 
-/// What was found out about a snapshot after it was sent.
+/// A snapshot that was found corrupt after a failed transfer.
 #[derive(Debug, Default)]
 struct Damage {
     path: Option<PathBuf>,
     is_news: bool,
 }
 
-/// Writes what stands in front of the image.
+/// Writes the prefix and the header.
 fn begin(output: &mut Output, header: &SnapshotHeader) -> io::Result<()> {
     let header =
         wire::encode(HEADER_VERSION, header, MAX_HEADER_BYTES).map_err(io::Error::other)?;
@@ -102,7 +104,7 @@ impl SnapshotDir {
         Ok(this)
     }
 
-    /// The directory as it is, for one who only reads.
+    /// Refers to the directory without creating it, for read-only use.
     pub(crate) fn existing(
         vfs: Arc<dyn Vfs>,
         data_dir: &Path,
@@ -137,13 +139,13 @@ impl SnapshotDir {
         Ok(paths)
     }
 
-    /// Where the snapshot up to `last` belongs.
+    /// The path of the snapshot that ends at `last`.
     pub(crate) fn path(&self, last: Option<LogIdRecord>) -> PathBuf {
         let (term, index) = last.map_or((0, 0), |id| (id.term, id.index));
         self.dir.join(format!("{}-{term}-{index}.snap", self.group))
     }
 
-    /// A name for a file in the making; left-overs are removed at the next start.
+    /// The path of a temporary file. Leftovers are removed at the next start.
     pub(crate) fn temporary(&self, what: &str) -> PathBuf {
         self.dir.join(format!("{}-{what}.tmp", self.group))
     }
@@ -152,8 +154,8 @@ impl SnapshotDir {
         self.group
     }
 
-    /// The cluster whose snapshots belong here. It is read each time, since a node joins one while its store is
-    /// open. Blocks.
+    /// The cluster that snapshots here must belong to. It is read from disk each time, since a node
+    /// joins a cluster while its store is open. Blocks.
     pub(crate) fn cluster(&self) -> Result<Option<ClusterId>, RaftStoreError> {
         Identity::cluster_of(&self.vfs, &self.data_dir)
     }
@@ -162,7 +164,7 @@ impl SnapshotDir {
         self.max_bytes
     }
 
-    /// Removes every file of this group but `keep`.
+    /// Removes every file of this group except those in `keep`.
     pub(crate) fn remove_others(&self, keep: &[PathBuf]) -> Result<(), RaftStoreError> {
         let prefix = format!("{}-", self.group);
         let paths = self
@@ -220,7 +222,7 @@ impl SnapshotDir {
         };
         if let Err(error) = run(&mut output) {
             drop(output);
-            // The disk may be full. The next start removes what stays.
+            // The disk may be full. If the removal fails, the next start removes the file.
             self.remove(&path).unwrap_or_default();
             return Err(RaftStoreError::io("write", &path)(error));
         }
@@ -230,7 +232,7 @@ impl SnapshotDir {
         })
     }
 
-    /// Gives a durable file its final name, durably.
+    /// Durably renames a synced file to its final name.
     pub(crate) fn publish(
         &self,
         file: &SnapshotFile,
@@ -252,7 +254,7 @@ impl SnapshotDir {
         })
     }
 
-    /// Reads a whole file, to see that every part of it is what was written.
+    /// Reads a whole file and verifies every checksum.
     pub(crate) fn verify(
         &self,
         path: &Path,
@@ -262,11 +264,12 @@ impl SnapshotDir {
         Ok((opened.header, opened.file))
     }
 
-    /// Reads the snapshot that peers were sent and could not use. If it is not sound, [`SnapshotDir::take_damage`]
-    /// says so.
+    /// Verifies a snapshot after a failed transfer. If it is corrupt, [`SnapshotDir::take_damage`]
+    /// reports it.
     pub(crate) fn look_for_damage(&self, path: &Path) {
         if let Err(error) = self.verify(path) {
-            // It may have been replaced while it was sent.
+            // Only a debug line, because the file may simply have been replaced during the
+            // transfer.
             tracing::debug!(%error, "a snapshot that was sent cannot be read");
             let mut damage = self.damage();
             damage.path = Some(path.to_owned());
@@ -278,14 +281,14 @@ impl SnapshotDir {
         self.damage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The snapshot that was found damaged since this was asked last.
+    /// The snapshot that was found corrupt since the last call, if any.
     pub(crate) fn take_damage(&self) -> Option<PathBuf> {
         let mut damage = self.damage();
         let is_news = std::mem::take(&mut damage.is_news);
         damage.path.clone().filter(|_| is_news)
     }
 
-    /// Whether the snapshot up to `last` was found damaged.
+    /// Whether the snapshot that ends at `last` was found corrupt.
     pub(crate) fn is_damaged(&self, last: LogIdRecord) -> bool {
         self.damage().path == Some(self.path(Some(last)))
     }
@@ -344,7 +347,7 @@ impl SnapshotDir {
     }
 }
 
-/// A snapshot whose header was right.
+/// A snapshot whose header has been verified.
 pub(crate) struct OpenSnapshot {
     pub(crate) header: SnapshotHeader,
     pub(crate) file: SnapshotFile,
@@ -352,14 +355,14 @@ pub(crate) struct OpenSnapshot {
 }
 
 impl OpenSnapshot {
-    /// Builds the state. All of the image must be used.
+    /// Restores the state. The state machine must consume the whole image.
     pub(crate) fn restore(
         mut self,
         prototype: &dyn StateMachine,
     ) -> Result<Box<dyn StateMachine>, RaftStoreError> {
         let path = &self.file.path;
         let restored = prototype.restore(&mut self.image);
-        // Whatever the state machine made of it.
+        // A read error takes precedence over whatever the state machine returned.
         if let Some(failure) = self.image.failure.take() {
             return Err(failure);
         }
@@ -368,7 +371,7 @@ impl OpenSnapshot {
                 path: path.clone(),
                 reason,
             },
-            // An image that ends too early is damaged; bytes that cannot be read now may be later.
+            // A truncated image is corrupt. Other I/O errors may be transient.
             RestoreError::Io(source) if source.kind() != io::ErrorKind::UnexpectedEof => {
                 RaftStoreError::io("read", path)(source)
             }

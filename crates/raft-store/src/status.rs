@@ -1,4 +1,4 @@
-//! What a node knows about its group.
+//! A node's view of its group.
 
 use std::ops::Deref;
 
@@ -7,18 +7,18 @@ use rivven_core_types::{Address, LogIndex, NodeName, RaftGroupId, RaftNodeId, Te
 use crate::error::RaftStoreError;
 use crate::runtime::WatchReceiver;
 
-/// A first voter, as [`crate::RaftHandle::initialize`] takes it.
+/// A member's id, name and address, as passed to [`crate::RaftHandle::initialize`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Voter {
-    /// Its id within Raft, from its identity file.
+    /// The member's Raft id, from its identity file.
     pub raft_id: RaftNodeId,
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// Where its peers reach it.
+    /// The address at which its peers reach it.
     pub address: Address,
 }
 
-/// A member of the group as the membership records it.
+/// A voter or learner as the membership records it.
 pub type Member = Voter;
 
 /// The role of a node within its group.
@@ -28,23 +28,24 @@ pub enum RaftState {
     /// Not started yet, or shut down.
     #[default]
     Stopped,
-    /// Started, without members: it waits to be initialized or to be added by a leader.
+    /// Started without a membership. The node waits to be initialized, or added by a leader.
     AwaitingMembers,
-    /// Receives the log, does not vote.
+    /// Receives the log but does not vote.
     Learner,
     /// Follows a leader, or waits for one.
     Follower,
-    /// Stands for election.
+    /// Campaigns in an election.
     Candidate,
     /// Leads the group.
     Leader,
-    /// The core is being rebuilt after a failure.
+    /// The Raft core is being rebuilt after a failure.
     Restarting,
-    /// Failed for good: an I/O error, corruption, or too many failures. A person has to look.
+    /// Failed permanently after an I/O error, corruption or too many restarts. An operator must
+    /// intervene.
     Failed,
 }
 
-/// A snapshot of what the node knows. Cheap to clone.
+/// A node's view of its group at one point in time. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
     /// The group.
@@ -67,14 +68,14 @@ pub struct RaftStatus {
     pub voters: Vec<Member>,
     /// The learners.
     pub learners: Vec<Member>,
-    /// How often the core was rebuilt since the process started.
+    /// How often the Raft core was rebuilt since the process started.
     pub restarts: u64,
     /// Why the node failed, in state [`RaftState::Failed`].
     pub failure: Option<String>,
 }
 
-/// Follows the status of a node, across restarts of its core. Followers of one node wake in the order
-/// in which they began to follow it.
+/// Watches the status of a node, across restarts of its Raft core. The watchers of one node wake in
+/// the order in which they were created.
 #[derive(Debug, Clone)]
 pub struct StatusWatch(WatchReceiver<RaftStatus>);
 
@@ -83,27 +84,29 @@ impl StatusWatch {
         Self(receiver)
     }
 
-    /// The newest status. Do not hold it across an await: the node waits for it to publish another.
+    /// The latest status. Do not hold it across an `await`: it blocks the node from publishing the
+    /// next one.
     pub fn borrow(&self) -> impl Deref<Target = RaftStatus> + '_ {
         self.0.borrow()
     }
 
-    /// As [`StatusWatch::borrow`]; [`StatusWatch::changed`] then waits for a newer one.
+    /// Like [`StatusWatch::borrow`], and marks the status as seen, so that [`StatusWatch::changed`]
+    /// waits for a newer one.
     pub fn borrow_and_update(&mut self) -> impl Deref<Target = RaftStatus> + '_ {
         self.0.borrow_and_update()
     }
 
-    /// Waits for a status that was not seen yet, and marks it as seen. Safe to cancel.
+    /// Waits for a status that has not been seen yet, and marks it as seen. Cancel-safe.
     ///
     /// # Errors
-    /// [`RaftStoreError::Unavailable`] when the node and all its handles are gone.
+    /// [`RaftStoreError::Unavailable`] if the node and all its handles were dropped.
     pub async fn changed(&mut self) -> Result<(), RaftStoreError> {
         let gone = |_| RaftStoreError::Unavailable("the node is gone".to_owned());
         self.0.changed().await.map_err(gone)
     }
 
-    /// Waits for a status that satisfies `condition`, beginning with the present one; returns it.
-    /// Safe to cancel.
+    /// Returns the first status that satisfies `condition`, starting with the current one.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// As [`StatusWatch::changed`].

@@ -1,7 +1,9 @@
-//! Keeps a core running: publishes its status, triggers snapshots, and builds the next core when one
-//! has panicked. All Raft state is durable, so a new core over the same store goes on where the old
-//! one stopped. A store that failed to write is not opened again: after a failed fsync the page
-//! cache may show bytes that the disk does not have (Rebello et al., USENIX ATC 2020).
+//! Supervises the Raft core: publishes its status, triggers snapshots, and builds a new core after
+//! a panic.
+//!
+//! All Raft state is durable, so a new core on the same store continues where the old one stopped.
+//! A store is not reopened after a failed write, because after a failed fsync the page cache may
+//! show bytes that are not on the disk (Rebello et al., USENIX ATC 2020).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,18 +28,19 @@ use crate::types::{LogId, PeerNode, TypeConfig};
 /// The window of [`crate::RaftLimits::max_restarts_per_minute`].
 const RESTART_WINDOW: Duration = Duration::from_secs(60);
 
-/// How far apart two statuses are at least that differ in nothing but how far the log has got. The core
-/// tells of each step of each entry, and whoever waits for an entry asks the core itself.
+/// Minimum interval between two published statuses that differ only in log progress. The core
+/// reports every step of every entry, and a caller that waits for an entry watches the core
+/// directly.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the disk is looked at.
+/// Interval between checks for a stalled disk.
 const DISK_CHECK: Duration = Duration::from_millis(250);
 
-/// A write that waits longer than this is a stall: the leader hands over, for a leader that cannot write
-/// holds up everybody, and its heartbeats keep the others from replacing it.
+/// A write that waits longer than this counts as a disk stall, and the leader transfers leadership.
+/// A leader that cannot write blocks the group, while its heartbeats prevent an election.
 const DISK_STALL: Duration = Duration::from_secs(1);
 
-/// What a node, its handles and its supervisor share.
+/// The state shared by a node, its handles and its supervisor.
 pub(crate) struct Shared {
     pub(crate) context: Arc<Context>,
     pub(crate) instance: ArcSwapOption<Instance>,
@@ -63,7 +66,7 @@ pub(crate) fn member(id: u64, node: &PeerNode) -> Member {
     }
 }
 
-/// Translates openraft's metrics.
+/// Converts openraft's metrics to a status.
 fn translate(group: RaftGroupId, restarts: u64, metrics: &RaftMetrics<TypeConfig>) -> RaftStatus {
     let membership = &metrics.membership_config;
     let members = |ids: Vec<u64>| {
@@ -104,7 +107,7 @@ fn translate(group: RaftGroupId, restarts: u64, metrics: &RaftMetrics<TypeConfig
 
 type MetricsWatch = WatchReceiver<RaftMetrics<TypeConfig>>;
 
-/// What everybody must hear of at once when it changes.
+/// The parts of the status whose changes are published immediately.
 #[derive(Debug, PartialEq, Eq)]
 struct News {
     term: u64,
@@ -126,8 +129,8 @@ impl News {
     }
 }
 
-/// Waits until there are news, or progress that was not told for long enough. `Err` when the core is
-/// gone.
+/// Waits until [`News`] changes, or until the log has progressed and `quiet` has passed. Returns
+/// `Err` if the core has stopped.
 async fn something_to_tell(
     metrics: &mut MetricsWatch,
     told: &News,
@@ -148,24 +151,26 @@ async fn something_to_tell(
     }
 }
 
-/// So many times the bytes that a snapshot is due after make it due whatever the number of entries.
+/// When the log has grown by this multiple of the byte threshold, a snapshot is due regardless of
+/// the number of entries.
 const MANY_BYTES: u64 = 4;
 
-/// When the last snapshot was asked for, and what has come before it.
+/// When the last snapshot was requested, and how much the log had grown before it.
 #[derive(Debug, Default)]
 struct SnapshotPace {
-    /// The index behind the last one that was applied then.
+    /// One past the last applied index at the time of the request.
     triggered: u64,
-    /// The index behind the newest snapshot.
+    /// One past the last index that the newest snapshot covers.
     covered: u64,
-    /// Bytes of the log behind the newest snapshot when another one was asked for; 0 if none was.
+    /// Log bytes since the newest snapshot when the next one was requested; 0 if none was
+    /// requested.
     asked_at: u64,
-    /// What the log had grown by since the snapshot before.
+    /// The growth of the log since the preceding snapshot.
     entries: u64,
     bytes: u64,
 }
 
-/// Why following a core has ended.
+/// Why the supervisor stopped watching a core.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
     Asked,
@@ -193,7 +198,7 @@ impl Shared {
         self.context.group()
     }
 
-    /// The status as the core has it this moment; without a core, the last one published.
+    /// The core's current status, or the last published one if no core is running.
     pub(crate) fn status_now(&self) -> RaftStatus {
         let published = self.status.borrow().clone();
         match self.instance.load().as_ref() {
@@ -216,8 +221,8 @@ impl Shared {
         Term::new(term)
     }
 
-    /// Whether the group has members, and whether this node leads it: the part of the status that
-    /// every proposal asks for, without copying the membership.
+    /// Whether the group has members, and whether this node is the leader. Every proposal needs
+    /// these, so the membership is not copied.
     pub(crate) fn members_and_leadership(&self) -> (bool, bool) {
         let instance = self.instance.load();
         let Some(instance) = instance.as_ref() else {
@@ -258,7 +263,7 @@ impl Shared {
         self.set_state(RaftState::Failed, Some(reason));
     }
 
-    /// Runs until `stop` resolves (also by being dropped) or the node fails for good.
+    /// Runs until `stop` resolves or its sender is dropped, or until the node fails permanently.
     pub(crate) async fn supervise(self: Arc<Self>, mut stop: oneshot::Receiver<()>) {
         let mut restarts = VecDeque::new();
         while let Some(instance) = self.instance.load_full() {
@@ -322,8 +327,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Follows a core's metrics. That channel closes when the core dies; `running_state` in it does
-    /// not tell of a panic.
+    /// Watches a core's metrics. The channel closes when the core dies, which is the only sign of a
+    /// panic: `running_state` does not report one.
     async fn follow(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
         let mut metrics = instance.raft.metrics();
         let mut pace = SnapshotPace::default();
@@ -353,8 +358,8 @@ impl Shared {
         }
     }
 
-    /// Hands leadership to the voter that has the most of the log, once this node's disk has not
-    /// answered for too long. Tried at every look, since the next leader may be as slow to answer.
+    /// Transfers leadership to the most up-to-date voter if this node's disk has stalled. Every
+    /// check tries again, since the successor may be slow to respond too.
     async fn flee_a_stalled_disk(&self, instance: &Instance) {
         let waited = instance.store.log.waited();
         let is_stalled = waited > DISK_STALL;
@@ -372,7 +377,7 @@ impl Shared {
             let best = others.max_by_key(|(_, matched)| **matched);
             best.map(|(id, _)| *id)
         };
-        // Only a leader has followers that it replicates to.
+        // Only a leader has replication progress, so other nodes find no successor.
         let Some(successor) = successor else { return };
         tracing::warn!(
             group = self.group().get(),
@@ -386,9 +391,10 @@ impl Shared {
         }
     }
 
-    /// A snapshot is due when both enough entries and enough bytes have come since the last: by
-    /// entries alone, small commands at a high rate would cause one all the time. Bytes alone count when they are
-    /// many, and so does damage to the last one.
+    /// Triggers a snapshot when both enough entries and enough bytes were appended since the last
+    /// one. Counting only entries would cause constant snapshots under a high rate of small
+    /// commands. A snapshot is also due after very many bytes alone, or if the newest one is
+    /// corrupt.
     async fn snapshot_if_due(&self, instance: &Instance, pace: &mut SnapshotPace) {
         let (applied, covered) = {
             let status = self.status.borrow();
@@ -432,7 +438,8 @@ impl Shared {
         }
     }
 
-    /// openraft keeps a number of entries behind a snapshot, whatever their length.
+    /// Purges by size. openraft keeps a fixed number of entries that a snapshot covers, however
+    /// large they are.
     async fn purge_long_entries(&self, instance: &Instance, pace: &SnapshotPace) {
         let limits = &self.context.options.limits;
         let average = pace.bytes.checked_div(pace.entries).unwrap_or(0).max(1);
@@ -440,7 +447,7 @@ impl Shared {
         if kept >= limits.logs_kept_behind_snapshot {
             return;
         }
-        // `covered` is the index behind the last one.
+        // `covered` is one past the last covered index.
         let Some(upto) = pace.covered.checked_sub(kept.saturating_add(1)) else {
             return;
         };

@@ -1,4 +1,5 @@
-//! The end of the log in memory: every entry that is not in the database yet, and the newest of the others.
+//! The in-memory tail of the log: every entry that is not yet in the database, and the newest of
+//! those that are.
 
 use std::collections::VecDeque;
 use std::io;
@@ -7,8 +8,8 @@ use std::ops::Range;
 use crate::terms::TermEnds;
 use crate::types::{Entry, LogId, entry_bytes};
 
-/// Invariant: `entries` covers `first..=last` without a gap, and everything below `first` (and above
-/// what is purged) is current in the database.
+/// Invariant: `entries` covers `first..=last` without a gap, and the database is up to date for
+/// every unpurged index below `first`.
 #[derive(Debug)]
 pub(crate) struct Tail {
     entries: VecDeque<Entry>,
@@ -17,14 +18,14 @@ pub(crate) struct Tail {
     max_bytes: usize,
     last: Option<LogId>,
     purged: Option<LogId>,
-    /// Of the whole log.
+    /// The term ends of the whole log, not only of the tail.
     terms: TermEnds,
-    /// The least index that the store holds at all.
+    /// The lowest index in the store.
     begin: u64,
     /// Entries below this index are in the database.
     settled_end: u64,
-    /// Grows with every truncation, so that entries since cut off that reach the database late are not taken for
-    /// those that replaced them.
+    /// Incremented by every truncation. Truncated entries that reach the database late are then not
+    /// mistaken for the entries that replaced them.
     generation: u64,
 }
 
@@ -81,7 +82,7 @@ impl Tail {
         self.generation
     }
 
-    /// Publishes entries to readers; returns their size. Refuses a gap.
+    /// Makes entries visible to readers and returns their size in bytes. Rejects a gap.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> io::Result<u64> {
         let due = match self.last {
             Some(last) => last.index + 1,
@@ -109,7 +110,8 @@ impl Tail {
         Ok(added as u64)
     }
 
-    /// Entries below `end` have reached the database, unless a truncation came after they were queued.
+    /// Records that the entries below `end` are in the database. Ignored if the log was truncated
+    /// after they were queued.
     pub(crate) fn settled(&mut self, end: u64, generation: u64) {
         if generation == self.generation {
             self.settled_end = self.settled_end.max(end);
@@ -157,8 +159,9 @@ impl Tail {
         }
     }
 
-    /// What of `range` must be read from the database, and the rest up to `max_bytes`, though at least one
-    /// entry. openraft asks for all that a follower lacks each time it sends a part of it.
+    /// Returns the part of `range` that must be read from the database, and the cached entries up
+    /// to `max_bytes` but at least one. The limit matters because openraft requests everything that
+    /// a follower lacks each time it sends a part of it.
     pub(crate) fn read(
         &self,
         range: Range<u64>,
@@ -211,7 +214,7 @@ mod tests {
         assert_eq!(tail.read(0..100, usize::MAX).0, Some(0..8));
     }
 
-    /// The lock is held meanwhile, and every write needs it.
+    /// The copy is made under the lock, which every write needs.
     #[test]
     fn a_follower_that_lacks_much_has_no_more_copied_than_it_is_sent() {
         let mut tail = Tail::new(Vec::new(), TermEnds::default(), 0, None, None, 1 << 20);

@@ -1,5 +1,5 @@
-//! The term-boundary index: where each term of the log ends. A core that starts asks for it, and would
-//! otherwise search the database once for each election that the log has seen.
+//! An index of where each term ends in the log. A starting core needs this, and would otherwise
+//! search the database once per term.
 
 use std::ops::RangeInclusive;
 
@@ -10,7 +10,7 @@ use crate::types::LogId;
 pub(crate) struct TermEnds(Vec<LogId>);
 
 impl TermEnds {
-    /// The log ends with this entry now.
+    /// Records `id` as the last entry of the log.
     pub(crate) fn append(&mut self, id: LogId) {
         match self.0.last_mut() {
             Some(last) if last.leader_id == id.leader_id => *last = id,
@@ -18,7 +18,7 @@ impl TermEnds {
         }
     }
 
-    /// Everything behind `last` is gone.
+    /// Drops everything after `last`.
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
         self.0
             .retain(|end| last.is_some_and(|last| end.index < last.index));
@@ -27,12 +27,12 @@ impl TermEnds {
         }
     }
 
-    /// Everything up to this entry is gone.
+    /// Drops everything up to and including `upto`.
     pub(crate) fn purge(&mut self, upto: LogId) {
         self.0.retain(|end| end.index > upto.index);
     }
 
-    /// The last entry of each term within a range of entries that the log holds.
+    /// The last entry of each term within `range`, which must lie inside the log.
     pub(crate) fn within(&self, range: &RangeInclusive<LogId>) -> Vec<LogId> {
         let before_last = range.start().index..range.end().index;
         let ends = self.0.iter().filter(|end| before_last.contains(&end.index));

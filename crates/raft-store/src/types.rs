@@ -1,5 +1,6 @@
-//! openraft's types with our parameters, and the records in which they are stored and sent. The
-//! records are our own, so that neither the disk nor the wire depends on openraft's serde.
+//! openraft's types with this crate's parameters, and the records in which they are stored and
+//! sent. The records are defined here so that neither the disk format nor the wire format depends
+//! on openraft's serde implementations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,8 +11,8 @@ use openraft::{EntryPayload, RaftTypeConfig, StoredMembership};
 use rivven_core_types::{Address, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// openraft's parameters. `leader_id_std` allows one leader per term, as the paper does; the other
-/// choice would break "the term is the controller epoch".
+/// openraft's type parameters. `leader_id_std` allows one leader per term, as the Raft paper does.
+/// The alternative allows several, so the term could not serve as the controller epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -60,7 +61,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// What the state machine answered.
+/// The state machine's result for a command.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applied(pub(crate) Bytes);
 
@@ -76,7 +77,7 @@ impl fmt::Display for Applied {
     }
 }
 
-/// A member in the membership: how the others call it.
+/// The name and address of a member, as stored in the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerNode {
     pub(crate) name: NodeName,
@@ -176,7 +177,7 @@ impl MembershipRecord {
     }
 }
 
-/// A membership and where it stands in the log.
+/// A membership and its position in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastMembershipRecord {
     log_id: Option<LogIdRecord>,
@@ -243,7 +244,7 @@ impl EntryRecord {
     }
 }
 
-/// Bytes that an entry counts for in caches and limits.
+/// The size that an entry counts as in caches and limits, in bytes.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     const OVERHEAD: usize = 64;
     OVERHEAD

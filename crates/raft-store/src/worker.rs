@@ -1,5 +1,5 @@
-//! A loop on the I/O executor that runs closures over a state it owns: the log reader and the
-//! snapshot files live on such loops, so that no blocking call runs on an asynchronous worker.
+//! A loop on the I/O executor that runs closures on a state that it owns. Log reads and snapshot
+//! file operations run on such loops, so that they never block an async worker.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::runtime::carry;
 
-/// Most jobs that wait; more make their senders wait.
+/// Maximum number of queued jobs. When the queue is full, senders wait.
 const MAX_QUEUED_JOBS: usize = 256;
 
 type Run<S> = Box<dyn FnOnce(&S) + Send>;
@@ -20,7 +20,7 @@ enum Job<S> {
     Close(oneshot::Sender<()>),
 }
 
-/// A handle to a loop. Clones feed the same one.
+/// A cloneable handle to a loop.
 pub(crate) struct Worker<S>(mpsc::Sender<Job<S>>);
 
 impl<S> Clone for Worker<S> {
@@ -47,7 +47,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
             while let Some(job) = rx.recv().await {
                 match job {
                     Job::Run(run) => {
-                        // The job's answer channel closes when it panics, which its sender sees.
+                        // A panic closes the job's reply channel, which the sender sees as an
+                        // error.
                         if catch_unwind(AssertUnwindSafe(|| run(&state))).is_err() {
                             tracing::error!("a job on an I/O thread panicked");
                         }
@@ -65,7 +66,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         Self(tx)
     }
 
-    /// Has `job` run on the loop. The answer is an error if it panics.
+    /// Queues `job` on the loop. The receiver yields an error if the job panics.
     pub(crate) async fn start<T: Send + 'static>(
         &self,
         job: impl FnOnce(&S) -> T + Send + 'static,
@@ -76,7 +77,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         Ok(rx)
     }
 
-    /// Runs `job` on the loop and waits for its answer.
+    /// Runs `job` on the loop and waits for its result.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&S) -> T + Send + 'static,
@@ -84,7 +85,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         self.start(job).await?.await.map_err(|_| closed())
     }
 
-    /// Runs what is queued, ends the loop and drops its state.
+    /// Runs the queued jobs, stops the loop and drops its state.
     pub(crate) async fn close(&self) {
         let (tx, rx) = oneshot::channel();
         if self.0.send(Job::Close(tx)).await.is_ok() {

@@ -1,5 +1,6 @@
-//! The one writer of a store: takes the whole queue, makes it durable at once, and only then answers.
-//! One queue for votes and entries keeps their order, which Raft's safety needs.
+//! The single writer of a store. It takes all queued operations, makes them durable together, and
+//! only then acknowledges them. Votes and entries share one queue, because Raft's safety depends on
+//! their order.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -19,17 +20,17 @@ use crate::runtime::{RaftInstant, sync_delay, timeout};
 use crate::types::{LogIdRecord, TypeConfig};
 use crate::worker::{Worker, close_and_drain};
 
-/// Most operations that are made durable at once.
+/// Maximum number of operations in one batch.
 const MAX_BATCH_OPS: usize = 4096;
 
-/// Without anything to write for so long, the writer moves what the journal holds into the database.
+/// After this idle time the writer moves the journal's contents into the database.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// How far the saved committed index may lag behind. It is a hint: a node that starts learns the rest
-/// from its leader, and saving it is not free.
+/// How many entries the saved commit index may lag. Saving it has a cost, and it is only a hint: a
+/// restarted node learns the current one from its leader.
 const COMMITTED_LAG: u64 = 256;
 
-/// Whom to tell when an operation is durable, or has failed.
+/// The callback for an operation that is durable or has failed.
 pub(crate) enum Done {
     Nothing,
     Flushed(IOFlushed<TypeConfig>),
@@ -38,10 +39,11 @@ pub(crate) enum Done {
 
 /// An operation in the writer's queue.
 pub(crate) enum Op {
-    /// `None` is a barrier.
+    /// A write. Without a `change` it is a barrier.
     Write {
         change: Option<Change>,
-        /// How much was committed when this was queued, if that is news: entries that were queued before.
+        /// The commit index when this operation was queued, if it has changed. It covers only
+        /// entries that were queued earlier.
         committed: Option<LogIdRecord>,
         done: Done,
         generation: u64,
@@ -52,13 +54,13 @@ pub(crate) enum Op {
     },
 }
 
-/// End and generation of entries.
+/// The end index and the tail generation of appended entries.
 type Appended = Option<(u64, u64)>;
 
-/// A half of the journal on its way into the database.
+/// A half of the journal that is being moved into the database.
 struct Settling {
     outcome: oneshot::Receiver<Result<(), RaftStoreError>>,
-    /// The newest entries in it.
+    /// The newest entries in that half.
     appended: Appended,
 }
 
@@ -71,11 +73,11 @@ pub(crate) struct Writer {
     group: RaftGroupId,
     /// End of the log as of the operations seen so far.
     log_end: u64,
-    /// The newest entries that are in the journal alone.
+    /// The newest entries that are only in the journal.
     appended: Appended,
-    /// A committed index that waits for a batch to ride on.
+    /// A commit index that will be saved with a later batch.
     committed: Option<LogIdRecord>,
-    /// The committed index that is saved.
+    /// The last saved commit index.
     saved: Option<u64>,
     failed: Option<String>,
 }
@@ -86,7 +88,7 @@ impl Done {
         match self {
             Self::Nothing => {}
             Self::Flushed(callback) => callback.io_completed(result),
-            // The asker may have gone; that concerns nobody else.
+            // The caller may have been cancelled, which is harmless.
             Self::Reply(tx) => drop(tx.send(result)),
         }
     }
@@ -114,7 +116,7 @@ impl Writer {
         }
     }
 
-    /// The loop. Ends when it is told to, or when nobody can tell it anything any more.
+    /// Runs until it receives [`Op::Close`] or all senders are dropped.
     pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Op>) {
         let mut batch = Vec::new();
         while self.receive(&mut queue, &mut batch).await > 0 {
@@ -132,7 +134,7 @@ impl Writer {
         }
     }
 
-    /// Waits for operations; 0 when nobody can send any more.
+    /// Waits for operations and returns their number; 0 if all senders were dropped.
     async fn receive(&mut self, queue: &mut mpsc::Receiver<Op>, batch: &mut Vec<Op>) -> usize {
         while self.failed.is_none() && !(self.disk.is_fresh() && self.settling.is_none()) {
             let more = timeout(IDLE, queue.recv_many(batch, MAX_BATCH_OPS));
@@ -145,8 +147,8 @@ impl Writer {
         queue.recv_many(batch, MAX_BATCH_OPS).await
     }
 
-    /// Makes a batch durable and then fires its callbacks. Blocks on the disk. Returns whom to tell
-    /// when the store has been closed, if the batch asked for that.
+    /// Makes a batch durable and then runs its callbacks. Blocks on the disk. If the batch holds
+    /// [`Op::Close`], returns the sender to notify once the store is closed.
     async fn step(&mut self, batch: Vec<Op>) -> Option<oneshot::Sender<()>> {
         let mut changes = Vec::new();
         let mut appended = None;
@@ -178,8 +180,9 @@ impl Writer {
         }
         changes.extend(self.committed_to_save(closing.is_some(), !changes.is_empty()));
         self.write(changes, appended).await;
-        // The newest first: openraft keeps the greatest flushed position alone, and each one before it
-        // would wake it once more. Two wake-ups within a microsecond cost it a timer of a millisecond.
+        // Acknowledge the newest first. openraft keeps only the highest flushed position, and in
+        // ascending order each position would wake it again. Two wake-ups within a microsecond cost
+        // it a 1 ms timer.
         for done in waiting.into_iter().rev() {
             done.tell(self.failed.as_deref().map_or(Ok(()), Err));
         }
@@ -190,13 +193,14 @@ impl Writer {
         closing
     }
 
-    /// A committed index beyond the durable log would keep the node from starting.
+    /// Accepts a commit index only if it lies within the log. One beyond the durable log would keep
+    /// the node from starting.
     fn learn(&mut self, committed: Option<LogIdRecord>) {
         let is_here = |id: &LogIdRecord| id.index < self.log_end;
         self.committed = committed.filter(is_here).or(self.committed);
     }
 
-    /// The committed index, when it is time to save it.
+    /// The commit index, if it is due to be saved.
     fn committed_to_save(&mut self, is_closing: bool, has_company: bool) -> Option<Change> {
         let due = |id: &mut LogIdRecord| {
             let lags = self
@@ -209,7 +213,8 @@ impl Writer {
         Some(Change::Committed(id))
     }
 
-    /// Puts a change in its place; returns the end of the log if it was an append.
+    /// Adds a change to the batch and updates `log_end`. Returns the new log end if the change is
+    /// an append.
     fn sort_in(&mut self, change: Option<Change>, changes: &mut Vec<Change>) -> Option<u64> {
         let mut appended = None;
         match &change {
@@ -252,14 +257,14 @@ impl Writer {
         let Some(changes) = left else {
             return Ok(());
         };
-        // Longer than half a journal.
+        // The changes are larger than half the journal, so they go directly to the database.
         self.turn().await?;
         self.begin_to_settle(changes).await?;
         self.settled().await
     }
 
-    /// Goes on in the other half of the journal, and has what this one holds moved into the database
-    /// meanwhile. Waits until the other one is free.
+    /// Waits until the other half of the journal is free, switches to it, and starts moving the
+    /// previous half into the database.
     async fn turn(&mut self) -> Result<(), RaftStoreError> {
         self.settled().await?;
         if self.disk.is_fresh() {
@@ -269,7 +274,8 @@ impl Writer {
         self.begin_to_settle(changes).await
     }
 
-    /// Has changes put into the database, which gets or has everything before them.
+    /// Starts committing changes to the database. All earlier changes must be in it or queued for
+    /// it.
     async fn begin_to_settle(&mut self, changes: Vec<Change>) -> Result<(), RaftStoreError> {
         let upto = self.disk.last_frame();
         let commit = move |db: &SharedDb| db.commit(&changes, upto);
@@ -287,7 +293,7 @@ impl Writer {
         RaftStoreError::corrupt(self.disk.db().path(), "database", reason)
     }
 
-    /// Waits until nothing is on its way into the database.
+    /// Waits for the database commit in progress, if any.
     async fn settled(&mut self) -> Result<(), RaftStoreError> {
         let Some(settling) = self.settling.take() else {
             return Ok(());
@@ -306,7 +312,7 @@ impl Writer {
         self.settled().await
     }
 
-    /// Gives the store up if its disk has failed.
+    /// Marks the store as failed if `outcome` is an error.
     fn note(&mut self, outcome: Result<(), RaftStoreError>) {
         if let Err(error) = outcome {
             let failure = error.to_string();

@@ -1,5 +1,5 @@
-//! Who is in the group, and how that changes: one learner in, voters by joint consensus (Ongaro's
-//! thesis, section 4.3; the Raft paper, section 6), members out.
+//! Reads and changes the membership: adds learners, changes voters by joint consensus (Ongaro's
+//! thesis, section 4.3; the Raft paper, section 6), and removes members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,25 +17,26 @@ use crate::status::Member;
 use crate::supervisor::member;
 use crate::types::{Membership, PeerNode};
 
-/// Most members of a group, voters and learners together: every one of them is sent the whole log.
+/// Maximum number of voters and learners together. Each of them receives the whole log.
 const MAX_MEMBERS: usize = 1_000;
 
-/// The members of a group, as one node has them. What it says of the others' logs is known to the
-/// leader alone, and empty elsewhere.
+/// The members of a group as one node knows them. `matched` and `silent_for` are empty except on
+/// the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftMembership {
-    /// The voters; while they change, those that will vote.
+    /// The voters. During a joint consensus, the new set.
     pub voters: Vec<Member>,
-    /// Voters that are on their way out. Not empty: a change is under way, and both sets must agree
-    /// to everything.
+    /// Voters that are only in the old set of a joint consensus. If this is not empty, a change is
+    /// in progress and every decision needs a majority of both sets.
     pub outgoing: Vec<Member>,
     /// Members that receive the log and do not vote.
     pub learners: Vec<Member>,
-    /// How far each other member's log is known to agree with the leader's.
+    /// For each other member, the last index at which its log is known to match the leader's.
     pub matched: BTreeMap<RaftNodeId, LogIndex>,
-    /// How long ago each other member last answered the leader.
+    /// For each other member, the time since it last responded to the leader.
     pub silent_for: BTreeMap<RaftNodeId, Duration>,
-    /// Whether this node knows that it is committed. Until then another leader may undo it.
+    /// Whether this node knows that the membership is committed. Until it is, another leader may
+    /// revert it.
     pub committed: bool,
 }
 
@@ -62,10 +63,10 @@ fn refused(reason: impl ToString) -> RaftStoreError {
 }
 
 impl RaftHandle {
-    /// The members as this node knows them at this moment.
+    /// The membership as this node currently knows it.
     ///
     /// # Errors
-    /// [`RaftStoreError::Unavailable`] when the core does not run.
+    /// [`RaftStoreError::Unavailable`] if the Raft core is not running.
     pub fn membership(&self) -> Result<RaftMembership, RaftStoreError> {
         let instance = self.running()?;
         let metrics = instance.raft.metrics();
@@ -79,7 +80,7 @@ impl RaftHandle {
         let committed = metrics.committed_membership_config.log_id();
         let matched = metrics.replication.iter().flatten();
         let heard = metrics.heartbeat.iter().flatten();
-        // The node's own clock: it may be simulated.
+        // Use the node's own clock, which may be simulated.
         let now = self.in_scope(RaftInstant::now);
         Ok(RaftMembership {
             outgoing: named(membership, all.difference(&newest).copied()),
@@ -97,9 +98,11 @@ impl RaftHandle {
         })
     }
 
-    /// Whether this node leads, has applied something of its own term and with it all that was committed
-    /// before, and has been answered by a quorum within the last `within`. An answer as of now, without asking
-    /// anybody: [`RaftHandle::read_barrier`] is sure.
+    /// Whether this node is the leader, has applied an entry of its own term (and so all earlier
+    /// committed entries), and had a response from a quorum within the last `within`.
+    ///
+    /// It uses only local knowledge. [`RaftHandle::read_barrier`] confirms leadership with a
+    /// quorum.
     pub fn is_followed(&self, within: Duration) -> bool {
         let Some(instance) = self.shared.instance.load_full() else {
             return false;
@@ -114,19 +117,21 @@ impl RaftHandle {
         let is_alone = voters
             .iter()
             .all(|set| set.iter().all(|id| *id == metrics.id));
-        // The node's own clock: it may be simulated.
+        // Use the node's own clock, which may be simulated.
         let now = self.in_scope(RaftInstant::now);
         let acked = metrics.last_quorum_acked.map(|at| now - *at);
         is_alone || acked.is_some_and(|age| age <= within)
     }
 
-    /// Adds a learner: it is sent the log from now on, and does not vote. Returns once that is
-    /// committed, not once the learner has caught up. Adding the same member again changes nothing.
+    /// Adds a learner, which receives the log but does not vote. Returns when the change is
+    /// committed, without waiting for the learner to catch up. Adding an existing member does
+    /// nothing.
     ///
     /// # Errors
-    /// [`RaftStoreError::NotLeader`]; [`RaftStoreError::MembershipRefused`] when another member has
-    /// that name, or another change is under way (nothing changed; retry the latter);
-    /// [`RaftStoreError::Timeout`]: it may still happen. [`RaftStoreError::Unavailable`].
+    /// - [`RaftStoreError::MembershipRefused`]: another member has that name, or another change is
+    ///   in progress. Nothing changed; retry in the second case.
+    /// - [`RaftStoreError::Timeout`]: the change may still complete.
+    /// - [`RaftStoreError::NotLeader`], [`RaftStoreError::Unavailable`].
     pub async fn add_learner(
         &self,
         learner: Member,
@@ -152,19 +157,20 @@ impl RaftHandle {
         self.change(ChangeMembers::AddNodes(nodes), deadline).await
     }
 
-    /// Makes a learner a voter. It should have caught up: until then the group waits for it whenever
-    /// its vote is needed.
+    /// Promotes a learner to voter. Let it catch up first: otherwise commits stall whenever the
+    /// quorum needs this member.
     ///
     /// # Errors
-    /// As [`RaftHandle::add_learner`]; [`RaftStoreError::MembershipRefused`] when it is no member.
+    /// As [`RaftHandle::add_learner`]; [`RaftStoreError::MembershipRefused`] if `id` is not a
+    /// member.
     pub async fn promote(&self, id: RaftNodeId, deadline: Duration) -> Result<(), RaftStoreError> {
         let ids = BTreeSet::from([id.get()]);
         self.change(ChangeMembers::AddVoterIds(ids), deadline).await
     }
 
-    /// Makes exactly `voters` vote, by joint consensus: a majority of the old set and one of the new
-    /// must agree. Every one must be a member. Those that vote no longer stay as learners. Also ends
-    /// a change that a fallen leader has left half-way.
+    /// Replaces the voters by joint consensus, which needs a majority of both the old and the new
+    /// set. Every id must be a member. Former voters stay as learners. This also completes a change
+    /// that a failed leader left unfinished.
     ///
     /// # Errors
     /// As [`RaftHandle::promote`].
@@ -181,12 +187,12 @@ impl RaftHandle {
             .await
     }
 
-    /// Removes a member, its vote first. Its Raft id must never come back. Removing an id that is no
-    /// member changes nothing.
+    /// Removes a member, demoting it first if it is a voter. Its Raft id must never be added again.
+    /// Does nothing if `id` is not a member.
     ///
     /// # Errors
-    /// As [`RaftHandle::add_learner`]; [`RaftStoreError::MembershipRefused`] for the leader itself
-    /// (transfer the leadership first) and for the last voter.
+    /// As [`RaftHandle::add_learner`]; [`RaftStoreError::MembershipRefused`] for the last voter and
+    /// for the leader itself (transfer leadership first).
     pub async fn remove_member(
         &self,
         id: RaftNodeId,
@@ -207,12 +213,12 @@ impl RaftHandle {
         self.change(ChangeMembers::RemoveNodes(ids), deadline).await
     }
 
-    /// Tells the leader that a member may have lost entries that it had acknowledged, because it was
-    /// restored from a backup. The leader then replicates to it from where its log now ends. The caller
-    /// must keep that member from voting until it has caught up.
+    /// Notifies the leader that a member was restored from a backup and may have lost entries that
+    /// it had acknowledged. The leader then replicates from the member's current log end. The
+    /// caller must keep that member from voting until it has caught up.
     ///
     /// # Errors
-    /// [`RaftStoreError::MembershipRefused`] unless this node leads and `id` is a member;
+    /// [`RaftStoreError::MembershipRefused`] unless this node is the leader and `id` is a member;
     /// [`RaftStoreError::Unavailable`], [`RaftStoreError::Timeout`], [`RaftStoreError::Raft`].
     pub async fn allow_log_reversion(&self, id: RaftNodeId) -> Result<(), RaftStoreError> {
         let (instance, id) = (self.running()?, id.get());

@@ -1,4 +1,4 @@
-//! Proposals, one by one and in batches.
+//! Single and batched proposals on the local node.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn late(deadline: Duration) -> ProposeError {
     unknown(format!("not applied within {deadline:?}"))
 }
 
-/// Refused before it was appended, or of unknown outcome.
+/// Maps a write error. Only `ForwardToLeader` guarantees that the entry was not appended.
 fn failed(error: ClientWriteError<TypeConfig>) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => not_leader(forward),
@@ -83,14 +83,16 @@ impl RaftHandle {
         }
     }
 
-    /// Proposes several commands at once, in their order and without another one between them, and waits
-    /// until they are applied, or until `deadline` has passed. One pass through the core and one write of
-    /// the log serve them all. There is an outcome for each, in order: after a change of the leader the
-    /// first may be applied and the rest unknown.
+    /// Proposes commands as consecutive log entries, and waits until they are applied or `deadline`
+    /// has passed. The whole batch takes one pass through the Raft core and one log write.
+    ///
+    /// Returns one outcome per command, in order. After a leader change, the first commands may be
+    /// applied while the outcome of the others is unknown.
     ///
     /// # Errors
-    /// As [`Proposer::propose`], for all of them: none was appended. A batch counts with as many proposals
-    /// as it has commands; [`ProposeError::Overloaded`] when there is no room for so many.
+    /// As [`Proposer::propose`]. An `Err` means that no command was appended. Each command counts
+    /// as one proposal in flight; [`ProposeError::Overloaded`] if the batch would exceed that
+    /// limit.
     pub async fn propose_batch(
         &self,
         commands: Vec<Bytes>,

@@ -1,4 +1,4 @@
-//! Linearizable reads, on the leader and on every other member.
+//! Linearizable reads on any member.
 
 use std::time::Duration;
 
@@ -24,37 +24,42 @@ enum Source {
 }
 
 impl RaftHandle {
-    /// Has a quorum confirm who leads (ReadIndex: the Raft paper, section 8; Ongaro's thesis, section
-    /// 6.4), waits until everything that was committed before the call is applied **here**, and
-    /// returns that index: a read of the local state afterwards is linearizable. A member that does
-    /// not lead asks the leader for the index, which costs one round trip more.
+    /// Waits until this node has applied every entry that was committed before the call, and
+    /// returns that index. A read of the local state is then linearizable.
+    ///
+    /// The leader confirms its leadership with a quorum (ReadIndex: the Raft paper, section 8;
+    /// Ongaro's thesis, section 6.4). Any other member asks the leader for the index, which costs
+    /// one more round trip.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`]: no leader is known, or leadership has just moved; retriable.
-    /// [`ProposeError::NotInitialized`]. [`ProposeError::Unavailable`]: no quorum or no answer before
-    /// `deadline`; retriable. Nothing changes in any case.
+    /// - [`ProposeError::NotLeader`]: no leader is known, or leadership has just moved; retriable.
+    /// - [`ProposeError::Unavailable`]: no quorum or no response before `deadline`; retriable.
+    /// - [`ProposeError::NotInitialized`].
     pub async fn read_barrier(&self, deadline: Duration) -> Result<LogIndex, ProposeError> {
         self.enter(self.confirmed_index(deadline)).await
     }
 
-    /// As [`RaftHandle::read_barrier`], but on the leader alone and without asking anybody: a quorum has
-    /// promised lately to elect nobody else. Only with
-    /// [`RaftNodeOptions::lease_reads`](crate::RaftNodeOptions::lease_reads), which says what that asks of
-    /// the voters' clocks; where they do otherwise, the state read afterwards may be an old one.
+    /// Like [`RaftHandle::read_barrier`], but only on the leader and without a round trip. It
+    /// relies on the lease: a quorum has recently promised not to elect another leader.
+    ///
+    /// Requires [`RaftNodeOptions::lease_reads`](crate::RaftNodeOptions::lease_reads), which states
+    /// the assumptions about the voters' clocks. If they do not hold, the read may be stale.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`], [`ProposeError::NotInitialized`]. [`ProposeError::Unavailable`]: lease
-    /// reads are off, or the lease is over, as it is in the first moments of a leader and when it has lost
-    /// touch with its quorum; [`RaftHandle::read_barrier`] may still succeed. Nothing changes in any case.
+    /// - [`ProposeError::NotLeader`], [`ProposeError::NotInitialized`].
+    /// - [`ProposeError::Unavailable`]: lease reads are off, or the leader has no lease because it
+    ///   was just elected or lost contact with its quorum. [`RaftHandle::read_barrier`] may still
+    ///   succeed.
     pub async fn lease_barrier(&self, deadline: Duration) -> Result<LogIndex, ProposeError> {
         self.enter(self.leased_index(deadline)).await
     }
 
-    /// Waits until the entry at `index` is applied here, also across a restart of the core.
+    /// Waits until this node has applied the entry at `index`, even across a restart of the Raft
+    /// core.
     ///
     /// # Errors
-    /// [`RaftStoreError::Timeout`] after `deadline`, [`RaftStoreError::Unavailable`] when the node
-    /// is gone.
+    /// [`RaftStoreError::Timeout`] after `deadline`; [`RaftStoreError::Unavailable`] if the node
+    /// was dropped.
     pub async fn wait_applied(
         &self,
         index: LogIndex,
@@ -80,7 +85,8 @@ impl RaftHandle {
                     return Ok(());
                 }
             }
-            // The core has died; the supervisor says so, and again when there is another one.
+            // The core has died. The supervisor publishes a status now, and another when a new core
+            // runs.
             status.changed().await?;
         }
     }
@@ -114,7 +120,8 @@ impl RaftHandle {
             }
             Err(error) => return Err(unavailable(error)),
         };
-        // Looked at after the index was taken: nobody else led before that, then.
+        // Check the lease after taking the index. If it holds now, no other node was the leader
+        // when the index was taken.
         let holds = {
             let metrics = instance.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -138,8 +145,8 @@ impl RaftHandle {
         deadline: Duration,
     ) -> Result<Source, ProposeError> {
         let late = || unavailable(format!("no quorum confirmed the read within {deadline:?}"));
-        // `ReadPolicy::ReadIndex` would wait for as long as a leader's lease, however long the caller would: less than
-        // a slow disk of the others takes.
+        // `ReadPolicy::ReadIndex` would wait only for the length of a leader lease, whatever the
+        // caller's deadline. A follower with a slow disk can take longer than that.
         let confirmed = LinearizerOption::new(Some(Duration::ZERO), true);
         let ask = (instance.raft).get_read_linearizer(confirmed.with_wait_timeout(until.left()));
         match timeout_at(until, ask).await.map_err(|_| late())? {

@@ -1,4 +1,4 @@
-//! Replacing the voters of a group that has lost its quorum for good.
+//! Replaces the voters of a group that has permanently lost its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,8 +14,9 @@ use crate::error::RaftStoreError;
 use crate::status::Member;
 use crate::types::{Entry, LogId, LogIdRecord, Membership, PeerNode, VoteRecord};
 
-/// A forced membership is this many terms after the entry before it. The lost voters may have written other
-/// entries at the same index, and Raft takes two entries with equal term and index for the same entry.
+/// The term of a forced membership exceeds that of the preceding entry by this much. The lost
+/// voters may have written other entries at the same index, and Raft treats entries with equal term
+/// and index as identical.
 const TERM_JUMP: u64 = 1_000_000;
 
 /// How often the voters of a group were forced before `term`.
@@ -52,9 +53,11 @@ pub fn inspect_before_forcing(
     }
 }
 
-/// Makes the owner of this store the only voter of the group. Whatever only the other members held is lost.
-/// **No other former member may be started again with its data directory**: together they would be a second
-/// cluster with the same id.
+/// Makes the owner of this store the only voter of the group. Entries that only other members held
+/// are lost.
+///
+/// **Never start another former member with its old data directory.** The former members would be a
+/// second cluster with the same id.
 ///
 /// # Errors
 /// As [`force_voters`]; also refused if the owner was removed from the group.
@@ -72,16 +75,17 @@ pub fn force_single(
     }
 }
 
-/// Makes `voters` the only members of the group, by an entry at the end of this store's log. It replaces an
-/// earlier forced entry that still ends the log.
+/// Makes `voters` the only members of the group, by appending an entry to this store's log. If the
+/// log already ends with a forced entry, that entry is replaced.
 ///
-/// Call it with the same voters on the store of each of them. Their logs keep their order in Raft's election.
-/// The caller must see to it that the voter with the most up-to-date log is elected first, because the others
-/// may lack entries that it has applied, and that no former member reaches the group again.
+/// Call it with the same voters on the store of each of them. Their logs keep their relative order
+/// in Raft's election. The caller must ensure that the voter with the most up-to-date log is
+/// elected first, because the others may lack entries that it has applied. The caller must also
+/// ensure that no former member reaches the group again.
 ///
 /// # Errors
-/// As [`inspect_before_forcing`]; [`RaftStoreError::MembershipRefused`] also if the log is empty or its owner is
-/// not among `voters`. Nothing changed then.
+/// As [`inspect_before_forcing`]; also [`RaftStoreError::MembershipRefused`] if the log is empty or
+/// its owner is not among `voters`. Nothing changed in those cases.
 pub fn force_voters(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -115,7 +119,7 @@ fn force(
     let mut changes = Vec::new();
     let covered = stored.snapshot.map(|snapshot| snapshot.last);
     let last = match (covered, stored.last) {
-        // At its start openraft removes what does not lie beyond the snapshot.
+        // On start, openraft removes every entry that the snapshot covers.
         (Some(covered), last) if Some(covered.index) > last.map(|last| last.index) => {
             changes.push(Change::Purge(covered));
             covered

@@ -1,4 +1,4 @@
-//! A node's clock in the simulator: a piecewise linear map of the simulated time.
+//! A node's clock in the simulator: a piecewise linear function of the simulator's true time.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use tokio::time::Instant;
 
 /// Parts per million.
 const MILLION: i128 = 1_000_000;
-/// The slowest and the fastest clock, in parts per million beside the true rate.
+/// Maximum deviation from the true rate in either direction, in parts per million.
 const RATE_BOUND_PPM: i32 = 500_000;
 
-/// Local time as a function of the true time. It never goes back.
+/// Local time as a function of true time. It is monotonic.
 #[derive(Debug)]
 pub(super) struct NodeClock {
-    /// From this true time on, the clock runs at its rate; before, it stands at `local`.
+    /// The true time from which the clock runs at its rate. Before that, it is stopped at `local`.
     anchor: Instant,
     local: Instant,
     rate_ppm: i32,
@@ -26,7 +26,7 @@ fn scale(duration: Duration, numerator: i128, denominator: i128, round_up: bool)
 }
 
 impl NodeClock {
-    /// A true clock.
+    /// A clock without drift.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             anchor: now,
@@ -39,13 +39,13 @@ impl NodeClock {
         MILLION + i128::from(self.rate_ppm)
     }
 
-    /// What the clock shows at a true time.
+    /// The local time at the true time `now`.
     pub(super) fn local(&self, now: Instant) -> Instant {
         let run = now.saturating_duration_since(self.anchor);
         self.local + scale(run, self.rate(), MILLION, false)
     }
 
-    /// The first true time at which the clock shows `local` or more.
+    /// The earliest true time at which the clock reaches `local`.
     pub(super) fn due(&self, local: Instant) -> Instant {
         let left = local.saturating_duration_since(self.local);
         let wait = scale(left, MILLION, self.rate(), true);
@@ -71,7 +71,7 @@ impl NodeClock {
         self.anchor = self.anchor.max(now) + time;
     }
 
-    /// Moves the anchor to `now`; a stall that lasts goes on.
+    /// Moves the anchor to `now`. A stall in progress continues.
     fn settle(&mut self, now: Instant) {
         self.local = self.local(now);
         self.anchor = self.anchor.max(now);

@@ -1,4 +1,4 @@
-//! A process that stands still while time goes on, as after SIGSTOP or on a machine that is moved.
+//! Simulates a process that is paused while time passes, as after SIGSTOP or during a VM migration.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use pin_project_lite::pin_project;
 use super::scope::NodeScope;
 use crate::machine::guard;
 
-/// Whether a node stands still, and whom to wake when it goes on.
+/// Whether a node is paused, and the tasks to wake when it resumes.
 #[derive(Debug, Default)]
 pub(super) struct Pause {
     is_on: AtomicBool,
@@ -20,7 +20,7 @@ pub(super) struct Pause {
 
 #[derive(Debug, Default)]
 struct HeldTasks {
-    /// Which pause this is: a task waits once in each.
+    /// Counts the pauses. A task registers its waker once per pause.
     turn: u64,
     wakers: Vec<Waker>,
 }
@@ -32,7 +32,7 @@ impl Pause {
         }
     }
 
-    /// Wakes the tasks in the order in which they came.
+    /// Resumes, and wakes the tasks in the order in which they registered.
     pub(super) fn end(&self) {
         self.is_on.store(false, Ordering::Relaxed);
         let wakers = std::mem::take(&mut guard(&self.held).wakers);
@@ -43,7 +43,7 @@ impl Pause {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Whether the task must not run now; it is woken when it may.
+    /// Whether the task must not run now. If so, it is woken on resume.
     fn holds(&self, seen: &mut u64, waker: &Waker) -> bool {
         if !self.is_on() {
             return false;
@@ -58,15 +58,15 @@ impl Pause {
 }
 
 pin_project! {
-    /// A task that stands still while its node does ([`NodeScope::pause`]); in production it just runs. It must
-    /// be polled by one task from first to last.
+    /// A task that pauses with its node ([`NodeScope::pause`]). In production it runs normally. It
+    /// must always be polled by the same task.
     #[derive(Debug)]
     #[doc(hidden)]
     pub struct Held<F> {
         #[pin]
         task: F,
         scope: Option<NodeScope>,
-        // The pause in which it last waited.
+        // The last pause in which this task registered its waker.
         seen: u64,
     }
 }

@@ -1,4 +1,4 @@
-//! The randomness of election and retry times.
+//! The random source for election timeouts and retry delays.
 
 use std::convert::Infallible;
 
@@ -10,7 +10,7 @@ use super::scope::{self, NodeScope};
 
 type OsSeeded = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
 
-/// The node's seeded sequence under a scope; else a generator seeded by the operating system.
+/// The node's seeded generator in a scope, and otherwise one seeded by the operating system.
 pub(crate) enum NodeRng {
     Os(OsSeeded),
     Node(NodeScope),

@@ -1,4 +1,5 @@
-//! A node's identity towards its runtime, carried by a task-local through its tasks and its calls.
+//! The runtime scope of a simulated node. A task-local carries it through the node's tasks and
+//! calls.
 
 use std::fmt;
 use std::future::Future;
@@ -15,22 +16,23 @@ use super::pause::{Held, Pause};
 use crate::machine::guard;
 
 tokio::task_local! {
-    /// The node whose code runs; `None` in production.
+    /// The scope of the node whose code is running; `None` in production.
     static CURRENT: Option<NodeScope>;
 }
 
-/// Finished tasks are forgotten whenever the list has doubled, and never below this length.
+/// Finished tasks are pruned whenever the task list has doubled and has at least this length.
 const MIN_TASKS_TO_PRUNE: usize = 64;
 
-/// What a node runs on.
+/// The source of a node's time, randomness and tasks. Applications use the default.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub enum RuntimeHooks {
-    /// The tokio runtime that the node is opened in, its clock, the operating system's randomness.
+    /// The tokio runtime in which the node is opened, with its clock and the operating system's
+    /// randomness.
     #[default]
     Production,
-    /// As the scope says. Only for a paused current-thread runtime, with
-    /// [`InlineExecutor`](crate::InlineExecutor) and a disk in memory.
+    /// The scope's clock, seed and tasks. Requires a paused current-thread runtime,
+    /// [`InlineExecutor`](crate::InlineExecutor) and an in-memory file system.
     #[doc(hidden)]
     Simulated(NodeScope),
 }
@@ -43,18 +45,18 @@ impl RuntimeHooks {
         }
     }
 
-    /// Runs a call into the node as the node.
+    /// Runs a future in the node's scope.
     pub(crate) fn enter<F: Future>(&self, call: F) -> TaskLocalFuture<Option<NodeScope>, F> {
         enter(self.scope(), call)
     }
 
-    /// A task of the node that was not spawned here: it stands still while the node does.
+    /// Wraps a task of the node that is spawned elsewhere, so that it pauses with the node.
     #[doc(hidden)]
     pub fn hold<F: Future>(&self, task: F) -> Held<F> {
         Held::new(self.scope(), task)
     }
 
-    /// Runs a short call as this node.
+    /// Runs a closure in the node's scope.
     pub(crate) fn within<T>(&self, call: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self.scope(), call)
     }
@@ -69,7 +71,7 @@ impl RuntimeHooks {
     }
 }
 
-/// What outlives a process: the machine it runs on.
+/// The simulated machine, which outlives its processes.
 #[derive(Debug)]
 struct Host {
     rng: Mutex<Rng>,
@@ -85,12 +87,13 @@ struct Life {
     crashed: bool,
 }
 
-/// One life of one simulated node: its seed, its clock and its tasks. Clones are the same life.
+/// One process instance of a simulated node: its seed, its clock and its tasks. Clones refer to the
+/// same instance.
 ///
-/// Everything the node's Raft code does happens in its scope: tasks that it spawns inherit it, and
-/// calls through [`RaftNode`](crate::RaftNode) and [`RaftHandle`](crate::RaftHandle) enter it, from
-/// whatever task they come. With equal seeds, equal calls at equal times and a deterministic
-/// network, a run on a paused current-thread tokio runtime repeats itself exactly.
+/// All of the node's Raft code runs in its scope. Spawned tasks inherit the scope, and calls
+/// through [`RaftNode`](crate::RaftNode) and [`RaftHandle`](crate::RaftHandle) enter it from any
+/// task. With the same seeds, the same calls at the same times and a deterministic network, a run
+/// on a paused current-thread tokio runtime repeats exactly.
 #[derive(Clone)]
 #[doc(hidden)]
 pub struct NodeScope {
@@ -107,8 +110,8 @@ impl fmt::Debug for NodeScope {
 }
 
 impl NodeScope {
-    /// A node with a true clock. Must be called inside the simulator's runtime, whose paused clock
-    /// is the true time.
+    /// Creates a node whose clock has no drift. Call it inside the simulator's runtime, whose
+    /// paused clock is the true time.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let host = Host {
@@ -123,8 +126,8 @@ impl NodeScope {
         }
     }
 
-    /// The next life of the same node, after [`NodeScope::crash`]: the clock runs on and the random
-    /// sequence continues, the tasks are others.
+    /// The next process instance of this node, after [`NodeScope::crash`]. The clock and the random
+    /// sequence continue, and the task list starts empty.
     #[must_use]
     pub fn next_life(&self) -> Self {
         Self {
@@ -133,9 +136,9 @@ impl NodeScope {
         }
     }
 
-    /// Kills the process as `kill -9` does: no task of this life runs any further, not even to its
-    /// next step, and none can be spawned. Calls in progress answer that the core is gone. What
-    /// becomes of unsynced writes is the disk's matter.
+    /// Kills the process like `kill -9`. None of its tasks is polled again, and no new one can run.
+    /// Calls in progress fail because the core is gone. The simulated disk decides what happens to
+    /// unsynced writes.
     pub fn crash(&self) {
         let tasks = {
             let mut life = guard(&self.life);
@@ -145,70 +148,70 @@ impl NodeScope {
         for task in tasks {
             task.abort();
         }
-        // The next process is not the one that was stopped.
+        // A pause does not carry over to the next process.
         self.host.pause.end();
     }
 
-    /// Stops the process as SIGSTOP does: no task of the node takes a step, while time goes on.
+    /// Pauses the process like SIGSTOP: time passes, but none of the node's tasks runs.
     pub fn pause(&self) {
         self.host.pause.begin();
     }
 
-    /// Lets the process go on, as SIGCONT does: whatever was due meanwhile is due now.
+    /// Resumes the process like SIGCONT. Timers that expired during the pause fire now.
     pub fn resume(&self) {
         self.host.pause.end();
     }
 
-    /// Whether the process is stopped.
+    /// Whether the process is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.host.pause.is_on()
     }
 
-    /// A task that stands still while the node does.
+    /// Wraps a task so that it pauses with the node.
     pub fn hold<F: Future>(&self, task: F) -> Held<F> {
         Held::new(Some(self.clone()), task)
     }
 
-    /// Whether this life has ended by [`NodeScope::crash`].
+    /// Whether this instance was killed by [`NodeScope::crash`].
     #[must_use]
     pub fn is_crashed(&self) -> bool {
         guard(&self.life).crashed
     }
 
-    /// How many tasks of this life have not ended.
+    /// The number of unfinished tasks of this instance.
     #[must_use]
     pub fn live_tasks(&self) -> usize {
         let life = guard(&self.life);
         life.tasks.iter().filter(|t| !t.is_finished()).count()
     }
 
-    /// Lets the clock run faster (above zero) or slower from now on, in parts per million; 10,000 is
-    /// one per cent. Bounded to half a million either way.
+    /// Sets the clock's drift from now on, in parts per million; 10,000 is one per cent fast, and a
+    /// negative value is slow. Clamped to 500,000 in either direction.
     pub fn set_clock_rate_ppm(&self, ppm: i32) {
         guard(&self.host.clock).set_rate(Instant::now(), ppm);
     }
 
-    /// Steps the clock forward. Timers that run already see it when they fire, hence late by at most
-    /// what they had to wait still.
+    /// Steps the clock forward. Running timers notice the step only when they fire, so they are
+    /// late by at most their remaining time.
     pub fn jump_clock(&self, forward: Duration) {
         guard(&self.host.clock).jump(Instant::now(), forward);
     }
 
-    /// Stops the clock for `time` of true time. That is what a step back is to a monotonic clock.
-    /// Timers that run already wait on.
+    /// Stops the clock for `time` of true time, which is how a backward step appears on a monotonic
+    /// clock. Running timers wait correspondingly longer.
     pub fn stall_clock(&self, time: Duration) {
         guard(&self.host.clock).stall(Instant::now(), time);
     }
 
-    /// Lets every transaction of the log writer wait that long, in true time, before it reaches the
-    /// disk: a slow fsync.
+    /// Simulates a slow fsync: every batch of the log writer waits this long, in true time, before
+    /// it reaches the disk.
     pub fn set_sync_delay(&self, delay: Duration) {
         *guard(&self.host.sync_delay) = delay;
     }
 
-    /// Spawns a task that belongs to this life. An [`IoExecutor`](rivven_core_types::IoExecutor) of
-    /// the simulator uses it, so that a crash ends the I/O too.
+    /// Spawns a task that belongs to this instance. The simulator's
+    /// [`IoExecutor`](rivven_core_types::IoExecutor) uses it, so that a crash also stops the I/O.
     pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -238,13 +241,13 @@ impl NodeScope {
         guard(&self.host.rng).next_u64()
     }
 
-    /// What the node's clock shows, in the simulator's time.
+    /// The current time on the node's clock.
     #[must_use]
     pub fn local_now(&self) -> Instant {
         guard(&self.host.clock).local(Instant::now())
     }
 
-    /// The true time at which the clock shows `local`; `None` when it does so already.
+    /// The true time at which the clock reaches `local`; `None` if it already has.
     pub(super) fn wait_for(&self, local: Instant) -> Option<Instant> {
         let clock = guard(&self.host.clock);
         (clock.local(Instant::now()) < local).then(|| clock.due(local))
@@ -260,7 +263,7 @@ pub(super) fn is_simulated() -> bool {
     CURRENT.try_with(Option::is_some).unwrap_or(false)
 }
 
-/// What the running task's clock shows.
+/// The current time on the running task's clock.
 pub(super) fn now() -> Instant {
     let local = CURRENT.try_with(|scope| scope.as_ref().map(NodeScope::local_now));
     local.ok().flatten().unwrap_or_else(Instant::now)
@@ -273,7 +276,7 @@ pub(super) fn enter<F: Future>(
     CURRENT.scope(scope, call)
 }
 
-/// Binds a future to the running task's scope, for whoever will run it.
+/// Binds a future to the running task's scope, wherever it is polled later.
 pub(crate) fn carry<F: Future>(task: F) -> TaskLocalFuture<Option<NodeScope>, F> {
     CURRENT.scope(current(), task)
 }
@@ -287,7 +290,7 @@ where
     spawn_in(current(), task)
 }
 
-/// One instantiation serves production and the simulator: openraft's tasks are large.
+/// Production and the simulator share one instantiation, because openraft's tasks are large.
 fn spawn_in<F>(scope: Option<NodeScope>, task: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -301,7 +304,7 @@ where
     handle
 }
 
-/// The simulated time that the disk takes; nothing in production.
+/// Waits for the simulated disk latency. Returns immediately in production.
 pub(crate) async fn sync_delay() {
     let delay = CURRENT.try_with(|scope| scope.as_ref().map(|s| *guard(&s.host.sync_delay)));
     if let Some(delay) = delay.ok().flatten().filter(|d| !d.is_zero()) {

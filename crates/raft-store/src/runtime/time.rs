@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::scope::{self, NodeScope};
 
-/// Stands for a time that never comes: about thirty years ahead, as in tokio.
+/// Represents "never": about thirty years ahead, as in tokio.
 const FAR_FUTURE: Duration = Duration::from_secs(30 * 365 * 86_400);
 
-/// A point on the clock of the node that took it.
+/// An instant on the clock of the node that created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RaftInstant(Instant);
 
@@ -26,7 +26,7 @@ impl openraft::rt::Instant for RaftInstant {
 }
 
 impl RaftInstant {
-    /// The point after `duration`, or one that never comes.
+    /// The instant `duration` from now, or the far future on overflow.
     pub(crate) fn after(duration: Duration) -> Self {
         let now = Self::now().0;
         Self(
@@ -35,7 +35,7 @@ impl RaftInstant {
         )
     }
 
-    /// Time left until this point.
+    /// The time left until this instant.
     pub(crate) fn left(self) -> Duration {
         self.saturating_duration_since(Self::now())
     }
@@ -75,7 +75,7 @@ impl Sub for RaftInstant {
 }
 
 pin_project! {
-    /// Waits until the node's clock shows a time, even if it stalls meanwhile.
+    /// Waits until the node's clock reaches a deadline, even if the clock stalls meanwhile.
     pub(crate) struct Sleep {
         #[pin]
         timer: tokio::time::Sleep,
@@ -124,7 +124,7 @@ impl Future for Sleep {
     }
 }
 
-/// The deadline came first.
+/// The deadline passed before the future completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the deadline has passed")]
 pub(crate) struct Elapsed;
@@ -147,18 +147,19 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(output) = this.future.poll(cx) {
             return Poll::Ready(Ok(output));
         }
-        // The future may have used up the task's budget; the deadline must hold all the same.
+        // The future may have used up the task's cooperative budget, but the deadline must still
+        // fire.
         let sleep = pin!(tokio::task::unconstrained(this.sleep));
         sleep.poll(cx).map(|()| Err(Elapsed))
     }
 }
 
-/// Ends `future` after `duration`.
+/// Cancels `future` after `duration`.
 pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
     timeout_at(RaftInstant::after(duration), future)
 }
 
-/// Ends `future` at `deadline`.
+/// Cancels `future` at `deadline`.
 pub(crate) fn timeout_at<F: Future>(deadline: RaftInstant, future: F) -> Timeout<F> {
     Timeout {
         future,
@@ -170,7 +171,7 @@ pub(crate) fn timeout_at<F: Future>(deadline: RaftInstant, future: F) -> Timeout
 mod tests {
     use super::*;
 
-    /// True time that a sleep of one second takes on a clock.
+    /// The true time that a sleep of one second takes on the scope's clock.
     async fn second(scope: &NodeScope, during: impl Fn(&NodeScope)) -> Duration {
         let start = Instant::now();
         let task = scope.spawn(async { Sleep::after(Duration::from_secs(1)).await });
@@ -201,7 +202,7 @@ mod tests {
         assert_eq!(late.await.unwrap(), Err(Elapsed));
     }
 
-    /// In real time: a paused clock stands still while anything is busy.
+    /// Runs in real time, because a paused clock does not advance while a task is busy.
     #[tokio::test]
     async fn a_deadline_holds_over_a_future_that_is_always_busy() {
         let busy = std::future::poll_fn(|cx| {

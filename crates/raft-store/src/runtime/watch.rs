@@ -1,4 +1,4 @@
-//! openraft's watch channels: those that wake in a fixed order, whatever the runtime.
+//! Watch channels for openraft that wake their receivers in a fixed order on any runtime.
 
 use std::sync::RwLockReadGuard;
 

@@ -1,12 +1,14 @@
-//! The frames in which a state's image stands in a snapshot file.
+//! The frames that hold a state's image in a snapshot file.
 //!
 //! ```text
 //! codec u8 | plain length u32 | stored length u32 | stored bytes | crc32c u32
 //! ```
-//! Each checksum goes over everything that the file holds before it except earlier checksums: over bytes and
-//! their own CRC it would be the same for all bytes. So a frame that is missing, stands elsewhere or is
-//! another file's is noticed like one that is damaged. The last frame has no plain bytes; what it stores is
-//! the length of the image, u64.
+//!
+//! Each checksum covers all earlier bytes of the file, so a frame that is missing, misplaced or
+//! from another file is detected like a corrupt one. Earlier checksums are excluded, because the
+//! CRC of any bytes followed by their own CRC is a constant.
+//!
+//! The last frame has a plain length of zero and stores the length of the image as a u64.
 
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
@@ -16,21 +18,22 @@ use rivven_core_types::VfsFile;
 
 use crate::error::RaftStoreError;
 
-/// Plain bytes per frame. A reader holds one frame, whatever it is sent.
+/// Maximum uncompressed bytes per frame. A reader holds only one frame in memory, whatever the
+/// input.
 pub(super) const FRAME_BYTES: usize = 256 * 1024;
-/// Codec, plain length, stored length.
+/// Size of a frame's head: the codec, the plain length and the stored length.
 const HEAD_BYTES: usize = 9;
 /// Length of a checksum.
 pub(super) const CRC_BYTES: usize = 4;
-/// What the last frame stores.
+/// Size of the image length in the last frame.
 const LENGTH_BYTES: usize = 8;
 
-/// Stored as it is.
+/// Uncompressed.
 pub(super) const PLAIN: u8 = 0;
 /// Compressed with zstd; needs the feature `compression`.
 pub(super) const ZSTD: u8 = 1;
 
-/// The compressed form, if this build makes one and it saves an eighth or more.
+/// Compresses a frame, if that saves at least an eighth.
 #[cfg(feature = "compression")]
 fn compress(plain: &[u8]) -> Option<Vec<u8>> {
     let mut room = vec![0; plain.len() - plain.len() / 8];
@@ -44,12 +47,12 @@ const fn compress(_: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// A file that is written from front to back.
+/// A file that is written sequentially.
 pub(super) struct Output {
     pub(super) file: Arc<dyn VfsFile>,
     pub(super) offset: u64,
     crc: u32,
-    /// Greatest length of the file, and of the image in it.
+    /// Maximum size of the file, and of the uncompressed image.
     max: u64,
 }
 
@@ -63,7 +66,7 @@ impl Output {
         }
     }
 
-    /// Writes `bytes` with the checksum of all up to them.
+    /// Writes `bytes`, followed by the running checksum.
     pub(super) fn put(&mut self, mut bytes: Vec<u8>) -> io::Result<()> {
         self.crc = crc32c::crc32c_append(self.crc, &bytes);
         bytes.extend_from_slice(&self.crc.to_le_bytes());
@@ -93,7 +96,7 @@ impl Output {
     }
 }
 
-/// Takes an image and writes its frames.
+/// Splits an image into frames and writes them.
 pub(super) struct ImageWriter<'a> {
     output: &'a mut Output,
     buffer: Vec<u8>,
@@ -109,7 +112,7 @@ impl<'a> ImageWriter<'a> {
         }
     }
 
-    /// Writes what is left, and the last frame.
+    /// Writes the buffered bytes and the last frame.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.flush()?;
         let length = self.written.to_le_bytes();
@@ -144,7 +147,7 @@ impl Write for ImageWriter<'_> {
     }
 }
 
-/// A file that is read from front to back, every byte against its checksum.
+/// A file that is read sequentially and verified against its checksums.
 pub(super) struct Input {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn VfsFile>,
@@ -158,7 +161,7 @@ impl Input {
         RaftStoreError::corrupt(&self.path, "snapshot", reason)
     }
 
-    /// The next `length` bytes, which stand in front of a checksum.
+    /// Reads the next `length` bytes and verifies the checksum that follows them.
     pub(super) fn take(&mut self, length: usize) -> Result<Vec<u8>, RaftStoreError> {
         let mut bytes = vec![0; length + CRC_BYTES];
         self.peek(&mut bytes)?;
@@ -172,7 +175,7 @@ impl Input {
         Ok(bytes)
     }
 
-    /// Fills `bytes` with what comes next, unchecked.
+    /// Fills `bytes` from the current offset, without verifying or advancing.
     pub(super) fn peek(&self, bytes: &mut [u8]) -> Result<(), RaftStoreError> {
         match self.file.read_exact_at(bytes, self.offset) {
             Ok(()) => Ok(()),
@@ -184,17 +187,17 @@ impl Input {
     }
 }
 
-/// The image in a file. Gives no byte whose checksum was not right.
+/// Reads the image from a file. It returns only bytes whose checksum was verified.
 pub(super) struct ImageReader {
     input: Input,
-    /// Plain bytes of the frame at hand, and how many of them were given.
+    /// The uncompressed bytes of the current frame. `given` of them have been returned.
     frame: Vec<u8>,
     given: usize,
-    /// Plain bytes of all frames so far, and the most that there may be.
+    /// The uncompressed size of all frames so far, limited to `max`.
     length: u64,
     max: u64,
     ended: bool,
-    /// What was wrong, for [`Read`] cannot say it.
+    /// The original error, which [`Read`] cannot return.
     pub(super) failure: Option<RaftStoreError>,
 }
 
@@ -211,7 +214,7 @@ impl ImageReader {
         }
     }
 
-    /// Reads the next frame; `false` behind the last one.
+    /// Reads the next frame. Returns `false` at the end of the image.
     pub(super) fn advance(&mut self) -> Result<bool, RaftStoreError> {
         if self.ended {
             return Ok(false);
