@@ -4,15 +4,25 @@
 //! It talks to nodes only through their ports and files, so it builds without the simulator, the
 //! benchmarks and the fuzzer. Those are in `rivven-tests`.
 
+#[cfg(feature = "node")]
 pub mod check;
+#[cfg(feature = "node")]
 pub mod demo;
 mod failure;
+#[cfg(feature = "node")]
 pub mod flights;
+#[cfg(feature = "node")]
 pub mod http;
+#[cfg(feature = "node")]
 pub mod kafka;
+mod ports;
+#[cfg(feature = "node")]
 pub mod process;
+#[cfg(feature = "node")]
 mod status;
 pub mod wait;
 
 pub use failure::{Doing, Failure};
+pub use ports::free_address;
+#[cfg(feature = "node")]
 pub use status::Status;

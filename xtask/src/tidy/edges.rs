@@ -16,9 +16,15 @@ const SIBLINGS: [&str; 8] = [
     "rivven-segment-log",
 ];
 /// The siblings that another sibling may use in its examples and tests.
-const EXAMPLE_PARTS: [&str; 3] = ["rivven-transport", "rivven-segment-log", "rivven-raft-store"];
+const EXAMPLE_PARTS: [&str; 3] = [
+    "rivven-transport",
+    "rivven-segment-log",
+    "rivven-raft-store",
+];
 /// Runs node processes and reads their log files. The demo builds it, so it stays small.
 const HARNESS: &str = "rivven-harness";
+/// The benchmark of the Raft store, which builds without the other crates.
+const RAFT_BENCH: &str = "rivven-raft-bench";
 /// The simulator, the fuzzer and the benchmarks, which may depend on everything.
 const TESTS: &str = "rivven-tests";
 
@@ -36,6 +42,10 @@ fn may_see(package: &str, other: &str) -> Option<bool> {
             CORE | "rivven-coordinator" | "rivven-cluster" | "rivven-kafka"
         ),
         HARNESS => matches!(other, CORE | "rivven-segment-log"),
+        RAFT_BENCH => matches!(
+            other,
+            CORE | HARNESS | "rivven-raft-store" | "rivven-transport"
+        ),
         TESTS => true,
         _ => return None,
     })
@@ -83,7 +93,7 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
                 );
             }
             let test_util = dependency.features.iter().any(|f| f == "test-util");
-            if test_util && dependency.kind != Kind::Dev && name != TESTS {
+            if test_util && dependency.kind != Kind::Dev && ![TESTS, RAFT_BENCH].contains(&name) {
                 find(
                     name,
                     format!("enables test-util of {other} outside its tests"),

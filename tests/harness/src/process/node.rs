@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::ports::free_address;
 use crate::failure::{Doing, Failure};
+use crate::ports::free_address;
 use crate::status::Status;
 use crate::{http, wait};
 

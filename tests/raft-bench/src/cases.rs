@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::{Figure, Target as Goal};
 use rivven_core_types::{NodeName, PeerRpc, RpcKind};
-use rivven_tests::{Failure, wait};
+use rivven_harness::{Failure, wait};
 
 use crate::Options;
 use crate::catchup::catchup;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rivven_core_types::test_util::{Figure, Target as Goal};
 use rivven_core_types::{NodeName, PeerRpc, RpcKind};
+use rivven_harness::{Failure, wait};
 use rivven_raft_store::{KvCommand, KvResult};
-use rivven_tests::{Failure, wait};
 use rivven_transport::Transport;
 
 use crate::Options;

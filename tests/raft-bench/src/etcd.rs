@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
-use rivven_tests::process::free_address;
-use rivven_tests::{Failure, wait};
+use rivven_harness::free_address;
+use rivven_harness::{Failure, wait};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

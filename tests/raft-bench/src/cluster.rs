@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rivven_core_types::{
     Address, Incarnation, Lane, NodeName, OsEntropy, PeerRpc, RpcKind, RpcRequest, RpcResponse,
 };
-use rivven_tests::{Failure, process::Ports, wait};
+use rivven_harness::{Failure, free_address, wait};
 use rivven_transport::{
     Compression, Transport, TransportConfig, TransportLimits, TransportRuntimes,
 };
@@ -100,7 +100,7 @@ impl Cluster {
             name: NodeName::new("load").map_err(|e| Failure::new(e.to_string()))?,
             incarnation: Incarnation::from_bytes([1; 16]),
             cluster_id: None,
-            listen: Ports::free()?.client,
+            listen: free_address()?,
             security: security()?,
             compression: Compression::default(),
             limits: TransportLimits::default(),
@@ -131,7 +131,7 @@ impl Cluster {
         let mut node = Node {
             dir: self.dir.path().join(name.as_str()),
             name,
-            address: Ports::free()?.cluster,
+            address: free_address()?,
             raft_id: String::new(),
             child: None,
         };

@@ -12,11 +12,11 @@ use rivven_core_types::{
     Address, Entropy, NodeName, OsEntropy, OsVfs, PeerIdentity, ProposeError, Proposer,
     RaftGroupId, RaftNodeId, Reply, RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse, Vfs,
 };
+use rivven_harness::Failure;
 use rivven_raft_store::fuzzing::panic_at_next_commit;
 use rivven_raft_store::{
     Identity, KvStateMachine, Member, RaftHandle, RaftNode, RaftNodeConfig, RaftNodeOptions, Voter,
 };
-use rivven_tests::Failure;
 use rivven_transport::{
     Compression, Secret, Security, Transport, TransportConfig, TransportLimits, TransportRuntimes,
 };

@@ -1,6 +1,6 @@
 //! The same loads on etcd, when the bench is built to compare and etcd is installed.
 
-use rivven_tests::Failure;
+use rivven_harness::Failure;
 
 use crate::Options;
 use crate::load::Seen;

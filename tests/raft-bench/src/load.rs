@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rivven_core_types::{NodeName, PeerRpc, Rng, RpcKind};
+use rivven_harness::Failure;
 use rivven_raft_store::KvCommand;
-use rivven_tests::Failure;
 use rivven_transport::Transport;
 
 use crate::cluster::request;

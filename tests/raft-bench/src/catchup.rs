@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::{Figure, Target as Goal};
-use rivven_tests::Failure;
+use rivven_harness::Failure;
 
 use crate::Options;
 use crate::cases::{ENTRIES, FOREVER, check, load, median};
