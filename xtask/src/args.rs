@@ -38,6 +38,27 @@ impl Args {
         Self::new(words.split_whitespace().map(str::to_owned).collect(), true)
     }
 
+    /// Separates the values of `-p` and `--package` from the other arguments. Words after `--` belong
+    /// to another program and stay.
+    pub(crate) fn split_packages(&self) -> Result<(Vec<&str>, Self), Failure> {
+        let (mut packages, mut others) = (Vec::new(), Self::default());
+        let mut words = self.rest.iter();
+        while let Some(word) = words.next() {
+            if matches!(word.as_str(), "-p" | "--package") {
+                let missing = || Failure::new(format!("{word} takes the name of a crate"));
+                packages.push(words.next().ok_or_else(missing)?.as_str());
+            } else if let Some(name) = word.strip_prefix("--package=") {
+                packages.push(name);
+            } else {
+                others.rest.push(word.clone());
+                if word == "--" {
+                    others.rest.extend(words.by_ref().cloned());
+                }
+            }
+        }
+        Ok((packages, others))
+    }
+
     /// For commands that take no more arguments.
     pub(crate) fn expect_none(&self) -> Result<(), Failure> {
         match self.rest.first() {
@@ -64,6 +85,15 @@ mod tests {
         assert_eq!(found.rest, ["-p", "x"]);
         assert!(found.expect_none().is_err());
         assert!(args(&["--json"], false).expect_none().is_ok());
+    }
+
+    #[test]
+    fn packages_are_separated_from_other_arguments() {
+        let found = Args::of("-p swim --lib --package=isr -- -p x");
+        let (packages, others) = found.split_packages().unwrap();
+        assert_eq!(packages, ["swim", "isr"]);
+        assert_eq!(others.rest, ["--lib", "--", "-p", "x"]);
+        assert!(Args::of("--lib -p").split_packages().is_err());
     }
 
     #[test]

@@ -9,14 +9,15 @@ use crate::args::Args;
 use crate::json::Json;
 use crate::process::{cargo, run as run_process, run_lines};
 use crate::report::{Case, Report};
-use crate::workspace::root;
+use crate::workspace::{Workspace, root};
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "bench",
     about: "measures in release, each figure with its target and baseline",
-    help: "Usage: cargo xtask bench [name] [--compare] [--json] [arguments of the bench]\n\n\
-        Without a name it lists what there is. --compare also runs the peers that are installed.\n\
+    help: "Usage: cargo xtask bench [NAME | -p CRATE] [--compare] [--json] [arguments of the bench]\n\n\
+        Without a name it lists what there is. -p runs the benchmarks of one crate and builds only\n\
+        that crate and its dependencies. --compare also runs the peers that are installed.\n\
         A figure that misses its target makes the exit code 1. Figures of a busy machine are noisy:\n\
         compare ratios within one run, and medians of several.\n\
         Benches are built with the profile profiling; RIVVEN_NODE names another node binary.",
@@ -28,6 +29,9 @@ pub(crate) const COMMAND: Command = Command {
 struct Bench {
     name: &'static str,
     about: &'static str,
+    /// The crate that it measures.
+    subject: &'static str,
+    /// The package that contains it.
     package: &'static str,
     target: Target,
     features: &'static [&'static str],
@@ -53,7 +57,7 @@ struct PeerProgram {
 enum Target {
     /// `benches/<name>.rs` of a crate that needs no cluster.
     Bench(&'static str),
-    /// A program of the tests package that starts processes.
+    /// A program under `tests/` that starts processes.
     Program(&'static str),
 }
 
@@ -62,6 +66,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
+        subject: "rivven-placement",
         package: "rivven-placement",
         target: Target::Bench("placement"),
         features: &[],
@@ -70,6 +75,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "metadata",
         about: "snapshot and apply of 300,000 partitions, and the memory they take",
+        subject: "rivven-metadata",
         package: "rivven-metadata",
         target: Target::Bench("metadata"),
         features: &[],
@@ -78,6 +84,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "transport",
         about: "calls and bulk between two processes over TCP, a shared secret, TLS and QUIC",
+        subject: "rivven-transport",
         package: "rivven-transport",
         target: Target::Bench("transport"),
         features: &["quic"],
@@ -90,6 +97,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "swim",
         about: "detection, false deaths, load and recovery in a simulated network, and real sockets",
+        subject: "rivven-swim",
         package: "rivven-swim",
         target: Target::Bench("swim"),
         features: &["sim"],
@@ -98,6 +106,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "groups",
         about: "assignors, and the group coordinator under many groups and in a large one",
+        subject: "rivven-consumer-groups",
         package: "rivven-consumer-groups",
         target: Target::Bench("groups"),
         features: &[],
@@ -106,6 +115,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "commits",
         about: "durable offset commits through the Kafka port of three processes; a part of groups",
+        subject: "rivven-node",
         package: "rivven-tests",
         target: Target::Program("bench-commits"),
         features: &[],
@@ -114,6 +124,7 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "isr",
         about: "produce through the Kafka port with three replicas, and the failover gap",
+        subject: "rivven-node",
         package: "rivven-tests",
         target: Target::Program("bench-isr"),
         features: &[],
@@ -122,7 +133,8 @@ const BENCHES: [Bench; 8] = [
     Bench {
         name: "raft",
         about: "durable proposals, linearizable reads, failover, restart, catch-up of real processes",
-        package: "rivven-tests",
+        subject: "rivven-raft-store",
+        package: "rivven-raft-bench",
         target: Target::Program("bench-raft"),
         features: &[],
         peer: Peer::Feature("compare"),
@@ -133,9 +145,13 @@ const BENCHES: [Bench; 8] = [
 const PARTS: [(&str, &str); 1] = [("groups", "commits")];
 
 fn run(args: &Args) -> Result<Report, Failure> {
+    let (crates, others) = args.split_packages()?;
+    if !crates.is_empty() {
+        return run_for_crates(&crates, &others.rest);
+    }
     let Some((name, rest)) = args.rest.split_first() else {
         for bench in &BENCHES {
-            println!("{:<12} {}", bench.name, bench.about);
+            println!("{:<12} {:<23} {}", bench.name, bench.subject, bench.about);
         }
         return Ok(Report::new("bench"));
     };
@@ -160,6 +176,23 @@ fn run(args: &Args) -> Result<Report, Failure> {
                 Peer::Feature(_) | Peer::Program(_) => rest.to_vec(),
             };
             measure(part, &rest, &mut report)?;
+        }
+    }
+    Ok(report)
+}
+
+fn run_for_crates(crates: &[&str], rest: &[String]) -> Result<Report, Failure> {
+    let workspace = Workspace::load()?;
+    let mut report = Report::new("bench");
+    for name in crates {
+        let name = workspace.resolve(name)?;
+        let mut benches = BENCHES.iter().filter(|b| b.subject == name).peekable();
+        if benches.peek().is_none() {
+            let hint = "`cargo xtask bench` lists those that exist";
+            return Err(Failure::new(format!("{name} has no benchmark; {hint}")));
+        }
+        for bench in benches {
+            measure(bench, rest, &mut report)?;
         }
     }
     Ok(report)

@@ -1,5 +1,6 @@
 //! `cargo xtask deny`: what the crates depend on, each judged by itself.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
 
@@ -12,9 +13,9 @@ use crate::{Command, Failure};
 pub(crate) const COMMAND: Command = Command {
     name: "deny",
     about: "checks every crate's dependencies: bans, licenses, sources, advisories, C code",
-    help: "Usage: cargo xtask deny [--json]\n\n\
+    help: "Usage: cargo xtask deny [-p CRATE]... [--json]\n\n\
         Runs cargo-deny with deny.toml for each crate as the only root, and checks with cargo tree\n\
-        that the crates that promise it need no C compiler.\n\
+        that the crates that promise it need no C compiler. With -p it checks the named crates only.\n\
         Advisories are checked if $RIVVEN_ADVISORY_DB (default: target/advisory-db) is a cargo-deny\n\
         database folder, and reported as SKIPPED otherwise. REQUIRE=deny makes a skip a failure.",
     passes_on: false,
@@ -34,11 +35,24 @@ const PURE: [&str; 8] = [
     "rivven-metadata",
     "rivven-segment-log",
 ];
-/// Who uses plain TCP compiles no TLS and no QUIC.
-const TCP_ONLY: [(&str, &[&str]); 2] = [
+/// What a crate's default features must not pull in: TLS, QUIC, and for the facade the parts of a whole node.
+const NOT_BY_DEFAULT: [(&str, &[&str]); 2] = [
     ("rivven-transport", &["rcgen", "ring", "rustls", "quinn"]),
-    ("rivven-cluster", &["rcgen", "ring", "rustls", "quinn"]),
+    (
+        "rivven-cluster",
+        &[
+            "rcgen",
+            "ring",
+            "rustls",
+            "quinn",
+            "rivven-coordinator",
+            "rivven-segment-log",
+            "serde-saphyr",
+            "hyper",
+        ],
+    ),
 ];
+
 /// Packages that mean C code or a search for a C library.
 const C_CODE: [&str; 7] = [
     "aws-lc-rs",
@@ -69,15 +83,25 @@ pub(crate) enum Scope {
 }
 
 fn run(args: &Args) -> Result<Report, Failure> {
-    args.expect_none()?;
-    check(Scope::All)
+    let mut workspace = Workspace::load()?;
+    let chosen = workspace.choose(args)?;
+    if chosen.is_empty() {
+        return check(Scope::All);
+    }
+    let packages = chosen.iter().filter_map(|name| workspace.package(name));
+    workspace.packages = packages.cloned().collect();
+    check_packages(&workspace, Scope::All, false)
 }
 
 pub(crate) fn check(scope: Scope) -> Result<Report, Failure> {
-    let workspace = Workspace::load()?;
+    check_packages(&Workspace::load()?, scope, true)
+}
+
+/// Checks the packages that `workspace` lists; `whole` says that these are all of them.
+fn check_packages(workspace: &Workspace, scope: Scope, whole: bool) -> Result<Report, Failure> {
     let mut report = Report::new("deny");
-    check_c_code(&workspace, &mut report)?;
-    check_tcp_only(&workspace, &mut report)?;
+    check_c_code(workspace, &mut report)?;
+    check_default_trees(workspace, &mut report)?;
     let Ok(version) = output(cargo(&workspace.root).args(["deny", "--version"])) else {
         println!("SKIPPED cargo-deny: it is not installed. To install it: {INSTALL}");
         report.skipped.push("cargo-deny".to_owned());
@@ -96,7 +120,7 @@ pub(crate) fn check(scope: Scope) -> Result<Report, Failure> {
         check.args(["check", "bans", "licenses", "sources"]);
         judge(&mut report, &package.name, &mut check)?;
     }
-    check_advisories(&workspace, &version, scope, &mut report)?;
+    check_advisories(workspace, &version, (scope, whole), &mut report)?;
     Ok(report)
 }
 
@@ -116,7 +140,7 @@ fn cargo_deny(root: &Path) -> Process {
 fn check_advisories(
     workspace: &Workspace,
     version: &str,
-    scope: Scope,
+    (scope, whole): (Scope, bool),
     report: &mut Report,
 ) -> Result<(), Failure> {
     let config = workspace.root.join("deny.toml");
@@ -138,16 +162,26 @@ fn check_advisories(
     let moved = target.join("deny-advisories.toml");
     let policy = with_database(&text, &database, scope)?;
     std::fs::write(&moved, policy).map_err(|e| fail(&moved, e))?;
-    let mut check = cargo_deny(&workspace.root);
-    check.arg("--workspace");
-    // `--config` is an option of `check` in cargo-deny 0.19, and a global option from 0.20 on.
-    if version.starts_with("cargo-deny 0.19.") {
-        check.args(["check", "--config"]).arg(&moved);
+    let roots: Vec<Vec<&OsStr>> = if whole {
+        vec![vec!["--workspace".as_ref()]]
     } else {
-        check.arg("--config").arg(&moved).arg("check");
+        let manifests = workspace.packages.iter().map(|p| p.manifest.as_os_str());
+        manifests
+            .map(|manifest| vec!["--manifest-path".as_ref(), manifest])
+            .collect()
+    };
+    for root in roots {
+        let mut check = cargo_deny(&workspace.root);
+        check.args(root);
+        // `--config` is an option of `check` in cargo-deny 0.19, and a global option from 0.20 on.
+        if version.starts_with("cargo-deny 0.19.") {
+            check.args(["check", "--config"]).arg(&moved);
+        } else {
+            check.arg("--config").arg(&moved).arg("check");
+        }
+        judge(report, "advisories", check.arg("advisories"))?;
     }
-    check.arg("advisories");
-    judge(report, "advisories", &mut check)
+    Ok(())
 }
 
 /// Whether the folder holds a clone as cargo-deny names it: `advisory-db-<hash of the URL>`.
@@ -187,7 +221,7 @@ fn with_database(policy: &str, database: &Path, scope: Scope) -> Result<String, 
 }
 
 fn check_c_code(workspace: &Workspace, report: &mut Report) -> Result<(), Failure> {
-    for name in PURE {
+    for name in PURE.into_iter().filter(|n| workspace.package(n).is_some()) {
         for features in [&["--no-default-features"][..], &[]] {
             let mut tree = cargo(&workspace.root);
             tree.args(["tree", "--package", name, "--edges", "normal,build"]);
@@ -208,8 +242,11 @@ fn check_c_code(workspace: &Workspace, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn check_tcp_only(workspace: &Workspace, report: &mut Report) -> Result<(), Failure> {
-    for (name, banned) in TCP_ONLY {
+fn check_default_trees(workspace: &Workspace, report: &mut Report) -> Result<(), Failure> {
+    for (name, banned) in NOT_BY_DEFAULT {
+        if workspace.package(name).is_none() {
+            continue;
+        }
         let mut tree = cargo(&workspace.root);
         tree.args(["tree", "--package", name, "--edges", "normal,build"]);
         tree.args(["--prefix", "none", "--format", "{p}"]);
@@ -218,7 +255,7 @@ fn check_tcp_only(workspace: &Workspace, report: &mut Report) -> Result<(), Fail
             .lines()
             .filter_map(|line| line.split_whitespace().next());
         let found: Vec<&str> = names.filter(|name| banned.contains(name)).collect();
-        let case = format!("{name} by default pulls neither TLS nor QUIC");
+        let case = format!("{name} by default pulls in no optional part");
         if !found.is_empty() {
             println!("error: {case}, but it depends on {}", found.join(", "));
         }

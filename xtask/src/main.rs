@@ -13,17 +13,21 @@ mod build;
 mod certs;
 mod chaos;
 mod ci;
+mod consumers;
 mod demo;
 mod deny;
 mod features;
+mod files;
 mod fuzz;
 mod json;
 mod lint;
 mod mutants;
 mod process;
+mod readme;
 mod regressions;
 mod released;
 mod report;
+mod semver;
 mod sim;
 mod soak;
 mod summary;
@@ -64,7 +68,7 @@ pub(crate) struct Command {
 }
 
 /// Every command, in the order in which the help lists them.
-pub(crate) const COMMANDS: [Command; 14] = [
+pub(crate) const COMMANDS: [Command; 16] = [
     ci::COMMAND,
     soak::COMMAND,
     tidy::COMMAND,
@@ -72,6 +76,8 @@ pub(crate) const COMMANDS: [Command; 14] = [
     deny::COMMAND,
     test::COMMAND,
     features::COMMAND,
+    semver::COMMAND,
+    consumers::COMMAND,
     sim::COMMAND,
     demo::COMMAND,
     chaos::COMMAND,

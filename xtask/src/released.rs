@@ -1,4 +1,4 @@
-//! Builds the node of a released commit, for the rolling upgrade.
+//! The released commits: their sources for the API check, and their nodes for the rolling upgrade.
 
 use std::path::PathBuf;
 use std::process::Command as Process;
@@ -8,11 +8,11 @@ use crate::build::Programs;
 use crate::process::{cargo, output};
 use crate::workspace::root;
 
-/// The releases from which a running cluster must be able to upgrade.
+/// The releases whose API must stay, and from which a running cluster must be able to upgrade.
 pub(crate) const RELEASES: [&str; 1] = ["5c6055e"];
 
-/// Unpacks `commit` into `target/released`, builds its node without optimisation, and returns the binary.
-pub(crate) fn build_node(commit: &str) -> Result<PathBuf, Failure> {
+/// Unpacks `commit` into `target/released` and returns its folder.
+pub(crate) fn unpack(commit: &str) -> Result<PathBuf, Failure> {
     let root = root()?;
     let tree = root.join("target/released").join(commit);
     std::fs::create_dir_all(&tree)
@@ -32,6 +32,12 @@ pub(crate) fn build_node(commit: &str) -> Result<PathBuf, Failure> {
             .arg("-xf")
             .arg(&archive),
     )?;
+    Ok(tree)
+}
+
+/// Builds the node of `commit` without optimisation, and returns the binary.
+pub(crate) fn build_node(commit: &str) -> Result<PathBuf, Failure> {
+    let tree = unpack(commit)?;
     let mut build = cargo(&tree);
     build.args(["build", "--locked", "--package", "rivven-node"]);
     for profile in [

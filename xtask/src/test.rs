@@ -5,14 +5,15 @@ use std::process::Command as Process;
 use crate::args::Args;
 use crate::process::{cargo, is_required, python, run_lines, works};
 use crate::report::Report;
-use crate::workspace::root;
+use crate::workspace::Workspace;
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "test",
     about: "runs the tests and names the clients that are not installed",
-    help: "Usage: cargo xtask test [--json] [arguments of cargo test]\n\n\
-        Runs cargo test --workspace --no-fail-fast (with arguments, those instead of --workspace).\n\
+    help: "Usage: cargo xtask test [-p CRATE]... [--json] [arguments of cargo test]\n\n\
+        Runs cargo test --workspace --no-fail-fast. With -p it builds and tests only that crate and its\n\
+        dependencies; the prefix rivven- may be left out.\n\
         Tests with real clients use kcat, confluent-kafka and kafka-python (of the Python\n\
         $RIVVEN_PYTHON, default python3); a missing one is reported as SKIPPED.\n\
         REQUIRE=kcat,confluent,kafka-python makes it a failure.\n\
@@ -26,12 +27,20 @@ pub(crate) const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let mut report = Report::new("test");
-    let mut cargo = cargo(&root()?);
+    let workspace = Workspace::load()?;
+    let mut cargo = cargo(&workspace.root);
     cargo.args(["test", "--no-fail-fast"]);
+    let (names, others) = args.split_packages()?;
+    let mut uses_clients = names.is_empty();
     if args.rest.is_empty() {
         cargo.arg("--workspace");
     }
-    let (ok, counts) = run_counted(cargo.args(&args.rest))?;
+    for name in names {
+        let package = workspace.resolve(name)?;
+        uses_clients |= package == "rivven-tests";
+        cargo.args(["--package", package]);
+    }
+    let (ok, counts) = run_counted(cargo.args(&others.rest))?;
     report.check("cargo test", ok);
     report.count("tests", "passed", counts.passed);
     report.count("tests", "failed", counts.failed);
@@ -40,7 +49,9 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         "test: {} passed, {} failed, {} ignored",
         counts.passed, counts.failed, counts.ignored
     );
-    check_clients(&mut report);
+    if uses_clients {
+        check_clients(&mut report);
+    }
     Ok(report)
 }
 

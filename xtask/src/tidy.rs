@@ -2,6 +2,7 @@
 
 mod docs;
 mod edges;
+mod examples;
 mod lexer;
 mod manifests;
 mod planted;
@@ -20,7 +21,8 @@ pub(crate) const COMMAND: Command = Command {
     about: "checks the rules of the workspace that no compiler knows",
     help: "Usage: cargo xtask tidy [--json]\n\n\
         Layers (who may depend on whom), manifests, profiles, file lengths, forbidden words, sleeps\n\
-        and ignored tests, commands named in README.md, invariants in docs/architecture.md, planted bugs.\n\
+        and ignored tests, commands named in README.md, the crates' READMEs and examples,\n\
+        invariants in docs/architecture.md, planted bugs.\n\
         A test may sleep if a comment beside it says `sleep-ok: <why>`: a poll with a deadline, or a\n\
         simulated delay on a paused clock that another file pauses.",
     passes_on: false,
@@ -48,7 +50,7 @@ impl Finding {
 }
 
 /// The rules, in the order in which they are reported.
-const RULES: [&str; 12] = [
+const RULES: [&str; 13] = [
     "layers",
     "package-name",
     "manifest",
@@ -58,6 +60,7 @@ const RULES: [&str; 12] = [
     "sleep",
     "ignored-test",
     "readme-command",
+    "crate-readme",
     "invariant-test",
     "planted-bug",
     "top-level",
@@ -82,6 +85,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         sources::check(&sources),
         planted::check(&sources),
         docs::check_readme(&read_optional_at(&workspace, "README.md"), &workspace),
+        examples::check(&workspace),
         docs::check_invariants(
             &read_optional_at(&workspace, "docs/architecture.md"),
             &sources,

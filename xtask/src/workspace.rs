@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::Failure;
+use crate::args::Args;
 use crate::json::Json;
 use crate::process::{cargo, output};
 
@@ -35,6 +36,11 @@ pub(crate) struct Package {
 }
 
 impl Package {
+    /// The folder that holds its manifest.
+    pub(crate) fn directory(&self) -> &Path {
+        self.manifest.parent().unwrap_or(&self.manifest)
+    }
+
     /// The name of the folder that it is in.
     pub(crate) fn folder(&self) -> &str {
         let folder = self.manifest.parent().and_then(Path::file_name);
@@ -79,7 +85,10 @@ pub(crate) fn files(root: &Path) -> Result<Vec<PathBuf>, Failure> {
 
 impl Workspace {
     pub(crate) fn load() -> Result<Self, Failure> {
-        let root = root()?;
+        Self::load_at(root()?)
+    }
+
+    pub(crate) fn load_at(root: PathBuf) -> Result<Self, Failure> {
         let mut command = cargo(&root);
         command.args([
             "metadata",
@@ -94,6 +103,31 @@ impl Workspace {
 
     pub(crate) fn package(&self, name: &str) -> Option<&Package> {
         self.packages.iter().find(|p| p.name == name)
+    }
+
+    /// The packages under `crates/`, which users depend on.
+    pub(crate) fn published(&self) -> impl Iterator<Item = &Package> {
+        let crates = self.root.join("crates");
+        let packages = self.packages.iter();
+        packages.filter(move |package| package.manifest.starts_with(&crates))
+    }
+
+    /// The full name of the package called `name` or `rivven-name`.
+    pub(crate) fn resolve(&self, name: &str) -> Result<&str, Failure> {
+        let package = self.package(name);
+        let package = package.or_else(|| self.package(&format!("rivven-{name}")));
+        package.map(|p| p.name.as_str()).ok_or_else(|| {
+            let names: Vec<&str> = self.published().map(|p| p.name.as_str()).collect();
+            let names = names.join(", ");
+            Failure::new(format!("there is no crate {name:?}; there are: {names}"))
+        })
+    }
+
+    /// The packages that `args` names with `-p`, for a command that takes no other arguments.
+    pub(crate) fn choose(&self, args: &Args) -> Result<Vec<&str>, Failure> {
+        let (names, rest) = args.split_packages()?;
+        rest.expect_none()?;
+        names.iter().map(|name| self.resolve(name)).collect()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::report::Report;
 use crate::sim::{Simulator, planting_tests};
 use crate::test::{PROPERTY_SEED, run_counted};
 use crate::workspace::root;
-use crate::{Failure, chaos, demo, deny, features, regressions};
+use crate::{Failure, chaos, consumers, demo, deny, features, regressions, semver};
 
 pub(super) struct Part {
     pub(super) name: &'static str,
@@ -20,7 +20,7 @@ pub(super) struct Part {
     pub(super) run: fn(Options) -> Result<Report, Failure>,
 }
 
-pub(super) const PARTS: [Part; 13] = [
+pub(super) const PARTS: [Part; 15] = [
     Part {
         name: "seeds",
         about: "500 fresh seeds of the simulated cluster",
@@ -80,6 +80,16 @@ pub(super) const PARTS: [Part; 13] = [
         name: "features",
         about: "every crate with each feature, none and all",
         run: features,
+    },
+    Part {
+        name: "semver",
+        about: "cargo-semver-checks against each released commit",
+        run: |_| semver::run(&Args::default()),
+    },
+    Part {
+        name: "consumers",
+        about: "the examples and the node, built outside the checkout from packages and from git",
+        run: |_| consumers::run(&Args::default()),
     },
     Part {
         name: "advisories",

@@ -1,0 +1,119 @@
+//! `cargo xtask consumers`: uses the crates from outside the checkout, as their READMEs say.
+
+mod node;
+mod origin;
+mod raft_processes;
+mod running;
+
+use std::path::Path;
+use std::process::Command as Process;
+use std::time::Duration;
+
+use crate::args::Args;
+use crate::build::Programs;
+use crate::process::cargo;
+use crate::report::Report;
+use crate::workspace::{Package, Workspace};
+use crate::{Command, Failure, files, readme};
+use origin::Origin;
+use running::Running;
+
+pub(crate) const COMMAND: Command = Command {
+    name: "consumers",
+    about: "builds and runs the examples and the node outside the checkout, from packages and from git",
+    help: "Usage: cargo xtask consumers [-p CRATE]... [--json]\n\n\
+        Copies each crate's examples into a new crate in the temporary folder, with the dependencies\n\
+        that its README lists, and runs them. Installs rivven-node and produces and consumes a record\n\
+        with kcat. Does all this twice: from the output of cargo package, and from a local git URL.\n\
+        It publishes nothing.",
+    passes_on: false,
+    run,
+};
+
+/// How long an example may run.
+const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+    let workspace = Workspace::load()?;
+    let chosen = workspace.choose(args)?;
+    let scratch = std::env::temp_dir().join(format!("rivven-consumers-{}", std::process::id()));
+    files::recreate(&scratch)?;
+    let origins = [
+        Origin::packages(&workspace, &scratch.join("packages"))?,
+        Origin::git(&workspace, &scratch.join("git"))?,
+    ];
+    let target = workspace.root.join("target/consumers");
+    let mut report = Report::new("consumers");
+    for origin in &origins {
+        let is_chosen = |p: &&Package| chosen.is_empty() || chosen.contains(&p.name.as_str());
+        for package in workspace.published().filter(is_chosen) {
+            let case = format!("{} from {}", package.name, origin.label);
+            println!("consumers: {case}");
+            let folder = scratch.join(format!("{}-{}", origin.label, package.folder()));
+            let outcome = match package.name.as_str() {
+                "rivven-node" => node::install_and_use(origin, &folder, &target),
+                _ => run_examples(package, origin, &folder, &target),
+            };
+            if let Err(failure) = &outcome {
+                println!("error: {case}: {failure}");
+            }
+            report.check(case, outcome.is_ok());
+        }
+    }
+    if report.is_ok() {
+        let _removed = std::fs::remove_dir_all(&scratch);
+    } else {
+        println!("consumers: the files are kept in {}", scratch.display());
+    }
+    Ok(report)
+}
+
+/// Cargo in a folder outside the checkout, without optimisation or debug information.
+fn outside_cargo(folder: &Path, target: &Path) -> Process {
+    let mut command = cargo(folder);
+    command.env("CARGO_TARGET_DIR", target);
+    command.env("CARGO_PROFILE_DEV_DEBUG", "0");
+    command.env("CARGO_INCREMENTAL", "0");
+    command
+}
+
+/// Builds the package's examples as the programs of a new crate in `folder`, and runs each.
+fn run_examples(
+    package: &Package,
+    origin: &Origin,
+    folder: &Path,
+    target: &Path,
+) -> Result<(), Failure> {
+    let source = origin.sources_of(package);
+    let mut names = Vec::new();
+    for path in files::list(&source.join("examples")) {
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        files::write(
+            &folder.join(format!("src/bin/{name}.rs")),
+            &files::read(&path)?,
+        )?;
+        names.push(name.into_owned());
+    }
+    if names.is_empty() {
+        return Err(Failure::new("it has no example"));
+    }
+    let dependencies = readme::dependencies(&files::read(&source.join("README.md"))?);
+    let dependencies: Vec<String> = dependencies.iter().map(|d| origin.redirect(d)).collect();
+    let manifest = format!(
+        "[package]\nname = \"uses-{}\"\nedition = \"2024\"\n\n[workspace]\n\n[dependencies]\n{}\n\n{}",
+        package.folder(),
+        dependencies.join("\n"),
+        origin.patches(),
+    );
+    files::write(&folder.join("Cargo.toml"), &manifest)?;
+    let programs = Programs::build(outside_cargo(folder, target).args(["build", "--quiet"]))?;
+    for name in names {
+        let program = programs.path(&name)?;
+        if name == raft_processes::EXAMPLE {
+            raft_processes::check(&program, folder)?;
+        } else {
+            Running::start(Process::new(program).current_dir(folder))?.succeeds(EXAMPLE_TIMEOUT)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! `cargo xtask semver`: checks that every crate still offers the API of each release.
+
+use std::path::{Path, PathBuf};
+
+use crate::args::Args;
+use crate::files;
+use crate::process::{cargo, run as run_process, works};
+use crate::released::{RELEASES, unpack};
+use crate::report::Report;
+use crate::workspace::{Package, Workspace};
+use crate::{Command, Failure};
+
+pub(crate) const COMMAND: Command = Command {
+    name: "semver",
+    about: "checks that every crate still offers the API of each release",
+    help: "Usage: cargo xtask semver [-p CRATE]... [--json]\n\n\
+        Runs cargo-semver-checks against each released commit as a minor release, for each crate with\n\
+        all features, and checks that no feature was removed. Items marked #[doc(hidden)] count as API.\n\
+        Installs cargo-semver-checks into target/ci-tools if it is missing.",
+    passes_on: false,
+    run,
+};
+
+const TOOL_VERSION: &str = "0.51.0";
+
+pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+    let current = Workspace::load()?;
+    let chosen = current.choose(args)?;
+    let tool = tool(&current.root)?;
+    let target = current.root.join("target/semver");
+    let current_api = describe_api(&current, &target, "current")?;
+    let mut report = Report::new("semver");
+    for commit in RELEASES {
+        let released = Workspace::load_at(unpack(commit)?)?;
+        let released_api = describe_api(&released, &target, commit)?;
+        let is_chosen = |old: &&Package| chosen.is_empty() || chosen.contains(&old.name.as_str());
+        for old in released.published().filter(is_chosen) {
+            println!("semver: {} against {commit}", old.name);
+            let mut check = std::process::Command::new(&tool);
+            check.args(["semver-checks", "--release-type", "minor"]);
+            check.arg("--baseline-rustdoc");
+            check.arg(released_api.join(json_name(old)));
+            check.arg("--current-rustdoc");
+            check.arg(current_api.join(json_name(old)));
+            let compatible = run_process(&mut check)?;
+            let lost = lost_features(old, current.package(&old.name));
+            for feature in &lost {
+                println!("error: {} no longer has the feature {feature}", old.name);
+            }
+            let case = format!("{} against {commit}", old.name);
+            report.check(case, compatible && lost.is_empty());
+        }
+    }
+    Ok(report)
+}
+
+fn lost_features<'a>(old: &'a Package, new: Option<&Package>) -> Vec<&'a String> {
+    let kept = |feature: &String| new.is_some_and(|new| new.features.contains(feature));
+    old.features.iter().filter(|f| !kept(f)).collect()
+}
+
+/// The path of cargo-semver-checks, which is built on first use.
+fn tool(root: &Path) -> Result<PathBuf, Failure> {
+    let prefix = root.join(format!("target/ci-tools/semver-checks-{TOOL_VERSION}"));
+    let tool = prefix.join("bin/cargo-semver-checks");
+    if !works(std::process::Command::new(&tool).arg("--version")) {
+        let mut install = cargo(root);
+        install.args(["install", "cargo-semver-checks", "--locked"]);
+        install.args(["--version", TOOL_VERSION, "--root"]);
+        install.env("CARGO_PROFILE_RELEASE_LTO", "off");
+        install.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+        if !run_process(install.arg(&prefix))? {
+            return Err(Failure::new("cannot install cargo-semver-checks"));
+        }
+    }
+    Ok(tool)
+}
+
+/// Writes the rustdoc JSON of every published crate into `target/label` and returns that folder.
+///
+/// One rustdoc run covers the workspace. Left to itself, cargo-semver-checks would compile the
+/// dependencies again for each crate.
+fn describe_api(workspace: &Workspace, target: &Path, label: &str) -> Result<PathBuf, Failure> {
+    let build = target.join("build");
+    // The two trees have the same package names, so cargo would take one's output for the other's.
+    let mut clean = cargo(&workspace.root);
+    clean.args(["clean", "--quiet", "--workspace", "--target-dir"]);
+    run_process(clean.arg(&build))?;
+    files::recreate(&build.join("doc"))?;
+
+    let mut doc = cargo(&workspace.root);
+    doc.args(["doc", "--locked", "--lib", "--no-deps", "--all-features"]);
+    for package in workspace.published() {
+        doc.args(["--package", &package.name]);
+    }
+    doc.arg("--target-dir").arg(&build);
+    // The flags that cargo-semver-checks itself passes: JSON output is not stable yet.
+    doc.env("RUSTC_BOOTSTRAP", "1").env(
+        "RUSTDOCFLAGS",
+        "-Zunstable-options --document-private-items --document-hidden-items \
+         --output-format=json --cap-lints=allow",
+    );
+    if !run_process(&mut doc)? {
+        return Err(Failure::new(format!("rustdoc failed for {label}")));
+    }
+    let folder = target.join(label);
+    files::recreate(&folder)?;
+    for name in workspace.published().map(json_name) {
+        let json = files::read(&build.join("doc").join(&name))?;
+        files::write(&folder.join(name), &without_doc_hidden(&json))?;
+    }
+    Ok(folder)
+}
+
+/// Hiding an item from the documentation is allowed, but removing a hidden item is not.
+/// cargo-semver-checks judges both the other way round, so it must not see the attribute.
+fn without_doc_hidden(json: &str) -> String {
+    json.replace(r##""#[doc(hidden)]""##, r##""#[doc(inline)]""##)
+}
+
+fn json_name(package: &Package) -> String {
+    format!("{}.json", package.name.replace('-', "_"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_feature_or_crate_is_found() {
+        let package = |features: &[&str]| Package {
+            name: "x".to_owned(),
+            manifest: PathBuf::new(),
+            dependencies: Vec::new(),
+            features: features.iter().map(ToString::to_string).collect(),
+            targets: Vec::new(),
+        };
+        let old = package(&["tls", "quic"]);
+        assert_eq!(lost_features(&old, Some(&package(&["tls"]))), ["quic"]);
+        assert_eq!(lost_features(&old, None).len(), 2);
+        assert!(lost_features(&old, Some(&package(&["new", "quic", "tls"]))).is_empty());
+    }
+}
