@@ -34,8 +34,15 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
+/// While only one dispatcher exists, tracing asks just the current thread's subscriber whether a new
+/// callsite is enabled. A test on another thread would then disable it for this test too.
+fn second_dispatcher() -> tracing::Dispatch {
+    tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new())
+}
+
 /// Calls that succeed, fail and are refused, with everything logged that there is to log.
 async fn talk(a: TransportConfig, b: TransportConfig) -> String {
+    let _second = second_dispatcher();
     let log = Log::default();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::TRACE)
@@ -93,6 +100,7 @@ async fn logs_name_peers_and_calls_and_never_a_secret_or_a_body() {
 /// A member that goes mad is named with what was wrong, and not with what it sent.
 #[tokio::test]
 async fn what_a_broken_peer_sent_is_not_logged() {
+    let _second = second_dispatcher();
     let log = Log::default();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::TRACE)
