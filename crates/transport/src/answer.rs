@@ -1,8 +1,8 @@
-//! How a failed call travels back to its caller.
+//! The wire format of a failed call.
 //!
-//! An [`RpcError`] names the peer as its reader sees it, and says whether the request may have been
-//! executed; so it is not sent as it is. What a handler returns becomes a [`FailedAnswer`], and that
-//! an [`RpcError`] about the peer which sent it.
+//! An [`RpcError`] cannot be sent unchanged, because its peer name and its "maybe executed" status
+//! are relative to the node that reads it. The server converts a handler's error to a
+//! [`FailedAnswer`]. The caller converts that to an [`RpcError`] that names the server.
 
 use bytes::Bytes;
 use rivven_core_types::wire::{self, WireError};
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 /// Version of [`FailedAnswer`] on the wire.
 const ANSWER_VERSION: u8 = 1;
-/// Longest reason sent along, in bytes.
+/// Maximum length of the reason text, in bytes.
 const MAX_REASON_BYTES: usize = 1024;
 
-/// A failure on the wire. Variants are only ever added at the end.
+/// A failure on the wire. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -29,15 +29,15 @@ pub enum FailedAnswer {
     Refused(String),
     /// The node is shutting down. Not executed.
     Shutdown,
-    /// The handler panicked, or its answer cannot be sent, or a call that it made for us may have
-    /// been executed. Maybe executed.
+    /// The handler panicked, its response cannot be sent, or a call that it made has an unknown
+    /// outcome. Maybe executed.
     Failed(String),
-    /// It came before the handshake was over, and is not one that may. Not executed.
+    /// The request arrived as 0-RTT data and must be repeated after the handshake. Not executed.
     TooEarly,
 }
 
 impl FailedAnswer {
-    /// What a handler's error becomes on the wire.
+    /// Converts a handler's error to its wire form.
     pub fn from_handler(error: &RpcError) -> Self {
         #[expect(
             clippy::wildcard_enum_match_arm,
@@ -54,7 +54,7 @@ impl FailedAnswer {
         }
     }
 
-    /// What the caller sees.
+    /// Converts the failure to the error that the caller of `peer` sees.
     pub fn into_rpc_error(self, peer: &NodeName) -> RpcError {
         match self {
             Self::UnknownKind(kind) => RpcError::UnknownKind { kind },
@@ -92,7 +92,7 @@ pub fn encode_failure(failure: &FailedAnswer) -> Result<Bytes, WireError> {
 #[doc(hidden)]
 pub fn decode_answer(peer: &NodeName, meta: &[u8]) -> RpcError {
     wire::decode::<FailedAnswer>(ANSWER_VERSION, meta, limits::MAX_RPC_META_BYTES).map_or_else(
-        // The peer did answer, in words of a later version: nothing says that it did not execute.
+        // The peer responded, perhaps in a newer format, so it may have executed the request.
         |e| RpcError::AnswerFailed {
             peer: peer.clone(),
             reason: format!("unreadable failure: {e}"),

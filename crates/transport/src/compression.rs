@@ -1,7 +1,7 @@
-//! Bodies made shorter with zstd (RFC 8878).
+//! Compression of bodies with zstd (RFC 8878).
 //!
-//! A compressed body is its plain length (u32, big-endian) and a zstd frame. Only what has been declared
-//! is ever allocated, and no more than the lane allows.
+//! A compressed body consists of its uncompressed length (u32, big-endian) and a zstd frame. The
+//! receiver allocates only the declared length, which must be within the lane's limit.
 
 use bytes::Bytes;
 #[cfg(feature = "compression")]
@@ -9,14 +9,15 @@ use rivven_core_types::compression::{compress_into, decompress as decompress_blo
 
 use crate::error::FrameError;
 
-/// Shorter bodies are sent as they are.
+/// Minimum length of a body that is compressed, in bytes.
 pub const COMPRESS_FROM_BYTES: usize = 4 * 1024;
-/// A plain body this many times as long as its compressed form is a bomb, not data.
+/// Maximum ratio of a body's uncompressed length to its compressed length. The receiver rejects a
+/// higher ratio as a decompression bomb.
 pub const MAX_COMPRESSION_RATIO: usize = 1000;
-/// The plain length before the zstd frame.
+/// Size of the length field that precedes the zstd frame.
 const PREFIX_BYTES: usize = 4;
 
-/// The compressed form of `body`, if that saves an eighth or more.
+/// Compresses `body`. Returns `None` unless that saves at least an eighth.
 #[cfg(feature = "compression")]
 pub(crate) fn compress(body: &Bytes) -> Option<Bytes> {
     if body.len() < COMPRESS_FROM_BYTES {
@@ -27,17 +28,17 @@ pub(crate) fn compress(body: &Bytes) -> Option<Bytes> {
     let mut out = vec![0; most];
     let (prefix, room) = out.split_at_mut_checked(PREFIX_BYTES)?;
     prefix.copy_from_slice(&length.to_be_bytes());
-    // What does not fit into the room is not worth it.
+    // The buffer holds seven eighths of the body, so compression fails if it saves less.
     let written = compress_into(body, room)?;
     if body.len() > written.saturating_mul(MAX_COMPRESSION_RATIO) {
-        // The peer would take it for a bomb.
+        // The peer would reject the body as a decompression bomb.
         return None;
     }
     out.truncate(PREFIX_BYTES + written);
     Some(Bytes::from(out))
 }
 
-/// The plain length that a compressed body declares; checked before anything is allocated.
+/// Reads and checks the uncompressed length that a compressed body declares, without allocating.
 pub(crate) fn declared_length(body: &[u8], max: usize) -> Result<usize, FrameError> {
     let prefix = body.first_chunk::<PREFIX_BYTES>();
     let prefix = prefix.ok_or(FrameError::Compression("no length"))?;
@@ -52,7 +53,7 @@ pub(crate) fn declared_length(body: &[u8], max: usize) -> Result<usize, FrameErr
     Ok(length)
 }
 
-/// The plain form of a compressed body whose [`declared_length`] is `length`.
+/// Decompresses a body whose [`declared_length`] is `length`.
 #[cfg(feature = "compression")]
 pub(crate) fn decompress(body: Bytes, length: usize) -> Result<Bytes, FrameError> {
     let block = body.get(PREFIX_BYTES..);
@@ -62,7 +63,7 @@ pub(crate) fn decompress(body: Bytes, length: usize) -> Result<Bytes, FrameError
         .ok_or(FrameError::Compression("not what it declares"))
 }
 
-/// This build cannot read compressed bodies, and told the peer so.
+/// Always fails: this build cannot decompress, and told the peer so in the handshake.
 #[cfg(not(feature = "compression"))]
 pub(crate) fn decompress(_body: Bytes, _length: usize) -> Result<Bytes, FrameError> {
     Err(FrameError::Compression(

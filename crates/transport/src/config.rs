@@ -1,4 +1,4 @@
-//! What a transport is made from.
+//! The configuration of a transport.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,17 +11,20 @@ use crate::secret::Secret;
 #[cfg(feature = "tls")]
 use crate::tls::TlsConfig;
 
-/// How peers prove who they are. One enum, and no flags that combine.
+/// How peers authenticate each other. All nodes of a cluster must use the same mode.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Security {
-    /// TLS 1.3 with a certificate on both sides. Encrypts, and proves which node a peer is.
+    /// TLS 1.3 with a certificate on both sides. Encrypts the traffic and proves each peer's node
+    /// name.
     #[cfg(feature = "tls")]
     MutualTls(TlsConfig),
-    /// Both sides prove that they know the secret, and every frame is authenticated. Proves
-    /// membership of the cluster, not which member; does not encrypt.
+    /// Both sides prove that they know the secret, and every frame is authenticated. This proves
+    /// that a peer belongs to the cluster, but not which member it is. The traffic is not
+    /// encrypted.
     SharedSecret(Secret),
-    /// No proof at all: any process that reaches the port is a peer. For development alone.
+    /// No authentication: any process that reaches the port is accepted as a peer. For development
+    /// only.
     InsecureDev,
 }
 
@@ -34,7 +37,7 @@ impl Security {
         Secret::new(secret).map(Self::SharedSecret)
     }
 
-    /// The mode, without its secrets.
+    /// The mode without its keys or secrets.
     pub const fn mode(&self) -> SecurityMode {
         match self {
             #[cfg(feature = "tls")]
@@ -45,7 +48,7 @@ impl Security {
     }
 }
 
-/// The security mode as the handshake names it. Two peers must be in the same one.
+/// The security mode that a node announces in the handshake. Both peers must use the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum SecurityMode {
@@ -53,31 +56,33 @@ pub enum SecurityMode {
     InsecureDev,
     /// [`Security::SharedSecret`].
     SharedSecret,
-    /// Mutual TLS. A build without the feature `tls` knows it by name.
+    /// Mutual TLS. The variant also exists without the `tls` feature, so that every build can
+    /// decode it.
     MutualTls,
 }
 
-/// Who this node is, where it listens, and how it is secured.
+/// The complete configuration of a transport: the node's identity, address, security and limits.
 #[derive(Debug, Clone)]
 pub struct TransportConfig {
     /// This node's name.
     pub name: NodeName,
-    /// The life of its data directory.
+    /// The incarnation, which identifies the node's data directory.
     pub incarnation: Incarnation,
-    /// Its cluster; `None` while it is blank.
+    /// The node's cluster, or `None` if it has not joined one.
     pub cluster_id: Option<ClusterId>,
-    /// Where to accept peers; port 0 lets the operating system choose.
+    /// The address to listen on. Port 0 lets the operating system choose a port.
     pub listen: SocketAddr,
-    /// How peers prove themselves.
+    /// How peers authenticate each other.
     pub security: Security,
-    /// Whether long bodies are compressed.
+    /// Whether large bodies are compressed.
     pub compression: Compression,
-    /// Every bound.
+    /// Timeouts, queue lengths and memory budgets.
     pub limits: TransportLimits,
 }
 
 impl TransportConfig {
-    /// Checks the limits, also against what else is set; the first one out of range is named.
+    /// Checks the limits, including their consistency with the other settings. The error names the
+    /// first limit that is out of range.
     pub fn validate(&self) -> Result<(), TransportError> {
         self.limits.validate()?;
         if self.compression == Compression::None {
@@ -89,7 +94,8 @@ impl TransportConfig {
             ("max_node_bytes", self.limits.max_node_bytes),
         ] {
             if bytes < least {
-                // A body is held twice while it is made plain: the longest would be refused for ever.
+                // Decompression holds both forms of a body. A smaller budget would always refuse
+                // the largest body.
                 let requirement =
                     "with compression at least twice the longest frame of the bulk lane";
                 return Err(TransportError::Limit { name, requirement });
@@ -99,71 +105,82 @@ impl TransportConfig {
     }
 }
 
-/// Whether bodies are compressed on the way to peers that can read it. Never on the control lane, never
-/// short ones, and only what shrinks by an eighth or more.
+/// Whether bodies are compressed for peers that can decompress them.
+///
+/// A body is sent uncompressed on the control lane, if it is shorter than 4 KiB, or if compression
+/// saves less than an eighth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Compression {
-    /// As they are. Records are often compressed by their producers already.
+    /// No compression. Producers have often compressed their records already.
     #[default]
     None,
-    /// With zstd: for links that are slower than about 300 MB/s.
+    /// Compression with zstd. It pays off on links slower than about 300 MB/s.
     #[cfg(feature = "compression")]
     Zstd,
 }
 
-/// Every bound of the transport. The longest frame of each lane is fixed by the protocol
-/// ([`crate::lane_limit`]), since both sides must agree on it.
+/// The timeouts, queue lengths and memory budgets of a transport.
+///
+/// The maximum message size of each lane is not configurable, because both sides must agree on it;
+/// see [`crate::lane_limit`].
 #[derive(Debug, Clone)]
 pub struct TransportLimits {
-    /// Requests of one connection being answered at once; at the bound the connection is not read,
-    /// so that TCP holds the peer back.
+    /// Maximum number of requests of one connection that are handled concurrently. At the limit the
+    /// node stops reading the connection, so flow control slows the peer down. Default: 256.
     pub max_in_flight_requests: usize,
-    /// Bytes that one connection may hold: requests being answered, and bodies that come in parts. At
-    /// the bound the connection is not read either; a body that finds no room is `Overloaded`.
+    /// Maximum bytes that one connection may hold in requests being handled and in partly received
+    /// bodies. At the limit the node stops reading the connection. A body for which no memory
+    /// becomes free fails with `Overloaded`. Default: 64 MiB.
     pub max_in_flight_bytes: usize,
-    /// The same for all connections of the rpc and bulk lanes together. The control lane has 64 MiB of its
-    /// own, so that records never hold up an append or a heartbeat.
+    /// Like `max_in_flight_bytes`, for all connections of the RPC and bulk lanes together. The
+    /// control lane has a separate budget of 64 MiB, so that records never delay a Raft append or a
+    /// heartbeat. Default: 512 MiB.
     pub max_node_bytes: usize,
-    /// Calls awaiting an answer on one outgoing connection.
+    /// Maximum number of calls that await a response on one outgoing connection. Default: 1,024.
     pub max_pending_calls: usize,
-    /// Calls waiting to become pending, on one outgoing connection; more are `Overloaded`. On the
-    /// control lane nothing waits.
+    /// Maximum number of calls that wait to be sent on one outgoing connection. Further calls fail
+    /// with `Overloaded`. Calls on the control lane never wait. Default: 4,096.
     pub max_waiting_calls: usize,
-    /// Frames queued for writing on one connection.
+    /// Maximum number of frames in one connection's send queue. Default: 1,024.
     pub send_queue_frames: usize,
-    /// Bytes queued for writing on one connection.
+    /// Maximum bytes in one connection's send queue. Default: 32 MiB.
     pub send_queue_bytes: usize,
-    /// From accept or connect to the end of the handshake.
+    /// Time limit from accepting or opening a connection to the end of its handshake. Default: 5 s.
     pub handshake_timeout: Duration,
-    /// To resolve a host name and to connect.
+    /// Time limit for resolving a host name, and for connecting to one address. Default: 2 s.
     pub connect_timeout: Duration,
-    /// Accepted connections that have not finished the handshake.
+    /// Maximum number of accepted connections that have not finished the handshake. Default: 256.
     pub max_unauthenticated: usize,
-    /// The same, from one IP address.
+    /// Like `max_unauthenticated`, for one IP address. Default: 16.
     pub max_unauthenticated_per_source: usize,
-    /// Accepted connections in all.
+    /// Maximum number of accepted connections. The default allows three for each node of the
+    /// largest supported cluster, plus 1,024.
     pub max_connections: usize,
-    /// Peers in the address book; more are not added.
+    /// Maximum number of peers in the address book. Further peers are not added. The default is the
+    /// size of the largest supported cluster.
     pub max_peers: usize,
-    /// Calls by address, each on a connection of its own, at once.
+    /// Maximum number of concurrent calls by address, each of which has its own connection.
+    /// Default: 64.
     pub max_unpooled_calls: usize,
-    /// An outgoing connection that has heard nothing for this long sends a ping.
+    /// How often an outgoing connection sends a ping. Default: 2 s.
     pub ping_interval: Duration,
-    /// A connection that has heard nothing for this long is dead.
+    /// A connection that receives nothing for this long is closed as dead. Default: 6 s.
     pub dead_after: Duration,
-    /// A connection that could not write a byte for this long is dead.
+    /// A connection that cannot write any byte for this long is closed as dead. Default: 10 s.
     pub write_stall: Duration,
-    /// Greatest pause after the first failed connection attempt; doubles with each further one.
+    /// Maximum backoff after the first failed connection attempt. It doubles with each further
+    /// failure, and the actual delay is random up to it. Default: 50 ms.
     pub backoff_min: Duration,
-    /// Greatest pause between connection attempts.
+    /// Upper bound on the backoff between connection attempts. Default: 1 s.
     pub backoff_max: Duration,
-    /// An outgoing connection that no call has used for this long is closed.
+    /// An outgoing connection that carries no call for this long is closed. Default: 10 minutes.
     pub idle_timeout: Duration,
-    /// An outgoing connection older than this (up to a tenth less, at random) takes no new calls and
-    /// closes after its last answer: so that peers are judged anew, and moved addresses are noticed.
+    /// Age at which an outgoing connection stops taking calls. It closes after its last response.
+    /// Reconnecting authenticates the peer again and picks up a changed address. Each connection
+    /// subtracts a random jitter of up to a tenth. Default: 12 hours.
     pub max_connection_age: Duration,
-    /// At shutdown, how long requests in flight may take to be answered.
+    /// How long a shutdown waits for requests in flight. Default: 5 s.
     pub drain_timeout: Duration,
 }
 
@@ -197,9 +214,10 @@ impl Default for TransportLimits {
 }
 
 impl TransportLimits {
-    /// Checks every field; the first one out of range is named.
+    /// Checks every field. The error names the first one that is out of range.
     pub fn validate(&self) -> Result<(), TransportError> {
-        // tokio's semaphores hold at most usize::MAX >> 3 permits and give out u32 at a time.
+        // A tokio semaphore holds at most `usize::MAX >> 3` permits, and one acquisition takes a
+        // `u32`.
         let counts = [
             ("max_in_flight_requests", self.max_in_flight_requests),
             ("max_in_flight_bytes", self.max_in_flight_bytes),

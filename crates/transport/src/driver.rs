@@ -1,4 +1,4 @@
-//! The TCP driver: sockets, tasks and timers around the pure codec and handshake.
+//! The I/O layer: the sockets, tasks and timers that drive the frame codec and the handshake.
 
 mod accept;
 mod addresses;

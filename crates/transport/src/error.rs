@@ -1,48 +1,49 @@
-//! What can go wrong, outside of a single call (which fails with `RpcError`).
+//! Errors of setup, framing and the handshake. A single call fails with `RpcError` instead.
 
 use std::net::SocketAddr;
 
 use rivven_core_types::HandshakeRefusal;
 use rivven_core_types::wire::WireError;
 
-/// Why a transport could not be set up. Nothing changed.
+/// Why a transport could not be set up. The failed operation changed nothing.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// Another process listens on the address. Retriable once it has gone.
+    /// Another socket is bound to the address. A retry can succeed once that socket is closed.
     #[error("cannot listen on {address}: the address is already in use")]
     AddressInUse {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
     },
-    /// The address cannot be bound: not an address of this host, or no permission.
+    /// The address cannot be bound, for example because it does not belong to this host or
+    /// permission is denied.
     #[error("cannot listen on {address}: {source}")]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// The operating system's reason.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// A shared secret is too short to resist guessing, or absurdly long. Not retriable.
+    /// A shared secret is too short to resist guessing, or too long. Not retriable.
     #[error("a shared secret must have {min}..={max} bytes; this one has {length}")]
     SecretLength {
-        /// Length found, in bytes.
+        /// The secret's length, in bytes.
         length: usize,
-        /// Least length, in bytes.
+        /// The minimum length, in bytes.
         min: usize,
-        /// Greatest length, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// A certificate, a private key or a list of denied peers cannot be used; the text names the file
-    /// and says why. Retriable once it is mended.
+    /// A certificate, a private key or a deny list cannot be used. The text names the file and the
+    /// reason. A retry can succeed once the file is fixed.
     #[error("{0}")]
     Certificate(String),
     /// A limit is outside its range. Not retriable.
     #[error("limit {name} is out of range: {requirement}")]
     Limit {
-        /// The field of `TransportLimits`.
+        /// The field of `TransportLimits` or `QuicConfig`.
         name: &'static str,
-        /// What it must satisfy.
+        /// The condition that the field must satisfy.
         requirement: &'static str,
     },
     /// A name, an address or another value given to a builder cannot be used.
@@ -58,8 +59,8 @@ pub enum TransportError {
     },
 }
 
-/// Why received bytes are not an acceptable frame. The connection is closed: after a bad header the
-/// boundary of the next frame is unknown.
+/// Why received bytes are not a valid frame. The receiver closes the connection, because it cannot
+/// find the start of the next frame after a bad header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -67,35 +68,36 @@ pub enum FrameError {
     /// The first two bytes are not the protocol's magic number.
     #[error("not this protocol: the magic number is {0:#06x}")]
     Magic(u16),
-    /// The version byte differs from what the handshake agreed on.
+    /// The version byte differs from the version negotiated in the handshake.
     #[error("frame of version {found} on a connection of version {expected}")]
     Version {
-        /// Version found.
+        /// The frame's version.
         found: u8,
-        /// Version agreed on.
+        /// The negotiated version.
         expected: u8,
     },
     /// An unknown frame type.
     #[error("unknown frame type {0}")]
     Type(u8),
-    /// Flag bits that this version does not define, or a seal where none or one was agreed on.
+    /// The frame has undefined flag bits, or its authentication flag does not match the
+    /// connection's security mode.
     #[error("unacceptable flags {0:#06x}")]
     Flags(u16),
-    /// The frame claims to be longer than allowed.
+    /// The frame declares a length above the limit.
     #[error("frame of {length} bytes exceeds the limit of {max}")]
     TooLong {
-        /// Length claimed, in bytes.
+        /// The declared length, in bytes.
         length: usize,
-        /// Greatest length allowed, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// The authentication code is wrong: the frame was altered, replayed, dropped or reordered.
+    /// The authentication tag is wrong: a frame was altered, replayed, dropped or reordered.
     #[error("the frame's authentication code is wrong: altered, replayed or out of order")]
     Seal,
-    /// Parts of bodies that do not fit together.
+    /// The parts of a body are inconsistent with each other or with its announcement.
     #[error("bodies in parts: {0}")]
     Parts(&'static str),
-    /// A compressed body that is not what it says.
+    /// A compressed body is corrupt or does not match its declared length.
     #[error("compressed body: {0}")]
     Compression(&'static str),
 }
@@ -116,27 +118,27 @@ impl FrameError {
     }
 }
 
-/// Why a handshake ended without a session. The connection is closed.
+/// Why a handshake failed. The connection is closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[doc(hidden)]
 pub enum HandshakeError {
-    /// One side refused the other; a person has to mend the configuration.
+    /// One side refused the other. An operator has to fix the configuration.
     #[error("{0}")]
     Refused(HandshakeRefusal),
-    /// A message that is not the next one of the protocol.
+    /// The message is not the one that the protocol expects next.
     #[error("unexpected handshake message")]
     Unexpected,
-    /// Not a handshake message.
+    /// The bytes do not decode as a handshake message.
     #[error("malformed handshake message: {0}")]
     Malformed(#[from] WireError),
-    /// Bytes that are not a frame.
+    /// The bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The connection failed or was closed by the peer.
     #[error("connection lost during the handshake: {0}")]
     Io(String),
-    /// Not finished within the handshake deadline.
+    /// The handshake did not finish within its timeout.
     #[error("handshake not finished in time")]
     Timeout,
 }

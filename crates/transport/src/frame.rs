@@ -1,5 +1,5 @@
-//! The frame codec: a fixed header of 24 bytes, a message part (postcard), a body (raw bytes), and,
-//! on a connection with a session key, a seal of 16 bytes.
+//! The frame codec. A frame consists of a 24-byte header, a message part (postcard) and a body (raw
+//! bytes). On a connection with session keys, a 16-byte authentication tag follows.
 
 mod codec;
 mod header;

@@ -1,21 +1,22 @@
-//! The handshake as pure functions: bytes in, bytes out, no socket and no clock.
+//! The handshake as pure state machines, without sockets or clocks.
 //!
 //! ```text
 //! initiator                                   responder
 //! Hello      versions, mode, lane, nonce  ->
 //!            <-  Challenge  version, mode, nonce      | Refusal(version, authentication)
-//! Claim      who I am, whom I expect, proofs ->
-//!            <-  Welcome    who I am, proof           | Refusal(authentication, cluster, name)
+//! Claim      identity, expected name, proofs ->
+//!            <-  Welcome    identity, proof           | Refusal(authentication, cluster, name)
 //! ```
 //!
-//! A proof is an HMAC over a direction label and everything said so far, the prover's claim included;
-//! so it covers both nonces, both names, clusters, the lane, the version and the mode. Fresh nonces
-//! stop replay, the labels reflection, the expected name being handed on to another member. The
-//! responder says who it is only after the initiator has proved membership.
+//! A proof is an HMAC over a direction label and the transcript so far, including the prover's
+//! claim. It therefore covers both nonces, both names, the clusters, the lane, the version and the
+//! mode. The nonces prevent replay, the labels prevent reflection, and the expected name prevents
+//! relaying to another member. The responder reveals its identity only after the initiator has
+//! proved membership.
 //!
-//! On QUIC, where the channel has proved who the initiator is, it may instead bring one request along with
-//! a message of its own (`Early`) and open no lane: what is known of both sides is judged alike, and whoever
-//! is refused there learns why by the handshake above.
+//! On QUIC, TLS has already authenticated the initiator. It may then send an `Early` message with
+//! one request instead of opening a lane. The responder applies the same identity checks. It sends
+//! no refusal in that case: the initiator learns the reason from the full handshake.
 
 mod messages;
 mod session;
@@ -37,29 +38,29 @@ use crate::config::{Security, SecurityMode};
 use crate::error::HandshakeError;
 use crate::secret::Held;
 
-/// Least protocol version that this build speaks.
+/// The lowest protocol version that this build supports.
 pub const MIN_VERSION: u8 = 2;
-/// Greatest protocol version that this build speaks.
+/// The highest protocol version that this build supports.
 pub const MAX_VERSION: u8 = 2;
 
 const INITIATOR: &[u8] = b"rivven transport 1 initiator";
 const RESPONDER: &[u8] = b"rivven transport 1 responder";
 
-/// Who this node is, as it tells a peer.
+/// The identity that this node presents to a peer.
 #[derive(Debug, Clone)]
 #[doc(hidden)]
 pub struct LocalIdentity {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// The life of its data directory.
+    /// The incarnation, which identifies the node's data directory.
     pub incarnation: Incarnation,
-    /// Its cluster; `None` while it is blank.
+    /// The node's cluster, or `None` if it has not joined one.
     pub cluster: Option<ClusterId>,
-    /// Where peers reach it over QUIC, if they do.
+    /// The QUIC address to advertise, if any.
     pub quic: Option<Address>,
 }
 
-/// What a build can do with the frames of a peer. Told in the handshake, as bits.
+/// The optional features that a build supports, exchanged as a bit set in the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[doc(hidden)]
 pub struct Abilities(u32);
@@ -67,7 +68,7 @@ pub struct Abilities(u32);
 impl Abilities {
     const ZSTD: u32 = 1;
 
-    /// What this build can do.
+    /// The features of this build.
     pub const fn of_this_build() -> Self {
         Self(if cfg!(feature = "compression") {
             Self::ZSTD
@@ -76,37 +77,37 @@ impl Abilities {
         })
     }
 
-    /// Whether it reads bodies compressed with zstd.
+    /// Whether the build can decompress zstd bodies.
     pub const fn reads_zstd(self) -> bool {
         self.0 & Self::ZSTD != 0
     }
 }
 
-/// What the channel below has proved about the peer before the first message: its certificate.
+/// The peer identity that TLS verified from the certificate before the first handshake message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct ProvenPeer {
-    /// The node that the certificate is for.
+    /// The node name in the certificate.
     pub name: NodeName,
-    /// The cluster id that it is for, if it names one.
+    /// The cluster id in the certificate, if it has one.
     pub cluster: Option<ClusterId>,
 }
 
-/// What a finished handshake has settled.
+/// The result of a successful handshake.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Established {
-    /// The other side.
+    /// The peer's identity.
     pub peer: PeerIdentity,
     /// The lane of the connection.
     pub lane: Lane,
-    /// The version both speak.
+    /// The negotiated protocol version.
     pub version: u8,
-    /// Keys of the frame seals; `None` in insecure mode.
+    /// The keys that authenticate frames. Only the shared-secret mode has them.
     pub keys: Option<SessionKeys>,
-    /// What the other side can do.
+    /// The peer's optional features.
     pub abilities: Abilities,
-    /// Where the other side is reached over QUIC, if it is the responder and says so.
+    /// The QUIC address that the peer advertised. Only a responder advertises one.
     pub quic: Option<Address>,
 }
 
@@ -116,11 +117,11 @@ pub struct Established {
 pub enum InitiatorStep {
     /// Send these bytes as a handshake frame and wait for the next one.
     Send(Bytes),
-    /// Done.
+    /// The handshake is complete.
     Done(Box<Established>),
 }
 
-/// The message before a request that comes along with it; see the head of this module.
+/// Encodes the message that precedes an early request; see the module documentation.
 #[doc(hidden)]
 pub fn early_claim(
     local: &LocalIdentity,
@@ -136,7 +137,7 @@ pub fn early_claim(
     }))
 }
 
-/// What an initiator says of itself.
+/// Builds the claim that states this node's identity.
 fn claim_of(local: &LocalIdentity, expected: Option<NodeName>) -> Claim {
     Claim {
         name: local.name.clone(),
@@ -154,11 +155,11 @@ fn claim_of(local: &LocalIdentity, expected: Option<NodeName>) -> Claim {
 pub enum ResponderStep {
     /// Send these bytes as a handshake frame and wait for the next one.
     Send(Bytes),
-    /// Send these bytes, and the handshake is done.
+    /// Send these bytes. The handshake is then complete.
     Done(Bytes, Box<Established>),
     /// Send these bytes and close the connection.
     Refuse(Bytes, HandshakeRefusal),
-    /// Send nothing: one request follows, and its answer ends it.
+    /// Send nothing. One request follows, and its response ends the stream.
     Early(Box<Established>),
 }
 
@@ -170,7 +171,7 @@ fn nonce(entropy: &dyn Entropy) -> [u8; 32] {
 
 const AUTHENTICATION: HandshakeError = HandshakeError::Refused(HandshakeRefusal::Authentication);
 
-/// The side that dials.
+/// The handshake state of the side that opened the connection.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Initiator {
@@ -180,13 +181,13 @@ pub struct Initiator {
     expected: Option<NodeName>,
     lane: Lane,
     transcript: Transcript,
-    /// The agreed version and our claim, once the challenge has been answered.
+    /// The negotiated version, set once the claim has been sent.
     answered: Option<u8>,
 }
 
 impl Initiator {
-    /// Starts a handshake for `lane`; the returned bytes are the first frame. `expected` is the name
-    /// that must answer, if it is known; `proven` what the channel says about the peer.
+    /// Starts a handshake for `lane`, and returns the first message. `expected` is the name that
+    /// the peer must have, if known. `proven` is the identity that TLS verified.
     pub fn start(
         local: LocalIdentity,
         security: Security,
@@ -216,7 +217,7 @@ impl Initiator {
         Ok((initiator, hello))
     }
 
-    /// Takes the responder's next message.
+    /// Processes the responder's next message.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<InitiatorStep, HandshakeError> {
         match (decode(bytes)?, self.answered) {
             (HandshakeMessage::Challenge { version, mode, .. }, None) => {
@@ -237,7 +238,8 @@ impl Initiator {
     }
 
     fn claim(&mut self, version: u8, mode: SecurityMode) -> Result<Bytes, HandshakeError> {
-        // A listener in insecure mode must not talk a node that has a secret out of using it.
+        // Prevents a downgrade: a listener in insecure mode must not make this node skip
+        // authentication.
         if mode != self.security.mode() {
             return Err(AUTHENTICATION);
         }
@@ -288,7 +290,7 @@ impl Initiator {
         })))
     }
 
-    /// The responder's refusal, seen from this side.
+    /// Converts the responder's refusal to an error from the initiator's point of view.
     fn refused(&self, refusal: RefusalReply) -> HandshakeError {
         HandshakeError::Refused(match refusal {
             RefusalReply::Authentication => HandshakeRefusal::Authentication,
@@ -311,7 +313,7 @@ impl Initiator {
     }
 }
 
-/// The side that accepted the connection.
+/// The handshake state of the side that accepted the connection.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Responder {
@@ -319,12 +321,13 @@ pub struct Responder {
     security: Security,
     proven: Option<ProvenPeer>,
     transcript: Transcript,
-    /// The agreed version and the lane, once the challenge is out.
+    /// The negotiated version and the lane, set once the challenge has been sent.
     challenged: Option<(u8, Lane)>,
 }
 
 impl Responder {
-    /// Waits for an initiator's first message; `proven` is what the channel says about it.
+    /// Creates a responder that awaits the initiator's first message. `proven` is the identity that
+    /// TLS verified.
     pub fn new(local: LocalIdentity, security: Security, proven: Option<ProvenPeer>) -> Self {
         Self {
             local,
@@ -335,7 +338,7 @@ impl Responder {
         }
     }
 
-    /// Takes the initiator's next message.
+    /// Processes the initiator's next message.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -362,7 +365,8 @@ impl Responder {
         }
     }
 
-    /// Nothing of it is proved by the message itself, so it counts only where the channel has proved it.
+    /// Checks an early claim. The message carries no proof, so it is accepted only if TLS has
+    /// verified the peer.
     fn judge_early(&self, early: Early) -> Result<ResponderStep, HandshakeError> {
         let Early {
             version,
@@ -495,7 +499,7 @@ impl Responder {
     }
 }
 
-/// An initiator offers one proof per secret that it knows.
+/// Maximum number of proofs in a claim: one for the primary secret and one for the previous secret.
 const MAX_PROOFS: usize = 2;
 
 fn refuse(reply: RefusalReply, refusal: HandshakeRefusal) -> Result<ResponderStep, HandshakeError> {
@@ -503,7 +507,7 @@ fn refuse(reply: RefusalReply, refusal: HandshakeRefusal) -> Result<ResponderSte
     Ok(ResponderStep::Refuse(bytes, refusal))
 }
 
-/// The secrets of a mode that has some, as they are now.
+/// The current secrets, in the shared-secret mode.
 fn secret(security: &Security) -> Option<Arc<Held>> {
     match security {
         Security::SharedSecret(secret) => Some(secret.held()),
@@ -513,7 +517,7 @@ fn secret(security: &Security) -> Option<Arc<Held>> {
     }
 }
 
-/// A peer is who its certificate says, and nobody else whatever it says itself.
+/// Checks that the identity that a peer claims matches its certificate.
 fn check_proven(
     security: &Security,
     proven: Option<&ProvenPeer>,

@@ -1,55 +1,5 @@
-//! A network in memory, behind the same ports as the real one ([`PeerRpc`], [`Datagram`]): for tests of what
-//! is built on them, and for simulators.
-//!
-//! Everything that is drawn comes from one seed, and time is tokio's: on a paused clock, in one thread, a run
-//! repeats itself exactly. A message is a task of the network and not of its sender: it outlives its sender
-//! and the sender's patience, so that a request which its caller has given up may still be executed, as on a
-//! real network.
-//!
-//! ```
-//! use std::sync::Arc;
-//!
-//! use rivven_core_types::{
-//!     Incarnation, Lane, NodeName, PeerIdentity, PeerRpc, Reply, RpcError, RpcHandler, RpcKind, RpcRequest,
-//!     RpcResponse,
-//! };
-//! use rivven_transport::{MemoryNetwork, Weather};
-//!
-//! struct Echo;
-//!
-//! impl RpcHandler for Echo {
-//!     fn handle(&self, _peer: &PeerIdentity, request: RpcRequest) -> Reply {
-//!         Reply::Now(Ok(RpcResponse { meta: request.meta, body: request.body }))
-//!     }
-//! }
-//!
-//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let network = MemoryNetwork::new(7);
-//! let identity = |name: &str| -> Result<PeerIdentity, Box<dyn std::error::Error>> {
-//!     let incarnation = Incarnation::from_bytes([0; 16]);
-//!     Ok(PeerIdentity { name: NodeName::new(name)?, incarnation, cluster: None })
-//! };
-//! let (a, b) = (network.host("10.0.0.1:1".parse()?), network.host("10.0.0.2:1".parse()?));
-//! a.bind(identity("a")?)?;
-//! b.bind(identity("b")?)?;
-//! b.serve(Arc::new(Echo));
-//! network.set_weather(Weather { stalled_requests: 500, ..Weather::default() });
-//! let request = RpcRequest {
-//!     kind: RpcKind::MEMBER_PROBE,
-//!     lane: Lane::Rpc,
-//!     meta: "hello".into(),
-//!     body: "".into(),
-//!     deadline: std::time::Duration::from_secs(10),
-//! };
-//! assert_eq!(a.call(&NodeName::new("b")?, request.clone()).await?.meta, "hello");
-//! // What goes from b to a is lost: the request is executed, and nobody learns of it.
-//! network.set_way(b.address(), a.address(), false);
-//! let outcome = a.call(&NodeName::new("b")?, request).await;
-//! assert!(matches!(outcome, Err(RpcError::Timeout { .. })));
-//! # Ok(())
-//! # }
-//! ```
+//! An in-memory network for tests and simulators. It implements the same interfaces as the real
+//! network ([`PeerRpc`], [`Datagram`]).
 
 mod datagram;
 mod host;
@@ -73,33 +23,33 @@ pub use host::MemoryHost;
 #[cfg(doc)]
 use rivven_core_types::{Datagram, PeerRpc};
 
-/// Shortest one-way latency, in microseconds.
+/// Minimum one-way latency, in microseconds.
 const MIN_LATENCY_MICROS: u64 = 100;
-/// Longest time for which a stalled message is held, in milliseconds.
+/// Maximum delay of a stalled message, in milliseconds.
 const MAX_STALL_MILLIS: u64 = 4_000;
 
-/// How the links behave that are not cut. Shares are in thousandths of the messages.
+/// The latency and the faults of all links that are up. Probabilities are in thousandths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Weather {
-    /// Spread of the one-way latency, in microseconds, on top of 100. Messages overtake each other
-    /// where it is more than a millisecond, which is as fine as tokio's timers are.
+    /// Maximum random one-way latency, in microseconds, added to a base of 100. Messages can be
+    /// reordered if it exceeds one millisecond, the resolution of tokio's timers.
     pub latency_spread_micros: u64,
-    /// Requests that are held for up to 4 seconds and then executed all the same.
+    /// Probability that a request is delayed by up to 4 seconds and then still executed.
     pub stalled_requests: u64,
-    /// The same for requests of one kind.
+    /// A higher stall probability for requests of one kind.
     pub stalled_kind: Option<(RpcKind, u64)>,
-    /// Requests that never arrive.
+    /// Probability that a request is lost.
     pub lost_requests: u64,
-    /// Answers that never arrive: the request was executed.
+    /// Probability that a response is lost after its request was executed.
     pub lost_answers: u64,
-    /// Datagrams that never arrive.
+    /// Probability that a datagram is lost.
     pub lost_datagrams: u64,
-    /// Datagrams that arrive twice.
+    /// Probability that a datagram is delivered twice.
     pub doubled_datagrams: u64,
 }
 
 impl Default for Weather {
-    /// Up to a millisecond each way; nothing is lost.
+    /// A latency of up to one millisecond each way, and no faults.
     fn default() -> Self {
         Self {
             latency_spread_micros: 900,
@@ -122,38 +72,40 @@ impl Weather {
     }
 }
 
-/// What the network has done so far.
+/// Counters of the network's traffic so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Calls that were sent.
+    /// The number of requests sent.
     pub calls: u64,
-    /// Datagrams that were sent.
+    /// The number of datagrams sent.
     pub datagrams: u64,
-    /// Messages that were lost, stalled or doubled, or ran into a cut.
+    /// The number of messages that were lost, stalled, duplicated, or sent over a link that was
+    /// down.
     pub disturbed: u64,
 }
 
-/// Something that happens to a message.
+/// An event that a [`MemoryObserver`] receives.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum MemoryEvent<'a> {
-    /// A request sets out.
+    /// A request was sent.
     Sent(&'a RpcRequest),
-    /// It arrives, whether or not somebody is there.
+    /// A request reached its destination address, whether or not a host is serving there.
     Delivered(&'a RpcRequest),
-    /// Its answer arrives.
+    /// The response to a request reached the caller.
     Answered(&'a RpcRequest, &'a Result<RpcResponse, RpcError>),
-    /// A datagram arrives.
+    /// A datagram reached its destination address.
     Datagram(&'a [u8]),
 }
 
-/// Is told of every message: from where, to where, and what happens. Of an answer too, the first address is
-/// the caller's. It must not call the network.
+/// A callback that receives the source address, the destination address and the event of every
+/// message. For a response, the first address is still the caller's. The callback must not call
+/// into the network.
 pub type MemoryObserver = Arc<dyn Fn(SocketAddr, SocketAddr, MemoryEvent<'_>) + Send + Sync>;
 
 #[derive(Default)]
 struct Host {
-    /// How many have been at this address before.
+    /// The number of earlier hosts at this address.
     generation: u64,
     identity: Option<PeerIdentity>,
     handler: Option<Arc<dyn RpcHandler>>,
@@ -164,17 +116,17 @@ struct World {
     rng: Rng,
     hosts: BTreeMap<SocketAddr, Host>,
     addresses: BTreeMap<NodeName, SocketAddr>,
-    /// Ordered pairs: nothing passes from the first to the second.
+    /// The links that are down, as (source, destination) pairs.
     cut: BTreeSet<(SocketAddr, SocketAddr)>,
     weather: Weather,
     traffic: Traffic,
-    /// Hosts that stand still, each with the messages that wait for it.
+    /// The paused hosts, each with the messages that wait for it to resume.
     paused: BTreeMap<SocketAddr, Vec<oneshot::Sender<()>>>,
     /// Bytes per second of each lane in each direction.
     bandwidth: Option<NonZeroU64>,
-    /// When each lane will have transmitted what it has queued.
+    /// When each lane finishes transmitting its queued messages.
     busy_until: BTreeMap<(SocketAddr, SocketAddr, Lane), Instant>,
-    /// Messages that waited behind another one.
+    /// The number of messages that waited behind another one.
     queued: u64,
 }
 
@@ -202,7 +154,52 @@ impl World {
     }
 }
 
-/// The network between hosts in memory. Clones share it.
+/// An in-memory network for tests and simulators, which can lose, delay, duplicate and reorder
+/// messages and partition hosts. Clones share the same network.
+///
+/// All random choices come from one seed, and all delays use tokio's clock. On a single thread with
+/// a paused clock, a run is therefore deterministic.
+///
+/// Each message is a task of the network, so it outlives its sender and its deadline. As on a real
+/// network, a request may still be executed after its caller has given up.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_transport::{
+///     Incarnation, MemoryNetwork, NodeName, PeerIdentity, PeerRpc, Router, RpcError, RpcKind,
+///     RpcRequest, RpcResponse, Weather,
+/// };
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// const ECHO: RpcKind = RpcKind::user(1);
+///
+/// let network = MemoryNetwork::new(7);
+/// let identity = |name| PeerIdentity {
+///     name,
+///     incarnation: Incarnation::from_bytes([0; 16]),
+///     cluster: None,
+/// };
+/// let a = network.host("10.0.0.1:1".parse()?);
+/// let b = network.host("10.0.0.2:1".parse()?);
+/// a.bind(identity("a".parse()?))?;
+/// b.bind(identity("b".parse()?))?;
+/// b.serve(Arc::new(Router::new().on(ECHO, |_peer, request| async move {
+///     Ok(RpcResponse::new(request.body))
+/// })));
+///
+/// network.set_weather(Weather { stalled_requests: 500, ..Weather::default() });
+/// let (peer, request) = (NodeName::new("b")?, RpcRequest::new(ECHO, "hello"));
+/// assert_eq!(a.call(&peer, request.clone()).await?.body, "hello");
+///
+/// // With the link from b to a down, b executes the request but its response is lost.
+/// network.set_way(b.address(), a.address(), false);
+/// let outcome = a.call(&peer, request).await;
+/// assert!(matches!(outcome, Err(RpcError::Timeout { .. })));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct MemoryNetwork {
     world: Arc<Mutex<World>>,
@@ -216,7 +213,7 @@ impl fmt::Debug for MemoryNetwork {
 }
 
 impl MemoryNetwork {
-    /// An empty network; what is drawn depends on `seed`.
+    /// Creates an empty network whose random choices are determined by `seed`.
     pub fn new(seed: u64) -> Self {
         let world = World {
             rng: Rng::new(seed),
@@ -236,33 +233,34 @@ impl MemoryNetwork {
         }
     }
 
-    /// The same network, for hosts made from this value: `observer` is told of what they send.
+    /// Returns a handle to the same network that reports to `observer`. Only hosts created from
+    /// that handle report what they send.
     #[must_use]
     pub fn observed(mut self, observer: MemoryObserver) -> Self {
         self.observer = Some(observer);
         self
     }
 
-    /// A new host at `address`, which has no identity yet. Whoever was there is gone.
+    /// Creates a host without an identity at `address`, and kills any previous host there.
     pub fn host(&self, address: SocketAddr) -> MemoryHost {
         self.kill(address);
         let generation = self.world().hosts.entry(address).or_default().generation;
         MemoryHost::new(self.clone(), address, generation)
     }
 
-    /// The process at `address` stands still, as after SIGSTOP: what it sends and what it is sent is kept in
-    /// the buffers of its machine, in both directions, until [`MemoryNetwork::resume`].
+    /// Pauses the host at `address`, like SIGSTOP. Its incoming and outgoing messages are buffered
+    /// until [`MemoryNetwork::resume`].
     pub fn pause(&self, address: SocketAddr) {
         self.world().paused.entry(address).or_default();
     }
 
-    /// The process at `address` goes on, and finds everything that waits for it, the oldest first.
+    /// Resumes the host at `address` and releases its buffered messages, oldest first.
     pub fn resume(&self, address: SocketAddr) {
         let waiting = self.world().paused.remove(&address);
         drop(waiting);
     }
 
-    /// Takes the host at `address` off the network: calls in flight get no answer.
+    /// Removes the host at `address` from the network. Calls in flight get no response.
     pub fn kill(&self, address: SocketAddr) {
         self.resume(address);
         self.world()
@@ -276,17 +274,17 @@ impl MemoryNetwork {
             };
             std::mem::replace(host, next)
         });
-        // Its handler may use the network as it goes.
+        // Dropped outside the lock, because dropping the handler may use the network.
         drop(old);
     }
 
-    /// Cuts or restores the link between two hosts, in both directions.
+    /// Takes the link between two hosts down or up, in both directions.
     pub fn set_link(&self, a: SocketAddr, b: SocketAddr, up: bool) {
         self.set_way(a, b, up);
         self.set_way(b, a, up);
     }
 
-    /// Cuts or restores what goes from `from` to `to`.
+    /// Takes the link from `from` to `to` down or up, in that direction only.
     pub fn set_way(&self, from: SocketAddr, to: SocketAddr, up: bool) {
         let mut world = self.world();
         if up {
@@ -296,19 +294,19 @@ impl MemoryNetwork {
         }
     }
 
-    /// Restores all links.
+    /// Brings all links up.
     pub fn restore_links(&self) {
         self.world().cut.clear();
     }
 
-    /// Sets how the links behave from now on.
+    /// Sets the latency and the faults for messages sent from now on.
     pub fn set_weather(&self, weather: Weather) {
         self.world().weather = weather;
     }
 
-    /// Limits requests and responses to so many bytes per second, or lifts the limit. Each lane of each direction
-    /// of a link has this rate and its own queue, as it has its own connection in the real transport. Datagrams
-    /// are not limited.
+    /// Limits the bandwidth of requests and responses, or lifts the limit. Each lane in each
+    /// direction of a link has this rate and its own queue, as it has its own connection in the
+    /// real transport. Datagrams are not limited.
     pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
         let mut world = self.world();
         world.bandwidth = bytes_per_second;
@@ -322,7 +320,7 @@ impl MemoryNetwork {
         self.world().queued
     }
 
-    /// What the network has done so far.
+    /// The traffic counters so far.
     pub fn traffic(&self) -> Traffic {
         self.world().traffic
     }
@@ -343,7 +341,7 @@ impl MemoryNetwork {
         host.is_some_and(|h| h.generation == generation)
     }
 
-    /// Waits while the process at `address` stands still.
+    /// Waits while the host at `address` is paused.
     async fn until_resumed(&self, address: SocketAddr) {
         loop {
             let waiting = self.world().paused.get_mut(&address).map(|waiting| {
@@ -352,12 +350,12 @@ impl MemoryNetwork {
                 resumed
             });
             let Some(resumed) = waiting else { return };
-            // Its sender is dropped, never used.
+            // Resuming drops the sender without sending a value.
             drop(resumed.await);
         }
     }
 
-    /// How a message from `from` to `to` fares; `None` if it never arrives.
+    /// Draws the latency of a message from `from` to `to`. Returns `None` if the message is lost.
     fn send(&self, from: SocketAddr, to: SocketAddr, lost: u64, stalled: u64) -> Option<Duration> {
         let mut world = self.world();
         let mut latency = world.latency();

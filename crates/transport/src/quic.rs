@@ -1,4 +1,4 @@
-//! QUIC: settings, and the transport on its own as a small API.
+//! QUIC settings, and the standalone [`QuicTransport`] API.
 
 mod config;
 mod reset;

@@ -7,28 +7,31 @@ use zeroize::Zeroizing;
 
 use crate::error::TransportError;
 
-/// Shortest shared secret, in bytes. Use 32 random bytes: whoever records one handshake can guess at
-/// leisure, so a word that a person thought up is no secret.
+/// Minimum length of a shared secret, in bytes. Use 32 random bytes: an attacker who records one
+/// handshake can test guesses offline, so a password is not safe.
 pub const MIN_SECRET_BYTES: usize = 16;
-/// Longest shared secret, in bytes.
+/// Maximum length of a shared secret, in bytes.
 pub const MAX_SECRET_BYTES: usize = 1024;
 
-/// A shared secret, wiped from memory when dropped and never printed. Clones are one secret: see
-/// [`Secret::replace`].
+/// A shared secret. It is wiped from memory when dropped and never printed. Clones share the same
+/// value; see [`Secret::replace`].
 ///
-/// To rotate without downtime: give the nodes one by one the new secret as primary and the old one as
-/// previous (each pair of nodes settles on a secret that both know), then once more the new one alone.
+/// To rotate the secret without downtime:
+///
+/// 1. Give each node in turn the new secret, with the old one as
+///    [`with_previous`](Secret::with_previous). Each pair of nodes uses a secret that both know.
+/// 2. Give each node the new secret alone.
 #[derive(Clone)]
 pub struct Secret(Arc<RwLock<Arc<Held>>>);
 
-/// What a [`Secret`] holds at a time.
+/// The current value of a [`Secret`].
 pub(crate) struct Held {
     primary: Zeroizing<Vec<u8>>,
     previous: Option<Zeroizing<Vec<u8>>>,
 }
 
 impl Held {
-    /// The secrets, the preferred one first.
+    /// The secrets to try, the primary one first.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.primary.as_slice())
             .chain(self.previous.iter().map(|secret| secret.as_slice()))
@@ -36,12 +39,13 @@ impl Held {
 }
 
 impl Secret {
-    /// A secret of [`MIN_SECRET_BYTES`] to [`MAX_SECRET_BYTES`] bytes.
+    /// Creates a secret. Fails unless it has [`MIN_SECRET_BYTES`] to [`MAX_SECRET_BYTES`] bytes.
     pub fn new(primary: impl AsRef<[u8]>) -> Result<Self, TransportError> {
         Ok(Self::holding(checked(primary.as_ref())?, None))
     }
 
-    /// Also accepts, and offers second, the secret that is being rotated out.
+    /// Adds the secret that is being rotated out. The node accepts it from peers, and offers it
+    /// after the primary one.
     pub fn with_previous(self, previous: impl AsRef<[u8]>) -> Result<Self, TransportError> {
         let primary = self.held().primary.clone();
         Ok(Self::holding(primary, Some(checked(previous.as_ref())?)))
@@ -51,8 +55,8 @@ impl Secret {
         Self(Arc::new(RwLock::new(Arc::new(Held { primary, previous }))))
     }
 
-    /// Holds from now on what `other` holds, in every clone: handshakes that begin from now on go by
-    /// it. Connections that exist keep the keys that they agreed on.
+    /// Replaces the value of this secret and of all its clones with the value of `other`. Later
+    /// handshakes use the new value. Existing connections keep their session keys.
     pub fn replace(&self, other: &Self) {
         let held = other.held();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = held;

@@ -1,8 +1,9 @@
-//! Mutual TLS 1.3: who a certificate says that a peer is, and the settings that follow from it.
+//! Mutual TLS 1.3: node identities in certificates, and the TLS settings that verify them.
 //!
-//! A node's certificate names it in one URI, `rivven://<cluster>/node/<name>`, and serves for both roles.
-//! A peer is trusted if its chain ends at a CA of our bundle *and* the URI names our cluster; the name
-//! then has to be the one of the handshake. No host names: nodes may move.
+//! A node's certificate names it in one URI, `rivven://<cluster>/node/<name>`, and serves as both
+//! client and server certificate. A peer is trusted if its chain ends at a trusted CA and the URI
+//! names this node's cluster. The name in the URI must match the name that the peer claims in the
+//! handshake. Host names are not checked, so nodes can move.
 
 mod bundle;
 mod config;

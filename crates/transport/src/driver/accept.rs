@@ -1,4 +1,4 @@
-//! The accept loop, and the handshakes of those who come.
+//! The TCP accept loop, and the handshake of incoming connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,11 +15,12 @@ use super::server::Serve;
 use super::{metrics, socket};
 use crate::error::HandshakeError;
 
-/// Pauses after a failed accept (no file descriptors left, say), which would otherwise spin.
+/// Backoff after a failed accept, for example when file descriptors run out. Without it the loop
+/// would spin.
 const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Accepts until shutdown.
+/// Accepts connections until shutdown.
 pub(super) async fn accept_loop(
     shared: Arc<Shared>,
     listener: std::net::TcpListener,
@@ -44,7 +45,7 @@ pub(super) async fn accept_loop(
                 pause = ACCEPT_PAUSE_MIN;
                 let place = shared.door.admit(remote.ip(), shared.limits());
                 let permit = Arc::clone(&shared.accepted).try_acquire_owned();
-                // Both are taken before anything is spawned or read.
+                // Both limits apply before a task is spawned or a byte is read.
                 let (Some(place), Ok(permit)) = (place, permit) else {
                     metrics::handshake_failed("too_many_connections");
                     if shared.may_warn("too_many_connections") {
@@ -79,7 +80,8 @@ pub(super) async fn accept_loop(
     }
 }
 
-/// Shakes hands. The socket comes back without a runtime, for its lane may live on another one.
+/// Runs the handshake. The returned socket is detached from the runtime, because its lane may run
+/// on another one.
 async fn welcome(shared: &Shared, stream: TcpStream, remote: SocketAddr) -> Option<Shaken> {
     let limits = shared.limits();
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! The addresses of a name, and trying them all.
+//! Resolving a host name, and racing connection attempts to its addresses.
 
 use std::future::poll_fn;
 use std::io;
@@ -10,9 +10,9 @@ use std::time::Duration;
 use rivven_core_types::Address;
 use tokio::time::{Instant, sleep};
 
-/// Most addresses of one name that are tried.
+/// Maximum number of addresses tried for one name.
 const MAX_ADDRESSES: usize = 64;
-/// How long an attempt runs before the next one starts beside it (RFC 8305, section 5).
+/// How long an attempt runs before the next one starts in parallel (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The distinct addresses of a name, in the resolver's order. Nothing is cached, so each dial sees a change.
@@ -32,8 +32,8 @@ pub(super) async fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// The result of the first attempt that succeeds, or the errors of all. An attempt starts when the one before it
-/// has run for [`ATTEMPT_DELAY`] or any attempt has failed.
+/// Returns the result of the first attempt that succeeds, or the errors of all attempts. The next
+/// attempt starts when the previous one has run for [`ATTEMPT_DELAY`] or when any attempt fails.
 pub(super) async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
 ) -> Result<T, Vec<E>> {

@@ -1,4 +1,4 @@
-//! How many strangers may be at the door.
+//! Limits on the number of unauthenticated connections.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ struct Counts {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Door(Arc<Mutex<Counts>>);
 
-/// A place at the door, given back when dropped.
+/// The slot of one unauthenticated connection. Dropping it frees the slot.
 #[derive(Debug)]
 pub(super) struct Place {
     door: Door,
@@ -25,13 +25,14 @@ pub(super) struct Place {
 }
 
 impl Door {
-    /// How many are at the door.
+    /// The number of unauthenticated connections.
     #[cfg(feature = "quic")]
     pub(super) fn crowd(&self) -> usize {
         lock(&self.0).total
     }
 
-    /// A place for a connection from `source`; `None` when the door, or that source's share, is full.
+    /// Takes a slot for a connection from `source`. Returns `None` at the total limit or at the
+    /// limit for that source.
     pub(super) fn admit(&self, source: IpAddr, limits: &TransportLimits) -> Option<Place> {
         let mut counts = lock(&self.0);
         let here = counts.per_source.get(&source).copied().unwrap_or(0);

@@ -1,4 +1,5 @@
-//! The reading half of an outgoing connection: answers to their callers, and when to stop.
+//! The reading half of an outgoing connection. It delivers responses, sends pings, and decides when
+//! to close.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,10 +21,10 @@ use crate::answer::decode_answer;
 use crate::error::FrameError;
 use crate::frame::{Assembler, Frame, FrameType, lane_limit};
 
-/// Why a connection ended: a name for the metric, and the details.
+/// Why a connection ended: the metric label and the details.
 type Ended = (&'static str, String);
 
-/// Hands answers to their callers.
+/// Delivers responses to their callers.
 pub(super) struct AnswerReader<'a> {
     shared: Arc<Shared>,
     peer: &'a NodeName,
@@ -31,9 +32,9 @@ pub(super) struct AnswerReader<'a> {
     pending: &'a Mutex<Pending>,
     memory: Memory,
     bodies: Assembler<Held>,
-    /// No new calls from then on.
+    /// When the connection stops taking new calls.
     retire_at: Instant,
-    /// The next id when a call was last seen, and when that was.
+    /// The next correlation id when activity was last seen, and the time of that check.
     used: (Option<u32>, Instant),
 }
 
@@ -46,7 +47,7 @@ impl<'a> AnswerReader<'a> {
     ) -> Self {
         let age = shared.limits().max_connection_age;
         let now = Instant::now();
-        // Up to a tenth less, so that connections made together do not end together.
+        // Subtract up to a tenth, so that connections opened together do not close together.
         let jitter = u64::try_from(age.as_micros() / 10).unwrap_or(u64::MAX);
         let jitter = Rng::new(shared.entropy.next_u64()).below(jitter.saturating_add(1));
         Self {
@@ -61,7 +62,7 @@ impl<'a> AnswerReader<'a> {
         }
     }
 
-    /// Reads until the connection fails or is of no use any more; says why.
+    /// Reads until the connection fails or is retired, and returns the reason.
     pub(super) async fn read(
         &mut self,
         mut reader: FrameReader<ReadSide>,
@@ -69,7 +70,7 @@ impl<'a> AnswerReader<'a> {
         queue: &mpsc::WeakSender<Outgoing>,
     ) -> Ended {
         let limits = self.shared.limits().clone();
-        // Two looks per ping interval, so that a dead peer is noticed soon after `dead_after`.
+        // Check twice per ping interval, so that a dead peer is noticed soon after `dead_after`.
         let mut ticker = interval(limits.ping_interval / 2);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_ping = Instant::now();
@@ -99,7 +100,8 @@ impl<'a> AnswerReader<'a> {
                         let due = last_ping.elapsed() >= limits.ping_interval;
                         if due && pulse.unanswered_for().is_zero() {
                             last_ping = Instant::now();
-                            // A full queue is itself something the peer must answer or the writer stalls on.
+                            // With a full queue no ping is needed: either the peer responds to the
+                            // queued frames or the writer detects a stall.
                             if let Some(queue) = queue.upgrade() {
                                 let ping = Outgoing::bare(FrameType::Ping, 0);
                                 let _sent = queue.try_send(ping).is_ok();
@@ -136,15 +138,16 @@ impl<'a> AnswerReader<'a> {
         }
     }
 
-    /// Gives back the memory of long answers that nobody waits for any more: every call has a deadline, so
-    /// that a peer which announces an answer and sends no parts holds nothing beyond it.
+    /// Releases the memory of partly received responses whose calls have ended. Every call has a
+    /// deadline, so a peer that announces a response and sends no parts cannot hold memory beyond
+    /// it.
     fn release_unawaited(&mut self) {
         let pending = lock(self.pending);
         self.bodies
             .release(|header, _| !pending.calls.contains_key(&header.correlation));
     }
 
-    /// Ends the connection in order when it is old, or has not been used for long.
+    /// Retires the connection gracefully once it is too old or has been idle too long.
     fn retire(&mut self) -> Option<Ended> {
         let now = Instant::now();
         let mut pending = lock(self.pending);
@@ -153,7 +156,7 @@ impl<'a> AnswerReader<'a> {
         }
         let idle = now.duration_since(self.used.1) >= self.shared.limits().idle_timeout;
         if idle || now >= self.retire_at {
-            // Whoever comes now finds it closed, and dials anew.
+            // Later callers find the connection unusable and dial a new one.
             pending.next_id = None;
             pending.in_order = true;
         }
@@ -195,7 +198,7 @@ impl<'a> AnswerReader<'a> {
         Ok(done(&lock(self.pending)))
     }
 
-    /// Takes memory for a long answer that is to come.
+    /// Reserves memory for a response whose body follows in parts.
     async fn announced(&mut self, frame: Frame, pulse: &Pulse) -> Result<(), FrameError> {
         let id = frame.header.correlation;
         let awaited = lock(self.pending).calls.contains_key(&id);
@@ -203,7 +206,7 @@ impl<'a> AnswerReader<'a> {
         if awaited {
             let length = usize::try_from(frame.header.body_len).unwrap_or(usize::MAX);
             held = self.memory.for_body(length, self.bodies.is_empty()).await;
-            // While we did not read, its silence was our doing.
+            // Time in which this task did not read must not count as silence of the peer.
             pulse.heard();
             if held.is_none() {
                 self.no_memory(id);
@@ -225,7 +228,7 @@ impl<'a> AnswerReader<'a> {
         Ok(())
     }
 
-    /// The peer has run the request; only its answer finds no room.
+    /// Fails a call that the peer has executed but for whose response there is no memory.
     fn no_memory(&self, id: u32) {
         let failed = RpcError::AnswerFailed {
             peer: self.peer.clone(),
@@ -234,7 +237,8 @@ impl<'a> AnswerReader<'a> {
         self.deliver(id, Err(failed));
     }
 
-    /// Hands an answer to its caller; says why the connection is of no use any more, if it is not.
+    /// Delivers a response to its caller. Returns the reason to close if this was the last call of
+    /// a retired connection.
     fn deliver(&self, id: u32, answer: Answer) -> Option<Ended> {
         let mut pending = lock(self.pending);
         let caller = pending.calls.remove(&id);
@@ -247,7 +251,8 @@ impl<'a> AnswerReader<'a> {
         done
     }
 
-    /// The peer takes no more calls here, and has not run those after `last`.
+    /// Handles GOAWAY: the peer takes no more calls on this connection, and has not run those after
+    /// `last`.
     fn went_away(&self, last: u32) {
         let mut pending = lock(self.pending);
         pending.next_id = None;
@@ -266,7 +271,7 @@ impl<'a> AnswerReader<'a> {
     }
 }
 
-/// Whether nobody waits for an answer, and nobody will.
+/// Returns the reason to close if the connection is retired and has no pending calls.
 fn done(pending: &Pending) -> Option<Ended> {
     (pending.next_id.is_none() && pending.calls.is_empty())
         .then(|| ("retired", "the peer goes away".to_owned()))

@@ -1,4 +1,4 @@
-//! Bodies on their way out and in: compressed and plain again.
+//! Compresses outgoing bodies and decompresses incoming ones.
 
 use bytes::Bytes;
 use rivven_core_types::Lane;
@@ -11,7 +11,8 @@ use crate::error::FrameError;
 use crate::frame::Frame;
 use crate::handshake::Abilities;
 
-/// Longer bodies are compressed and read on a thread that may be kept busy: it takes a millisecond.
+/// Bodies above this size are compressed and decompressed on a blocking thread, because that takes
+/// about a millisecond.
 const OFF_THE_REACTOR_BYTES: usize = 256 * 1024;
 
 impl Shared {
@@ -21,7 +22,7 @@ impl Shared {
     }
 }
 
-/// Whether a body is worth the work of [`outgoing_body`].
+/// Whether [`outgoing_body`] would try to compress this body.
 pub(super) const fn is_compressed_first(body: &Bytes, compress: bool) -> bool {
     #[cfg(feature = "compression")]
     return compress && body.len() >= crate::compression::COMPRESS_FROM_BYTES;
@@ -32,7 +33,7 @@ pub(super) const fn is_compressed_first(body: &Bytes, compress: bool) -> bool {
     }
 }
 
-/// A body as it is sent, and whether it is compressed.
+/// Returns the body to send, and whether it is compressed.
 pub(super) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) {
     #[cfg(feature = "compression")]
     if compress && body.len() >= crate::compression::COMPRESS_FROM_BYTES {
@@ -51,15 +52,15 @@ pub(super) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) 
     (body, false)
 }
 
-/// What became of a received body.
+/// The result of decompressing a received body.
 pub(super) enum Received {
-    /// It is plain, with the memory that it needs beyond what was held for it already.
+    /// The frame with its uncompressed body, and any additional memory reserved for it.
     Plain(Frame, Option<Held>),
-    /// There is no memory for its plain form.
+    /// There is no memory for the uncompressed body.
     NoMemory(Frame),
 }
 
-/// The plain form of a received frame, of at most `max` bytes.
+/// Decompresses the body of a received frame if needed. The result has at most `max` bytes.
 pub(super) async fn received_body(
     frame: Frame,
     memory: &Memory,

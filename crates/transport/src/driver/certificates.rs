@@ -1,4 +1,4 @@
-//! Certificates that change, or end, while connections live.
+//! Handles certificates that change or expire while connections are open.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,13 +11,14 @@ use super::lifecycle::{Phase, Shared};
 use super::secure::identify;
 use crate::tls::{TlsBundle, WATCH_INTERVAL};
 
-/// A connection's peer is judged again this often, and at once when our certificates changed.
+/// How often the peer of an open connection is verified again. A reload also triggers a
+/// verification.
 const JUDGE_EVERY: Duration = Duration::from_secs(60);
-/// From this long before the end of our certificate on, a warning an hour.
+/// How long before its certificate expires the node starts to log a warning every hour.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
 const WARN_EVERY: Duration = Duration::from_secs(3600);
 
-/// Reads the certificates again whenever a file has changed, until shutdown.
+/// Reloads the certificates whenever a file changes, until shutdown.
 pub(super) async fn watch(shared: Arc<Shared>, _alive: mpsc::Sender<()>) {
     let Some(tls) = &shared.tls else {
         return;
@@ -54,7 +55,7 @@ pub(super) async fn watch(shared: Arc<Shared>, _alive: mpsc::Sender<()>) {
     }
 }
 
-/// The peer of one connection, judged again and again.
+/// Periodically verifies the peer of one connection.
 pub(super) struct Judge {
     chain: Vec<CertificateDer<'static>>,
     by: Option<Arc<TlsBundle>>,
@@ -73,7 +74,7 @@ impl Judge {
         }
     }
 
-    /// Why the peer is trusted no longer, if so.
+    /// Verifies the peer if that is due. Returns the reason if the peer is no longer trusted.
     pub(super) fn objection(&mut self, shared: &Shared) -> Option<String> {
         let current = shared.tls.as_ref()?.current();
         let by = self.by.as_ref()?;

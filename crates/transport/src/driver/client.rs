@@ -1,4 +1,4 @@
-//! An outgoing connection: the calls that wait for their answers on it.
+//! The client side of a connection: sending calls and tracking those that await a response.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,45 +20,46 @@ use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, lane_limi
 use crate::handshake::Established;
 
 pub(super) type Answer = Result<RpcResponse, RpcError>;
-/// A place among the pending calls, a share of the queue's bytes, a place in the queue.
+/// The permits that a call needs: a pending-call slot, its bytes in the send queue, and a slot in
+/// the send queue.
 type Entry<'a> = (
     SemaphorePermit<'a>,
     OwnedSemaphorePermit,
     mpsc::Permit<'a, Outgoing>,
 );
 
-/// Calls that wait for their answers.
+/// The calls that await a response.
 #[derive(Debug)]
 pub(super) struct Pending {
-    /// `None` once the connection is of no use for new calls.
+    /// The next correlation id. `None` once the connection takes no new calls.
     pub(super) next_id: Option<u32>,
-    /// It takes no more calls because one of the sides said so, not because it broke.
+    /// Whether either side retired the connection gracefully, as opposed to a failure.
     pub(super) in_order: bool,
     pub(super) calls: BTreeMap<u32, oneshot::Sender<Answer>>,
 }
 
-/// The calling side of a connection; it closes when the last clone of its `Arc` is dropped.
+/// The client side of a connection. It closes when the last `Arc` to it is dropped.
 pub(super) struct Connection {
     peer: PeerIdentity,
     lane: Lane,
     opened: Instant,
     queue: mpsc::Sender<Outgoing>,
     pending: Arc<Mutex<Pending>>,
-    /// Calls that are pending or wait to be.
+    /// Permits for calls that are pending or waiting to be sent.
     admitted: Semaphore,
-    /// Calls that are pending.
+    /// Permits for pending calls.
     slots: Semaphore,
-    /// Bytes in the send queue.
+    /// Permits for bytes in the send queue.
     bytes: Arc<Semaphore>,
     compress: bool,
 }
 
-/// Takes a call out of the pending ones however its future ends, and tells the peer if it was given
-/// up.
+/// A guard that removes a call from the pending calls when its future ends. If the call has no
+/// response yet, it sends a cancellation to the peer.
 struct PendingCall<'a> {
     connection: &'a Connection,
     id: u32,
-    /// Whether it may be among the pending ones still.
+    /// Whether the call may still be among the pending calls.
     is_out: bool,
 }
 
@@ -69,7 +70,7 @@ impl Drop for PendingCall<'_> {
         }
         let given_up = lock(&self.connection.pending).calls.remove(&self.id);
         if given_up.is_some() {
-            // Best effort: without it the peer gives up at the deadline.
+            // Best effort: without the cancellation, the peer drops the request at its deadline.
             let cancel = Outgoing::bare(FrameType::Cancel, self.id);
             let _told = self.connection.queue.try_send(cancel).is_ok();
         }
@@ -141,7 +142,7 @@ impl Connection {
             tracing::debug!(peer = %peer.name, lane = lane.name(), "connection ended ({reason}): {ended}");
             let mut pending = lock(&pending);
             pending.next_id = None;
-            // Dropping the senders is how the callers learn of it.
+            // Dropping the senders tells the callers that the connection is lost.
             pending.calls.clear();
         };
         tokio::spawn(running.instrument(span));
@@ -152,12 +153,12 @@ impl Connection {
         &self.peer
     }
 
-    /// Whether a new call may use it.
+    /// Whether the connection takes new calls.
     pub(super) fn usable(&self) -> bool {
         lock(&self.pending).next_id.is_some()
     }
 
-    /// Whether it was given up in order.
+    /// Whether the connection was retired gracefully.
     pub(super) fn ended_in_order(&self) -> bool {
         lock(&self.pending).in_order
     }
@@ -178,11 +179,12 @@ impl Connection {
         }
     }
 
-    /// Makes one call; gives up at `deadline`. `Unreachable` means that nothing was sent.
+    /// Makes one call, which fails at `deadline`. `Unreachable` means that nothing was sent.
     pub(super) async fn call(&self, request: RpcRequest, deadline: Instant, span: &Span) -> Answer {
         let _admitted = self.admitted.try_acquire().map_err(|_| self.overloaded())?;
         let (body, compressed) = if is_compressed_first(&request.body, self.compress) {
-            // The threads that compress may be busy: nothing has been sent then.
+            // The blocking threads that compress may be busy. A timeout here means that nothing was
+            // sent.
             let ready = timeout_at(deadline, outgoing_body(request.body, self.compress));
             Box::pin(ready).await.map_err(|_| self.overloaded())?
         } else {
@@ -191,7 +193,8 @@ impl Connection {
         let length = request.meta.len() + body.len();
         let share = u32::try_from(length).map_err(|_| self.overloaded())?;
         let (_slot, share, place) = match self.enter_now(share) {
-            // What waits is boxed: most calls need not carry its state.
+            // The waiting future is boxed, so that its state does not enlarge the calls that never
+            // wait.
             Err(RpcError::Overloaded { .. }) if self.lane != Lane::Control => {
                 Box::pin(self.enter(share, deadline)).await?
             }
@@ -230,8 +233,8 @@ impl Connection {
         }
     }
 
-    /// A place among the pending calls and in the send queue, if there is one now. On the control lane a
-    /// call that cannot go out now is of no use later (Raft sends a newer one instead), so it never waits.
+    /// Takes the permits for a call if they are available now. Calls on the control lane use only
+    /// this and never wait: a delayed Raft message is useless, because Raft sends a newer one.
     fn enter_now(&self, share: u32) -> Result<Entry<'_>, RpcError> {
         let slot = self.slots.try_acquire().map_err(|_| self.overloaded())?;
         let share = Arc::clone(&self.bytes)
@@ -244,7 +247,7 @@ impl Connection {
         }
     }
 
-    /// Waits for such a place.
+    /// Waits for the permits for a call, until `deadline`.
     async fn enter(&self, share: u32, deadline: Instant) -> Result<Entry<'_>, RpcError> {
         let bytes = Arc::clone(&self.bytes);
         let entry = async {
@@ -259,8 +262,8 @@ impl Connection {
         }
     }
 
-    /// An id is used once: when they run out the connection is retired, so that a late answer can
-    /// never meet another call.
+    /// Registers a call and returns its correlation id. Ids are never reused, so a late response
+    /// cannot match another call. The connection is retired when they run out.
     fn register(&self, answered: oneshot::Sender<Answer>) -> Option<u32> {
         let mut pending = lock(&self.pending);
         let id = pending.next_id?;
@@ -270,7 +273,7 @@ impl Connection {
     }
 }
 
-/// Why a request of this size cannot go out on its lane, if so.
+/// Checks that the request is within the size limits of its lane.
 pub(super) fn check_size(request: &RpcRequest) -> Result<(), RpcError> {
     let too_large = |length, max| {
         let lane = request.lane;

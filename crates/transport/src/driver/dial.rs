@@ -1,4 +1,4 @@
-//! Connecting and shaking hands, on either side.
+//! Opening connections, and running the handshake on both the client and the server side.
 
 use std::io::IoSlice;
 use std::net::SocketAddr;
@@ -22,11 +22,11 @@ use crate::handshake::{
     Established, Initiator, InitiatorStep, ProvenPeer, Responder, ResponderStep,
 };
 
-/// Handshake frames carry version 0: nothing is agreed on yet.
+/// Handshake frames carry version 0, because no version has been negotiated yet.
 const UNNEGOTIATED: u8 = 0;
 
-/// Connects to `address`, shakes hands and starts the connection on the current runtime. `expected`
-/// is the name that must answer; `label` stands for the peer in errors while its name is unknown.
+/// Connects to `address`, runs the handshake, and starts the connection on the current runtime.
+/// `expected` is the name that the peer must have. `label` names the peer in errors.
 pub(super) async fn dial(
     shared: &Arc<Shared>,
     address: &Address,
@@ -45,7 +45,7 @@ pub(super) async fn dial(
     Ok(Connection::start(shared, shaken, alive))
 }
 
-/// Whom to reach.
+/// The peer and the lane to dial.
 struct Target<'a> {
     shared: &'a Arc<Shared>,
     expected: Option<&'a NodeName>,
@@ -54,8 +54,9 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Over what this transport runs over. Where that is TCP and QUIC, over QUIC if the peer is known or
-    /// says to be there as well; calls by address are too short for a second dial.
+    /// Connects over the transport's protocol and runs the handshake. A transport with both TCP and
+    /// QUIC prefers QUIC if the peer advertises it. A call by address stays on TCP, because one
+    /// call does not justify a second dial.
     async fn shake_hands(&self, address: &Address) -> Result<Shaken, RpcError> {
         #[cfg(feature = "quic")]
         if let Some(quic) = &self.shared.quic {
@@ -77,7 +78,7 @@ impl Target<'_> {
         quic: &super::quic::Quic,
         address: &Address,
     ) -> Result<Shaken, RpcError> {
-        // An address that was silent for all the time there was.
+        // The QUIC address whose handshake timed out, with its error.
         let mut silent = None;
         if let Some(better) = quic.alternative(address) {
             match self.over(Carried::Quic, &better).await {
@@ -85,18 +86,21 @@ impl Target<'_> {
                 Err(failed) => silent = failed.silent.then_some((better, failed.error)),
             }
         }
-        // Either the peer was away, or QUIC does not get through: if TCP does, that tells.
+        // If QUIC failed, either the peer was down or UDP is blocked. A TCP connection tells the
+        // two apart.
         let shaken = self.over(Carried::Tcp, address).await;
         let shaken = shaken.map_err(|failed| failed.error)?;
         let Some(better) = shaken.established.quic.clone() else {
-            // It is back without QUIC: whoever still sought it there would wait in vain at every dial.
+            // The peer does not offer QUIC. Forget its old address, or every dial would wait for it
+            // to time out.
             quic.unlearn(address);
             return Ok(shaken);
         };
         let most = self.shared.limits().max_peers;
         if quic.learn(address, better.clone(), most) {
-            // Where UDP is dropped now, a second try would be as long a wait for nothing. After one that was
-            // answered with a failure, such as the reset of a connection to the peer's last life, it is not.
+            // After a timeout UDP is probably blocked, and a second attempt would only time out
+            // again. After an explicit failure, such as a stateless reset from a restarted peer, it
+            // can succeed.
             let error = match silent {
                 Some((same, error)) if same == better => error,
                 _ => match self.over(Carried::Quic, &better).await {
@@ -110,7 +114,7 @@ impl Target<'_> {
         Ok(shaken)
     }
 
-    /// Tries every address of the name, until one leads to the expected peer.
+    /// Tries every address of the host name until one leads to the expected peer.
     async fn over(&self, carried: Carried, address: &Address) -> Result<Shaken, Failed> {
         let limit = self.shared.limits().connect_timeout;
         let remotes = match timeout(limit, resolve(address)).await {
@@ -142,7 +146,7 @@ impl Target<'_> {
         }
     }
 
-    /// Connects to `remote`, one address of the name `address`, and shakes hands.
+    /// Connects to `remote`, which is one resolved address of `address`, and runs the handshake.
     async fn attempt(
         &self,
         carried: Carried,
@@ -204,15 +208,16 @@ impl Target<'_> {
     }
 }
 
-/// A dial that led to no connection.
+/// A failed connection attempt.
 struct Failed {
     error: RpcError,
-    /// The handshake was not over in its time.
+    /// Whether the handshake timed out.
     silent: bool,
 }
 
 impl Failed {
-    /// Of the failures at the addresses of one name, the caller gets the one that says most.
+    /// Ranks failures by how informative they are. If all addresses of a name fail, the caller gets
+    /// the highest-ranked failure.
     const fn weight(&self) -> (bool, bool) {
         (
             matches!(self.error, RpcError::Handshake { .. }),
@@ -221,7 +226,7 @@ impl Failed {
     }
 }
 
-/// What to connect over.
+/// The protocol to connect with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Carried {
     Tcp,
@@ -230,7 +235,8 @@ enum Carried {
 }
 
 impl Carried {
-    /// What it is, for metrics: of a connection that was not made nobody knows whether TLS was inside.
+    /// The metric label. A failed TCP attempt counts as `tcp` whether or not it would have used
+    /// TLS.
     const fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -240,7 +246,7 @@ impl Carried {
     }
 }
 
-/// The way to a peer, before it is secured.
+/// A connection to a peer before TLS is established.
 enum Way {
     Tcp(TcpStream),
     #[cfg(feature = "quic")]
@@ -259,10 +265,10 @@ async fn way(shared: &Shared, carried: Carried, remote: SocketAddr) -> std::io::
     }
 }
 
-/// A link, and what it has proved about the peer.
+/// A link, and the peer identity that TLS has verified, if any.
 pub(super) type Secured = (Link, Option<ProvenPeer>);
 
-/// The dialling side of TLS, if the mode asks for it.
+/// Runs the client side of the TLS handshake if the security mode requires it.
 async fn secure_outgoing(shared: &Shared, stream: TcpStream) -> Result<Secured, HandshakeError> {
     let socket = Socket::Live(stream);
     #[cfg(feature = "tls")]
@@ -274,7 +280,7 @@ async fn secure_outgoing(shared: &Shared, stream: TcpStream) -> Result<Secured, 
     Ok((Link::Tcp(socket), None))
 }
 
-/// The accepting side of TLS, if the mode asks for it.
+/// Runs the server side of the TLS handshake if the security mode requires it.
 pub(super) async fn secure_incoming(
     shared: &Shared,
     stream: TcpStream,
@@ -289,12 +295,12 @@ pub(super) async fn secure_incoming(
     Ok((Link::Tcp(socket), None))
 }
 
-/// A link on which handshake frames go back and forth.
+/// A link that exchanges handshake frames.
 struct Talk {
     reader: FrameReader<Link>,
 }
 
-/// Appends a message of the handshake as a frame.
+/// Appends a handshake message to `batch` as a frame.
 pub(super) fn handshake_frame(
     message: &Bytes,
     batch: &mut WriteBatch,
@@ -350,8 +356,8 @@ impl Talk {
     }
 }
 
-/// A failure below the handshake. A peer that does not trust our certificate says so only now: in TLS 1.3
-/// the dialling side is done first.
+/// Converts an I/O error during the handshake. A server's rejection of the client certificate shows
+/// up here, because in TLS 1.3 the client finishes its handshake first.
 fn io_error(error: &std::io::Error) -> HandshakeError {
     #[cfg(feature = "tls")]
     if let Some(refused) = super::secure::refusal(error) {
@@ -360,25 +366,26 @@ fn io_error(error: &std::io::Error) -> HandshakeError {
     HandshakeError::Io(error.to_string())
 }
 
-/// A link after the handshake, what was agreed on, and bytes already read beyond it.
+/// A link after the handshake, with the negotiated parameters and any bytes already read past the
+/// handshake.
 pub(super) struct Shaken {
     pub(super) link: Link,
     pub(super) established: Established,
     pub(super) buffer: BytesMut,
-    /// One request follows, on a link of its own; see the module `early`.
+    /// Whether the link carries a single early request instead of a lane; see the `early` module.
     #[cfg(feature = "quic")]
     pub(super) early: bool,
 }
 
-/// How one that has been accepted may begin.
+/// Which first messages an accepted link may carry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Opening {
-    /// With the handshake of a lane.
+    /// Only the handshake of a lane.
     Lane,
-    /// In either way.
+    /// The handshake of a lane, or an early request.
     #[cfg(feature = "quic")]
     Either,
-    /// With one request, which is all that may come before the channel below has shaken hands.
+    /// Only an early request, because the stream was opened before the QUIC handshake finished.
     #[cfg(feature = "quic")]
     Early,
 }
@@ -419,7 +426,7 @@ pub(super) async fn initiate(
     }
 }
 
-/// The accepting side of the handshake.
+/// Runs the server side of the handshake.
 pub(super) async fn respond(
     shared: &Shared,
     (link, proven): Secured,
@@ -445,7 +452,7 @@ pub(super) async fn respond(
                 return Ok(talk.done(*established));
             }
             ResponderStep::Refuse(message, refusal) => {
-                // The refusal is what counts, whether or not the peer still hears of it.
+                // Report the refusal whether or not it reaches the peer.
                 let _heard = talk.say(&message).await.is_ok();
                 return Err(HandshakeError::Refused(refusal));
             }

@@ -1,11 +1,16 @@
-//! The first call on a QUIC connection that is made again, sent with its first packet (0-RTT: RFC 9001,
-//! section 4.6), where both sides want that.
+//! 0-RTT requests (RFC 9001, section 4.6). If both sides enable them, the first call after a QUIC
+//! reconnect is sent with the connection's first packet.
 //!
-//! Whoever records such a packet can send it again. So only requests go early that ask and change nothing
-//! (`RpcKind::is_idempotent`), the accepting side refuses all others before it looks at what they say, and a
-//! session serves once: its keys are gone when it is sent again (RFC 8446, section 8.1). A lane never
-//! begins early. What does not get an answer this way is called again after the handshake, as if it had
-//! not been tried.
+//! An attacker who records that packet can replay it, so three rules apply:
+//!
+//! - Only read-only requests (`RpcKind::is_idempotent`) are sent early. The server refuses any
+//!   other kind before a handler sees it.
+//! - A session ticket is valid once, so the server no longer has the keys for a replay (RFC 8446,
+//!   section 8.1).
+//! - A lane is never opened in early data.
+//!
+//! If an early request gets no response, the client sends it again after the handshake as a normal
+//! call.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,45 +47,48 @@ use crate::frame::{
 use crate::handshake::{MAX_VERSION, early_claim};
 use crate::tls::TlsBundle;
 
-/// Longest request that goes early: the first packets are few.
+/// Maximum size of an early request. Only a few packets can be sent before the handshake.
 const REQUEST_BYTES: usize = 8 * 1024;
-/// Longest frame on the stream of an early request, answers included.
+/// Maximum frame size on the stream of an early request, in both directions.
 const FRAME_BYTES: usize = 2 * PART_BYTES;
-/// Sessions that the accepting side remembers, all peers together; each serves once.
+/// Maximum number of sessions that the server stores for all peers. Each can be resumed once.
 const SESSIONS: usize = 1024;
-/// Sessions that the calling side remembers for one address.
+/// Maximum number of session tickets that the client stores per address.
 const TICKETS: usize = 8;
-/// Addresses that the calling side remembers sessions for.
+/// Maximum number of addresses for which the client stores tickets.
 const ACQUAINTANCES: usize = 1024;
-/// The only call on its stream.
+/// The correlation id of an early request, which is the only request on its stream.
 const CORRELATION: u32 = 1;
 
-/// The settings of a server that resumes sessions and takes early data.
+/// Derives TLS server settings that resume sessions and accept early data.
 pub(super) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut server = server.clone();
     server.session_storage = ServerSessionMemoryCache::new(SESSIONS);
     server.send_tls13_tickets = 1;
-    // QUIC knows no other value (RFC 9001, section 4.6.1).
+    // QUIC allows no other value (RFC 9001, section 4.6.1).
     server.max_early_data_size = u32::MAX;
     Arc::new(server)
 }
 
-/// Nodes whose handshake has been seen, by address.
+/// The nodes that this node has connected to before, by address.
 #[derive(Default)]
 pub(super) struct Acquaintances(Mutex<BTreeMap<SocketAddr, Acquaintance>>);
 
-/// What it takes to call one of them early.
+/// The state needed to send an early request to one node.
 struct Acquaintance {
-    /// Settings with sessions of this address alone: each node knows its own.
+    /// Client settings with a ticket store for this address only, since only the issuing node
+    /// accepts a ticket.
     client: Arc<rustls::ClientConfig>,
-    /// What they were made from; sessions do not outlive a change of certificates.
+    /// The settings that `client` was derived from. Sessions are discarded when the certificates
+    /// change.
     made_from: Arc<rustls::ClientConfig>,
-    /// The certificates that it showed. A resumed session shows none, so these are judged.
+    /// The certificate chain that the node presented. A resumed handshake carries none, so this
+    /// chain is verified instead.
     chain: Vec<CertificateDer<'static>>,
 }
 
 impl Acquaintances {
-    /// The settings for a connection to `address`.
+    /// The TLS client settings for a connection to `address`.
     pub(super) fn settings(
         &self,
         tls: &TlsBundle,
@@ -97,7 +105,8 @@ impl Acquaintances {
         client.enable_early_data = true;
         let client = Arc::new(client);
         if known.len() >= ACQUAINTANCES {
-            // Nodes that moved leave entries behind; who still counts is met again.
+            // Nodes that moved leave stale entries. Active peers are added again when they are next
+            // dialled.
             known.clear();
         }
         let new = Acquaintance {
@@ -109,7 +118,7 @@ impl Acquaintances {
         client
     }
 
-    /// The node at `address` has shown these certificates.
+    /// Records the certificate chain that the node at `address` presented.
     pub(super) fn met(
         &self,
         tls: &TlsBundle,
@@ -127,7 +136,7 @@ impl Acquaintances {
         lock(&self.0).clear();
     }
 
-    /// Whether the node at `address` is known to be `expected`, and to be trusted now.
+    /// Whether the recorded chain of `address` belongs to `expected` and is still trusted.
     fn trusts(&self, tls: &TlsBundle, address: SocketAddr, expected: &NodeName) -> bool {
         let known = lock(&self.0);
         known.get(&address).is_some_and(|known| {
@@ -137,15 +146,15 @@ impl Acquaintances {
     }
 }
 
-/// Whether this request may go early, as far as the settings and it itself say.
+/// Whether the settings and the request's kind and size allow sending it as early data.
 pub(super) fn may_go(shared: &Shared, request: &RpcRequest) -> bool {
     let is_on = shared.quic.as_ref().is_some_and(|q| q.config.early_data);
     let length = request.meta.len() + request.body.len();
     is_on && request.kind.is_idempotent() && length <= REQUEST_BYTES
 }
 
-/// Calls `peer` with the first packet of a new connection, if that can be; `None` if it has to be called
-/// in the usual way. The lane is dialled on the same connection meanwhile.
+/// Calls `peer` with the first packet of a new connection, and opens the lane on that connection in
+/// the background. Returns `None` if the caller must make a normal call instead.
 pub(super) async fn call(
     shared: &Arc<Shared>,
     peer: &NodeName,
@@ -180,7 +189,8 @@ pub(super) async fn call(
     }
 }
 
-/// The address of the name at which `peer` has been met. If there are several, a normal dial finds one that works.
+/// The one resolved address at which `peer` is known. With several, returns `None`, so that a
+/// normal dial finds one that works.
 async fn known_address(
     shared: &Shared,
     quic: &Quic,
@@ -193,7 +203,7 @@ async fn known_address(
     remotes.pop().filter(|_| remotes.is_empty())
 }
 
-/// A connection whose handshake is under way, and the shelf that waits for it.
+/// A connection whose handshake is in progress, and the locked pool entry that will hold it.
 struct Settling {
     shelf: OwnedMutexGuard<std::sync::Weak<Connection>>,
     way: Way,
@@ -201,13 +211,14 @@ struct Settling {
 }
 
 enum Way {
-    /// A call is on its way already.
+    /// The session was resumed, so a request can be sent before the handshake ends.
     Early(Arc<Connection>, ZeroRttAccepted),
     /// There was no session to resume.
     Late(Connecting),
 }
 
-/// Dials an acquaintance that there is no connection to; the connection, if a call may go at once.
+/// Dials a known node if there is no connection to it. Also returns the connection if it can carry
+/// early data.
 fn begin(
     shared: &Shared,
     quic: &Quic,
@@ -219,7 +230,7 @@ fn begin(
         return None;
     }
     let alive = shared.alive()?;
-    // Whoever dials already is not disturbed.
+    // If another task is dialling this address, leave the connection to it.
     let shelf = quic.shelf(remote).try_lock_owned().ok()?;
     if live(&shelf).is_some() {
         return None;
@@ -238,7 +249,7 @@ fn begin(
 }
 
 impl Settling {
-    /// Waits for the end of the handshake, then opens the lane that the next calls will take.
+    /// Waits for the handshake to finish, then opens the lane for later calls.
     async fn follow(
         self,
         shared: Arc<Shared>,
@@ -269,14 +280,15 @@ impl Settling {
         };
         *shelf = Arc::downgrade(&settled);
         drop(shelf);
-        // Its outcome is for those who call; here it keeps the connection until a lane does.
+        // Later callers see the result of this dial. Waiting here keeps the connection alive until
+        // the lane holds it.
         let _opened = connection(&shared, &peer, lane, deadline).await.is_ok();
         drop((settled, alive));
     }
 }
 
-/// Sends one request with what the peer must know of us, and reads its answer. `None`: there was none,
-/// or the peer wants to be called again.
+/// Sends this node's identity and one request, and reads the response. Returns `None` if there was
+/// no response or the peer asks for a normal call.
 async fn ask(
     shared: &Shared,
     connection: &Connection,
@@ -302,7 +314,8 @@ async fn ask(
     let decoder = FrameDecoder::new(MAX_VERSION, FRAME_BYTES, None);
     let mut reader = FrameReader::new(receive, decoder, BytesMut::new());
     let frame = reader.next(None).await.ok()?;
-    // The keys under which it came are those of the session; its other end is judged as it is now.
+    // The response was protected by the resumed session's keys. Verify that session's peer against
+    // the current trust settings.
     let proven = peer_of(&shared.tls.as_ref()?.current(), connection).ok()?.0;
     if proven.name != *peer {
         return None;
@@ -334,7 +347,7 @@ async fn write(to: &mut (impl AsyncWrite + Unpin), mut batch: WriteBatch) -> std
     to.flush().await
 }
 
-/// Answers the one request of a stream.
+/// Serves the single request of an early stream.
 pub(super) async fn answer(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
@@ -357,7 +370,7 @@ pub(super) async fn answer(
         return;
     }
     let kind = RpcKind(header.kind);
-    // No caller waits longer than this for an early answer, whatever it says.
+    // The handshake timeout caps an early request's budget, whatever the header says.
     let budget = Duration::from_millis(u64::from(header.budget_ms)).min(limits.handshake_timeout);
     let deadline = reader.last_read() + budget;
     let result = if kind.is_idempotent() {
@@ -398,7 +411,8 @@ pub(super) async fn answer(
     }
 }
 
-/// An answer that is too long for its frame is asked for again.
+/// Encodes the result. A response too large for one frame becomes `TooEarly`, so the caller repeats
+/// the request on a lane.
 fn encode(
     result: Result<Answer, FailedAnswer>,
     version: u8,

@@ -1,4 +1,4 @@
-//! The requests of one connection that are being answered by tasks.
+//! The handler tasks of one connection's requests in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,15 +6,18 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-/// The tasks, each with a permit of `requests` for as long as it lives; dropping this ends them.
+/// The handler tasks, each of which holds a permit of `requests` while it runs. Dropping this
+/// aborts them.
 pub(super) struct Flight {
     pub(super) requests: Arc<Semaphore>,
     most: usize,
-    /// The greatest id of a request that has been run.
+    /// The highest correlation id of a request that has been run.
     pub(super) last: u32,
-    /// By correlation id, which the peer may have used twice. A task that has ended keeps the memory of its
-    /// future until its entry goes, so that those at the front go with the next start. Those behind one that
-    /// runs long stay, until there are twice as many entries as there may be requests.
+    /// The tasks with their correlation ids, which a faulty peer may have reused.
+    ///
+    /// A finished task keeps its future's memory until its entry is removed. So each start removes
+    /// the finished entries at the front. Entries behind a long-running task stay until the list
+    /// reaches twice the request limit.
     running: VecDeque<(u32, AbortHandle)>,
     sweep_at: usize,
 }
@@ -30,7 +33,7 @@ impl Flight {
         }
     }
 
-    /// Runs `task`, which holds a permit of `requests` until it ends or is dropped because it is cancelled.
+    /// Spawns `task`, which must hold a permit of `requests` until it ends or is cancelled.
     pub(super) fn start(
         &mut self,
         correlation: u32,
@@ -58,7 +61,7 @@ impl Flight {
         });
     }
 
-    /// Waits for all of them.
+    /// Waits until all tasks have ended.
     pub(super) async fn land(&mut self) {
         let all = u32::try_from(self.most).unwrap_or(u32::MAX);
         // The semaphore is never closed.
@@ -80,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    /// A request that is never answered, with its permit.
+    /// Starts a request that holds a permit and never finishes.
     fn endless(flight: &mut Flight, correlation: u32) {
         let permit = Arc::clone(&flight.requests).try_acquire_owned().unwrap();
         flight.start(correlation, async move {

@@ -1,4 +1,5 @@
-//! What all tasks of one transport share: its configuration, its phase, and who is still alive.
+//! The state that all tasks of a transport share: its configuration, its shutdown phase, and which
+//! tasks are still running.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,10 +28,10 @@ use crate::handshake::LocalIdentity;
 #[cfg(feature = "tls")]
 use crate::tls::Reloader;
 
-/// At most one warning of a kind in this time.
+/// Minimum interval between two warnings of the same kind.
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
-/// How far a transport has been shut down.
+/// The shutdown phase of a transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Running,
@@ -38,15 +39,16 @@ pub(super) enum Phase {
     Closed,
 }
 
-/// Locks a mutex that guards plain data: a panic elsewhere leaves it as valid as it was.
+/// Locks a mutex and ignores poisoning. The guarded data is plain and stays valid after a panic.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What connections run over.
+/// The protocol that carries the connections.
 pub(super) enum Carrier {
     Tcp,
-    /// A bound UDP socket, and what peers are told of it where TCP is there as well.
+    /// A bound UDP socket, its settings, and the address to advertise if the node also listens on
+    /// TCP.
     #[cfg(feature = "quic")]
     Quic(
         std::net::UdpSocket,
@@ -66,23 +68,24 @@ pub(super) struct Shared {
     pub(super) peers: Peers,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) unpooled: Semaphore,
-    /// Those who have not finished the handshake, over TCP or QUIC.
+    /// Counts the TCP and QUIC connections that have not finished the handshake.
     pub(super) door: Door,
-    /// Places for accepted connections, TCP's and lanes of QUIC's.
+    /// Permits for accepted TCP connections and QUIC streams.
     pub(super) accepted: Arc<Semaphore>,
-    /// Memory that peers may still take on the rpc and bulk lanes.
+    /// The remaining memory budget of the RPC and bulk lanes, in bytes.
     pub(super) memory: Arc<Semaphore>,
-    /// The same on the control lane.
+    /// The remaining memory budget of the control lane, in bytes.
     pub(super) control_memory: Arc<Semaphore>,
     pub(super) calls: Calls,
     cluster: Mutex<Option<ClusterId>>,
     warned: Mutex<BTreeMap<&'static str, Instant>>,
-    /// Every task holds a clone until it ends; the transport takes its own away at shutdown.
+    /// Every task holds a clone of this sender until it ends. Shutdown drops the original and waits
+    /// for the channel to close.
     alive: Mutex<Option<mpsc::Sender<()>>>,
 }
 
 impl Shared {
-    /// Over `carrier`; see [`Carrier`].
+    /// Creates the shared state, and a receiver that closes when all tasks have ended.
     pub(super) fn new(
         config: TransportConfig,
         carrier: Carrier,
@@ -180,7 +183,7 @@ impl Shared {
         *self.phase.borrow()
     }
 
-    /// Moves the phase forward, never back.
+    /// Advances the phase to `to`, unless it is already there or later.
     pub(super) fn advance(&self, to: Phase) {
         self.phase.send_if_modified(|phase| {
             let forward = *phase < to;
@@ -192,18 +195,18 @@ impl Shared {
     /// Waits until the phase is at least `phase`.
     pub(super) async fn reached(&self, phase: Phase) {
         let mut phases = self.phase.subscribe();
-        // The sender lives in `self`, so that the wait cannot fail.
+        // The wait cannot fail, because `self` owns the sender.
         let _reached = phases.wait_for(|now| *now >= phase).await.is_ok();
     }
 
-    /// Tells the metric how much memory is held.
+    /// Updates the gauge of reserved memory.
     pub(super) fn note_memory(&self) {
         let left = self.memory.available_permits() + self.control_memory.available_permits();
         let all = self.limits().max_node_bytes + CONTROL_BYTES;
         super::metrics::memory_held(all.saturating_sub(left));
     }
 
-    /// Closes what all connections run over, if there is such a thing.
+    /// Closes the QUIC endpoint, if there is one.
     pub(super) fn close_carrier(&self) {
         #[cfg(feature = "quic")]
         if let Some(quic) = &self.quic {
@@ -211,7 +214,8 @@ impl Shared {
         }
     }
 
-    /// Reads the certificates again; see [`Reloader::reload`]. Peers are then met anew.
+    /// Reloads the certificates; see [`Reloader::reload`]. On success, later calls open new
+    /// connections.
     #[cfg(feature = "tls")]
     pub(super) fn reload_certificates(&self) -> Result<(), TransportError> {
         let Some(tls) = &self.tls else {
@@ -230,7 +234,7 @@ impl Shared {
         reloaded
     }
 
-    /// A token that a task holds until it ends; `None` when there must be no new tasks.
+    /// A token for a task to hold until it ends. Returns `None` once shutdown has started.
     pub(super) fn alive(&self) -> Option<mpsc::Sender<()>> {
         lock(&self.alive).clone()
     }
@@ -239,8 +243,8 @@ impl Shared {
         lock(&self.alive).take();
     }
 
-    /// A pause of up to `base * 2^doublings`, at most `backoff_max`: full jitter, so that nodes that
-    /// failed together do not come back together.
+    /// A random delay of up to `backoff_min * 2^doublings`, capped at `backoff_max`. Full jitter
+    /// keeps nodes that failed together from retrying together.
     pub(super) fn backoff(&self, doublings: u32) -> Duration {
         let limits = self.limits();
         let factor = 1u32.checked_shl(doublings).unwrap_or(u32::MAX);
@@ -250,7 +254,7 @@ impl Shared {
         Duration::from_micros(Rng::new(self.entropy.next_u64()).below(micros.saturating_add(1)))
     }
 
-    /// Whether a warning about `what` is due.
+    /// Whether the rate limit allows a warning about `what` now.
     pub(super) fn may_warn(&self, what: &'static str) -> bool {
         let now = Instant::now();
         let mut warned = lock(&self.warned);

@@ -1,4 +1,4 @@
-//! What a connection runs over, before its two directions part.
+//! The byte stream under a connection (TCP, TLS or QUIC), before it is split into its two halves.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,22 +9,22 @@ use tokio::net::TcpStream;
 
 use super::dial::Opening;
 
-/// The direction from the peer.
+/// The reading half of a link.
 pub(super) type ReadSide = Box<dyn AsyncRead + Send + Unpin>;
-/// The direction to the peer.
+/// The writing half of a link.
 pub(super) type WriteSide = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// A TCP socket that can be taken from one runtime to another, also from inside of a TLS session: the
-/// lane, and with it the runtime, is known only after the handshake.
+/// A TCP socket that can move between runtimes, even inside a TLS session. The lane determines the
+/// runtime, and it is known only after the handshake.
 pub(super) enum Socket {
     Live(TcpStream),
     Parked(std::net::TcpStream),
-    /// It got lost on the way from one runtime to another.
+    /// Moving the socket to another runtime failed.
     Gone,
 }
 
 impl Socket {
-    /// Leaves the runtime on which it was made.
+    /// Detaches the socket from its runtime.
     fn park(&mut self) -> io::Result<()> {
         if let Self::Live(stream) = std::mem::replace(self, Self::Gone) {
             *self = Self::Parked(stream.into_std()?);
@@ -32,7 +32,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Joins the current runtime.
+    /// Attaches the socket to the current runtime.
     fn unpark(&mut self) -> io::Result<()> {
         if let Self::Parked(stream) = std::mem::replace(self, Self::Gone) {
             *self = Self::Live(TcpStream::from_std(stream)?);
@@ -88,7 +88,7 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// A connection of any kind.
+/// A TCP connection, a TLS session or a QUIC stream.
 pub(super) enum Link {
     Tcp(Socket),
     #[cfg(feature = "tls")]
@@ -111,7 +111,7 @@ impl Link {
         }
     }
 
-    /// What it is, for metrics.
+    /// The protocol's metric label.
     pub(super) const fn carrier(&self) -> &'static str {
         match self {
             Self::Tcp(_) => "tcp",
@@ -122,7 +122,7 @@ impl Link {
         }
     }
 
-    /// How it may begin.
+    /// Which first messages the link may carry.
     pub(super) fn opening(&self) -> Opening {
         match self {
             Self::Tcp(_) => Opening::Lane,
@@ -133,17 +133,18 @@ impl Link {
         }
     }
 
-    /// Leaves the runtime on which it was made. QUIC's socket belongs to its endpoint and stays.
+    /// Detaches the socket from its runtime. A QUIC stream is unaffected, because its socket
+    /// belongs to the endpoint.
     pub(super) fn park(&mut self) -> io::Result<()> {
         self.socket().map_or(Ok(()), Socket::park)
     }
 
-    /// Joins the current runtime.
+    /// Attaches the socket to the current runtime.
     pub(super) fn unpark(&mut self) -> io::Result<()> {
         self.socket().map_or(Ok(()), Socket::unpark)
     }
 
-    /// The certificates by which the peer was identified.
+    /// The peer's certificate chain. It is empty without TLS.
     #[cfg(feature = "tls")]
     pub(super) fn chain(&self) -> Vec<rustls_pki_types::CertificateDer<'static>> {
         match self {
@@ -157,7 +158,7 @@ impl Link {
         }
     }
 
-    /// The two directions.
+    /// Splits the link into its reading and writing halves.
     pub(super) fn split(self) -> (ReadSide, WriteSide) {
         match self {
             Self::Tcp(Socket::Live(stream)) => {
@@ -178,7 +179,7 @@ impl Link {
         }
     }
 
-    /// Everything as one, while two sides shake hands.
+    /// The link as one bidirectional stream, for the handshake.
     fn io(&mut self) -> Pin<&mut (dyn Both + Send)> {
         match self {
             Self::Tcp(socket) => Pin::new(socket),
@@ -190,7 +191,7 @@ impl Link {
     }
 }
 
-/// Both directions of a stream.
+/// A stream that can be read and written.
 trait Both: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Both for T {}

@@ -1,5 +1,5 @@
-//! The memory that peers may take: a share per connection, and one that all connections have together,
-//! those of the control lane apart from the others.
+//! Memory budgets for data received from peers. Each connection has its own budget and also draws
+//! on a node-wide one. The control lane has a separate node-wide budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,14 @@ use tokio::time::timeout;
 
 use super::lifecycle::Shared;
 
-/// What all connections of the control lane may hold together: an append of the greatest length from each
-/// of eight members. The semaphores are fair, so that in one budget with bulk bodies an append, and the
-/// heartbeats behind it, would wait for as long as those take, and the leader would be voted out.
+/// The budget of all control-lane connections: one append of maximum size from each of eight
+/// members.
+///
+/// The semaphores are fair. In a budget shared with bulk bodies, an append and the heartbeats
+/// behind it would wait for those bodies, and the Raft leader would lose its leadership.
 pub(super) const CONTROL_BYTES: usize = 8 * limits::MAX_CONTROL_FRAME_BYTES;
 
-/// The memory of one connection.
+/// The budgets that one connection draws on.
 #[derive(Debug)]
 pub(super) struct Memory {
     connection: Arc<Semaphore>,
@@ -23,7 +25,7 @@ pub(super) struct Memory {
     patience: Duration,
 }
 
-/// Bytes taken, given back when dropped.
+/// Reserved bytes, released when dropped.
 #[derive(Debug)]
 pub(super) struct Held {
     _connection: OwnedSemaphorePermit,
@@ -42,7 +44,7 @@ impl Memory {
         }
     }
 
-    /// Takes `length` bytes if they are there.
+    /// Reserves `length` bytes if they are available now.
     pub(super) fn try_hold(&self, length: usize) -> Option<Held> {
         let length = u32::try_from(length).ok()?;
         let connection = Arc::clone(&self.connection);
@@ -53,7 +55,7 @@ impl Memory {
         })
     }
 
-    /// Waits for `length` bytes.
+    /// Waits until `length` bytes are available and reserves them.
     pub(super) async fn hold(&self, length: usize) -> Option<Held> {
         let length = u32::try_from(length).ok()?;
         let connection = Arc::clone(&self.connection);
@@ -64,9 +66,11 @@ impl Memory {
         })
     }
 
-    /// Memory for a body that a peer has announced. Nothing is read meanwhile, so `alone` says that no
-    /// other body of this connection is half-read: waiting with one could be waiting for oneself.
-    /// `None`: there is none, now or after a ping's time, which the peer puts up with.
+    /// Reserves memory for an announced body. Returns `None` if none is available.
+    ///
+    /// This waits for up to one ping interval, which the peer tolerates, but only if `alone` says
+    /// that the connection has no other partly received body. The connection is not read during the
+    /// wait, so such a body could never release its memory.
     pub(super) async fn for_body(&self, length: usize, alone: bool) -> Option<Held> {
         match self.try_hold(length) {
             None if alone => timeout(self.patience, self.hold(length)).await.ok()?,

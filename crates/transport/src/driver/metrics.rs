@@ -1,4 +1,4 @@
-//! Metric names, and the few places that touch them.
+//! The transport's metrics: their names, and the functions that record them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -152,7 +152,7 @@ pub fn describe_metrics() {
     }
 }
 
-/// What became of early data.
+/// The outcome of a 0-RTT attempt.
 #[cfg(feature = "quic")]
 #[derive(Debug, Clone, Copy)]
 pub(super) enum EarlyData {
@@ -185,7 +185,7 @@ pub(super) fn certificate_ends(at: Option<std::time::SystemTime>) {
     }
 }
 
-/// Counts a connection for as long as it lives.
+/// Counts one connection in the connection gauge until it is dropped.
 #[derive(Debug)]
 pub(super) struct ConnectionGauge {
     lane: Lane,
@@ -234,14 +234,17 @@ pub(super) fn connected(lane: Lane, carrier: &'static str, outcome: &'static str
     counter!(CONNECTS, "lane" => lane, "carrier" => carrier, "outcome" => outcome).increment(1);
 }
 
-/// What one outgoing connection has to do; nothing any more once this is dropped. A peer may have two for a
-/// while, an old one that ends and the new one, so that each adds its part to a figure that is theirs together.
+/// One outgoing connection's contribution to the load gauges of its peer and lane. Dropping it
+/// removes the contribution.
+///
+/// A draining connection and its replacement can exist together, so each adds to the gauges instead
+/// of setting them.
 pub(super) struct Load {
     in_flight: Part,
     queued: Part,
 }
 
-/// A part of a gauge.
+/// One connection's contribution to a gauge.
 struct Part {
     whole: metrics::Gauge,
     now: f64,
@@ -300,12 +303,12 @@ pub(super) fn memory_held(bytes: usize) {
     gauge!(NODE_BYTES).set(f64::from(bytes));
 }
 
-/// Counts calls that ended. Handles are looked up once: a call costs microseconds in all, and the lookup
-/// would be a good part of that.
+/// Records completed calls. It caches the metric handles, because a lookup would be a large part of
+/// the few microseconds that a call costs.
 #[derive(Debug, Default)]
 pub(super) struct Calls(Mutex<BTreeMap<(u16, Lane), Ended>>);
 
-/// Calls of one kind on one lane.
+/// The metric handles for calls of one kind on one lane.
 #[derive(Debug)]
 struct Ended {
     took: Histogram,
@@ -342,7 +345,8 @@ impl Calls {
     }
 }
 
-/// Unknown kinds share a name, and so they do an entry.
+/// The cache key of a kind. Kinds that are neither built in nor user kinds share one label and one
+/// key.
 fn known(kind: RpcKind) -> u16 {
     if kind.name() == "unknown" { 0 } else { kind.0 }
 }
@@ -351,7 +355,7 @@ fn times(name: &'static str, kind: RpcKind, lane: Lane) -> Histogram {
     histogram!(name, "kind" => kind.name(), "lane" => lane.name())
 }
 
-/// Times of requests of one kind on one lane where they are served.
+/// The server-side latency histograms for requests of one kind on one lane.
 #[derive(Debug)]
 pub(super) struct Served {
     queued: Histogram,
@@ -366,18 +370,18 @@ impl Served {
         }
     }
 
-    /// A request has waited this long for its handler.
+    /// Records how long a request waited for its handler.
     pub(super) fn begun(&self, waited: Duration) {
         self.queued.record(waited.as_secs_f64());
     }
 
-    /// Its handler has taken this long.
+    /// Records how long a handler took.
     pub(super) fn answered(&self, took: Duration) {
         self.handled.record(took.as_secs_f64());
     }
 }
 
-/// The same of every kind on one connection, looked up once and without a lock.
+/// One connection's cache of [`Served`] by kind. It needs no lock.
 #[derive(Debug)]
 pub(super) struct ServedHere {
     lane: Lane,
@@ -411,7 +415,7 @@ const fn outcome(error: &RpcError) -> &'static str {
         RpcError::Refused(_) => "refused",
         RpcError::AnswerFailed { .. } => "answer_failed",
         RpcError::Shutdown => "shutdown",
-        // The error is non-exhaustive; a new variant counts as this until it is named here.
+        // `RpcError` is non-exhaustive. A new variant gets this label until it is listed above.
         _ => "other",
     }
 }
@@ -490,7 +494,8 @@ mod tests {
         metrics::with_local_recorder(&gauges, || {
             let mut old = Load::of("b", Lane::Rpc);
             old.is(7, 2);
-            // The peer has a new address, say; the calls on the old connection end there.
+            // For example, the peer has a new address, and calls in flight finish on the old
+            // connection.
             let mut new = Load::of("b", Lane::Rpc);
             new.is(3, 1);
             assert_eq!((gauges.get(IN_FLIGHT), gauges.get(SEND_QUEUE)), (10.0, 3.0));

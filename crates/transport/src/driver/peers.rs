@@ -1,5 +1,5 @@
-//! The address book, and one pooled connection per peer and lane: dialled once however many callers
-//! wait for it, and left alone for a while after a failure.
+//! The address book and the connection pool, which has one connection per peer and lane. Concurrent
+//! callers share one dial, and a failed dial is followed by a backoff.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,8 +13,8 @@ use super::client::Connection;
 use super::dial::dial;
 use super::lifecycle::{Shared, lock};
 
-/// A connection that dies younger than this counts as a failed attempt, so that a peer which accepts
-/// and hangs up is not redialled in a tight loop.
+/// A connection that breaks sooner than this counts as a failed attempt. This prevents a tight
+/// redial loop against a peer that accepts and immediately closes.
 const SHORT_LIFE: Duration = Duration::from_secs(1);
 
 type Dialled = Option<Result<Arc<Connection>, RpcError>>;
@@ -26,7 +26,7 @@ enum SlotState {
     Backoff { until: Instant, error: RpcError },
 }
 
-/// The connection of one lane to one peer at one address.
+/// The pool entry for one lane to one peer at one address.
 struct Slot {
     state: SlotState,
     failures: u32,
@@ -68,13 +68,13 @@ impl Peer {
     }
 }
 
-/// Every peer that this node may call.
+/// The address book: every peer that this node can call by name.
 #[derive(Default)]
 pub(super) struct Peers(Mutex<BTreeMap<NodeName, Peer>>);
 
 impl Peers {
-    /// Adds a peer or moves it to another address; gives the name back when the book is full. Calls
-    /// in flight on a connection to the old address end there.
+    /// Adds a peer or changes its address. Returns the name as an error if the book is full. Calls
+    /// in flight finish on their connections to the old address.
     pub(super) fn add(
         &self,
         name: NodeName,
@@ -100,15 +100,15 @@ impl Peers {
         lock(&self.0).clear();
     }
 
-    /// Forgets all connections, so that the next calls shake hands anew. Calls in flight end on the
-    /// old ones.
+    /// Drops all pooled connections, so that later calls run a new handshake. Calls in flight
+    /// finish on the old connections.
     pub(super) fn reconnect_all(&self) {
         for peer in lock(&self.0).values_mut() {
             *peer = Peer::new(peer.address.clone());
         }
     }
 
-    /// Where a peer is.
+    /// The address of a peer.
     #[cfg(feature = "quic")]
     pub(super) fn address(&self, name: &NodeName) -> Option<Address> {
         lock(&self.0).get(name).map(|peer| peer.address.clone())
@@ -125,7 +125,8 @@ impl Peers {
     }
 }
 
-/// Where `name` is, if nothing is under way on that lane: no connection, no dial, no pause after a failure.
+/// The address of `name`, if the lane has no usable connection, no dial in progress and no active
+/// backoff.
 #[cfg(feature = "quic")]
 pub(super) fn resting(shared: &Shared, name: &NodeName, lane: Lane) -> Option<Address> {
     let (address, slot) = shared.peers.find(name, lane)?;
@@ -138,7 +139,7 @@ pub(super) fn resting(shared: &Shared, name: &NodeName, lane: Lane) -> Option<Ad
     rests.then_some(address)
 }
 
-/// The pooled connection to `name`, if there is one in use.
+/// The pooled connection to `name`, if it is open and usable.
 pub(super) fn open_connection(
     shared: &Shared,
     name: &NodeName,
@@ -154,7 +155,7 @@ pub(super) fn open_connection(
     }
 }
 
-/// The pooled connection to `name`, dialled if need be.
+/// The pooled connection to `name`. Dials if there is none.
 pub(super) async fn connection(
     shared: &Arc<Shared>,
     name: &NodeName,

@@ -1,4 +1,4 @@
-//! QUIC below the lanes: one connection per peer, one long-lived stream per lane.
+//! Lanes over QUIC: one connection per peer, and one long-lived stream per lane.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,17 +29,18 @@ mod serve;
 
 pub(super) use serve::accept_loop;
 
-/// Why a connection was closed, as the other side is told.
+/// The application error code with which connections are closed.
 const CLOSED: quinn::VarInt = quinn::VarInt::from_u32(0);
 
-/// The sending direction of a stream. Its end waits until the peer has everything: `finish` alone only
-/// queues the end, and when the last stream of a connection is dropped the connection is closed, which
-/// discards what has not been delivered (RFC 9000, section 10.2).
+/// The sending half of a stream, whose shutdown waits until the peer has received everything.
+///
+/// `finish` only queues the end of the stream. Dropping a connection's last stream closes the
+/// connection, which discards undelivered data (RFC 9000, section 10.2).
 struct Outlet {
     stream: SendStream,
-    /// Once the end is queued.
+    /// Completes when the data is delivered. Set once the end of the stream is queued.
     delivered: Option<BoxFuture<'static, io::Result<()>>>,
-    /// The connection is in use for as long as a lane of it is.
+    /// Keeps the connection open while one of its lanes is in use.
     _connection: Arc<Connection>,
 }
 
@@ -52,17 +53,18 @@ impl Outlet {
         }
     }
 
-    /// Queues the end and waits for the peer's acknowledgement of it, or for its word that it reads no more.
+    /// Queues the end of the stream, and waits until the peer acknowledges it or stops reading.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let stream = &mut self.stream;
         let delivered = self.delivered.get_or_insert_with(|| {
-            // It fails only if the stream has ended already; the wait below then is over at once.
+            // `finish` fails only if the stream has already ended. The wait below then completes at
+            // once.
             let _queued = stream.finish().is_ok();
             let stopped = stream.stopped();
             Box::pin(async move { stopped.await.map(drop).map_err(io::Error::from) })
         });
         let outcome = ready!(delivered.as_mut().poll(cx));
-        // A future that is over must not be polled again.
+        // A completed future must not be polled again.
         self.delivered = Some(Box::pin(std::future::ready(Ok(()))));
         Poll::Ready(outcome)
     }
@@ -94,7 +96,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    /// A stream of `connection`, whose peer has shown `chain`.
+    /// Wraps a stream of `connection`, whose peer presented `chain`.
     pub(super) fn new(
         connection: Arc<Connection>,
         (send, receive): (SendStream, RecvStream),
@@ -108,7 +110,7 @@ impl Lane {
         }
     }
 
-    /// How it may begin.
+    /// Which first messages the stream may carry.
     pub(super) fn opening(&self) -> Opening {
         if self.receive.is_0rtt() {
             Opening::Early
@@ -117,7 +119,7 @@ impl Lane {
         }
     }
 
-    /// The certificates of the peer.
+    /// The peer's certificate chain.
     pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
@@ -155,7 +157,7 @@ impl AsyncWrite for Lane {
     }
 }
 
-/// A heartbeat goes before metadata, and both before records.
+/// The stream priority of a lane: heartbeats first, then metadata, then records.
 const fn priority(lane: RpcLane) -> i32 {
     match lane {
         RpcLane::Control => 2,
@@ -164,34 +166,35 @@ const fn priority(lane: RpcLane) -> i32 {
     }
 }
 
-/// How to reach a node over QUIC (RFC 7838 is the model: alternative services).
+/// A node's advertised QUIC address, modelled on HTTP alternative services (RFC 7838).
 #[derive(Debug)]
 struct Alternative {
     address: Address,
     broken_until: Option<Instant>,
 }
 
-/// How long TCP is used where QUIC did not get through, as where a firewall drops UDP.
+/// How long to use TCP after QUIC did not get through, for example because a firewall drops UDP.
 const BROKEN_FOR: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// The connection to one address, while lanes use it; locked while it is dialled.
+/// The pool entry for one address. It refers to the connection while lanes use it, and is locked
+/// during a dial.
 pub(super) type Shelf = Arc<tokio::sync::Mutex<Weak<Connection>>>;
 
-/// The endpoint of a node: its one UDP socket for both roles.
+/// A node's QUIC endpoint: one UDP socket for incoming and outgoing connections.
 pub(super) struct Quic {
     pub(super) endpoint: Endpoint,
     pub(super) config: QuicConfig,
-    /// Where peers are told to come, if TCP is there as well.
+    /// The QUIC address advertised to peers. It is set only if the node also listens on TCP.
     pub(super) advertised: Option<Address>,
-    /// What peers have told of themselves over TCP, by their TCP addresses.
+    /// The QUIC addresses that peers advertised, keyed by their TCP addresses.
     alternatives: Mutex<BTreeMap<Address, Alternative>>,
-    /// One connection per address, dialled once however many lanes wait for it.
+    /// One connection per address. Lanes that need it at the same time share one dial.
     connections: Mutex<BTreeMap<SocketAddr, Shelf>>,
     pub(super) acquaintances: Acquaintances,
 }
 
 impl Quic {
-    /// Serves on `socket`; nothing is accepted before [`accept_loop`].
+    /// Creates the endpoint on `socket`. It accepts nothing until [`accept_loop`] runs.
     pub(super) fn new(
         socket: UdpSocket,
         config: QuicConfig,
@@ -213,7 +216,7 @@ impl Quic {
         })
     }
 
-    /// Where the node at `address` is reached over QUIC, if it has said so and it has worked.
+    /// The QUIC address that the node at `address` advertised, unless it has recently failed.
     pub(super) fn alternative(&self, address: &Address) -> Option<Address> {
         let alternatives = lock(&self.alternatives);
         let known = alternatives.get(address)?;
@@ -223,12 +226,13 @@ impl Quic {
         works.then(|| known.address.clone())
     }
 
-    /// The node at `address` says that `quic` leads to it, too; whether that is worth a try.
+    /// Records that the node at `address` advertises `quic`. Returns whether to try that address
+    /// now.
     pub(super) fn learn(&self, address: &Address, quic: Address, most: usize) -> bool {
         let mut alternatives = lock(&self.alternatives);
         match alternatives.get(address) {
             Some(known) if known.address == quic => {}
-            // Peers that moved leave entries behind; what still counts is learnt again.
+            // Peers that moved leave stale entries. Active peers advertise their addresses again.
             None if alternatives.len() >= most => alternatives.clear(),
             Some(_) | None => {}
         }
@@ -249,19 +253,19 @@ impl Quic {
             .is_none_or(|until| Instant::now() >= until)
     }
 
-    /// The node at `address` speaks QUIC no longer.
+    /// Records that the node at `address` no longer offers QUIC.
     pub(super) fn unlearn(&self, address: &Address) {
         lock(&self.alternatives).remove(address);
     }
 
-    /// It did not work: TCP for a while.
+    /// Records that QUIC to the node at `address` failed, so that TCP is used for [`BROKEN_FOR`].
     pub(super) fn broken(&self, address: &Address) {
         if let Some(known) = lock(&self.alternatives).get_mut(address) {
             known.broken_until = Some(Instant::now() + BROKEN_FOR);
         }
     }
 
-    /// New connections use these certificates; old ones are left to the calls in flight.
+    /// Uses these certificates for new connections. Calls in flight finish on the old connections.
     pub(super) fn renew(&self, tls: &TlsBundle) -> Result<(), TransportError> {
         let server = server_config(&self.config, tls)?;
         self.endpoint.set_server_config(Some(server));
@@ -275,7 +279,8 @@ impl Quic {
         lock(&self.connections).clear();
     }
 
-    /// A new stream got no answer: the connection is dead, whatever its timers say so far.
+    /// Closes the connection to `address` after a new stream got no response, without waiting for
+    /// its idle timeout.
     pub(super) fn forget(&self, address: SocketAddr) {
         let shelf = lock(&self.connections).remove(&address);
         if let Some(connection) = shelf.and_then(|shelf| shelf.try_lock().ok()?.upgrade()) {
@@ -293,15 +298,15 @@ impl Quic {
         in_use.count()
     }
 
-    /// The place of the connection to `address`.
+    /// The pool entry for `address`.
     pub(super) fn shelf(&self, address: SocketAddr) -> Shelf {
         let mut connections = lock(&self.connections);
-        // Those that ended are forgotten; one that is being dialled is left alone.
+        // Remove the entries of closed connections, but keep those that are being dialled.
         connections.retain(|_, shelf| shelf.try_lock().map_or(true, |kept| live(&kept).is_some()));
         Arc::clone(connections.entry(address).or_default())
     }
 
-    /// A lane to the node at `address`, on the connection that the other lanes use.
+    /// Opens a lane to the node at `address`, on the connection that its other lanes use.
     pub(super) async fn connect(
         &self,
         tls: &TlsBundle,
@@ -342,7 +347,7 @@ impl Quic {
         Ok(connection)
     }
 
-    /// Begins to dial.
+    /// Starts a QUIC handshake with `address`.
     pub(super) fn connecting(
         &self,
         tls: &TlsBundle,
@@ -360,13 +365,13 @@ impl Quic {
     }
 }
 
-/// The connection on a shelf, if it can be used.
+/// The connection of a pool entry, if it is still open.
 pub(super) fn live(kept: &Weak<Connection>) -> Option<Arc<Connection>> {
     let connection = kept.upgrade()?;
     connection.close_reason().is_none().then_some(connection)
 }
 
-/// A lane of a transport that runs over QUIC.
+/// Opens a lane over the transport's QUIC endpoint.
 pub(super) async fn open(
     shared: &Shared,
     address: SocketAddr,
@@ -378,7 +383,8 @@ pub(super) async fn open(
     quic.connect(&tls.current(), address, lane).await
 }
 
-/// Who is at the other end, judged now.
+/// Verifies the peer's certificate chain against the current trust settings, and returns its
+/// identity and the chain.
 pub(super) fn peer_of(
     tls: &TlsBundle,
     connection: &Connection,
@@ -389,8 +395,8 @@ pub(super) fn peer_of(
     Ok((identify(tls, &chain)?, chain))
 }
 
-/// A failed handshake as the rest of the transport knows it. RFC 9001, section 4.8: alerts of TLS travel
-/// as error 0x100 plus the alert.
+/// Converts a QUIC connection error to a handshake error. QUIC carries a TLS alert as error code
+/// 0x100 plus the alert (RFC 9001, section 4.8).
 fn ended(error: &ConnectionError) -> HandshakeError {
     let code = match error {
         ConnectionError::TimedOut => return HandshakeError::Timeout,
@@ -424,7 +430,7 @@ fn server_config(
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     server
         .transport_config(Arc::new(config.transport()?))
-        // Nodes have fixed addresses; whoever moves dials anew.
+        // Nodes have fixed addresses. A node that moves reconnects.
         .migration(false)
         .max_incoming(MAX_INCOMING)
         .incoming_buffer_size(INCOMING_BYTES)
@@ -432,7 +438,7 @@ fn server_config(
     Ok(server)
 }
 
-/// Handshakes that wait to be looked at, and what they may have sent before.
+/// Limits on connection attempts that are not accepted yet, and on the bytes buffered for them.
 const MAX_INCOMING: usize = 1024;
 const INCOMING_BYTES: u64 = 64 * 1024;
 const INCOMING_TOTAL_BYTES: u64 = 8 * 1024 * 1024;

@@ -1,4 +1,4 @@
-//! Frames from a socket, and how long it has been silent.
+//! Reading frames from a socket, and tracking whether the peer is alive.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ pub(super) enum ReadError {
     Frame(#[from] FrameError),
 }
 
-/// Cuts frames from `io`.
+/// Reads frames from a byte stream.
 pub(super) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
@@ -32,11 +32,12 @@ pub(super) struct FrameReader<R> {
     moved: Moved,
 }
 
-/// Frames that are taken one after another before other connections have their turn, and the owner of this
-/// one looks at what else it has to do. Of every type: a cancellation costs a look at all that is in flight.
+/// Maximum number of consecutive frames that a connection's task processes before it yields and
+/// checks its other events. Frames of every type count, because even a cancellation scans all
+/// requests in flight.
 pub(super) const FRAMES_IN_A_ROW: usize = 64;
 
-/// A buffer with more room than this is given back when the connection rests.
+/// An empty receive buffer above this capacity is freed when the connection is idle.
 const RESTING_BYTES: usize = 32 * 1024;
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -50,20 +51,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Gives the buffer's memory back if nothing is in it.
+    /// Frees the receive buffer if it is empty and large.
     pub(super) fn rest(&mut self) {
         if self.buffer.is_empty() && self.buffer.capacity() > RESTING_BYTES {
             self.buffer = BytesMut::new();
         }
     }
 
-    /// A frame that has come in already.
+    /// The next frame, if it is already complete in the buffer.
     pub(super) fn buffered(&mut self) -> Result<Option<Frame>, FrameError> {
         self.decoder.decode(&mut self.buffer)
     }
 
-    /// The next frame. Cancel-safe: what has been read stays in the buffer. Bytes that arrive clear
-    /// `pulse`.
+    /// Reads the next frame, and records the arrival of bytes in `pulse`. This is cancel-safe:
+    /// bytes already read stay in the buffer.
     pub(super) async fn next(&mut self, pulse: Option<&Pulse>) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = self.buffered()? {
@@ -82,12 +83,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// When bytes last arrived: the latest moment at which the newest frame can have been sent.
+    /// When bytes last arrived. The newest frame cannot have been sent later.
     pub(super) const fn last_read(&self) -> Instant {
         self.last_read
     }
 
-    /// The other direction of the same socket.
+    /// The underlying stream, for writing.
     pub(super) const fn io_mut(&mut self) -> &mut R {
         &mut self.io
     }
@@ -98,15 +99,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Whether the peer still shows signs of life. The reader and the writer share it.
+/// Tracks whether the peer is alive. The reader and the writer of a connection share it.
 #[derive(Debug)]
 pub(super) struct Pulse {
     origin: Instant,
-    /// Microseconds since `origin` of the last byte received.
+    /// When the last byte was received, in microseconds since `origin`.
     heard_at: AtomicU64,
-    /// Microseconds since `origin` (at least 1) when a ping that nothing has followed left; 0 = none.
+    /// When the outstanding ping was sent, in microseconds since `origin` (at least 1). 0 means
+    /// that no ping is outstanding.
     pinged_at: AtomicU64,
-    /// Microseconds (at least 1) from the last such ping to what followed it; 0 = taken.
+    /// Microseconds (at least 1) from the last ping to the next received bytes. 0 means that the
+    /// value has been taken.
     round_trip: AtomicU64,
 }
 
@@ -129,12 +132,13 @@ impl Pulse {
         self.at(Instant::now())
     }
 
-    /// Bytes arrived; or reading resumes after a pause of our own, which says nothing about the peer.
+    /// Records that bytes arrived. Also called when this node resumes reading, because its own
+    /// pause says nothing about the peer.
     pub(super) fn heard(&self) {
         self.heard_at(Instant::now());
     }
 
-    /// The same at a moment that is known already, for those who look at the clock anyway.
+    /// Like [`Self::heard`], for a caller that has already read the clock.
     pub(super) fn heard_at(&self, moment: Instant) {
         let now = self.at(moment).max(1);
         self.heard_at.store(now, Ordering::Relaxed);
@@ -146,19 +150,21 @@ impl Pulse {
         }
     }
 
-    /// The time from the last ping to what followed it, once.
+    /// Takes the round-trip time of the last ping. Each measurement is returned once.
     pub(super) fn take_round_trip(&self) -> Option<Duration> {
         let took = self.round_trip.swap(0, Ordering::Relaxed);
         (took != 0).then(|| Duration::from_micros(took))
     }
 
-    /// Now, for [`Self::pinged`]; never what it is before anything was heard.
+    /// The current time for [`Self::pinged`]. It is never 0, which means that nothing has been
+    /// received.
     pub(super) fn mark(&self) -> u64 {
         self.now().max(1)
     }
 
-    /// A ping has left for the kernel, in a batch whose writing began at `mark`. What was heard since then
-    /// may be its answer: to wait for another would call a quiet and healthy peer dead.
+    /// Records that a ping was written, in a batch that started at `mark`. Bytes received since
+    /// then may be its pong, so the ping is not outstanding in that case. Waiting for another pong
+    /// would declare an idle, healthy peer dead.
     pub(super) fn pinged(&self, mark: u64) {
         if self.heard_at.load(Ordering::Relaxed) < mark {
             self.pinged_at.store(self.mark(), Ordering::Relaxed);
@@ -170,8 +176,9 @@ impl Pulse {
         Duration::from_micros(self.now().saturating_sub(heard))
     }
 
-    /// How long a ping has been out with nothing heard since. Counted from when the ping left our
-    /// queue, so that our own slow bulk transfer does not look like a dead peer.
+    /// How long the outstanding ping has gone without any received bytes. The time starts when the
+    /// ping leaves the send queue, so that a slow outgoing bulk transfer is not mistaken for a dead
+    /// peer.
     pub(super) fn unanswered_for(&self) -> Duration {
         match self.pinged_at.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -196,7 +203,7 @@ mod tests {
         assert!(!silent(&pulse));
         tokio::time::advance(step).await;
         let mark = pulse.mark();
-        // The pong comes before the writer knows that all of its batch is out.
+        // The pong arrives before the writer has finished its batch.
         pulse.heard();
         tokio::time::advance(step).await;
         pulse.pinged(mark);

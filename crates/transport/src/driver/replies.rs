@@ -1,4 +1,4 @@
-//! The way of answers back to the caller.
+//! Queueing responses for the caller.
 
 use std::sync::Arc;
 
@@ -12,12 +12,13 @@ use super::writer::Outgoing;
 use crate::answer::{FailedAnswer, encode_failure};
 use crate::frame::{FrameEncoder, FrameType};
 
-/// A frame's share of the queue's bytes. An answer that has been checked is shorter than this can say.
+/// The bytes that a frame occupies in the send queue. A response that passed the size check always
+/// fits a `u32`.
 fn length_of(frame: &Outgoing) -> Option<u32> {
     u32::try_from(frame.meta.len() + frame.body.len()).ok()
 }
 
-/// The way back to the caller.
+/// The send queue of an incoming connection.
 pub(super) struct Replies {
     pub(super) queue: mpsc::Sender<Outgoing>,
     pub(super) bytes: Arc<Semaphore>,
@@ -26,8 +27,8 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    /// Queues an answer; drops it when the queue has no room before the caller's deadline. Says whether it had
-    /// to wait.
+    /// Queues a response, or drops it if the queue stays full until the caller's deadline. Returns
+    /// whether it had to wait.
     pub(super) async fn send(
         &self,
         correlation: u32,
@@ -53,7 +54,7 @@ impl Replies {
         waited
     }
 
-    /// Queues a frame, or gives it back if there is no room now.
+    /// Queues a frame, or returns it if the queue is full.
     fn queue_now(&self, mut frame: Outgoing) -> Option<Outgoing> {
         let Ok(place) = self.queue.try_reserve() else {
             return Some(frame);
@@ -67,7 +68,7 @@ impl Replies {
         None
     }
 
-    /// Queues a frame when there is room; drops it when there is none before `deadline`.
+    /// Waits for queue capacity and queues a frame. Drops the frame at `deadline`.
     async fn queue_by(&self, deadline: Instant, mut frame: Outgoing) {
         let Some(length) = length_of(&frame) else {
             return;
@@ -75,7 +76,7 @@ impl Replies {
         let queued = async {
             let bytes = Arc::clone(&self.bytes);
             frame.share = bytes.acquire_many_owned(length).await.ok();
-            // A closed queue means that the connection is gone, and the caller knows.
+            // A closed queue means that the connection is gone, which the caller detects itself.
             let _sent = self.queue.send(frame).await.is_ok();
         };
         let _in_time = timeout_at(deadline, queued).await.is_ok();
@@ -96,27 +97,29 @@ impl Replies {
         (FrameType::Failure, meta, Bytes::new())
     }
 
-    /// There is no memory for a request; it is not run.
+    /// Tells the caller that its request was not run for lack of memory.
     pub(super) fn refuse_overloaded(&self, correlation: u32) {
         self.refuse(correlation, &FailedAnswer::Overloaded);
     }
 
-    /// A request is not run.
+    /// Tells the caller that its request was not run.
     pub(super) fn refuse(&self, correlation: u32, why: &FailedAnswer) {
         let mut frame = Outgoing::bare(FrameType::Failure, correlation);
         frame.meta = encode_failure(why).unwrap_or_default();
-        // Without it the caller waits for its deadline.
+        // If the queue is full, the caller waits for its deadline instead.
         let _sent = self.queue.try_send(frame).is_ok();
     }
 
-    /// No request after `last` will be run.
+    /// Sends GOAWAY: no request after `last` will be run.
     pub(super) fn go_away(&self, last: u32) {
         let frame = Outgoing::bare(FrameType::GoAway, last);
-        // Without it the caller learns the same from the end of the connection, and cannot be sure.
+        // If the queue is full, the caller only sees the connection close, and cannot tell which
+        // requests ran.
         let _sent = self.queue.try_send(frame).is_ok();
     }
 
-    /// A sign of life. Not queued when the queue is full: then other frames are one.
+    /// Sends a pong. With a full queue it is skipped, because the queued frames show that this node
+    /// is alive.
     pub(super) fn pong(&self) {
         let _sent = self
             .queue

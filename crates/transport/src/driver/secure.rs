@@ -1,4 +1,4 @@
-//! TLS around a socket, and what it proves about the peer.
+//! TLS over TCP, and the peer identity that it verifies.
 
 use std::io;
 
@@ -13,8 +13,8 @@ use crate::error::HandshakeError;
 use crate::handshake::ProvenPeer;
 use crate::tls::{ALPN, TlsBundle};
 
-/// rustls asks for the name of a server. Nodes have none on the wire: the verifier looks at the node's
-/// own name in the certificate.
+/// A placeholder for the server name that rustls requires. It is not sent, and the verifier checks
+/// the node name in the certificate instead.
 pub(super) const NO_HOST_NAME: &str = "node.rivven.invalid";
 
 pub(super) async fn connect(tls: &TlsBundle, socket: Socket) -> Result<Secured, HandshakeError> {
@@ -44,7 +44,8 @@ fn proven(tls: &TlsBundle, session: &CommonState) -> Result<ProvenPeer, Handshak
     identify(tls, session.peer_certificates().unwrap_or_default())
 }
 
-/// Who holds the chain, judged now, whatever the session says: one that is resumed was judged long ago.
+/// Verifies `chain` against the current trust settings and returns its identity. A resumed session
+/// needs this, because its own verification may be old.
 pub(super) fn identify(
     tls: &TlsBundle,
     chain: &[rustls_pki_types::CertificateDer<'_>],
@@ -67,7 +68,7 @@ fn io_of(error: &io::Error) -> HandshakeError {
     refusal(error).unwrap_or_else(|| HandshakeError::Io(error.to_string()))
 }
 
-/// Whether one side did not trust the other, seen from either.
+/// Converts `error` to a refusal if it means that either side rejected the other's TLS handshake.
 pub(super) fn refusal(error: &io::Error) -> Option<HandshakeError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     is_refusal(error).then(|| untrusted(error.to_string()))

@@ -1,4 +1,4 @@
-//! The accepting side: one task per connection that answers its requests.
+//! The server side of a connection: one task that reads its requests and responds to them.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -33,13 +33,14 @@ use crate::handshake::Established;
 
 /// Why a connection is no longer served.
 enum Ended {
-    /// Lost, closed, or in breach of the protocol: a name for the metric, and the details.
+    /// The connection was lost or closed, or the peer violated the protocol. Holds the metric label
+    /// and the details.
     Closed(&'static str, String),
-    /// The requests in flight at shutdown have been answered.
+    /// The node is shutting down, and all requests in flight have finished.
     Drained,
 }
 
-/// Answers the requests of one connection.
+/// Serves the requests of one connection.
 pub(super) struct Serve {
     pub(super) shared: Arc<Shared>,
     pub(super) handler: Arc<dyn RpcHandler>,
@@ -95,8 +96,8 @@ impl Serve {
             max_payload: max,
             compress: self.shared.compresses(lane, abilities),
         });
-        // It lives until the last answer is out: on QUIC a dropped reader tells the peer to stop sending,
-        // which would end its connection before it has read them.
+        // The reader must live until the last response is sent. On QUIC, dropping it tells the peer
+        // to stop sending, and the peer would close its connection before reading the responses.
         let mut reader = FrameReader::new(read, FrameDecoder::new(version, max, receive), buffer);
         let span = tracing::debug_span!(
             "conn", peer = %self.peer.name, lane = lane.name(), carrier, direction = "in"
@@ -117,7 +118,8 @@ impl Serve {
             }
             Ended::Drained => {
                 metrics::disconnected("in", "drained");
-                // The queue closes with its last sender; the writer then flushes and hangs up.
+                // Dropping the last sender closes the queue. The writer then flushes and shuts the
+                // stream down.
                 drop(answers);
                 tokio::select! {
                     _flushed = &mut writer => {}
@@ -127,7 +129,8 @@ impl Serve {
         }
     }
 
-    /// Reads and answers requests. All futures of the handler die with this one.
+    /// Reads and dispatches requests. Dropping this future aborts all handler futures of the
+    /// connection.
     async fn serve_requests(
         &self,
         reader: &mut FrameReader<ReadSide>,
@@ -151,8 +154,9 @@ impl Serve {
         let draining = self.shared.reached(Phase::Draining);
         tokio::pin!(draining);
         loop {
-            // What has come in already needs no look at anything else, until it is the others' turn: a peer
-            // that sends on and on would put off a shutdown for ever.
+            // Buffered frames are processed without checking for other events, up to
+            // `FRAMES_IN_A_ROW`. Without that limit, a peer that keeps sending would delay a
+            // shutdown indefinitely.
             let come = if here.in_a_row >= FRAMES_IN_A_ROW {
                 here.in_a_row = 0;
                 yield_now().await;
@@ -166,13 +170,14 @@ impl Serve {
                 Ok(Some(frame)) => Ok(frame),
                 Err(e) => Err(ReadError::Frame(e)),
                 Ok(None) => tokio::select! {
-                    // The frames come last, as they may be there always; and once the peer has been told that
-                    // no more requests are run, none may be.
+                    // Frames are polled last because one may always be ready. Also, no request may
+                    // run after GOAWAY has told the peer that it will not.
                     biased;
                     () = &mut draining => {
-                        // What has been read is answered; the caller is told that the rest was not run. A body
-                        // that is half-read and older than a request that has run needs to be told apart: by
-                        // its number alone the caller would wait for an answer that never comes.
+                        // Requests that have started get their responses, and GOAWAY tells the
+                        // caller that later ones did not run. A partly received request with a
+                        // lower id than the last started one needs an explicit failure. The caller
+                        // would otherwise conclude from the id that a response is coming.
                         for id in bodies.half_read().filter(|id| *id <= flight.last) {
                             answers.refuse(id, &FailedAnswer::Shutdown);
                         }
@@ -181,7 +186,7 @@ impl Serve {
                         return Ended::Drained;
                     }
                     _ = ticker.tick() => {
-                        // The caller pings far more often than this.
+                        // The caller pings more often than `dead_after`.
                         if pulse.silent_for() > limits.dead_after {
                             return Ended::Closed("silent", "no sign of life".to_owned());
                         }
@@ -189,7 +194,8 @@ impl Serve {
                             tracing::warn!(peer = %self.peer.name, "closed a connection: {objection}");
                             return Ended::Closed("untrusted", objection);
                         }
-                        // A member that announces bodies and sends no parts holds memory up to its own deadline.
+                        // A peer that announces a body and sends no parts holds the memory only
+                        // until the request's deadline.
                         let now = Instant::now();
                         bodies.release(|header, (_, received)| {
                             let over = deadline_of(header, *received) <= now;
@@ -234,12 +240,12 @@ impl Serve {
             if let Err(e) = dispatched.await {
                 return broken(&e);
             }
-            // While we did not read, its silence was our doing.
+            // Time in which this task did not read must not count as silence of the peer.
             pulse.heard_at(here.now);
         }
     }
 
-    /// What a frame means; a part is put to its body.
+    /// Interprets a frame. A part is appended to its body.
     fn assemble(
         &self,
         frame: Frame,
@@ -289,7 +295,7 @@ impl Serve {
         }
     }
 
-    /// This node was blank when the peer came, and has joined another cluster since.
+    /// Whether this node has joined another cluster than the peer's since the handshake.
     fn is_foreign(&self) -> bool {
         matches!(
             (self.shared.cluster(), self.peer.cluster),
@@ -297,7 +303,7 @@ impl Serve {
         )
     }
 
-    /// Runs a request. `alone` says that no body of this connection is half-read.
+    /// Runs a request. `alone` is true if the connection has no partly received body.
     async fn dispatch(
         &self,
         request: Incoming,
@@ -336,15 +342,15 @@ impl Serve {
             metrics::request_expired(kind);
             return Ok(());
         }
-        // What came in parts or compressed has its memory already.
+        // A body that arrived in parts or compressed has already reserved its memory.
         let mut length = match (&held, &more) {
             (None, None) => frame.meta.len() + frame.body.len(),
             _ => 0,
         };
         let mut ahead = None;
         if !alone {
-            // A wait for memory could be one for what the half-read bodies hold, whose parts nobody reads
-            // meanwhile. So it is taken now, or the request is not run.
+            // Waiting for memory could deadlock: partly received bodies may hold it, and this task
+            // reads no parts while it waits. So the request gets its memory now or is refused.
             ahead = memory.try_hold(length);
             if ahead.is_none() {
                 answers.refuse_overloaded(correlation);
@@ -405,10 +411,12 @@ impl Serve {
         Ok(())
     }
 
-    /// Room for one more request in flight; nothing is read meanwhile, so that TCP holds the peer
-    /// back. The peer is told that we are alive; at shutdown, that this request is the last. The room may
-    /// come too late to tell it then, and the peer would not know which of the others were run. The caller
-    /// must not run another before it has looked for a shutdown.
+    /// Waits for a request permit and for memory. The connection is not read meanwhile, so flow
+    /// control slows the peer down. Pongs tell the peer that this node is alive.
+    ///
+    /// If a shutdown starts during the wait, this sends GOAWAY at once, with this request as the
+    /// last. The permits might arrive too late for that, and the peer would not learn which
+    /// requests ran. The caller must check for a shutdown before it runs another request.
     async fn permits(
         &self,
         length: usize,
@@ -450,7 +458,7 @@ impl Serve {
     }
 }
 
-/// A request whose answer a task waits for.
+/// A request whose response is produced by a task.
 struct Later {
     answers: Arc<Replies>,
     times: Arc<Served>,
@@ -461,7 +469,7 @@ struct Later {
 }
 
 impl Later {
-    /// Runs a handler's future to its answer, or to the deadline.
+    /// Runs the handler's future until it completes or the deadline passes, and sends the response.
     async fn answer(self, answer: Instrumented<BoxFuture<'static, Answer>>) {
         match timeout_at(self.deadline, answer).await {
             Ok(result) => {
@@ -475,7 +483,8 @@ impl Later {
 }
 
 impl Drop for Later {
-    /// Tells the caller if the handler panics, so that it need not wait for its deadline.
+    /// Reports a panic of the handler to the caller, so that the caller does not wait for its
+    /// deadline.
     fn drop(&mut self) {
         if std::thread::panicking() {
             let failed = FailedAnswer::Failed("the handler panicked".to_owned());
@@ -488,7 +497,7 @@ impl Drop for Later {
     }
 }
 
-/// Room for one more request in flight, if it is there.
+/// Takes a request permit and memory if both are available now.
 fn room(
     length: usize,
     memory: &Memory,
@@ -502,7 +511,7 @@ fn room(
     Some((request, held))
 }
 
-/// When the caller of a request that began to come at `received` gives it up.
+/// The caller's deadline for a request that started to arrive at `received`.
 fn deadline_of(header: &FrameHeader, received: Instant) -> Instant {
     received + Duration::from_millis(u64::from(header.budget_ms))
 }
@@ -512,41 +521,42 @@ fn broken(error: &FrameError) -> Ended {
     Ended::Closed("protocol", error.to_string())
 }
 
-/// What the requests of one connection share.
+/// State that the requests of one connection share.
 struct Here {
     lane: Lane,
     memory: Memory,
     times: ServedHere,
-    /// When the request at hand was looked at: when the bytes came that completed it, or when the one before
-    /// it was done with, so that a request costs one look at the clock.
+    /// Cached current time: the later of when the current request's last bytes arrived and when the
+    /// previous request was dispatched. With it, a request costs one clock read.
     now: Instant,
-    /// Frames since others had their turn. Once a request had to wait, it is theirs.
+    /// Frames processed since this task last yielded. A request that had to wait forces a yield.
     in_a_row: usize,
 }
 
-/// A request that has come in whole.
+/// A completely received request.
 struct Incoming {
     frame: Frame,
-    /// The memory of a body that came in parts.
+    /// The memory reserved for a body that arrived in parts.
     held: Option<Held>,
-    /// When it began to come: its budget runs from then.
+    /// When the request started to arrive. Its time budget runs from then.
     received: Instant,
 }
 
-/// Bodies in parts: the memory of each, and when it was announced.
+/// Partly received bodies, each with its reserved memory and the time of its announcement.
 type Bodies = Assembler<(Held, Instant)>;
 
-/// What a frame means to the serving side.
+/// The result of interpreting a frame on the server side.
 enum Heard {
-    /// Nothing more to do.
+    /// The frame needs no further action.
     Nothing,
-    /// A request whose body comes in parts.
+    /// A request whose body follows in parts.
     Announced(Frame),
-    /// A whole request.
+    /// A complete request.
     Request(Incoming),
 }
 
-/// Takes memory for a body that is to come; without it the request is refused and its parts dropped.
+/// Reserves memory for an announced body. If none is available, refuses the request and discards
+/// its parts.
 async fn announce(
     frame: Frame,
     received: Instant,

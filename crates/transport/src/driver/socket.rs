@@ -1,4 +1,4 @@
-//! Socket options.
+//! Binding sockets and setting their options.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -8,15 +8,16 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::error::TransportError;
 
-/// Connections that the kernel holds before they are accepted.
+/// Maximum number of connections that the kernel queues before they are accepted.
 const BACKLOG: i32 = 1024;
-/// Kernel keepalive: the backstop for a connection whose task is stuck.
+/// TCP keepalive settings. They detect a dead peer even if the connection's task is stuck.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Binds and listens; says where, for port 0. Not inheriting `TIME_WAIT` (SO_REUSEADDR) lets a restarted node have its port
-/// back at once; a live listener still makes it fail.
+/// Binds a listening socket, and returns it with its actual address. `SO_REUSEADDR` lets a
+/// restarted node bind its port despite connections in `TIME_WAIT`. Binding still fails if another
+/// process is listening.
 pub(super) fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), TransportError> {
     let bound = || -> io::Result<(TcpListener, SocketAddr)> {
         let socket = Socket::new(
@@ -44,7 +45,7 @@ fn not_bound(address: SocketAddr, source: io::Error) -> TransportError {
     }
 }
 
-/// Binds a UDP socket, with kernel buffers of this many bytes as far as the kernel grants them.
+/// Binds a UDP socket and requests kernel buffers of `buffer_bytes`. The kernel may grant less.
 #[cfg(feature = "quic")]
 pub(crate) fn bind_udp(
     address: SocketAddr,
@@ -64,7 +65,7 @@ pub(crate) fn bind_udp(
     bound().map_err(|source| not_bound(address, source))
 }
 
-/// Options of every connection, on both sides.
+/// Sets the options of an incoming or outgoing TCP connection.
 pub(super) fn configure(stream: &tokio::net::TcpStream, write_stall: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
@@ -73,7 +74,7 @@ pub(super) fn configure(stream: &tokio::net::TcpStream, write_stall: Duration) -
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_PROBES);
     socket.set_tcp_keepalive(&keepalive)?;
-    // RFC 5482: unacknowledged data closes the connection after this long.
+    // RFC 5482: the kernel closes the connection if data stays unacknowledged for this long.
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(write_stall))?;
     #[cfg(not(target_os = "linux"))]

@@ -1,4 +1,4 @@
-//! The transport as its users see it.
+//! [`Transport`]: the public handle that binds, serves, calls and shuts down.
 
 use std::fmt;
 use std::net::{SocketAddr, TcpListener};
@@ -23,23 +23,24 @@ use super::socket;
 use crate::config::TransportConfig;
 use crate::error::TransportError;
 
-/// A call waits at most this long, whatever its deadline: beyond it the budget would not fit its field.
+/// Upper bound on a call's deadline. A longer one would not fit the header's budget field.
 const LONGEST_WAIT: Duration = Duration::from_millis(u32::MAX as u64);
 
-/// Where the connections of each lane run, so that record I/O never holds up a heartbeat.
+/// The tokio runtimes that run each lane's connections. With two runtimes, record I/O cannot delay
+/// a heartbeat.
 #[derive(Debug, Clone)]
 pub struct TransportRuntimes {
-    /// Accepting, handshakes, the control and the rpc lane.
+    /// Runs the accept loop, incoming handshakes, and the control and RPC lanes.
     pub control: Handle,
-    /// The bulk lane.
+    /// Runs the bulk lane.
     pub data: Handle,
 }
 
 impl TransportRuntimes {
-    /// Everything on the current runtime.
+    /// Uses the current runtime for everything.
     ///
     /// # Panics
-    /// Outside of a tokio runtime, as [`Handle::current`] does.
+    /// If called outside a tokio runtime, as [`Handle::current`] does.
     pub fn current() -> Self {
         Self {
             control: Handle::current(),
@@ -48,15 +49,19 @@ impl TransportRuntimes {
     }
 }
 
-/// Framed RPC with every peer, in both directions. Clones share everything; when the last one is
-/// dropped all connections close.
+/// A node's RPC endpoint: it calls peers by name and serves their requests.
+///
+/// Create one with [`Transport::builder`]. Clones share the same sockets and address book. Dropping
+/// the last clone closes all connections at once; [`Transport::shutdown`] lets requests finish
+/// first.
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
     owner: Arc<Owner>,
 }
 
-/// What only the users of the transport hold, and none of its tasks.
+/// State that only [`Transport`] handles hold. No task holds it, so it is dropped with the last
+/// handle.
 struct Owner {
     shared: Arc<Shared>,
     listener: Mutex<Option<TcpListener>>,
@@ -74,10 +79,13 @@ impl Drop for Owner {
 }
 
 impl Transport {
-    /// Binds the listening socket; nothing is accepted before [`Self::serve`].
+    /// Binds a TCP socket from a complete configuration. [`Self::builder`] is the shorter way. The
+    /// transport accepts no connection before [`Self::serve`].
     ///
-    /// Fails with [`TransportError::AddressInUse`] naming the address, and with
-    /// [`TransportError::Limit`] naming a limit that is out of range.
+    /// # Errors
+    /// - [`TransportError::AddressInUse`], [`TransportError::Bind`]: the address cannot be bound.
+    /// - [`TransportError::Certificate`]: a certificate is unusable.
+    /// - [`TransportError::Limit`]: a limit is out of range.
     #[expect(
         clippy::unused_async,
         reason = "binding over QUIC, or by name, has to wait; callers need not change then"
@@ -93,7 +101,8 @@ impl Transport {
         Ok(Self::from_parts(made, Some(listener), local))
     }
 
-    /// The same over QUIC: binds `config.listen` as a UDP address. Needs `Security::MutualTls`.
+    /// Like [`Self::bind`], but uses QUIC only and binds `config.listen` as a UDP address. Requires
+    /// `Security::MutualTls`.
     #[cfg(feature = "quic")]
     pub async fn bind_quic(
         mut config: TransportConfig,
@@ -106,7 +115,7 @@ impl Transport {
         Self::over_quic(bound, config, quic, runtimes, entropy).await
     }
 
-    /// Over QUIC on a bound socket. Its endpoint lives on the current runtime.
+    /// Creates a QUIC transport on a bound socket. The QUIC endpoint runs on the current runtime.
     #[cfg(feature = "quic")]
     #[expect(
         clippy::unused_async,
@@ -126,9 +135,11 @@ impl Transport {
         Ok(Self::from_parts(made, None, local))
     }
 
-    /// Over TCP, and over QUIC as well: listens on both. Peers learn the QUIC address in the handshake over
-    /// TCP, authenticated, and those that speak QUIC use it from then on; where it does not get through
-    /// they stay on TCP. Needs `Security::MutualTls`. The endpoint lives on the current runtime.
+    /// Like [`Self::bind`], but listens on both TCP and QUIC. Requires `Security::MutualTls`.
+    ///
+    /// Peers learn the QUIC address in the authenticated TCP handshake. A peer that supports QUIC
+    /// uses it from then on, and stays on TCP if QUIC does not get through. The QUIC endpoint runs
+    /// on the current runtime.
     #[cfg(feature = "quic")]
     #[expect(
         clippy::unused_async,
@@ -164,12 +175,16 @@ impl Transport {
         Self { shared, owner }
     }
 
-    /// The address bound; its port is the real one when port 0 was asked for.
+    /// The bound address. If the configured port was 0, it has the port that the operating system
+    /// chose.
     pub fn local_addr(&self) -> SocketAddr {
         self.owner.local
     }
 
-    /// Starts to accept peers and to answer them with `handler`. Only the first call counts.
+    /// Starts accepting peers and passes their requests to `handler`, such as a
+    /// [`Router`](crate::Router). Returns at once. Only the first call has an effect.
+    ///
+    /// With mutual TLS, this also starts the task that reloads changed certificate files.
     pub fn serve(&self, handler: Arc<dyn RpcHandler>) {
         let Some(alive) = self.shared.alive() else {
             tracing::warn!("the transport is shut down");
@@ -207,16 +222,24 @@ impl Transport {
         ));
     }
 
-    /// Reads the certificates again, which otherwise happens within seconds after a file has changed.
-    /// New connections use them; peers that are trusted no longer lose theirs. After an error the old
-    /// ones stay in use.
+    /// Reloads the certificates now. A serving transport also does so within 10 seconds after a
+    /// file changes.
+    ///
+    /// New connections use the new certificates. Connections from peers that are no longer trusted
+    /// are closed.
+    ///
+    /// # Errors
+    /// The new files are unusable. The old certificates then stay in use.
     #[cfg(feature = "tls")]
     pub fn reload_certificates(&self) -> Result<(), TransportError> {
         self.shared.reload_certificates()
     }
 
-    /// Makes a peer known, or moves it to another address. Idempotent; does not connect yet. Beyond
-    /// `max_peers` a new peer is not added, and calls to it fail with [`RpcError::UnknownPeer`].
+    /// Adds a peer to the address book, or changes its address. This is idempotent and does not
+    /// connect.
+    ///
+    /// If the book already has `max_peers` entries, a new peer is not added, and calls to it fail
+    /// with [`RpcError::UnknownPeer`].
     pub fn add_peer(&self, name: NodeName, address: Address) {
         let most = self.shared.limits().max_peers;
         if let Err(name) = self.shared.peers.add(name, address, most)
@@ -226,12 +249,13 @@ impl Transport {
         }
     }
 
-    /// Forgets a peer. Calls in flight still get their answers.
+    /// Removes a peer from the address book. Calls in flight still get their responses.
     pub fn remove_peer(&self, name: &NodeName) {
         self.shared.peers.remove(name);
     }
 
-    /// Where a peer is reached over QUIC, if it has said so over TCP and it works.
+    /// The QUIC address that the peer advertised over TCP, unless connecting to it has recently
+    /// failed.
     #[cfg(feature = "quic")]
     pub fn quic_address_of(&self, name: &NodeName) -> Option<Address> {
         let address = self.shared.peers.address(name)?;
@@ -243,8 +267,11 @@ impl Transport {
         self.shared.quic.as_ref()
     }
 
-    /// This node has become a member of `cluster`. Outgoing connections are made anew, so that peers
-    /// no longer see a blank node; peers of another cluster are no longer answered.
+    /// Records that this node has joined `cluster`.
+    ///
+    /// Later calls open new connections, so that peers see the cluster id. From now on the node
+    /// refuses peers of other clusters, and accepts only bootstrap requests
+    /// ([`RpcKind::is_bootstrap`](crate::RpcKind::is_bootstrap)) from peers without a cluster id.
     pub fn set_cluster_id(&self, cluster: ClusterId) {
         self.shared.set_cluster(cluster);
         self.shared.peers.reconnect_all();
@@ -255,7 +282,7 @@ impl Transport {
     ///
     /// # Errors
     /// [`RpcError::UnknownPeer`] if the peer has not been added, and [`RpcError::Malformed`] if `peer` is
-    /// not a valid node name. The transport does not retry a request that it has sent:
+    /// not a valid node name. The transport does not retry a request that may have run.
     /// [`RpcError::maybe_executed`] says whether the peer may have executed it.
     pub fn send(
         &self,
@@ -268,9 +295,11 @@ impl Transport {
         }
     }
 
-    /// Calls whoever listens at `address`, on a connection of its own that is closed afterwards: for
-    /// bootstrap through seeds, whose names are not known. In errors the peer goes by its address
-    /// until it has told its name.
+    /// Calls the node at `address` and returns its identity with the response. This serves
+    /// bootstrap through seed nodes, whose names are unknown.
+    ///
+    /// The call opens a connection of its own and closes it afterwards. Until the handshake reveals
+    /// the peer's name, errors use a name derived from the address.
     pub fn call_address(
         &self,
         address: &Address,
@@ -289,8 +318,10 @@ impl Transport {
         })
     }
 
-    /// Stops accepting and refuses new calls; lets requests in flight, in both directions, end within
-    /// `drain_timeout`; closes every connection. Idempotent.
+    /// Shuts the transport down gracefully. This is idempotent.
+    ///
+    /// The transport stops accepting connections and refuses new calls. It gives incoming and
+    /// outgoing requests in flight up to `drain_timeout` to finish, then closes every connection.
     pub async fn shutdown(&self) {
         self.shared.advance(Phase::Draining);
         self.shared.no_new_tasks();
@@ -300,7 +331,8 @@ impl Transport {
         let drain = self.shared.limits().drain_timeout;
         if timeout(drain, all_gone.recv()).await.is_err() {
             self.shared.advance(Phase::Closed);
-            // Tasks end at their next wait; one that never gets there must not hold up the node.
+            // Tasks end at their next await point. A task that never reaches one must not block the
+            // shutdown.
             let _ended = timeout(drain, all_gone.recv()).await.is_ok();
         }
         self.shared.advance(Phase::Closed);
@@ -349,7 +381,7 @@ async fn call(
     let deadline = began + request.deadline.min(LONGEST_WAIT);
     #[cfg(feature = "quic")]
     if super::early::may_go(shared, &request) {
-        // Boxed: its state must not be part of every call.
+        // Boxed, so that this future's state does not enlarge every call.
         let early = Box::pin(super::early::call(shared, &peer, &request, deadline));
         if let Some(answer) = early.await {
             return answer;
@@ -365,7 +397,7 @@ async fn call(
             None => Box::pin(connection(shared, &peer, request.lane, deadline)).await?,
         };
         match connection.call(request.clone(), deadline, span).await {
-            // The pooled connection closed under us before anything was sent on it.
+            // The pooled connection closed before the request was sent, so one retry is safe.
             Err(RpcError::Unreachable { .. }) if !second_try => second_try = true,
             result => return result,
         }
@@ -404,7 +436,7 @@ async fn call_address(
     Ok((connection.peer().clone(), response))
 }
 
-/// A task that nobody waits for any more is stopped.
+/// Aborts its task when dropped.
 struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
 
 impl<T> Drop for AbortOnDrop<T> {
@@ -413,7 +445,7 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// A name to stand for an address in errors: `[::1]:9093` becomes `--1_9093`.
+/// Derives a node name from an address, for use in errors: `[::1]:9093` becomes `--1_9093`.
 pub(crate) fn label_of(address: &Address) -> Result<NodeName, RpcError> {
     let mut label: String = format!("{}_{}", address.host(), address.port())
         .chars()

@@ -1,6 +1,8 @@
-//! The writing half of a connection: takes queued frames in batches and writes each batch with one
-//! vectored write where the kernel takes it. Long bodies go in parts, in turns, and short frames go
-//! before the next parts; on the control lane a request waits for the earlier ones of its kind.
+//! The writing half of a connection. It takes queued frames in batches and writes each batch with
+//! one vectored write if the kernel accepts it.
+//!
+//! Large bodies are split into parts and sent round-robin, and small frames go ahead of the next
+//! parts. On the control lane, a request waits for earlier requests of the same kind.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -22,13 +24,13 @@ use crate::frame::{
     FrameEncoder, FrameHeader, FrameType, MAX_OPEN_BODIES, MAX_SLICES, PART_BYTES, WriteBatch,
 };
 
-/// Most frames taken from the queue at once.
+/// Maximum number of frames taken from the queue at once.
 const BATCH_FRAMES: usize = 256;
-/// Parts are added to a batch up to this length: what a short frame waits for at most, apart from what
-/// the kernel holds.
+/// Parts are added to a batch up to this size. It bounds the data that a small frame waits behind,
+/// apart from the kernel's buffer.
 const BATCH_BYTES: usize = 4 * PART_BYTES;
-/// Frames that wait behind long bodies; beyond it the queue is not read, and its bounds hold the callers
-/// back.
+/// Maximum number of frames waiting behind large bodies. At the limit the writer stops reading the
+/// queue, whose bounds then slow the callers down.
 const WAITING_FRAMES: usize = 1024;
 
 /// A frame in the send queue.
@@ -36,15 +38,15 @@ pub(super) struct Outgoing {
     pub(super) header: FrameHeader,
     pub(super) meta: Bytes,
     pub(super) body: Bytes,
-    /// A request's deadline: what is left of it is written into the header; a request that is over
-    /// is not sent at all.
+    /// A request's deadline. The writer puts the remaining time into the header, and drops a
+    /// request that has expired.
     pub(super) deadline: Option<Instant>,
-    /// The frame's share of the queue's bytes, returned once it is written.
+    /// The frame's permits for bytes in the queue, released once it is written.
     pub(super) share: Option<OwnedSemaphorePermit>,
 }
 
 impl Outgoing {
-    /// A frame of a header alone.
+    /// A frame that consists of a header only.
     pub(super) const fn bare(frame_type: FrameType, correlation: u32) -> Self {
         let mut header = FrameHeader::new(0, frame_type);
         header.correlation = correlation;
@@ -57,7 +59,8 @@ impl Outgoing {
         }
     }
 
-    /// Writes what is left of the budget into the header; `false` when nothing is.
+    /// Writes the remaining time budget into the header. Returns `false` if the request has
+    /// expired.
     fn in_time(&mut self, now: Instant) -> bool {
         let Some(deadline) = self.deadline else {
             return true;
@@ -68,28 +71,28 @@ impl Outgoing {
     }
 }
 
-/// A body of which parts are still to be sent.
+/// A body with parts still to be sent.
 struct OpenBody {
     correlation: u32,
-    /// Of a request whose kind has an order.
+    /// The request's kind, if requests of one kind must stay in order.
     kind: Option<u16>,
     rest: Bytes,
     share: Option<OwnedSemaphorePermit>,
 }
 
-/// What is being sent.
+/// The writer's state between batches.
 struct Sending {
     encoder: FrameEncoder,
     batch: WriteBatch,
-    /// Whether requests of one kind keep their order, so that a short one waits for a long one. Raft's
-    /// pipelined appends need it (openraft, `stream_append`): one that overtakes another meets a log
-    /// without its predecessor, and the follower answers with a conflict. Only the control lane, where
-    /// they go, pays for that.
+    /// Whether requests of one kind stay in order, so that a small one waits for a large one.
+    /// Raft's pipelined appends need this (openraft, `stream_append`): an append that overtakes its
+    /// predecessor makes the follower report a conflict. Only the control lane, which carries the
+    /// appends, pays that cost.
     ordered: bool,
-    /// Long bodies in turns, and frames whose turn has not begun.
+    /// Large bodies being sent round-robin. `waiting` holds the frames that have not started.
     open: VecDeque<OpenBody>,
     waiting: VecDeque<Outgoing>,
-    /// The shares of the queue that are free once the batch is written, given back in one.
+    /// The byte permits to release when the batch is written, merged into one.
     shares: Option<OwnedSemaphorePermit>,
     has_ping: bool,
 }
@@ -99,7 +102,7 @@ impl Sending {
         !(self.open.is_empty() && self.waiting.is_empty())
     }
 
-    /// What a request is to be kept in order with.
+    /// The kind within which this frame must stay in order, if any.
     fn order_of(&self, header: &FrameHeader) -> Option<u16> {
         (self.ordered && header.frame_type == FrameType::Request).then_some(header.kind)
     }
@@ -115,7 +118,7 @@ impl Sending {
         self.is_open(kind) || (kind.is_some() && self.waiting.iter().any(waits))
     }
 
-    /// Makes the next batch.
+    /// Builds the next batch from `frames` and the open bodies.
     fn fill(&mut self, frames: &mut Vec<Outgoing>) -> Result<(), FrameError> {
         let now = Instant::now();
         for mut frame in frames.drain(..) {
@@ -145,7 +148,8 @@ impl Sending {
         self.take_turns(now)
     }
 
-    /// Gives a share back with the batch. All of them are of the queue that this writer empties.
+    /// Releases `share` together with the batch. Merging is safe, because all permits come from
+    /// this writer's queue.
     fn give_back(&mut self, share: Option<OwnedSemaphorePermit>) {
         match (&mut self.shares, share) {
             (Some(shares), Some(share)) => shares.merge(share),
@@ -154,7 +158,7 @@ impl Sending {
         }
     }
 
-    /// A frame with its body.
+    /// Appends a frame with its complete body to the batch.
     fn send_whole(&mut self, frame: Outgoing) -> Result<(), FrameError> {
         self.give_back(frame.share);
         let batch = &mut self.batch;
@@ -162,10 +166,11 @@ impl Sending {
             .encode(frame.header, &frame.meta, frame.body, batch)
     }
 
-    /// The first frame that waits for nothing but its turn.
+    /// Takes the first waiting frame that may start now.
     fn next_waiting(&mut self) -> Option<Outgoing> {
         if self.open.len() >= MAX_OPEN_BODIES {
-            // Not even a short one: a long one of its kind may be among those before it.
+            // Not even a small frame may start, because a large one of its kind may be waiting
+            // ahead of it.
             return None;
         }
         let free = |f: &Outgoing| !self.is_open(self.order_of(&f.header));
@@ -173,7 +178,7 @@ impl Sending {
         self.waiting.remove(at)
     }
 
-    /// Begins a frame that has waited; whether it went out whole.
+    /// Starts a frame that has waited. Returns whether it was sent completely.
     fn begin(&mut self, mut frame: Outgoing, now: Instant) -> Result<bool, FrameError> {
         if !frame.in_time(now) {
             return Ok(false);
@@ -195,8 +200,8 @@ impl Sending {
         Ok(false)
     }
 
-    /// A part of each open body in turn, until the batch is long enough. One at least: short frames
-    /// that fill every batch would starve the long ones.
+    /// Adds parts of the open bodies round-robin until the batch is full. It adds at least one, so
+    /// that small frames that fill every batch cannot starve large bodies.
     fn take_turns(&mut self, now: Instant) -> Result<(), FrameError> {
         let mut turned = false;
         while !turned || self.batch.pending() < BATCH_BYTES {
@@ -226,8 +231,8 @@ impl Sending {
     }
 }
 
-/// Writes frames until the queue is closed and empty, then shuts the direction down. Fails when the
-/// socket does, or takes nothing for `stall`.
+/// Writes frames until the queue is closed and empty, then shuts the stream down. Fails if the
+/// socket fails or accepts no data for `stall`.
 pub(super) async fn write_loop<W: AsyncWrite + Unpin>(
     mut io: W,
     encoder: FrameEncoder,
@@ -254,9 +259,9 @@ pub(super) async fn write_loop<W: AsyncWrite + Unpin>(
                     .await
                     .unwrap_or_else(|_| stalled());
             }
-            // Callers that were woken together queue their frames one after another. Letting them go
-            // first makes one write of what would else be one write each: a third of the processor
-            // time at 256 calls in flight.
+            // Callers that were woken together queue their frames one after another. Yielding lets
+            // them finish, so that one write replaces a write per frame. With 256 calls in flight,
+            // those writes cost a third of the CPU time.
             tokio::task::yield_now().await;
         }
         let room = WAITING_FRAMES.saturating_sub(sending.waiting.len());
@@ -291,12 +296,12 @@ async fn write_batch<W: AsyncWrite + Unpin>(
         moved.by(written);
         batch.advance(written);
     }
-    // TLS may hold back what the socket did not take.
+    // TLS may still buffer data that the socket did not accept.
     within(stall, io.flush()).await
 }
 
-/// What `writing` comes to, if the peer takes data within `stall`. Mostly the kernel takes it at once, and no
-/// clock is looked at.
+/// Runs `writing` with a timeout of `stall`. The kernel usually accepts the data at once, so the
+/// timer starts only if the first poll is pending.
 async fn within<T>(stall: Duration, writing: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut writing = pin!(writing);
     match poll_fn(|cx| Poll::Ready(writing.as_mut().poll(cx))).await {

@@ -1,4 +1,4 @@
-//! Frames out of bytes and into bytes, without copying bodies.
+//! Encoding and decoding of frames, without copying large bodies.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -13,20 +13,24 @@ use crate::error::FrameError;
 /// A receive buffer grows by at most this much ahead of the bytes that have arrived.
 #[doc(hidden)]
 pub const GROWTH_STEP_BYTES: usize = 256 * 1024;
-/// Longest body of one frame; a longer one goes in parts of this length, and others go in between.
-/// Measured on one shared connection: a heartbeat behind bodies of 1 MiB waits 12 ms (27 ms on TLS) at
-/// the 99th percentile, behind parts of this length 2 ms (2.7 ms).
+/// Maximum body length of one frame. A longer body is sent in parts of this length, and other
+/// frames can go between the parts.
+///
+/// Measured on one shared connection, the 99th percentile of a heartbeat's wait is 12 ms (27 ms
+/// with TLS) behind bodies of 1 MiB, and 2 ms (2.7 ms) behind parts of this length.
 #[doc(hidden)]
 pub const PART_BYTES: usize = 64 * 1024;
-/// A receive buffer always has about this much room, so that one read takes many small frames.
+/// The usual minimum of free space in a receive buffer, so that one read takes many small frames.
 const READ_ROOM_BYTES: usize = 32 * 1024;
-/// Bodies up to this length are copied next to their header; longer ones are a slice of their own.
+/// Bodies up to this length are copied next to their header. A longer body gets its own slice in
+/// the vectored write.
 const COPY_BODY_BYTES: usize = 8 * 1024;
-/// Most slices of one vectored write.
+/// Maximum number of slices in one vectored write.
 #[doc(hidden)]
 pub const MAX_SLICES: usize = 64;
 
-/// The longest message plus body of a frame on `lane`, in bytes; header and seal come on top.
+/// The maximum size of a request or response on `lane`: `meta` plus `body`, in bytes. The frame
+/// header and the authentication tag do not count.
 pub const fn lane_limit(lane: Lane) -> usize {
     match lane {
         Lane::Control => limits::MAX_CONTROL_FRAME_BYTES,
@@ -35,7 +39,7 @@ pub const fn lane_limit(lane: Lane) -> usize {
     }
 }
 
-/// A received frame. Its parts share memory with the receive buffer.
+/// A received frame. `meta` and `body` share memory with the receive buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Frame {
@@ -47,7 +51,7 @@ pub struct Frame {
     pub body: Bytes,
 }
 
-/// Cuts a stream of bytes into frames.
+/// Splits a byte stream into frames.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct FrameDecoder {
@@ -57,8 +61,9 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// Accepts frames of `version` with a message plus body of at most `max_payload` bytes; sealed
-    /// if there is a `seal`, unsealed otherwise.
+    /// Creates a decoder for frames of `version` whose message and body total at most `max_payload`
+    /// bytes. Frames must have an authentication tag if `seal` is given, and must not have one
+    /// otherwise.
     pub const fn new(version: u8, max_payload: usize, seal: Option<FrameSeal>) -> Self {
         Self {
             version,
@@ -67,8 +72,8 @@ impl FrameDecoder {
         }
     }
 
-    /// Takes the next frame off `buffer`; `None` when it is not complete yet. After an error the
-    /// connection must be closed.
+    /// Removes the next frame from `buffer`. Returns `None` if it is not complete yet. After an
+    /// error the connection must be closed.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let Some(header) = self.header(buffer)? else {
             return Ok(None);
@@ -92,14 +97,14 @@ impl FrameDecoder {
         Ok(Some(Frame { header, meta, body }))
     }
 
-    /// How many bytes to make room for before the next read: bounded by [`GROWTH_STEP_BYTES`]
-    /// whatever the header claims.
+    /// How many bytes to reserve before the next read. The result is at most [`GROWTH_STEP_BYTES`],
+    /// whatever length the header declares.
     pub fn room(&self, buffer: &BytesMut) -> usize {
         let mut least = READ_ROOM_BYTES;
         let missing = match self.header(buffer) {
             Ok(Some(header)) => {
                 if header.frame_type == FrameType::Part {
-                    // More of them follow: one read takes several.
+                    // More parts follow, so let one read take several.
                     least = GROWTH_STEP_BYTES;
                 }
                 let (meta_len, body_len) = lengths_here(&header);
@@ -111,7 +116,8 @@ impl FrameDecoder {
         missing.clamp(least, GROWTH_STEP_BYTES.max(least))
     }
 
-    /// The header at the front of `buffer`, checked against everything that was agreed on.
+    /// Decodes the header at the front of `buffer`, and checks it against the connection's version,
+    /// security mode and size limits.
     fn header(&self, buffer: &BytesMut) -> Result<Option<FrameHeader>, FrameError> {
         let Some(bytes) = buffer.first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
@@ -133,8 +139,8 @@ impl FrameDecoder {
     }
 }
 
-/// The first bytes of `buffer`. Each piece counts as a user of the buffer's memory, so that there are none
-/// of no length.
+/// Splits off the first `length` bytes of `buffer`. An empty result does not refer to the buffer,
+/// because every reference keeps its memory in use.
 fn cut(buffer: &mut BytesMut, length: usize) -> Bytes {
     match length {
         0 => Bytes::new(),
@@ -147,7 +153,7 @@ fn lengths(header: &FrameHeader) -> (usize, usize) {
     (wide(header.meta_len), wide(header.body_len))
 }
 
-/// What of it is in the frame itself.
+/// The lengths of the message and the body that are in this frame itself.
 fn lengths_here(header: &FrameHeader) -> (usize, usize) {
     let (meta, body) = lengths(header);
     (meta, if header.in_parts { 0 } else { body })
@@ -173,7 +179,8 @@ fn check_lengths(meta: usize, body: usize, max_payload: usize) -> Result<(), Fra
     Ok(())
 }
 
-/// Turns frames into bytes, sealing them in the order in which they are written.
+/// Encodes frames. Authentication tags depend on the frame's position, so frames must be written in
+/// the order in which they are encoded.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct FrameEncoder {
@@ -192,14 +199,14 @@ impl FrameEncoder {
         }
     }
 
-    /// Whether a frame of these parts is short enough, without encoding it.
+    /// Checks that `meta` and `body` are within the size limits, without encoding them.
     pub fn check(&self, meta: &Bytes, body: &Bytes) -> Result<(), FrameError> {
         check_lengths(meta.len(), body.len(), self.max_payload)
     }
 
-    /// Appends a frame to `batch`. Version, seal flag and lengths of `header` are filled in here. A body
-    /// of more than [`PART_BYTES`] has to go in parts: see [`Self::announce`]. After an error nothing was
-    /// appended.
+    /// Appends a frame to `batch`, filling in the header's version, authentication flag and
+    /// lengths. A body longer than [`PART_BYTES`] must be sent in parts; see [`Self::announce`]. On
+    /// an error, nothing is appended.
     pub fn encode(
         &mut self,
         mut header: FrameHeader,
@@ -212,8 +219,8 @@ impl FrameEncoder {
         self.append(header, meta, body.len(), body, batch)
     }
 
-    /// Appends a frame that announces a body of `body_len` bytes in parts: frames of type
-    /// [`FrameType::Part`] with the same correlation id, in order, others in between.
+    /// Appends a frame that announces a body of `body_len` bytes. The body must follow in order, in
+    /// [`FrameType::Part`] frames with the same correlation id. Other frames may go between them.
     pub fn announce(
         &mut self,
         mut header: FrameHeader,
@@ -294,7 +301,7 @@ impl WriteBatch {
         self.pending
     }
 
-    /// The slices of the next vectored write, put into `room`; those that were filled.
+    /// Fills `room` with the slices of the next vectored write, and returns the filled ones.
     pub fn slices<'a, 'room>(
         &'a self,
         room: &'room mut [IoSlice<'a>; MAX_SLICES],
@@ -307,7 +314,7 @@ impl WriteBatch {
         room.get(..filled).unwrap_or_default()
     }
 
-    /// Forgets the first `written` bytes.
+    /// Discards the first `written` bytes.
     pub fn advance(&mut self, mut written: usize) {
         self.pending = self.pending.saturating_sub(written);
         while let Some(front) = self.segments.front_mut() {

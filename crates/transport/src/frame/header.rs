@@ -12,37 +12,38 @@ pub const HEADER_BYTES: usize = 24;
 /// "RV".
 const MAGIC: u16 = 0x5256;
 
-/// Flag: a seal follows the body.
+/// Flag: an authentication tag follows the body.
 const FLAG_SEALED: u16 = 1;
-/// Flag: the body is not in this frame but in the parts that follow; its length is that of the whole.
+/// Flag: the body follows in part frames. The header's body length is that of the whole body.
 const FLAG_IN_PARTS: u16 = 2;
 /// Flag: the body is compressed.
 const FLAG_COMPRESSED: u16 = 4;
 const KNOWN_FLAGS: u16 = FLAG_SEALED | FLAG_IN_PARTS | FLAG_COMPRESSED;
 
-/// What a frame is. Numbers are part of the wire protocol.
+/// The type of a frame. The type numbers are part of the wire protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
 pub enum FrameType {
-    /// A step of the handshake.
+    /// A handshake message.
     Handshake,
-    /// A call.
+    /// A request.
     Request,
-    /// Its answer.
+    /// A successful response.
     Response,
-    /// Its failure.
+    /// An error response.
     Failure,
-    /// The caller has given the call up.
+    /// The caller has cancelled the request.
     Cancel,
-    /// Are you there?
+    /// A liveness probe.
     Ping,
-    /// I am.
+    /// The reply to a ping.
     Pong,
-    /// The next part of a body that was announced before.
+    /// The next part of a previously announced body.
     Part,
-    /// No new calls here: those up to the correlation id will be answered (one whose body has not come in
-    /// full with a failure), later ones were not run.
+    /// The server takes no new requests on this connection. Requests up to the frame's correlation
+    /// id get a response, which is a failure if their body has not fully arrived. Later requests
+    /// were not run.
     GoAway,
 }
 
@@ -83,11 +84,11 @@ impl FrameType {
 pub struct FrameHeader {
     /// Protocol version of the connection; 0 during the handshake.
     pub version: u8,
-    /// What the frame is.
+    /// The type of the frame.
     pub frame_type: FrameType,
-    /// The method called (`RpcKind`), in a request.
+    /// In a request, the number of its `RpcKind`.
     pub kind: u16,
-    /// Whether a seal follows the body.
+    /// Whether an authentication tag follows the body.
     pub sealed: bool,
     /// Whether the body follows in frames of type [`FrameType::Part`].
     pub in_parts: bool,
@@ -95,16 +96,17 @@ pub struct FrameHeader {
     pub compressed: bool,
     /// Length of the message part, in bytes.
     pub meta_len: u32,
-    /// Length of the body, in bytes; of the whole body if it comes in parts.
+    /// Length of the body, in bytes. For a body in parts, this is the total length.
     pub body_len: u32,
-    /// Matches an answer to its request, and a part to its body; 0 = none.
+    /// The id that matches a response to its request and a part to its body. 0 means none.
     pub correlation: u32,
-    /// Remaining budget when the frame was written, in milliseconds. A request with 0 is not run.
+    /// The time left until the deadline when the frame was written, in milliseconds. A request with
+    /// 0 is not run.
     pub budget_ms: u32,
 }
 
 impl FrameHeader {
-    /// A header of no message, body, correlation or budget.
+    /// A header whose lengths, correlation id and budget are zero.
     pub const fn new(version: u8, frame_type: FrameType) -> Self {
         Self {
             version,
@@ -120,7 +122,7 @@ impl FrameHeader {
         }
     }
 
-    /// The bytes on the wire.
+    /// Encodes the header for the wire.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0..2].copy_from_slice(&MAGIC.to_be_bytes());
@@ -139,7 +141,7 @@ impl FrameHeader {
         bytes
     }
 
-    /// Reads a header; checks the magic number, the type and the flags.
+    /// Decodes a header, and checks its magic number, type and flags.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, FrameError> {
         let u16_at = |at: usize| u16::from_be_bytes([bytes[at], bytes[at + 1]]);
         let u32_at = |at: usize| {

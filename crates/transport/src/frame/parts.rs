@@ -1,4 +1,4 @@
-//! Bodies that come in parts, put together.
+//! Reassembly of bodies that arrive in parts.
 
 use bytes::{Bytes, BytesMut};
 
@@ -6,12 +6,12 @@ use super::codec::{Frame, PART_BYTES};
 use super::header::FrameHeader;
 use crate::error::FrameError;
 
-/// Bodies in parts that one direction of a connection may have begun and not ended. The sender begins
-/// no more, so that the receiver's memory is bounded by this many of the lane's longest.
+/// Maximum number of incomplete bodies in one direction of a connection. The sender starts no more,
+/// which bounds the receiver's memory to this many bodies of the lane's maximum size.
 #[doc(hidden)]
 pub const MAX_OPEN_BODIES: usize = 4;
 
-/// Puts bodies together that come in parts. `T` is what the receiver holds for the memory of one.
+/// Reassembles bodies that arrive in parts. `T` is the receiver's memory reservation for one body.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Assembler<T> {
@@ -22,7 +22,8 @@ pub struct Assembler<T> {
 struct Assembly<T> {
     header: FrameHeader,
     meta: Bytes,
-    /// `None`: there is no memory for it, its parts are dropped as they come.
+    /// The bytes so far and their reservation. `None` if the body has no memory, in which case its
+    /// parts are discarded.
     kept: Option<(BytesMut, T)>,
     missing: usize,
 }
@@ -34,13 +35,14 @@ impl<T> Default for Assembler<T> {
 }
 
 impl<T> Assembler<T> {
-    /// Whether no body has been begun and not ended.
+    /// Whether there is no incomplete body.
     pub const fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Begins the body that `frame` announces. Without a `ticket` its parts are dropped. The memory for
-    /// all of it is taken here: the ticket stands for it. After an error the connection must be closed.
+    /// Starts the body that `frame` announces, and allocates its full length. `ticket` is the
+    /// reservation for that memory. Without a ticket, the body's parts are discarded. After an
+    /// error the connection must be closed.
     pub fn begin(&mut self, frame: Frame, ticket: Option<T>) -> Result<(), FrameError> {
         if self.open.len() >= MAX_OPEN_BODIES {
             return Err(FrameError::Parts("too many at once"));
@@ -62,8 +64,8 @@ impl<T> Assembler<T> {
         Ok(())
     }
 
-    /// Takes a part; the whole, as one frame, when it was the last one of a body that is kept. After an
-    /// error the connection must be closed.
+    /// Adds a part. Returns the complete frame and its ticket after the last part, unless the body
+    /// is being discarded. After an error the connection must be closed.
     pub fn part(&mut self, frame: &Frame) -> Result<Option<(Frame, T)>, FrameError> {
         let at = self.position(frame.header.correlation);
         let at = at.ok_or(FrameError::Parts("one that was not announced"))?;
@@ -94,14 +96,14 @@ impl<T> Assembler<T> {
         }))
     }
 
-    /// The bodies that are kept and not whole yet, by their correlation ids.
+    /// The correlation ids of the incomplete bodies that are not being discarded.
     pub fn half_read(&self) -> impl Iterator<Item = u32> + '_ {
         let kept = self.open.iter().filter(|open| open.kept.is_some());
         kept.map(|open| open.header.correlation)
     }
 
-    /// Gives back the memory of those bodies of which `over` says, by announcement and ticket, that
-    /// nobody waits for them any more. Parts of them that still come are dropped.
+    /// Frees each body for which `over`, given its header and ticket, returns true. Later parts of
+    /// these bodies are discarded.
     pub fn release(&mut self, over: impl Fn(&FrameHeader, &T) -> bool) {
         for open in &mut self.open {
             let header = &open.header;
@@ -109,7 +111,7 @@ impl<T> Assembler<T> {
         }
     }
 
-    /// Forgets the body that the sender has given up. It sends no more parts of it.
+    /// Removes a body that its sender has cancelled. The sender sends no more parts of it.
     pub fn forget(&mut self, correlation: u32) {
         if let Some(at) = self.position(correlation) {
             self.open.swap_remove(at);

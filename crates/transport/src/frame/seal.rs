@@ -1,8 +1,9 @@
-//! The seal of a frame: AES-256-GMAC (NIST SP 800-38D) over the frame, with the frame's number as the nonce.
+//! Frame authentication: AES-256-GMAC (NIST SP 800-38D) over the frame, with the frame's sequence
+//! number as the nonce. Frames are not encrypted.
 //!
-//! Every byte between two nodes is sealed once and checked once, so this is what large batches spend most
-//! on after copying: GMAC takes a third of the time of HMAC-SHA256 with the instructions that processors
-//! have for either.
+//! The sender and the receiver each process every byte, so for large batches this is the highest
+//! cost after copying. With CPU instructions for both, GMAC takes a third of the time of
+//! HMAC-SHA256.
 
 use std::fmt;
 
@@ -13,17 +14,17 @@ use ghash::{Block, GHash};
 
 use crate::error::FrameError;
 
-/// Length of a seal, in bytes.
+/// Length of an authentication tag, in bytes.
 #[doc(hidden)]
 pub const SEAL_BYTES: usize = 16;
 
-/// Seals or checks the frames of one direction of one connection.
+/// Computes or verifies the authentication tags for one direction of one connection.
 ///
-/// The counter is never sent: each side counts, so that a frame that is replayed, left out or
-/// reordered has a wrong seal.
+/// The sequence number is never sent. Each side counts frames, so a replayed, dropped or reordered
+/// frame fails verification.
 ///
-/// GMAC holds as long as a nonce is never used twice under one key. A key belongs to one direction of one
-/// connection, to which both sides have given fresh random bytes, and the counter only grows.
+/// GMAC is secure only if a nonce is never reused under one key. Each direction of each connection
+/// has its own key, derived from fresh random bytes of both sides, and the counter only increases.
 #[doc(hidden)]
 pub struct FrameSeal {
     cipher: Aes256,
@@ -32,7 +33,8 @@ pub struct FrameSeal {
 }
 
 impl FrameSeal {
-    /// A seal for a direction with its own `key`, at frame 0.
+    /// Creates the authenticator for one direction with that direction's `key`, starting at frame
+    /// 0.
     pub fn new(key: &[u8; 32]) -> Self {
         let cipher = Aes256::new(key.into());
         let mut hash_key = Block::default();
@@ -45,7 +47,7 @@ impl FrameSeal {
         }
     }
 
-    /// The hash of the next frame, and the mask that makes a tag of it.
+    /// Returns the GHASH of the next frame, and the mask that turns the hash into a tag.
     fn next(&mut self, parts: [&[u8]; 3]) -> (GHash, Block) {
         let mut hash = self.hash.clone();
         let mut padded = 0_u64;
@@ -61,19 +63,20 @@ impl FrameSeal {
         mask[4..12].copy_from_slice(&self.counter.to_be_bytes());
         mask[15] = 1;
         self.cipher.encrypt_block(&mut mask);
-        // 2^64 frames take longer than any connection lives.
+        // No connection lives long enough to send 2^64 frames.
         self.counter = self.counter.wrapping_add(1);
         (hash, mask)
     }
 
-    /// The seal of the next frame. Each part is padded with zeros to whole blocks of 16 bytes; the header holds
-    /// the lengths of the other two, so that no other frame has the same blocks.
+    /// Computes the tag of the next frame. The header, message and body are each zero-padded to
+    /// 16-byte blocks. The header holds the other two lengths, so no two different frames have the
+    /// same blocks.
     pub fn seal(&mut self, header: &[u8], meta: &[u8], body: &[u8]) -> [u8; SEAL_BYTES] {
         let (hash, mask) = self.next([header, meta, body]);
         xor(hash.finalize().into(), mask)
     }
 
-    /// Checks the seal of the next frame, in constant time.
+    /// Verifies the tag of the next frame in constant time.
     pub fn check(
         &mut self,
         header: &[u8],
@@ -106,7 +109,8 @@ impl fmt::Debug for FrameSeal {
 mod tests {
     use super::*;
 
-    /// What OpenSSL makes of the same: AES-256-GCM without plaintext, the padded parts as associated data.
+    /// The expected tags come from OpenSSL: AES-256-GCM without plaintext, with the padded parts as
+    /// associated data.
     #[test]
     fn a_seal_is_the_tag_of_aes_256_gcm_over_the_padded_parts() {
         let mut key = [0; 32];

@@ -1,4 +1,5 @@
-//! The messages of the handshake. Postcard: fields and variants are only ever added at the end.
+//! The handshake messages. They are encoded with postcard, so add fields and variants only at the
+//! end.
 
 use bytes::Bytes;
 use rivven_core_types::{Address, ClusterId, Incarnation, Lane, NodeName, limits, wire};
@@ -7,15 +8,16 @@ use serde::{Deserialize, Serialize};
 use crate::config::SecurityMode;
 use crate::error::HandshakeError;
 
-/// Version of these messages; the protocol version that they negotiate is another number.
+/// The format version of these messages. It is independent of the protocol version that they
+/// negotiate.
 pub(super) const HANDSHAKE_VERSION: u8 = 1;
 
-/// The initiator's first message. Says nothing about who it is.
+/// The initiator's first message. It does not reveal the initiator's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
-    /// Least protocol version spoken.
+    /// The lowest supported protocol version.
     pub(super) min_version: u8,
-    /// Greatest protocol version spoken.
+    /// The highest supported protocol version.
     pub(super) max_version: u8,
     /// Security mode.
     pub(super) mode: SecurityMode,
@@ -25,68 +27,68 @@ pub(super) struct Hello {
     pub(super) nonce: [u8; 32],
 }
 
-/// Who one side says that it is.
+/// The identity that one side claims.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
-    /// Its name.
+    /// The node's name.
     pub(super) name: NodeName,
-    /// The life of its data directory.
+    /// The incarnation, which identifies the node's data directory.
     pub(super) incarnation: Incarnation,
-    /// Its cluster, unless blank.
+    /// The node's cluster, if it has joined one.
     pub(super) cluster: Option<ClusterId>,
-    /// Whom it wants to reach (the initiator alone).
+    /// The name that the responder must have. Only the initiator sets it.
     pub(super) expected: Option<NodeName>,
-    /// What it can do, by bits: see `Abilities`. Unknown bits are ignored.
+    /// The bit set of `Abilities`. Unknown bits are ignored.
     pub(super) abilities: u32,
-    /// Where it can be reached over QUIC as well (the responder alone).
+    /// The node's QUIC address. Only the responder sets it.
     pub(super) quic: Option<Address>,
 }
 
 /// The responder's last message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Welcome {
-    /// Who it is.
+    /// The responder's identity.
     pub(super) claim: Claim,
-    /// Proof of the secret; `None` in insecure mode.
+    /// The proof that the responder knows the secret. Only the shared-secret mode has one.
     pub(super) proof: Option<[u8; 32]>,
 }
 
-/// The only message of an initiator that brings one request along and opens no lane (QUIC alone: the
-/// channel has proved who it is).
+/// The only handshake message of an initiator that sends one request without opening a lane. It is
+/// valid only on QUIC, where TLS has authenticated the initiator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Early {
-    /// Protocol version of the request and of its answer.
+    /// Protocol version of the request and its response.
     pub(super) version: u8,
     /// Lane of the request.
     pub(super) lane: Lane,
-    /// Who it is.
+    /// The initiator's identity.
     pub(super) claim: Claim,
 }
 
-/// Why the responder refuses, as it tells the initiator.
+/// The reason for a refusal, as the responder sends it to the initiator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RefusalReply {
-    /// Wrong secret or other security mode.
+    /// The secret is wrong or the security modes differ.
     Authentication,
-    /// No common version; the responder's range.
+    /// There is no common protocol version. Holds the responder's range.
     Version {
-        /// Least version.
+        /// The lowest version.
         min: u8,
-        /// Greatest version.
+        /// The highest version.
         max: u8,
     },
-    /// The responder belongs to another cluster. Only told to a proved member of some cluster with
-    /// the same secret.
+    /// The responder belongs to another cluster. Sent only to an authenticated initiator that has a
+    /// cluster id.
     ForeignCluster {
         /// The responder's cluster.
         theirs: ClusterId,
     },
-    /// The responder is not the expected node. Only told to a proved member.
+    /// The responder is not the expected node. Sent only to an authenticated initiator.
     WrongNode {
         /// The responder's name.
         found: NodeName,
     },
-    /// The initiator's certificate is not that of the node it says that it is.
+    /// The initiator's certificate does not match the identity that it claims.
     UntrustedPeer {
         /// What is wrong.
         reason: String,
@@ -96,9 +98,9 @@ pub(super) enum RefusalReply {
 /// A message of the handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum HandshakeMessage {
-    /// First, by the initiator.
+    /// The first message, from the initiator.
     Hello(Hello),
-    /// Second, by the responder.
+    /// The second message, from the responder.
     Challenge {
         /// The version chosen.
         version: u8,
@@ -107,18 +109,19 @@ pub(super) enum HandshakeMessage {
         /// Fresh random bytes.
         nonce: [u8; 32],
     },
-    /// Third, by the initiator.
+    /// The third message, from the initiator.
     Claim {
-        /// Who it is.
+        /// The initiator's identity.
         claim: Claim,
-        /// One proof per secret it knows, the preferred one first; none in insecure mode.
+        /// One proof for each secret that the initiator knows, the primary one first. Empty unless
+        /// the mode is shared secret.
         proofs: Vec<[u8; 32]>,
     },
-    /// Last, by the responder.
+    /// The last message, from the responder.
     Welcome(Welcome),
-    /// Instead of the second or the last.
+    /// Sent instead of `Challenge` or `Welcome`.
     Refusal(RefusalReply),
-    /// Instead of the first, with a request behind it.
+    /// Sent instead of `Hello`, and followed by one request.
     Early(Early),
 }
 

@@ -14,7 +14,7 @@ use crate::frame::FrameSeal;
 const SEAL_KEY_INITIATOR: &[u8] = b"rivven transport 1 seal initiator";
 const SEAL_KEY_RESPONDER: &[u8] = b"rivven transport 1 seal responder";
 
-/// Everything said so far, each message preceded by its length.
+/// A running hash of the handshake messages so far, each prefixed with its length.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Transcript(Sha256);
 
@@ -31,7 +31,8 @@ impl Transcript {
     }
 }
 
-/// The secret serves more than this protocol (gossip, say), so it is never a key itself.
+/// An HMAC over `label` and the transcript. Its key is derived from the secret, because other
+/// protocols, such as gossip, use the same secret.
 fn keyed(secret: &[u8], label: &[u8], transcript: &Transcript) -> Hmac<Sha256> {
     const ANY_LENGTH: &str = "HMAC takes a key of any length";
     let mut derive = <Hmac<Sha256> as KeyInit>::new_from_slice(secret).expect(ANY_LENGTH);
@@ -50,7 +51,7 @@ pub(super) fn prove(secret: &[u8], label: &[u8], transcript: &Transcript) -> [u8
         .into()
 }
 
-/// In constant time.
+/// Verifies a proof in constant time.
 pub(super) fn verify(
     secret: &[u8],
     label: &[u8],
@@ -60,7 +61,8 @@ pub(super) fn verify(
     keyed(secret, label, transcript).verify_slice(proof).is_ok()
 }
 
-/// The keys of the frame seals of one connection: one per direction. Wiped when dropped.
+/// The keys that authenticate the frames of one connection, one per direction. They are wiped from
+/// memory when dropped.
 #[doc(hidden)]
 pub struct SessionKeys {
     send: Zeroizing<[u8; 32]>,
@@ -68,7 +70,7 @@ pub struct SessionKeys {
 }
 
 impl SessionKeys {
-    /// The initiator's view of the keys.
+    /// Derives the initiator's keys.
     pub(super) fn derive(secret: &[u8], transcript: &Transcript) -> Self {
         Self {
             send: Zeroizing::new(prove(secret, SEAL_KEY_INITIATOR, transcript)),
@@ -76,7 +78,7 @@ impl SessionKeys {
         }
     }
 
-    /// The responder's view.
+    /// Converts the initiator's keys to the responder's.
     pub(super) fn swapped(self) -> Self {
         Self {
             send: self.receive,
@@ -84,7 +86,7 @@ impl SessionKeys {
         }
     }
 
-    /// Seals for the frames to send and for those to receive.
+    /// Creates the authenticators for outgoing and for incoming frames, in that order.
     pub fn seals(&self) -> (FrameSeal, FrameSeal) {
         (FrameSeal::new(&self.send), FrameSeal::new(&self.receive))
     }

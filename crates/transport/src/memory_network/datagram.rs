@@ -1,4 +1,4 @@
-//! The datagrams of a host in memory.
+//! Datagrams on the in-memory network.
 
 use std::net::SocketAddr;
 
@@ -7,10 +7,10 @@ use tokio::sync::mpsc;
 
 use super::{MemoryEvent, MemoryNetwork};
 
-/// Datagrams that wait for a receiver; more are lost, as in a socket buffer.
+/// Capacity of a host's receive queue. Further datagrams are dropped, as with a full socket buffer.
 pub(super) const DATAGRAM_QUEUE: usize = 1024;
 
-/// The datagram socket of one life of a host.
+/// The datagram socket of a [`MemoryHost`](crate::MemoryHost).
 #[derive(Debug)]
 pub struct MemoryDatagram {
     network: MemoryNetwork,
@@ -47,7 +47,7 @@ impl MemoryDatagram {
             let world = network.world();
             let target = world.hosts.get(&to).and_then(|h| h.datagrams.as_ref());
             if let Some(target) = target {
-                // A full buffer or a dead receiver loses the datagram, as UDP does.
+                // As with UDP, the datagram is lost if the buffer is full or the receiver is gone.
                 drop(target.try_send((payload, from)));
             }
         }));

@@ -1,4 +1,4 @@
-//! A host on the network in memory, and the calls that it makes.
+//! A host on the in-memory network, and its calls.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,23 +15,25 @@ use super::datagram::{DATAGRAM_QUEUE, MemoryDatagram};
 use super::{Host, MemoryEvent, MemoryNetwork};
 use crate::bootstrap::handle_if_allowed;
 
-/// As far as a deadline reaches on the wire.
+/// The longest deadline that the real wire format can carry.
 const LONGEST_WAIT: Duration = Duration::from_millis(u32::MAX as u64);
 
-/// Whom a call is for.
+/// The target of a call.
 #[derive(Clone)]
 struct Callee {
     address: SocketAddr,
-    /// The name in errors.
+    /// The name used in errors.
     name: NodeName,
-    /// Whether a host of another name is refused.
+    /// Whether the call fails if the host at the address has another name.
     checks_name: bool,
 }
 
 type Answer = Result<(PeerIdentity, RpcResponse), RpcError>;
 
-/// One life of a host: it calls its peers by name, and answers them. Clones are the same host. Once it is
-/// killed, or another has taken its address, it reaches nobody.
+/// One process instance on a [`MemoryNetwork`]. It calls peers by name and serves their requests.
+///
+/// Clones are the same host. After the host is killed or another host takes its address, its calls
+/// time out.
 #[derive(Debug, Clone)]
 pub struct MemoryHost {
     network: MemoryNetwork,
@@ -48,14 +50,15 @@ impl MemoryHost {
         }
     }
 
-    /// Where it is.
+    /// The host's address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Gives it an identity, by which peers find it from now on, and a socket for datagrams.
+    /// Sets the identity under which peers find this host, and returns its datagram socket.
     ///
-    /// Fails with [`RpcError::Shutdown`] if it is dead; nothing has changed then.
+    /// # Errors
+    /// [`RpcError::Shutdown`] if the host has been killed. Nothing changes in that case.
     pub fn bind(&self, identity: PeerIdentity) -> Result<MemoryDatagram, RpcError> {
         let (sender, receiver) = mpsc::channel(DATAGRAM_QUEUE);
         let mut world = self.network.world();
@@ -73,13 +76,15 @@ impl MemoryHost {
         Ok(MemoryDatagram::new(network, address, generation, receiver))
     }
 
-    /// Answers peers with `handler` from now on.
+    /// Sets or replaces the handler of incoming requests.
     pub fn serve(&self, handler: Arc<dyn RpcHandler>) {
-        // The one before may use the network as it goes.
+        // The previous handler is dropped outside the lock, because dropping it may use the
+        // network.
         drop(self.change(|host| host.handler.replace(handler)));
     }
 
-    /// It has become a member of `cluster`.
+    /// Records that this host has joined `cluster`. From now on it accepts only bootstrap requests
+    /// from hosts without a cluster id.
     pub fn set_cluster_id(&self, cluster: ClusterId) {
         self.change(|host| {
             if let Some(identity) = &mut host.identity {
@@ -88,7 +93,8 @@ impl MemoryHost {
         });
     }
 
-    /// Calls whoever is at `address`; errors as [`PeerRpc::call`].
+    /// Calls the host at `address` and returns its identity with the response. The errors are those
+    /// of [`PeerRpc::call`].
     pub fn call_address(
         &self,
         address: &Address,
@@ -125,9 +131,9 @@ impl MemoryHost {
         Box::pin(async move { Ok(this.deliver(callee, request).await?.1) })
     }
 
-    /// Takes it off the network.
+    /// Removes this host from the network.
     pub fn shutdown(&self) {
-        // A later life at this address must not be taken off with this one.
+        // A newer host at the same address must not be removed.
         if self.network.is_alive(self.address, self.generation) {
             self.network.kill(self.address);
         }
@@ -144,13 +150,13 @@ impl MemoryHost {
                 return outcome;
             }
         }
-        // Silence is only known for what it is when the time is over.
+        // A caller detects a lost message only when its deadline passes.
         tokio::time::sleep_until(deadline).await;
         let peer = callee.name;
         Err(RpcError::Timeout { peer, waited })
     }
 
-    /// One message and its answer. Says nothing when either is lost.
+    /// Delivers one request and its response. Sends nothing to the caller if either is lost.
     async fn carry(self, callee: Callee, request: RpcRequest, answer: oneshot::Sender<Answer>) {
         let (to, peer) = (callee.address, callee.name);
         let from = self.identity();
@@ -201,7 +207,7 @@ impl MemoryHost {
                 },
             };
         self.network.until_resumed(to).await;
-        // A dead host answers nobody.
+        // A killed host sends no response.
         if !self.network.is_alive(to, generation) {
             return;
         }

@@ -1,4 +1,4 @@
-//! Settings of QUIC.
+//! QUIC settings.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,69 +10,75 @@ use rivven_core_types::Address;
 
 use crate::error::TransportError;
 
-/// Smallest packet that QUIC may assume to get through (RFC 9000, section 14).
+/// The packet size that every QUIC path must support (RFC 9000, section 14).
 const MIN_MTU: u16 = 1200;
-/// Ten segments, which is how many quinn hands over at once, must fit into the 65,535 bytes that the
-/// kernel takes; beyond that the throughput falls a hundredfold.
+/// Maximum MTU with segmentation offload. quinn passes ten segments to the kernel at once, and they
+/// must fit into 65,535 bytes. Above this size, throughput falls a hundredfold.
 const MAX_MTU_WITH_OFFLOAD: u16 = 6500;
 const MAX_MTU: u16 = 9000;
 
-/// Who decides how fast to send.
+/// The congestion control algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Congestion {
     /// CUBIC (RFC 9438).
     Cubic,
-    /// BBR, version 1: keeps the pipe full where packets are lost without congestion. quinn calls its
-    /// implementation experimental.
+    /// BBR version 1, which keeps its throughput on paths that lose packets without congestion.
+    /// quinn marks its implementation as experimental.
     Bbr,
     /// NewReno (RFC 9002).
     NewReno,
 }
 
-/// QUIC beside TCP: where to listen, and where peers are told to come.
+/// The QUIC listener of a transport that uses both TCP and QUIC.
 #[derive(Debug, Clone)]
 pub struct QuicListen {
-    /// The UDP address to bind; never the failure detector's.
+    /// The UDP address to bind. It must differ from the address of the SWIM failure detector.
     pub listen: SocketAddr,
-    /// What peers are told in the handshake over TCP; the bound address if `None`.
+    /// The address advertised to peers in the TCP handshake. `None` advertises the bound address.
     pub advertised: Option<Address>,
-    /// Settings.
+    /// The QUIC settings.
     pub config: QuicConfig,
 }
 
-/// Settings of QUIC. Every window is finite: together they bound the memory that a peer can take.
+/// QUIC settings. All flow control windows are finite, which bounds the memory that a peer can
+/// occupy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuicConfig {
-    /// Congestion control.
+    /// The congestion control algorithm.
     pub congestion: Congestion,
-    /// Bytes that a peer may send ahead on one stream.
+    /// The receive window of one stream, in bytes.
     pub stream_window: u32,
-    /// Bytes that a peer may send ahead on one connection.
+    /// The receive window of one connection, in bytes.
     pub connection_window: u32,
-    /// Bytes sent and not yet acknowledged, per connection.
+    /// Maximum unacknowledged bytes sent on one connection.
     pub send_window: u32,
-    /// Streams that a peer may have open: three lanes, and calls by address.
+    /// Maximum number of streams that a peer may have open. It needs three for the lanes, and one
+    /// for each call by address.
     pub max_streams: u32,
-    /// A connection that has heard nothing for this long is dead.
+    /// A connection that receives nothing for this long is closed.
     pub idle_timeout: Duration,
-    /// A silent connection sends a sign of life this often.
+    /// How often an idle connection sends a keep-alive packet.
     pub keep_alive: Duration,
-    /// Largest UDP payload to try, in bytes.
+    /// The largest UDP payload that MTU discovery tries, in bytes.
     pub mtu: u16,
-    /// Hands several packets to the kernel at once (GSO): two to three times the throughput.
+    /// Whether to pass several packets to the kernel at once (GSO), which doubles or triples the
+    /// throughput.
     pub segmentation_offload: bool,
-    /// Socket buffers of the kernel, in bytes, each way; it may grant less.
+    /// Requested size of the kernel's send and receive buffers, in bytes each. The kernel may grant
+    /// less.
     pub socket_buffer_bytes: usize,
-    /// Whether the first call on a connection that is made again may go out with its first packet (0-RTT),
-    /// if it asks and changes nothing ([`rivven_core_types::RpcKind::is_idempotent`]). It saves three round
-    /// trips. Sessions are resumed then: the peer's certificate is judged anew, but the peer does not prove
-    /// its key again. Off unless both sides set it.
+    /// Whether the first call after a reconnect may be sent with the first packet (0-RTT), which
+    /// saves three round trips. Only read-only requests qualify
+    /// ([`rivven_core_types::RpcKind::is_idempotent`]), and both sides must enable it.
+    ///
+    /// This turns on TLS session resumption. The peer's certificate is verified again, but the peer
+    /// does not prove possession of its key again.
     pub early_data: bool,
 }
 
 impl Default for QuicConfig {
-    /// CUBIC, and windows for a datacentre.
+    /// CUBIC, with windows sized for a data centre.
     fn default() -> Self {
         Self {
             congestion: Congestion::Cubic,
@@ -91,7 +97,7 @@ impl Default for QuicConfig {
 }
 
 impl QuicConfig {
-    /// BBR, and windows for long or lossy paths.
+    /// BBR, with larger windows for paths with high latency or packet loss.
     pub fn high_throughput() -> Self {
         Self {
             congestion: Congestion::Bbr,
@@ -102,7 +108,7 @@ impl QuicConfig {
         }
     }
 
-    /// Checks every field; the first one out of range is named.
+    /// Checks every field. The error names the first one that is out of range.
     pub fn validate(&self) -> Result<(), TransportError> {
         let limit = |name, requirement| Err(TransportError::Limit { name, requirement });
         let largest = if self.segmentation_offload {

@@ -1,5 +1,5 @@
-//! Stateless resets (RFC 9000, section 10.3): a node that was killed and is back tells its peers at once
-//! that their connections are gone, instead of leaving them to their timers.
+//! Stateless resets (RFC 9000, section 10.3). A node that restarts after a crash tells its peers at
+//! once that their connections are gone, so they do not wait for a timeout.
 
 use std::sync::Arc;
 
@@ -11,16 +11,18 @@ use rivven_core_types::NodeName;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// What a node's endpoint must remember over a restart to recognise the connections of its former life.
-/// Derived from the private key of its certificate, which no stranger has, and from the node's name: where
-/// one key is used for several nodes, they must not share resets, or whoever sends one node a packet of a
-/// connection to another gets back what ends that connection (RFC 9000, section 21.11).
+/// The secret with which an endpoint recognises and resets connections from before a restart.
+///
+/// It is derived from the certificate's private key and the node's name. The name keeps nodes that
+/// share a key from sharing reset tokens. An attacker could otherwise send one node a packet of
+/// another node's connection, and get back the token that ends that connection (RFC 9000, section
+/// 21.11).
 #[derive(Clone)]
 pub(crate) struct ResetSecret(Zeroizing<[u8; 32]>);
 
 impl ResetSecret {
     pub(crate) fn of_private_key(der: &[u8], node: &NodeName) -> Self {
-        // No name has a zero byte: where it ends is plain.
+        // A name never contains a zero byte, so the separator is unambiguous.
         let key = keyed(b"rivven quic 1 stateless reset")
             .chain_update(node.as_str())
             .chain_update([0])
@@ -28,7 +30,7 @@ impl ResetSecret {
         Self(Zeroizing::new(key.finalize().into_bytes().into()))
     }
 
-    /// Settings of an endpoint with that memory.
+    /// Endpoint settings whose reset tokens and connection ids are keyed with this secret.
     pub(crate) fn endpoint_config(&self) -> EndpointConfig {
         let ids = keyed(self.0.as_slice()).chain_update(b"connection ids");
         let ids = ids.finalize().into_bytes();
@@ -43,7 +45,7 @@ fn keyed(key: &[u8]) -> Hmac<Sha256> {
     <Hmac<Sha256> as KeyInit>::new_from_slice(key).expect("HMAC takes a key of any length")
 }
 
-/// HMAC-SHA256 as quinn wants it.
+/// HMAC-SHA256 behind quinn's key trait.
 struct ResetKey(Hmac<Sha256>);
 
 impl HmacKey for ResetKey {

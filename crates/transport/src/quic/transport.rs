@@ -1,4 +1,4 @@
-//! QUIC as a transport of its own: bind, start, add peers, send.
+//! The standalone QUIC API: bind, start, add peers, send.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,17 +14,20 @@ use crate::driver::{Transport, TransportRuntimes, address_label, bind_udp};
 use crate::error::TransportError;
 use crate::tls::TlsConfig;
 
-/// Calls to and from peers over QUIC: TLS 1.3 on both sides, one connection per peer, a stream per lane.
+/// A QUIC-only transport with mutual TLS 1.3, one connection per peer and one stream per lane.
 ///
-/// Peers go by the node names of their certificates. An identity made with [`TlsConfig::self_signed`] and
-/// without [`TlsConfig::for_node`] is named after the bound address (see [`Self::name`]).
+/// It has no cluster id and uses the default limits. For other settings, use
+/// [`Transport::builder`].
+///
+/// A node's name is the one in its certificate. With [`TlsConfig::self_signed`] and without
+/// [`TlsConfig::for_node`], the name is derived from the bound address; see [`Self::name`].
 ///
 /// ```no_run
 /// # async fn run(
 /// #     bind_addr: std::net::SocketAddr,
-/// #     peer_id: rivven_core_types::NodeName,
+/// #     peer_id: rivven_transport::NodeName,
 /// #     peer_addr: std::net::SocketAddr,
-/// #     request: rivven_core_types::RpcRequest,
+/// #     request: rivven_transport::RpcRequest,
 /// # ) -> Result<(), Box<dyn std::error::Error>> {
 /// use rivven_transport::{QuicConfig, QuicTransport, TlsConfig};
 ///
@@ -56,7 +59,7 @@ impl std::fmt::Debug for Handler {
     }
 }
 
-/// Serves nothing.
+/// The initial handler, which fails every request with `UnknownKind`.
 struct Nobody;
 
 impl RpcHandler for Nobody {
@@ -67,10 +70,12 @@ impl RpcHandler for Nobody {
 }
 
 impl QuicTransport {
-    /// Binds the UDP socket on the current runtime. Nothing is accepted before [`Self::start`].
+    /// Binds the UDP socket on the current runtime. The transport accepts no connection before
+    /// [`Self::start`].
     ///
-    /// Fails with the address if it cannot be bound, with the file if a certificate cannot be used, and
-    /// with the name of a setting that is out of range.
+    /// # Errors
+    /// The address cannot be bound, a certificate is unusable, or a setting is out of range. The
+    /// error names the address, the file or the setting.
     pub async fn new(
         bind: SocketAddr,
         config: QuicConfig,
@@ -104,7 +109,8 @@ impl QuicTransport {
         })
     }
 
-    /// Who answers the peers from now on. Until then every request is refused as an unknown kind.
+    /// Sets or replaces the handler of incoming requests. Without a handler, every request fails
+    /// with [`RpcError::UnknownKind`].
     pub fn set_handler(&self, handler: Arc<dyn RpcHandler>) {
         *self
             .handler
@@ -113,7 +119,7 @@ impl QuicTransport {
             .unwrap_or_else(PoisonError::into_inner) = handler;
     }
 
-    /// Starts to accept peers.
+    /// Starts accepting peers.
     #[expect(clippy::unused_async, reason = "the documented signature")]
     pub async fn start(&self) -> Result<(), TransportError> {
         self.transport.serve(Arc::new(self.handler.clone()));
@@ -130,12 +136,12 @@ impl QuicTransport {
         self.transport.local_addr()
     }
 
-    /// Makes a peer known; does not connect yet.
+    /// Adds a peer to the address book, or changes its address. This does not connect.
     pub fn add_peer(&self, peer: NodeName, address: SocketAddr) {
         self.transport.add_peer(peer, Address::from(address));
     }
 
-    /// Calls a peer; errors as [`rivven_core_types::PeerRpc::call`].
+    /// Calls a peer and returns its response. [`Transport::send`] describes the errors.
     pub async fn send(
         &self,
         peer: &NodeName,
@@ -144,7 +150,7 @@ impl QuicTransport {
         self.transport.call(peer, request).await
     }
 
-    /// Lets calls in flight end, and closes.
+    /// Lets calls in flight finish, then closes all connections.
     pub async fn shutdown(&self) {
         self.transport.shutdown().await;
     }

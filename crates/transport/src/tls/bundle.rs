@@ -1,4 +1,5 @@
-//! Everything that follows from one reading of a node's certificates; swapped as a whole.
+//! The TLS settings built from one load of a node's certificates. A reload replaces them as a
+//! whole.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,37 +21,37 @@ use super::validity::not_after;
 use super::verify::{Denied, PeerVerifier, anchors};
 use crate::error::TransportError;
 
-/// The protocol as TLS names it; both sides insist on it.
+/// The ALPN protocol name. Both sides require it.
 pub(crate) const ALPN: &[u8] = b"rivven/1";
-/// Longest file of certificates, keys or denied peers, in bytes.
+/// Maximum size of a certificate, key or deny list file, in bytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
-/// A process makes its certificates anew when it starts.
+/// Validity of a self-signed node certificate. A process issues new ones at every start.
 const EPHEMERAL_LEAF_DAYS: u32 = 3650;
 
-/// The settings of both roles, and the judge of peers.
+/// The TLS client and server settings, and the verifier of peer certificates.
 pub(crate) struct TlsBundle {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) verifier: Arc<PeerVerifier>,
-    /// When our certificate ends.
+    /// When this node's certificate expires.
     pub(crate) not_after: Option<SystemTime>,
     #[cfg(feature = "quic")]
     pub(crate) reset: crate::quic::ResetSecret,
 }
 
-/// The parts of an identity before they are checked against each other.
+/// The parsed certificates and key, before they are checked against each other.
 struct Material {
     authorities: Vec<CertificateDer<'static>>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     denied: Denied,
-    /// How errors name the certificate.
+    /// The name of the certificate in error messages.
     label: String,
 }
 
 impl TlsBundle {
-    /// Reads and checks everything: the key fits the certificate, the certificate is valid now, for
-    /// `node`, and signed by a CA that we trust ourselves.
+    /// Loads the certificates and checks them. The key must match the certificate. The certificate
+    /// must be valid now, name `node`, and be signed by a CA that this node trusts.
     pub(crate) fn load(config: &TlsConfig, node: &NodeName) -> Result<Self, TransportError> {
         let material = match &config.0 {
             Source::Files(files) => from_files(files)?,
@@ -96,7 +97,7 @@ impl TlsBundle {
             material.denied,
             Arc::clone(&provider),
         ));
-        // A node that its peers would refuse must not start, or go on, as if all were well.
+        // Fail the start or the reload if peers would refuse this certificate.
         verifier
             .identify(&key.cert, UnixTime::now())
             .map_err(|e| format!("its peers will not trust it: {e}"))?;
@@ -113,8 +114,8 @@ impl TlsBundle {
     }
 }
 
-/// The settings of the server and of the client: TLS 1.3 alone, no resumption. A session that is
-/// resumed skips the verification of the peer; a connection that is made anew costs less than that.
+/// Builds the server and client settings: TLS 1.3 only, without session resumption. A resumed
+/// session skips peer verification, which is not worth the cost of a handshake.
 fn settings(
     provider: &Arc<CryptoProvider>,
     verifier: &Arc<PeerVerifier>,
@@ -138,7 +139,7 @@ fn settings(
         .with_client_cert_resolver(resolver);
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = rustls::client::Resumption::disabled();
-    // Nodes have names and no host names.
+    // Peers are identified by node name, not by host name.
     client.enable_sni = false;
     Ok((server, client))
 }
@@ -176,7 +177,7 @@ fn from_files(files: &TlsFiles) -> Result<Material, TransportError> {
     })
 }
 
-/// The node that a certificate in a file is for.
+/// The node name in the certificate file.
 #[cfg(feature = "quic")]
 pub(super) fn node_of(files: &TlsFiles) -> Result<NodeName, TransportError> {
     in_file(&files.certificate, |pem| {
@@ -186,7 +187,7 @@ pub(super) fn node_of(files: &TlsFiles) -> Result<NodeName, TransportError> {
     })
 }
 
-/// A key that others on the host can read is not private.
+/// Rejects a private key file that other users can access.
 fn check_mode(key: &Path) -> Result<(), TransportError> {
     #[cfg(unix)]
     {

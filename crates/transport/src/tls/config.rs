@@ -1,4 +1,4 @@
-//! Where a node's certificates come from.
+//! The sources of a node's certificates.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,17 +10,20 @@ use zeroize::Zeroizing;
 use super::issue::CertificateAuthority;
 use crate::error::TransportError;
 
-/// The files of a node's identity. They are read at the start and again whenever they change.
+/// The paths of a node's TLS files. The transport reads them when it binds and, once it serves,
+/// whenever they change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The CAs that are trusted, PEM. While a CA is being replaced: the old one and the new one.
+    /// The trusted CA certificates, in PEM format. During a CA rotation, the file holds both the
+    /// old and the new one.
     pub ca: PathBuf,
-    /// The node's certificate and any intermediate ones, PEM, leaf first.
+    /// The node's certificate followed by any intermediate certificates, in PEM format.
     pub certificate: PathBuf,
-    /// Its private key, PEM; readable by its owner alone.
+    /// The node's private key, in PEM format. On Unix, only its owner may have access
+    /// (`chmod 600`).
     pub key: PathBuf,
-    /// Peers that are no longer trusted although their certificates are still valid: one a line, a node
-    /// name or the SHA-256 of a certificate in hexadecimal.
+    /// A deny list of peers that are refused although their certificates are valid. Each line holds
+    /// a node name or the SHA-256 fingerprint of a certificate in hexadecimal.
     pub denied: Option<PathBuf>,
 }
 
@@ -40,7 +43,7 @@ impl TlsFiles {
     }
 }
 
-/// A node's side of mutual TLS.
+/// A node's settings for mutual TLS: its certificate, its private key and the CAs that it trusts.
 #[derive(Clone)]
 pub struct TlsConfig(pub(super) Source);
 
@@ -75,17 +78,20 @@ impl TlsConfig {
         })))
     }
 
-    /// The identity in files.
+    /// Reads the certificates and the key from files.
     pub const fn files(files: TlsFiles) -> Self {
         Self(Source::Files(files))
     }
 
-    /// An identity for one process: makes a CA that exists in memory alone, and has it sign a certificate
-    /// for each transport that is made from this value or a clone of it. They trust each other and nobody
-    /// else; every other certificate, one from another `self_signed` included, is refused as untrusted.
-    /// Between processes use [`TlsConfig::files`].
+    /// Creates an in-memory CA for use within one process, such as a test.
     ///
-    /// Fails if `cluster` is no cluster name.
+    /// The CA issues a certificate to each transport that is created from this value or a clone of
+    /// it. These transports trust only each other. They refuse every other certificate, including
+    /// one from another call of `self_signed`. Between processes, use [`TlsConfig::files`] or
+    /// [`TlsConfig::from_pem`].
+    ///
+    /// # Errors
+    /// `cluster` is not a valid [`ClusterName`](crate::ClusterName).
     pub fn self_signed(cluster: &str) -> Result<Self, TransportError> {
         let cluster = cluster.parse().map_err(TransportError::Certificate)?;
         let authority = CertificateAuthority::create(cluster, EPHEMERAL_DAYS)?;
@@ -95,7 +101,9 @@ impl TlsConfig {
         }))
     }
 
-    /// The same, for the node of this name. Files name their node themselves; there it changes nothing.
+    /// Sets the node name that a `QuicTransport` uses with a [`self_signed`](Self::self_signed)
+    /// configuration. It has no effect on other configurations, whose certificate already names the
+    /// node.
     pub fn for_node(mut self, name: NodeName) -> Self {
         if let Source::Ephemeral { node, .. } = &mut self.0 {
             *node = Some(name);
@@ -103,12 +111,12 @@ impl TlsConfig {
         self
     }
 
-    /// Reads everything and checks that `node` could use it now; changes nothing.
+    /// Loads the certificates and checks that `node` could use them now. This changes nothing.
     pub fn check(&self, node: &NodeName) -> Result<(), TransportError> {
         super::bundle::TlsBundle::load(self, node).map(drop)
     }
 
-    /// The node that it is known to be for.
+    /// The node name that this configuration determines, if any.
     #[cfg(feature = "quic")]
     pub(crate) fn node(&self) -> Result<Option<NodeName>, TransportError> {
         match &self.0 {
@@ -120,7 +128,7 @@ impl TlsConfig {
     }
 }
 
-/// No process is expected to live longer.
+/// Validity of an in-memory CA, chosen to outlast any process.
 const EPHEMERAL_DAYS: u32 = 3650;
 
 impl fmt::Debug for TlsConfig {

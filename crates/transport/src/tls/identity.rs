@@ -1,4 +1,4 @@
-//! What a certificate says about its holder.
+//! The identity that a certificate states.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,13 +9,16 @@ use webpki::EndEntityCert;
 
 use crate::error::TransportError;
 
-/// Longest name of a cluster in a certificate, in bytes.
+/// Maximum length of a cluster name, in bytes.
 const MAX_CLUSTER_NAME_BYTES: usize = 63;
 const SCHEME: &str = "rivven://";
 const NODE: &str = "/node/";
 
-/// The cluster that a certificate is for: 1 to 63 letters, digits, `.`, `_` or `-`. A name that is a
-/// UUID is the cluster's id, and the id of the handshake must be that one.
+/// The cluster name in a certificate: 1 to 63 letters, digits, `.`, `_` or `-`. Create one with
+/// `"name".parse()`.
+///
+/// A name that is a UUID is taken as the cluster id. The certificate's holder then cannot claim
+/// another cluster id in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterName(String);
 
@@ -25,7 +28,7 @@ impl ClusterName {
         &self.0
     }
 
-    /// The cluster id, if the name is one.
+    /// The cluster id, if the name is a UUID.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.0.parse().ok()
     }
@@ -52,7 +55,7 @@ impl fmt::Display for ClusterName {
     }
 }
 
-/// Who a certificate is for.
+/// The cluster and the node that a certificate was issued for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateIdentity {
     /// The cluster.
@@ -62,7 +65,8 @@ pub struct CertificateIdentity {
 }
 
 impl CertificateIdentity {
-    /// The URI in the certificate.
+    /// The URI that the certificate has as its subject alternative name:
+    /// `rivven://<cluster>/node/<name>`.
     pub fn uri(&self) -> String {
         format!("{SCHEME}{}{NODE}{}", self.cluster, self.node)
     }
@@ -87,8 +91,8 @@ impl CertificateIdentity {
         })
     }
 
-    /// Reads the one `rivven://` URI of a certificate. None, or more than one, is an error: a holder
-    /// has one name.
+    /// Reads the identity from a DER certificate, which must have exactly one `rivven://` URI. This
+    /// is hidden because its parameter is a rustls type; use [`Self::from_pem`].
     #[doc(hidden)]
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, String> {
         let parsed = EndEntityCert::try_from(certificate)

@@ -1,4 +1,4 @@
-//! Making certificates: for development, for small clusters, and for the memory of one process.
+//! Issuing certificates, for development, for small clusters, and for use within one process.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -16,13 +16,14 @@ use super::config::TlsConfig;
 use super::identity::{CertificateIdentity, ClusterName};
 use crate::error::TransportError;
 
-/// Clocks of two hosts may differ by this much.
+/// Tolerated clock skew between hosts. A certificate's validity starts this much in the past.
 const SKEW: Duration = Duration::from_secs(300);
 const DAY: Duration = Duration::from_secs(86_400);
-/// Longest validity, in days.
+/// Maximum validity, in days.
 const MAX_DAYS: u32 = 36_500;
 
-/// A CA for one cluster, with its private key.
+/// A certificate authority (CA) for one cluster, including its private key. It issues node
+/// certificates.
 pub struct CertificateAuthority {
     cluster: ClusterName,
     certificate_pem: String,
@@ -30,11 +31,11 @@ pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate with its private key.
+/// A node certificate with its private key.
 pub struct IssuedCertificate {
-    /// The certificate, PEM.
+    /// The certificate, in PEM format.
     pub certificate_pem: String,
-    /// Its private key, PEM; wiped when dropped.
+    /// The private key, in PEM format. It is wiped from memory when dropped.
     pub key_pem: Zeroizing<String>,
 }
 
@@ -56,7 +57,7 @@ fn failed(error: impl fmt::Display) -> TransportError {
     TransportError::Certificate(error.to_string())
 }
 
-/// Parameters that every certificate of ours has.
+/// The parameters that CA and node certificates have in common.
 fn parameters(common_name: &str, days: u32) -> Result<CertificateParams, TransportError> {
     if !(1..=MAX_DAYS).contains(&days) {
         return Err(failed(format!(
@@ -75,12 +76,12 @@ fn parameters(common_name: &str, days: u32) -> Result<CertificateParams, Transpo
 }
 
 impl CertificateAuthority {
-    /// Makes a CA that is valid for `days` from now.
+    /// Creates a CA with a new key, valid for `days` (1 to 36,500) from now.
     pub fn create(cluster: ClusterName, days: u32) -> Result<Self, TransportError> {
         let mut parameters = parameters(&format!("rivven CA of {cluster}"), days)?;
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        // Tells the CA's cluster to whoever loads it again.
+        // The organization field records the CA's cluster in its certificate.
         parameters
             .distinguished_name
             .push(DnType::OrganizationName, cluster.as_str());
@@ -95,7 +96,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// A CA made before, from its two PEM texts. The key must belong to the certificate.
+    /// Loads a CA that [`Self::create`] made earlier. Fails unless the key and the cluster match
+    /// the certificate.
     pub fn from_pem(
         cluster: ClusterName,
         certificate_pem: &str,
@@ -107,7 +109,8 @@ impl CertificateAuthority {
         parameters
             .distinguished_name
             .push(DnType::OrganizationName, cluster.as_str());
-        // A certificate names its issuer by these fields; with another CA's it would not verify.
+        // A certificate names its issuer by these fields. The probe below verifies only if they
+        // match the loaded CA.
         let loaded = Self {
             cluster,
             certificate_pem: certificate_pem.to_owned(),
@@ -119,9 +122,10 @@ impl CertificateAuthority {
         Ok(loaded)
     }
 
-    /// Makes a certificate for a node, for both roles, valid for `days` from now.
+    /// Issues a certificate for `node`, valid for `days` (1 to 36,500) from now. It serves as both
+    /// client and server certificate.
     pub fn issue(&self, node: &NodeName, days: u32) -> Result<IssuedCertificate, TransportError> {
-        // A node is a server to those who dial it and a client to those whom it dials.
+        // A node is a TLS server on incoming connections and a TLS client on outgoing ones.
         let roles = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -168,23 +172,23 @@ impl CertificateAuthority {
         })
     }
 
-    /// The cluster that it signs for.
+    /// The cluster for which this CA issues certificates.
     pub const fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// Its certificate, PEM.
+    /// The CA's certificate, in PEM format.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// Its private key, PEM.
+    /// The CA's private key, in PEM format.
     pub fn key_pem(&self) -> &Zeroizing<String> {
         &self.key_pem
     }
 }
 
-/// Certificates of a PEM text; none is an error.
+/// Parses the certificates of a PEM text. Fails if there are none.
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let parsed = parsed.map_err(|e| format!("not PEM: {e}"))?;
@@ -194,7 +198,7 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, S
     Ok(parsed)
 }
 
-/// The private key of a PEM text.
+/// Parses the private key of a PEM text.
 pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|e| format!("it holds no private key: {e}"))
 }

@@ -1,4 +1,4 @@
-//! Certificates that are replaced while the node runs.
+//! Reloading certificates while the node runs.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,13 +11,13 @@ use super::bundle::TlsBundle;
 use super::config::{Source, TlsConfig};
 use crate::error::TransportError;
 
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What files look like from outside, to notice that one was replaced.
+/// The modification time and length of each file, used to detect a change.
 type Stamp = Vec<Option<(SystemTime, u64)>>;
 
-/// The current certificates, and how to read them again.
+/// The current certificates, and the configuration to reload them from.
 pub(crate) struct Reloader {
     config: TlsConfig,
     node: NodeName,
@@ -41,8 +41,8 @@ impl Reloader {
         self.current.load_full()
     }
 
-    /// Reads the files again and swaps everything at once, if all of it is good; otherwise the old
-    /// certificates stay.
+    /// Reloads the files and replaces all certificates atomically. If any file is invalid, the old
+    /// certificates stay in use.
     pub(crate) fn reload(&self) -> Result<(), TransportError> {
         let seen = stamp(&self.config);
         *self.stamp.lock().unwrap_or_else(PoisonError::into_inner) = seen;
@@ -51,7 +51,7 @@ impl Reloader {
         Ok(())
     }
 
-    /// Whether a file looks different from when it was last read.
+    /// Whether a file has changed since it was last read.
     pub(crate) fn is_stale(&self) -> bool {
         *self.stamp.lock().unwrap_or_else(PoisonError::into_inner) != stamp(&self.config)
     }

@@ -1,14 +1,15 @@
-//! When our own certificate ends. Feeds a metric and a warning; trust is judged by webpki.
+//! Reads the expiry time of this node's certificate, for a metric and a warning. Verification is
+//! left to webpki.
 
 use std::time::{Duration, SystemTime};
 
-/// The tags of DER that lie on the way.
+/// The DER tags on the path to `notAfter`.
 const SEQUENCE: u8 = 0x30;
 const VERSION: u8 = 0xA0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// The first element of `der`: its tag, its content, and what follows it.
+/// Splits the first element off `der`. Returns its tag, its content and the remaining bytes.
 fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = der.split_first()?;
     let (&first, rest) = rest.split_first()?;
@@ -39,7 +40,7 @@ pub(super) fn not_after(certificate: &[u8]) -> Option<SystemTime> {
     if let Some((VERSION, _, rest)) = element(fields) {
         fields = rest;
     }
-    // Serial number, signature algorithm, issuer.
+    // Skip the serial number, the signature algorithm and the issuer.
     for _ in 0..3 {
         fields = element(fields)?.2;
     }
@@ -72,7 +73,8 @@ fn seconds(tag: u8, time: &[u8]) -> Option<u64> {
     Some(days * 86_400 + part(4)? * 3600 + part(6)? * 60 + part(8)?)
 }
 
-/// Days of the Gregorian calendar, with years that begin in March.
+/// Converts a Gregorian date to days since 1970. The formula counts years from March, so the leap
+/// day comes last.
 fn days_since_1970(year: u64, month: u64, day: u64) -> Option<u64> {
     if year < 1970 || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;

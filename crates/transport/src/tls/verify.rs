@@ -1,4 +1,4 @@
-//! Whom we trust.
+//! Verification of peer certificates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use super::identity::{CertificateIdentity, ClusterName};
 use super::issue::certificates;
 use crate::error::TransportError;
 
-/// Longest chain that a peer may send, leaf included.
+/// Maximum length of a peer's certificate chain, including the leaf.
 const MAX_CHAIN: usize = 4;
 
-/// The one judge of certificates: in the handshake of either role, on resumption, and again on
-/// connections that exist when trust changes.
+/// The only verifier of peer certificates. It runs in client and server handshakes, on session
+/// resumption, and on existing connections when the trust settings change.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
     anchors: Vec<TrustAnchor<'static>>,
@@ -29,7 +29,7 @@ pub(crate) struct PeerVerifier {
     provider: Arc<CryptoProvider>,
 }
 
-/// Who is refused whatever the certificate says.
+/// The deny list: peers that are refused even with a valid certificate.
 #[derive(Debug, Default)]
 pub(super) struct Denied {
     pub(super) names: BTreeSet<NodeName>,
@@ -37,7 +37,7 @@ pub(super) struct Denied {
 }
 
 impl Denied {
-    /// Reads the lines of a deny-list; `#` begins a comment.
+    /// Parses a deny list. `#` starts a comment.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut denied = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
@@ -58,7 +58,7 @@ impl Denied {
     }
 }
 
-/// 64 hexadecimal digits, with or without colons.
+/// Parses a SHA-256 fingerprint: 64 hexadecimal digits, with or without colons.
 fn fingerprint(text: &str) -> Option<[u8; 32]> {
     let digits: Vec<u8> = text.bytes().filter(|c| *c != b':').collect();
     let mut found = [0; 32];
@@ -71,7 +71,7 @@ fn fingerprint(text: &str) -> Option<[u8; 32]> {
     Some(found)
 }
 
-/// Trust anchors of CA certificates.
+/// Converts CA certificates to trust anchors.
 pub(super) fn anchors(
     authorities: &[CertificateDer<'_>],
 ) -> Result<Vec<TrustAnchor<'static>>, String> {
@@ -98,8 +98,9 @@ impl PeerVerifier {
         }
     }
 
-    /// Who holds this chain, if we trust it now: signed by a CA of ours, valid at this time, for both
-    /// roles, for our cluster, and not denied.
+    /// Verifies a chain and returns its identity. The certificate must be signed by a trusted CA,
+    /// be valid at `now` for both client and server use, name this cluster, and not be on the deny
+    /// list.
     pub(crate) fn identify(
         &self,
         chain: &[CertificateDer<'_>],
@@ -143,7 +144,7 @@ impl PeerVerifier {
         Ok(identity)
     }
 
-    /// A peer's certificates as rustls hands them over; the two sides are judged alike.
+    /// Verifies a chain in the form that rustls passes. Clients and servers get the same checks.
     fn judge(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -169,7 +170,7 @@ impl PeerVerifier {
 }
 
 fn refused(reason: String) -> Error {
-    /// A reason of ours inside of rustls' error.
+    /// Carries a reason text inside a rustls error.
     #[derive(Debug)]
     struct Reason(String);
     impl std::fmt::Display for Reason {
@@ -284,7 +285,7 @@ impl ClientCertVerifier for PeerVerifier {
     }
 }
 
-/// Whether `issued` verifies against the CA `authority`.
+/// Checks that the certificate `issued` verifies against the CA certificate `authority`.
 pub(super) fn check_issued(authority: &str, issued: &str) -> Result<(), TransportError> {
     let judge = || {
         let anchors = anchors(&certificates(authority.as_bytes())?)?;

@@ -1,4 +1,4 @@
-//! Those who come over QUIC.
+//! Accepting QUIC connections and their streams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::driver::metrics;
 use crate::driver::server::Serve;
 use crate::error::HandshakeError;
 
-/// Strangers in the handshake from which on a new one has to prove its address first (RFC 9000, section
-/// 8.1.2).
+/// Number of unauthenticated connections from which a new client must first validate its address
+/// (RFC 9000, section 8.1.2).
 const CROWD: usize = 64;
 
-/// Accepts until shutdown.
+/// Accepts connections until shutdown.
 pub(in crate::driver) async fn accept_loop(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
@@ -41,7 +41,7 @@ pub(in crate::driver) async fn accept_loop(
         };
         let remote = incoming.remote_address();
         if !incoming.remote_address_validated() && shared.door.crowd() >= CROWD {
-            // A forged source address never sees the token.
+            // A client with a forged source address never receives the retry token.
             let _asked = incoming.retry().is_ok();
             continue;
         }
@@ -91,7 +91,7 @@ impl Visit {
         }
     }
 
-    /// The handshake of QUIC. Where early data is taken, one stream of it is looked at meanwhile.
+    /// Runs the QUIC handshake. If early data is enabled, serves one early stream meanwhile.
     async fn shake_hands(
         &self,
         incoming: quinn::Incoming,
@@ -129,7 +129,7 @@ impl Visit {
             .map_or(Ok(connection), |e| Err(ended(&e)))
     }
 
-    /// Meets the peer on a new stream; whether it is one that we trust.
+    /// Verifies the peer and starts serving a new stream. Returns whether the peer is trusted.
     fn welcome(&self, connection: &Arc<Connection>, stream: (SendStream, RecvStream)) -> bool {
         let Some(tls) = &self.shared.tls else {
             return false;
@@ -165,7 +165,7 @@ impl Visit {
     }
 }
 
-/// Shakes hands on a stream and serves its lane.
+/// Runs the transport's handshake on a stream, then serves its lane or its early request.
 async fn welcome(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
