@@ -1,6 +1,8 @@
 use std::path::Path;
+use std::time::Duration;
 
 use super::*;
+use crate::{ClusterCoordinator, MetadataCommand};
 
 /// The documented configuration, exactly as published.
 const DOCUMENTED: &str = r#"cluster:
@@ -101,4 +103,36 @@ fn serde_takes_the_section_or_the_whole_file_and_writes_no_secret() {
     assert_eq!(direct.seeds, config.seeds);
     let misspelt = serde_json::from_str::<ClusterConfig>(r#"{"nodeid": "a"}"#);
     assert!(misspelt.unwrap_err().to_string().contains("nodeid"));
+}
+
+#[tokio::test]
+async fn three_nodes_start_from_the_documented_yaml() {
+    const DEADLINE: Duration = Duration::from_secs(60);
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "a secret for this test\n").unwrap();
+    let addresses = [17510, 17511, 17512].map(|port| format!("127.0.0.1:{port}"));
+    let mut nodes = Vec::new();
+    for (n, address) in addresses.iter().enumerate() {
+        let mut config = ClusterConfig::from_yaml(DOCUMENTED).unwrap();
+        config.node_id = format!("node-{n}");
+        config.data_dir = Some(dir.path().join(&config.node_id));
+        config.cluster_addr = Some(address.clone());
+        config.seeds = addresses.to_vec();
+        config.security = Some(SecuritySettings::shared_secret(&secret));
+        // Spawning checks that the futures are `Send`.
+        let started = tokio::spawn(ClusterCoordinator::from_config(config));
+        nodes.push(started.await.unwrap().unwrap());
+    }
+    for node in nodes.clone() {
+        let ready = tokio::spawn(async move { node.ready(DEADLINE).await.map(|()| node) });
+        let node = ready.await.unwrap().unwrap();
+        assert_eq!(node.health().healthy_nodes, 3);
+        // Two of the three nodes forward the command.
+        let stop = rivven_metadata::PlacementCommand::SetRebalancing { rebalancing: false };
+        node.propose(MetadataCommand::Place(stop), DEADLINE)
+            .await
+            .unwrap();
+    }
+    futures_util::future::join_all(nodes.iter().map(ClusterCoordinator::abandon)).await;
 }
