@@ -1,7 +1,4 @@
-//! The `rivven-node` binary as a library: configuration, signals, the admin port, and one cluster
-//! node with its Kafka port between them.
-//!
-//! It holds no protocol: it shows that the facade's public API suffices to run a broker.
+#![doc = include_str!("../README.md")]
 #![deny(clippy::print_stdout)]
 
 mod admin;
@@ -21,8 +18,11 @@ pub use error::NodeError;
 
 use std::path::Path;
 
-/// Loads the configuration at `path` and runs a node until it is told to stop (SIGTERM, SIGINT) or
-/// fails for good.
+/// Loads the configuration at `path` and runs a node until it receives SIGTERM or SIGINT, or fails
+/// permanently.
+///
+/// It blocks the calling thread and creates its own tokio runtimes. It installs a global Prometheus
+/// recorder, and a log subscriber unless one is already set.
 pub fn run(path: &Path) -> Result<(), NodeError> {
     telemetry::install_logging();
     let options = config::load_with_limits(path)?;
