@@ -1,12 +1,13 @@
-//! Forming a cluster (D17): when, by whom, and for whom we wait.
+//! Decides when a cluster forms, which node initializes it, and which nodes it waits for.
 //!
-//! A cluster is formed only when all nodes of one named set are reachable, blank, and agree on the
-//! sorted list of names; the smallest name initializes. Never by count and never by majority: that is
-//! how one configuration becomes two clusters.
+//! A cluster forms only when all listed nodes are reachable, are uninitialized, and agree on the
+//! sorted list of names. The node with the smallest name initializes it. A count or a majority of
+//! nodes is never enough, because one configuration could then produce two clusters.
 //!
-//! The initializer first writes the cluster id into its own identity, then announces it to all others
-//! (each makes it durable), and only when all have accepted starts Raft. Every step may be repeated
-//! after a crash: a node that has been told a cluster id accepts the same one again and no other.
+//! The initializer first stores the cluster id in its own identity. It then announces the id to all
+//! other nodes, which make it durable. It initializes Raft only after all have accepted. Every step
+//! can be repeated after a crash, because a node that has stored a cluster id accepts the same id
+//! again and rejects any other.
 
 use std::collections::BTreeMap;
 
@@ -15,44 +16,45 @@ use rivven_metadata::LevelRange;
 
 use crate::messages::{FirstVoter, Formation, ProbeReply};
 
-/// What this node knows about itself.
+/// This node's own state and configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct OwnView {
     pub(crate) node: FirstVoter,
     pub(crate) formation: Formation,
     pub(crate) levels: LevelRange,
-    /// The other members by address, with the name where the configuration gives one.
+    /// The other members by address, with their names if configured.
     pub(crate) others: BTreeMap<Address, Option<NodeName>>,
 }
 
-/// What to do now.
+/// The next step of the bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Not yet; the reasons name the nodes.
+    /// Wait and probe again. The reasons name the nodes concerned.
     Wait(Vec<String>),
-    /// All conditions hold and this node has the smallest name: announce and initialize.
+    /// All conditions hold and this node has the smallest name: announce the cluster id and
+    /// initialize Raft.
     Initialize {
         /// The cluster id that has been announced already, if there is one.
         announced: Option<ClusterId>,
-        /// All first voters, sorted by name.
+        /// The initial voters, sorted by name.
         voters: Vec<FirstVoter>,
     },
     /// A cluster exists and this node may belong to it: ask to join.
     Join {
         /// The cluster.
         cluster: ClusterId,
-        /// Where its members that answered are.
+        /// The addresses of the members that responded.
         members: Vec<Address>,
     },
-    /// An operator has removed this life from the cluster; it never comes back.
+    /// An operator has removed this incarnation from the cluster. It can never rejoin.
     Removed {
-        /// Who said so.
+        /// The peer that reported the removal.
         by: NodeName,
     },
-    /// The cluster exists and knows this node's name under another incarnation: this disk is blank,
-    /// or is not the one that belongs here. A person must decide.
+    /// The cluster knows this node's name with another incarnation, so the data directory is empty
+    /// or is the wrong one. An operator must intervene.
     NameTaken {
-        /// Who said so.
+        /// The peer that reported the conflict.
         by: NodeName,
         /// The incarnation that the cluster knows.
         known: Incarnation,
@@ -77,7 +79,7 @@ pub(crate) fn remove_aliases(own: &mut OwnView, replies: &mut BTreeMap<Address, 
     });
 }
 
-/// The sorted names of the whole set, or `None` while a name is still unknown.
+/// The sorted names of all members, or `None` while a name is unknown.
 pub(crate) fn member_names(
     own: &OwnView,
     replies: &BTreeMap<Address, ProbeReply>,
@@ -92,7 +94,7 @@ pub(crate) fn member_names(
     Some(names)
 }
 
-/// Decides from the latest answers of the other members.
+/// Decides the next step from the latest replies of the other members.
 pub(crate) fn decide(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> Decision {
     let mut refusals = replies.values().filter_map(|reply| refusal(own, reply));
     if let Some(refused) = refusals.find(|refused| !is_outdated(refused, replies)) {
@@ -132,7 +134,7 @@ pub(crate) fn decide(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> 
     Decision::Initialize { announced, voters }
 }
 
-/// What the cluster knows of this node's name may forbid everything.
+/// Checks whether the peer's record of this node's name prevents it from joining.
 pub(crate) fn refusal(own: &OwnView, reply: &ProbeReply) -> Option<Decision> {
     let by = || reply.node.name.clone();
     let known = reply.known_as?;
@@ -146,7 +148,8 @@ pub(crate) fn refusal(own: &OwnView, reply: &ProbeReply) -> Option<Decision> {
     }
 }
 
-/// A removal is for good: whoever knows that life as a living one has not heard of it yet.
+/// Removal is permanent, so a peer that still lists a removed incarnation as a member has stale
+/// metadata.
 fn is_outdated(refused: &Decision, replies: &BTreeMap<Address, ProbeReply>) -> bool {
     let Decision::NameTaken { known, .. } = refused else {
         return false;
@@ -155,7 +158,8 @@ fn is_outdated(refused: &Decision, replies: &BTreeMap<Address, ProbeReply>) -> b
     others.any(|other| other.removed && other.incarnation == *known)
 }
 
-/// Where members of a cluster answer, a new one must not be formed: this node joins theirs.
+/// If members of an existing cluster respond, this node must join that cluster and not form a new
+/// one.
 fn membership(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> Option<Decision> {
     let of_cluster = |reply: &ProbeReply| match reply.formation {
         Formation::Member(cluster) => Some(cluster),
@@ -181,7 +185,7 @@ fn membership(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> Option<
     }
 }
 
-/// Why this peer's answer forbids to go on.
+/// Why this peer's reply prevents forming the cluster, if it does.
 fn objection(
     own: &OwnView,
     expected: Option<&NodeName>,
@@ -199,8 +203,8 @@ fn objection(
         }
         (Formation::Blank, _) => {}
     }
-    // Whoever leads first raises the level to the least that it understands; the others go along only if they
-    // begin there too.
+    // The first leader raises the metadata level to its own minimum. That is safe only if all nodes
+    // have the same minimum.
     if own.levels.min != reply.levels.min {
         let (theirs, ours) = (reply.levels, own.levels);
         return Some(format!(

@@ -1,4 +1,5 @@
-//! What a node is told about itself and its cluster.
+//! The options of a node's components. [`crate::ClusterConfig`] produces them from checked
+//! settings.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,41 +12,42 @@ use rivven_raft_store::RaftLimits;
 use rivven_swim::SwimConfig;
 use serde::{Deserialize, Serialize};
 
-/// Whether the node is a cluster of its own.
+/// Whether the node has peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterMode {
-    /// One of several nodes.
+    /// The node is one of several.
     #[default]
     Cluster,
-    /// The only node: forms its cluster alone, on the same durable path.
+    /// The node forms a cluster of one, with the same durable storage as any other cluster.
     Standalone,
 }
 
 /// A node that forms the cluster together with this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterMember {
-    /// Its name, where the configuration gives one; a seed's name is learnt by asking it.
+    /// The node's name, if it is configured. Otherwise the name is learned by probing the address.
     pub name: Option<NodeName>,
-    /// Its cluster address.
+    /// The node's cluster address.
     pub address: Address,
 }
 
-/// Timing and bounds of consensus.
+/// Timing and limits of Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftTiming {
     /// Interval of the leader's heartbeats, in milliseconds.
     pub heartbeat_interval_ms: u64,
-    /// Least random part of an election time-out, in milliseconds.
+    /// The lower bound of the random part of an election timeout, in milliseconds.
     pub election_timeout_min_ms: u64,
-    /// Greatest random part of an election time-out, and the leader's lease, in milliseconds.
+    /// The upper bound of the random part of an election timeout, in milliseconds. It is also the
+    /// leader's lease.
     pub election_timeout_max_ms: u64,
     /// Log entries between snapshots.
     pub snapshot_threshold: u64,
-    /// How many nodes vote: 1, 3 or 5. The others receive the metadata and take over when a voter
-    /// goes. Must be equal on all nodes.
+    /// How many nodes vote: 1, 3, 5 or 7. The other nodes are learners, which replicate the
+    /// metadata and can replace a voter. Must be the same on all nodes.
     pub voters: usize,
-    /// Bounds of the store.
+    /// Limits of the Raft store.
     pub limits: RaftLimits,
 }
 
@@ -62,11 +64,12 @@ impl Default for RaftTiming {
     }
 }
 
-/// Timing of the sessions between brokers and the controller (D12).
+/// Timing of the sessions between brokers and the controller (KIP-631).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionConfig {
-    /// A broker that is silent for longer is fenced. At least twice the greatest election time-out, so that a
-    /// controller that is cut off notices before it holds the others for silent.
+    /// The controller fences a broker that sends no heartbeat for this long. Must be at least twice
+    /// the maximum election timeout, so that a partitioned controller notices its isolation before
+    /// it fences other brokers.
     pub timeout: Duration,
     /// Interval of a broker's heartbeats to the controller.
     pub heartbeat_interval: Duration,
@@ -81,12 +84,13 @@ impl Default for SessionConfig {
     }
 }
 
-/// What a topic gets when its creator does not say.
+/// Defaults for the settings that the creator of a topic leaves out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicDefaults {
-    /// Partitions.
+    /// The number of partitions.
     pub partitions: u32,
-    /// Replicas of each partition; fewer when the cluster has fewer nodes is an error, not a guess.
+    /// The number of replicas of each partition. If the cluster has fewer nodes, creating the topic
+    /// fails.
     pub replication_factor: u32,
     /// Whether a client's request for an unknown topic creates it.
     pub auto_create: bool,
@@ -102,27 +106,29 @@ impl Default for TopicDefaults {
     }
 }
 
-/// Everything that a [`crate::ClusterCoordinator`] is told.
+/// All options of a [`crate::ClusterCoordinator`]. Most programs use
+/// [`crate::ClusterCoordinator::builder`], which fills them in.
 #[derive(Debug, Clone)]
 pub struct CoordinatorConfig {
-    /// This node, with the addresses that others use to reach it.
+    /// This node, with the addresses at which peers and clients reach it.
     pub node: NodeInfo,
-    /// Whether it is alone.
+    /// Whether the node has peers.
     pub mode: ClusterMode,
-    /// Its data directory.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// The nodes that form the cluster with this one.
+    /// The nodes that form the cluster. The list may include this node, and may list a node more
+    /// than once.
     pub members: Vec<ClusterMember>,
-    /// Timing of consensus.
+    /// Timing and limits of Raft.
     pub raft: RaftTiming,
-    /// The failure detector. Boot id and cluster are filled in by the coordinator.
+    /// SWIM failure detection. The coordinator fills in the boot id and the cluster.
     pub swim: SwimConfig,
-    /// Replication.
+    /// Replication of partitions.
     pub replication: ReplicationConfig,
-    /// Most files of partition logs that stay open; `None`: as many as the log store says.
+    /// How many files of partition logs stay open. `None` takes the log store's default.
     pub max_open_log_files: Option<usize>,
-    /// Length of the journal through which all partition logs are flushed, in bytes; `None`: as the log store
-    /// says.
+    /// The size of the journal through which all partition logs are flushed, in bytes. `None` takes
+    /// the log store's default.
     pub log_journal_bytes: Option<usize>,
     /// Broker sessions.
     pub session: SessionConfig,
@@ -130,9 +136,9 @@ pub struct CoordinatorConfig {
     pub groups: GroupConfig,
     /// Defaults of new topics.
     pub topic_defaults: TopicDefaults,
-    /// How replicas are placed. Must be equal on all nodes: whichever is asked to create a topic places
-    /// it, and the controller evens out.
+    /// How replicas are placed. Must be the same on all nodes, because the node that receives a
+    /// request places the new topic and the controller rebalances it later.
     pub placement: PlacementConfig,
-    /// How much the controller has moved at a time.
+    /// Limits on the replica moves that the controller runs at a time.
     pub move_limits: Limits,
 }

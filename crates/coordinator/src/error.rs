@@ -1,4 +1,4 @@
-//! Why the coordinator refused or failed.
+//! The error type of the coordinator.
 
 use std::io;
 use std::sync::Arc;
@@ -24,16 +24,16 @@ pub enum CoordinatorError {
     /// The data directory cannot be used. Nothing was started.
     #[error("cannot use the data directory: {0}")]
     DataDir(#[source] io::Error),
-    /// A thread or a task of this node ended before its time. What it was doing is unknown.
+    /// A thread or task of this node ended unexpectedly. The outcome of its work is unknown.
     #[error("a task of this node was lost: {0}")]
     Task(#[source] io::Error),
-    /// The consensus store refused to open or failed.
+    /// A Raft store could not be opened, or has failed.
     #[error(transparent)]
     RaftStore(#[from] RaftStoreError),
     /// The transport could not be bound.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The failure detector could not be started.
+    /// SWIM could not be started.
     #[error(transparent)]
     Swim(#[from] SwimError),
     /// The directory of the partition logs cannot be used.
@@ -42,12 +42,12 @@ pub enum CoordinatorError {
     /// A partition log could not be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// Replication refused.
+    /// The replication manager returned an error.
     #[error(transparent)]
     Replication(#[from] ReplicationError),
-    /// The cluster knows this node's name with another data directory: this one is blank, or is not
-    /// the one that belongs to the node. Nothing changed; a person must restore the data directory, or
-    /// remove the old one from the cluster.
+    /// The cluster knows this node's name with another data directory, so this directory is empty
+    /// or is the wrong one. Nothing changed. An operator must restore the old directory or remove
+    /// the node from the cluster.
     #[error(
         "{name} is a member of the cluster already, with the data directory of incarnation {known} \
          (says {by}); the one given here is of incarnation {found}. Restore the old data directory; if \
@@ -57,14 +57,15 @@ pub enum CoordinatorError {
     NameTaken {
         /// This node.
         name: NodeName,
-        /// Who knows it.
+        /// The peer that reported the conflict.
         by: NodeName,
         /// The incarnation known to the cluster.
         known: Incarnation,
         /// The incarnation of this data directory.
         found: Incarnation,
     },
-    /// An operator has removed this life of the data directory from the cluster. It never comes back.
+    /// An operator has removed this incarnation of the data directory from the cluster. It can
+    /// never rejoin.
     #[error(
         "{name} was removed from the cluster (says {by}). To join again as a new member, move the whole \
          data directory away and start with an empty one"
@@ -72,10 +73,11 @@ pub enum CoordinatorError {
     Removed {
         /// This node.
         name: NodeName,
-        /// Who knows it.
+        /// The node that reported the removal.
         by: NodeName,
     },
-    /// Another process runs on a copy of this data directory. This one has changed nothing in the cluster.
+    /// Another process runs on a copy of this data directory. This process has changed nothing in
+    /// the cluster.
     #[error(
         "this data directory is a clone: another process runs as {name} on a newer copy of it (says {by}). \
          To add a node, give it a new node_id and an empty data directory; to move {name}, stop the other \
@@ -84,7 +86,7 @@ pub enum CoordinatorError {
     Cloned {
         /// This node.
         name: NodeName,
-        /// The peer that hears from the other process.
+        /// The peer that is in contact with the other process.
         by: NodeName,
     },
     /// The node learned only after it had registered that its data directory is an older copy. It catches
@@ -109,27 +111,28 @@ pub enum CoordinatorError {
     Excluded {
         /// This node.
         name: NodeName,
-        /// The survivor that has refused it.
+        /// The survivor that rejected this node.
         by: NodeName,
     },
-    /// The command that recovers from a loss of quorum has changed only a part of the data directory.
+    /// A recovery from a lost quorum was interrupted after it had changed part of the data
+    /// directory.
     #[error(
         "a recovery of this data directory was interrupted; run `rivven-node recover-quorum` again"
     )]
     RecoveryInterrupted,
-    /// The command did not get through. See the source for whether it may still be executed.
+    /// The proposal failed. The inner error says whether the command may still be applied.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The controller refused the command. Nothing changed.
+    /// The controller rejected the command. Nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// No valid placement exists. Nothing changed.
     #[error(transparent)]
     Placement(#[from] PlacementError),
-    /// A peer could not be called.
+    /// A call to a peer failed.
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    /// A request contradicts itself. Nothing changed.
+    /// The request is invalid. Nothing changed.
     #[error("invalid request: {0}")]
     InvalidRequest(String),
     /// The cluster would exceed [`crate::StateLimits::max_partitions`]. Nothing changed.
@@ -145,27 +148,28 @@ pub enum CoordinatorError {
         /// The limit.
         max: usize,
     },
-    /// The replicas that the caller names for new partitions do not fit. Nothing changed.
+    /// The replica assignment that the caller gave for new partitions is invalid. Nothing changed.
     #[error("invalid replica assignment: {0}")]
     InvalidAssignment(String),
-    /// The preferred replica of a partition cannot lead now. Nothing changed; retriable once it has caught
-    /// up.
+    /// The preferred replica of a partition cannot lead now. Nothing changed. Retry after the
+    /// replica has caught up.
     #[error(
         "broker {broker}, which partition {partition} prefers as leader, is not in sync or not active"
     )]
     PreferredLeaderNotAvailable {
         /// The partition.
         partition: PartitionId,
-        /// Its first replica.
+        /// The preferred replica, which is the first of the partition.
         broker: BrokerId,
     },
-    /// The command did not get through in time. It may still be executed; asking again is harmless.
+    /// The command did not complete in time. It may still be applied, and it is safe to retry.
     #[error("not done in time; it may still happen")]
     NotYet,
-    /// This broker is not registered with the controller yet. Nothing changed; retriable.
+    /// This broker is not registered with the controller yet. Nothing changed, and the call can be
+    /// retried.
     #[error("this broker is not registered yet")]
     NotRegistered,
-    /// The answer of the state machine is not of this version.
+    /// The state machine returned a result that this version does not expect.
     #[error("unexpected answer of the metadata state machine: {0}")]
     UnexpectedAnswer(String),
     /// The node is shutting down.

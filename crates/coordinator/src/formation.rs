@@ -1,5 +1,5 @@
-//! Drives the forming of a cluster: probes the other members, announces, initializes Raft. The
-//! decisions are in [`crate::bootstrap`].
+//! Forms or joins a cluster: probes the other members, announces the cluster id and initializes
+//! Raft. [`crate::bootstrap`] makes the decisions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,19 +28,20 @@ use crate::state::StateWatch;
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a probe or an announcement may take.
 const CALL_DEADLINE: Duration = Duration::from_secs(2);
-/// How long the members may take to let this node in.
+/// How long a request to join may take.
 const JOIN_DEADLINE: Duration = Duration::from_secs(10);
-/// Pause between two looks whether the cluster still knows this node, while it is not in session.
+/// How often a node without an active session checks whether it is still a member.
 const STANDING_INTERVAL: Duration = Duration::from_secs(2);
 /// How often, and how many times at most, a restarted node asks the seeds where its peers are.
 const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 const REDISCOVERY_ROUNDS: u32 = 20;
-/// How many members a node that is not in session asks to be let in again, each time; they ask the controller.
+/// How many members a node without an active session asks to readmit it in each round. They forward
+/// the request to the controller.
 const MAX_ASKED: usize = 3;
-/// How often the log says for whom we wait.
+/// How often the log reports what the node waits for, in rounds.
 const REPORT_INTERVAL_ROUNDS: u32 = 25;
 
-/// What the former needs.
+/// Bootstraps this node into a cluster.
 pub(crate) struct Former {
     pub(crate) identity: Mutex<Identity>,
     pub(crate) own: FirstVoter,
@@ -51,7 +52,7 @@ pub(crate) struct Former {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) io: SharedIoExecutor,
     pub(crate) state: StateWatch,
-    /// The names that this node wants to form a cluster with, once it knows them all.
+    /// The names of all nodes that are to form the cluster. Empty until all are known.
     pub(crate) names: Mutex<Vec<NodeName>>,
     pub(crate) progress: Mutex<Progress>,
 }
@@ -100,7 +101,7 @@ impl Former {
             .clone()
     }
 
-    /// The cluster that this node has been told to belong to.
+    /// The cluster id in this node's identity, if it has one.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         self.identity
             .lock()
@@ -124,7 +125,7 @@ impl Former {
         }
     }
 
-    /// Makes the cluster id durable and tells the network.
+    /// Makes the cluster id durable and passes it to the network.
     pub(crate) async fn join_cluster(&self, cluster: ClusterId) -> Result<(), CoordinatorError> {
         let mut identity = self.identity();
         let identity = blocking::run(&self.io, "rivven-identity", move || {
@@ -136,7 +137,8 @@ impl Former {
         Ok(())
     }
 
-    /// Returns once the Raft log has its members: formed here, or received from the leader.
+    /// Returns once the Raft log has a membership, either initialized here or replicated from the
+    /// leader.
     pub(crate) async fn run(&self) -> Result<(), CoordinatorError> {
         let mut status = self.raft.watch_status();
         for round in 0u32.. {
@@ -208,13 +210,14 @@ impl Former {
         CoordinatorError::Removed { name, by }
     }
 
-    /// Asks the members of a cluster to take this node in; returns why they have not yet.
+    /// Asks the members of a cluster to admit this node. Returns the reason if none has admitted it
+    /// yet.
     async fn join(
         &self,
         cluster: ClusterId,
         members: &[Address],
     ) -> Result<Option<String>, CoordinatorError> {
-        // The identity first: whoever takes this node in must find it in its cluster ever after.
+        // Store the cluster id first: once admitted, this node must never join another cluster.
         self.join_cluster(cluster).await?;
         let refused = self.ask_to_join(members).await?;
         if refused.is_none() {
@@ -223,7 +226,8 @@ impl Former {
         Ok(refused)
     }
 
-    /// As [`Former::join`], for a node that knows its cluster. Who is a member already stays what it is.
+    /// Like [`Former::join`], for a node that already has the cluster id. An existing member keeps
+    /// its role.
     async fn ask_to_join(&self, members: &[Address]) -> Result<Option<String>, CoordinatorError> {
         let mut reason = String::new();
         for address in members {
@@ -249,12 +253,16 @@ impl Former {
         Ok(Some(reason))
     }
 
-    /// Ends when the others say that this life is no member any more, or that another has its name.
-    /// Asks only while this node is not in session: the group tells nobody that he was removed, and
-    /// one who was away learns it in no other way. One that does not vote asks to be let in again: the leader that
-    /// did so may have fallen before the others heard of it, and then nobody knows this node. So does one whose
-    /// name another life has, by somebody who may only not have heard yet that this one took its place: the leader
-    /// knows.
+    /// Returns when peers report that this incarnation was removed, or that another incarnation has
+    /// its name.
+    ///
+    /// It probes only while this node has no active session. Raft does not notify a removed member,
+    /// so a node that was down has no other way to learn of its removal.
+    ///
+    /// The node also asks to be readmitted in two cases. If it is not a voter, the leader that
+    /// admitted it may have failed before replicating that, leaving it unknown to the cluster. If a
+    /// peer reports its name as taken, that peer may have stale metadata, and only the leader can
+    /// decide.
     pub(crate) async fn watch_standing(
         &self,
         is_in_session: impl Fn() -> bool,
@@ -309,8 +317,8 @@ impl Former {
         }
     }
 
-    /// Tells the network where the members that responded are now. After all nodes have moved, the seeds are
-    /// the only way to find them.
+    /// Passes the current addresses of the members that responded to the network. After all nodes
+    /// have moved, the seeds are the only way to find them.
     fn learn_addresses(&self, replies: &BTreeMap<Address, ProbeReply>) {
         let status = self.raft.status();
         for node in replies.values().map(|reply| &reply.node) {
@@ -364,7 +372,7 @@ impl Former {
                 continue;
             };
             match outcome.and_then(|(peer, r)| Ok((peer, ProbeReply::from_response(&r)?))) {
-                // What the peer says of its name is what the handshake proved, or it is no answer.
+                // A reply counts only if its name matches the one authenticated in the handshake.
                 Ok((peer, reply)) if peer.name == reply.node.name => {
                     replies.insert(address, reply);
                 }
@@ -414,7 +422,7 @@ impl Former {
             })
             .collect();
         self.raft.initialize(voters.clone()).await?;
-        // Should this fail or never be reached, the controller does it.
+        // If this fails or the process stops first, the controller initializes the group later.
         if let Err(error) = self.groups.initialize(voters).await {
             tracing::debug!(%error, "the consumer groups are formed later");
         }
@@ -422,7 +430,7 @@ impl Former {
         Ok(())
     }
 
-    /// Answers `BOOTSTRAP_PROBE`.
+    /// Handles `BOOTSTRAP_PROBE`.
     pub(crate) fn answer_probe(&self, peer: &PeerIdentity) -> Reply {
         let known = self
             .state
@@ -446,7 +454,7 @@ impl Former {
         Reply::Now(reply.into_response())
     }
 
-    /// Answers `BOOTSTRAP_COMMIT`.
+    /// Handles `BOOTSTRAP_COMMIT`.
     pub(crate) fn answer_commit(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let commit: CommitRequest = match messages::decode(meta) {
             Ok(commit) => commit,

@@ -1,39 +1,39 @@
-//! How the cluster is doing, as this node sees it.
+//! The health of the cluster as this node sees it.
 
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{RaftState, RaftStatus};
 
 use crate::broker::SessionStatus;
 
-/// What an operator wants to know first.
+/// The overall health of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HealthState {
-    /// There is a controller, every broker is active and every partition fully replicated.
+    /// There is a controller, every broker is active, and every partition is fully replicated.
     Healthy,
-    /// Serving, but something is missing: a broker, a replica.
+    /// The cluster serves requests, but a broker is not active or a partition is under-replicated.
     Degraded,
-    /// No controller, or a partition without a leader.
+    /// There is no controller, or a partition has no leader.
     Unhealthy,
 }
 
-/// A summary of the cluster.
+/// A summary of the cluster's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterHealth {
-    /// The verdict.
+    /// The overall health.
     pub state: HealthState,
     /// Whether this node is the controller.
     pub is_leader: bool,
-    /// Whether a controller is known, and has answered within the session time-out.
+    /// Whether a controller is known and has responded within the session timeout.
     pub has_controller: bool,
-    /// Whether this broker may lead.
+    /// Whether this broker is active, which means that it may lead partitions.
     pub is_active: bool,
-    /// Registered brokers, without those that were removed.
+    /// The number of registered brokers, excluding removed ones.
     pub node_count: usize,
-    /// Brokers that may lead.
+    /// The number of active brokers.
     pub healthy_nodes: usize,
-    /// Topics.
+    /// The number of topics.
     pub topic_count: usize,
-    /// Partitions.
+    /// The number of partitions.
     pub partition_count: usize,
     /// Partitions without a leader.
     pub offline_partitions: usize,

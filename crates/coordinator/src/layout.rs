@@ -1,4 +1,4 @@
-//! The cluster's metadata as placement sees it.
+//! Converts the cluster metadata into the input of the placement crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use rivven_placement::{
     PlacedPartition, PlacementError, Plan, Shortage, ViewNode, plan,
 };
 
-/// The nodes. One that is fenced keeps what it has and is given nothing, for it may come back; one
-/// that is fenced and to be emptied cannot give anything away: its replicas count as lost. A full disk keeps
-/// what it has, too.
+/// The brokers as placement nodes. A fenced broker keeps its replicas, since it may return, but
+/// receives no new ones. The same holds for a broker with a full disk. A broker that is both fenced
+/// and draining cannot hand over its replicas, so they count as lost.
 fn view(state: &ClusterState, low_disks: &BTreeSet<BrokerId>) -> ClusterView {
     let node = |broker: &BrokerRecord| {
         let takes_replicas = broker.is_active() && !low_disks.contains(&broker.id);
@@ -39,13 +39,13 @@ fn view(state: &ClusterState, low_disks: &BTreeSet<BrokerId>) -> ClusterView {
     }
 }
 
-/// The sizes of the partitions' logs, and who has no room for more.
+/// The sizes of the partition logs, and the brokers that are low on disk space.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sizes {
     pub(crate) known: BTreeMap<PartitionId, u64>,
-    /// What counts as the size of the others.
+    /// The size assumed for partitions that are not in `known`.
     pub(crate) unknown: u64,
-    /// The brokers whose disks are too full for records.
+    /// The brokers whose disks are too full to accept records.
     pub(crate) low_disks: BTreeSet<BrokerId>,
 }
 
@@ -60,7 +60,7 @@ fn assignment(state: &ClusterState, sizes: &Sizes) -> Assignment {
         let replicas = state.settled_replicas(partition).to_vec();
         PlacedPartition {
             id: partition.id,
-            // Plans keep the number of replicas: only whoever asks for a reassignment changes it.
+            // Plans keep the replication factor. Only an explicit reassignment changes it.
             replication_factor: replicas.len(),
             replicas,
             bytes: sizes.of(&partition.id),
@@ -72,7 +72,7 @@ fn assignment(state: &ClusterState, sizes: &Sizes) -> Assignment {
     }
 }
 
-/// What would be done about the cluster now.
+/// Plans the moves that the cluster needs now.
 pub(crate) fn plan_for(state: &ClusterState, goals: &Goals, sizes: &Sizes) -> Plan {
     let mut plan = plan(
         &assignment(state, sizes),
@@ -83,8 +83,9 @@ pub(crate) fn plan_for(state: &ClusterState, goals: &Goals, sizes: &Sizes) -> Pl
     plan
 }
 
-/// A partition that has as many replicas as can be has no room for the one to which another moves: its
-/// moves would be refused for ever. Somebody has to take a replica from it first.
+/// Replaces the moves of partitions at the maximum replication factor with a shortage. A move
+/// temporarily adds a replica, so it would be rejected every time. An operator must remove a
+/// replica first.
 fn leave_full_out(state: &ClusterState, plan: &mut Plan) {
     let needed = |step: &Move| {
         let partition = state.partition(&step.partition)?;
@@ -116,16 +117,16 @@ fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-/// Whether what the broker holds is lost to the cluster: it is not there, and nobody awaits it.
+/// Whether the broker's replicas count as lost: it is inactive and is not expected to keep them.
 fn is_gone(state: &ClusterState, broker: &BrokerRecord) -> bool {
-    // One that was removed never comes back with what it had.
+    // A removed broker never returns with its data.
     let unwanted = broker.state == FencedState::Removed || state.is_draining(broker.id);
     unwanted && !broker.is_active()
 }
 
-/// The replicas that are on their way, as moves. One on its way to a broker that is gone will never
-/// arrive: it counts for nothing, so that it can be sent elsewhere. Nor does one that is in sync already, and
-/// only waits for such a one.
+/// The running reassignments, as moves. A move to a broker that is gone can never finish, so it is
+/// left out and can be planned again. A new replica that is already in sync is left out too, even
+/// if its reassignment still waits for such a move.
 pub(crate) fn in_flight(state: &ClusterState, sizes: &Sizes) -> Vec<Move> {
     let mut moves = Vec::new();
     for (id, reassignment) in state.reassignments() {
@@ -151,8 +152,8 @@ pub(crate) fn in_flight(state: &ClusterState, sizes: &Sizes) -> Vec<Move> {
     moves
 }
 
-/// Whether the partition's reassignment cannot end before a broker comes back that is not there: nobody
-/// can say when that will be.
+/// Whether the partition's reassignment waits for an inactive broker, which may take indefinitely
+/// long.
 pub(crate) fn waits_for_absent(state: &ClusterState, id: &PartitionId) -> bool {
     let (Some(under_way), Some(partition)) = (state.reassignment(id), state.partition(id)) else {
         return false;
@@ -196,8 +197,8 @@ fn loads(state: &ClusterState, except: Option<TopicId>) -> BTreeMap<BrokerId, No
     loads
 }
 
-/// Tells a placer the brokers that may be given replicas, what they carry, and where the partitions of
-/// `grown` are, a topic that is to have more of them.
+/// Gives `placer` the brokers that may receive replicas and their loads. `grown` is a topic that is
+/// getting more partitions; the placer also receives its existing assignment.
 pub(crate) fn populate<'a>(
     placer: &mut PartitionPlacer,
     state: &'a ClusterState,
@@ -226,7 +227,7 @@ pub(crate) fn populate<'a>(
     Ok(ids)
 }
 
-/// The partitions that are led by another than their preferred replica though that one is in sync.
+/// The partitions whose preferred replica is in sync but is not the leader.
 pub(crate) fn led_by_another(state: &ClusterState) -> impl Iterator<Item = &PartitionState> {
     state.partitions().filter(|partition| {
         partition.replicas.first().is_some_and(|first| {
@@ -238,7 +239,7 @@ pub(crate) fn led_by_another(state: &ClusterState) -> impl Iterator<Item = &Part
     })
 }
 
-/// The brokers that are to be emptied and are not empty yet.
+/// The draining brokers that still hold replicas.
 pub(crate) fn still_draining(state: &ClusterState) -> BTreeSet<BrokerId> {
     let draining = state.draining().copied();
     draining

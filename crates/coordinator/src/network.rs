@@ -1,4 +1,4 @@
-//! The network as the coordinator needs it, and its TCP and UDP implementation.
+//! The network interface of the coordinator, and its implementation on TCP and UDP.
 
 mod sockets;
 
@@ -22,39 +22,39 @@ const PORT_RETRIES: usize = 8;
 
 /// A node's connections to its peers.
 pub trait ClusterNetwork: PeerRpc {
-    /// Starts answering peers.
+    /// Starts passing the requests of peers to `handler`.
     fn serve(&self, handler: Arc<dyn RpcHandler>);
-    /// Learns or updates where a peer is.
+    /// Adds a peer to the address book, or updates its address.
     fn add_peer(&self, name: NodeName, address: Address);
-    /// Learns which cluster this node belongs to; connections made before are given up.
+    /// Sets the cluster that this node belongs to. Existing connections are dropped.
     fn set_cluster_id(&self, cluster: ClusterId);
-    /// Calls whoever answers at `address`, before names are known.
+    /// Calls the node at `address`, whose name need not be known yet.
     fn call_address(
         &self,
         address: &Address,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<(PeerIdentity, RpcResponse), RpcError>>;
-    /// Closes all connections after a short grace.
+    /// Closes all connections after a short grace period.
     fn shutdown(&self) -> BoxFuture<'static, ()>;
 }
 
-/// Who binds.
+/// The identity of the node whose network is being bound.
 #[derive(Debug, Clone)]
 pub struct NetworkIdentity {
     /// The node's name.
     pub name: NodeName,
-    /// The life of its data directory.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
-    /// Its cluster, if it knows it.
+    /// The node's cluster, if it has joined one.
     pub cluster: Option<ClusterId>,
 }
 
-/// A bound network: RPC and the failure detector's datagrams.
+/// A bound network: RPC, and datagrams for SWIM.
 #[derive(Clone)]
 pub struct BoundNetwork {
     /// Calls to and from peers.
     pub rpc: Arc<dyn ClusterNetwork>,
-    /// The failure detector's socket.
+    /// The socket for SWIM.
     pub datagram: Arc<dyn Datagram>,
 }
 
@@ -64,36 +64,42 @@ impl std::fmt::Debug for BoundNetwork {
     }
 }
 
-/// Port: binds a node's network once its identity has been read from the disk.
+/// Binds a node's network after its identity has been read from disk.
 pub trait NetworkFactory: Send + Sync + 'static {
-    /// Binds, or says which address is not to be had.
+    /// Binds the sockets. The error names the address that could not be bound.
     fn bind(
         &self,
         identity: NetworkIdentity,
     ) -> BoxFuture<'static, Result<BoundNetwork, CoordinatorError>>;
 }
 
-/// Real sockets: TCP for RPC and UDP for the failure detector, on the same port, and QUIC on another one.
+/// A network on real sockets: TCP for RPC and UDP for SWIM on the same port, and optionally QUIC on
+/// another port.
+///
+/// Create it with [`SocketNetwork::new`], not with a struct literal. The field `quic` exists only
+/// with the feature `quic`. Cargo unifies features, so any other crate in the build can turn that
+/// feature on and break a literal that omits the field. [`crate::ClusterCoordinator::builder`] does
+/// not need this type.
 #[derive(Debug, Clone)]
 pub struct SocketNetwork {
-    /// Where to listen.
+    /// The address to listen on.
     pub listen: SocketAddr,
-    /// QUIC beside TCP, if wanted.
+    /// Enables QUIC in addition to TCP.
     #[cfg(feature = "quic")]
     pub quic: Option<rivven_transport::QuicListen>,
-    /// How peers prove who they are.
+    /// How peers authenticate.
     pub security: Security,
-    /// Whether long bodies are compressed.
+    /// Compression of large messages.
     pub compression: Compression,
-    /// Bounds.
+    /// Limits of the transport.
     pub limits: TransportLimits,
-    /// Which runtime serves which lane.
+    /// The runtimes that serve the lanes of the transport.
     pub runtimes: TransportRuntimes,
-    /// Nonces come from here.
+    /// The source of nonces.
     pub entropy: SharedEntropy,
 }
 
-/// A shared source of entropy that can be printed.
+/// A shared source of randomness that implements `Debug`.
 #[derive(Clone)]
 pub struct SharedEntropy(pub Arc<dyn Entropy>);
 

@@ -1,4 +1,5 @@
-//! Opening what a node stands on, before it answers anybody: identity, boot counter, logs, Raft.
+//! Opens a node's persistent state before it serves peers: identity, boot counter, partition logs
+//! and Raft stores.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use crate::lost_quorum::RecoveryFile;
 use crate::network::BoundNetwork;
 use crate::state::StateWatch;
 
-/// Longest boot counter file, in bytes.
+/// Maximum size of the boot counter file, in bytes.
 const MAX_BOOT_FILE_BYTES: usize = 64;
 
-/// The network, seen as no more than the port for calls.
+/// The network as a plain [`PeerRpc`].
 pub(crate) fn rpc_of(network: &BoundNetwork) -> Arc<dyn PeerRpc> {
     Arc::clone(&network.rpc) as Arc<dyn PeerRpc>
 }
@@ -55,10 +56,12 @@ pub(crate) async fn open_log_store(
     Ok(Arc::new(store.await??))
 }
 
-/// Counts the starts of this data directory, so that the failure detector can tell a restarted node
-/// from its earlier life whatever the wall clock says. A blank directory begins at the wall clock's
-/// seconds: above what an earlier directory of the same name has counted up to, unless that was
-/// started more than once a second all its life.
+/// Increments the boot id of this data directory. SWIM uses it to tell a restarted node from its
+/// previous process, regardless of the wall clock.
+///
+/// A new directory starts at the wall clock's seconds. That exceeds the boot id of an earlier
+/// directory with the same node name, unless that one was restarted more than once per second on
+/// average.
 pub(crate) async fn next_boot_id(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
@@ -110,7 +113,7 @@ pub(crate) async fn load_recovery(
     file.await?.map(Arc::new)
 }
 
-/// Opens the store of Raft group 0, the metadata.
+/// Opens the store of Raft group 0, which holds the metadata.
 pub(crate) async fn open_raft(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
@@ -124,7 +127,8 @@ pub(crate) async fn open_raft(
     open_group(config, ports, identity, rpc, group, Box::new(machine)).await
 }
 
-/// Opens the store of Raft group 1, the consumer groups; makes it where there is none yet.
+/// Opens the store of Raft group 1, which holds the consumer groups. Creates it if it does not
+/// exist.
 pub(crate) async fn open_groups_raft(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,

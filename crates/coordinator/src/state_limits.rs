@@ -7,16 +7,18 @@ use rivven_metadata::ClusterState;
 
 use crate::error::CoordinatorError;
 
-/// How large the replicated state may grow; see [`crate::ClusterCoordinator::start_with_limits`].
+/// Limits on the size of the replicated state. See
+/// [`crate::ClusterCoordinator::start_with_limits`].
 ///
-/// The node that takes a request checks it against its own limits, so all nodes should have the same ones.
-/// State that already exceeds a limit stays usable, but does not grow.
+/// The node that receives a request checks it against its own limits, so all nodes should have the
+/// same limits. State that already exceeds a limit stays usable but cannot grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateLimits {
-    /// Most partitions of all topics together. Default: 100,000.
+    /// The maximum number of partitions of all topics together. Default: 100,000.
     pub max_partitions: usize,
-    /// Most bytes of consumer groups, their members and their offsets. Default: 256 MiB.
+    /// The maximum size of all consumer groups, with their members and offsets, in bytes. Default:
+    /// 256 MiB.
     pub max_group_state_bytes: usize,
 }
 

@@ -1,9 +1,10 @@
-//! The admin port: `/livez`, `/readyz`, `/status`, `/metrics` and `/cluster` over a few lines of
-//! HTTP/1.1.
+//! The admin port: a minimal HTTP/1.1 server for `/livez`, `/readyz`, `/status`, `/metrics`,
+//! `/cluster` and `/placement`.
 //!
-//! Liveness never depends on the cluster: an orchestrator that kills nodes for want of a quorum would
-//! finish off the survivors. Requests have no body, are bounded, and each connection carries one. What
-//! changes the cluster is a POST with the header `Rivven-Admin`, which no web page can send unasked.
+//! Liveness never depends on the cluster. Otherwise an orchestrator would kill the surviving nodes
+//! when the quorum is lost. Each connection carries one request of bounded size without a body. A
+//! request that changes the cluster must be a POST with the header `Rivven-Admin`, which a web page
+//! cannot send without a CORS preflight.
 
 mod cluster;
 
@@ -23,20 +24,20 @@ use tokio::time::timeout;
 
 use cluster::Parameters;
 
-/// Longest request head, in bytes.
+/// Maximum size of a request head, in bytes.
 const MAX_REQUEST_BYTES: usize = 8 * 1024;
-/// Connections answered at once.
+/// Maximum number of connections served at once.
 const MAX_CONNECTIONS: usize = 64;
-/// How long a client may take to send its request, and as long to take the answer.
+/// The timeout for reading a request, and separately for writing the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long finding the answer may take.
+/// The timeout for computing a response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The header that a changing request must have.
+/// The header that every POST must have.
 const ADMIN_HEADER: &str = "rivven-admin:";
-/// Pause after a failed accept (no file descriptor left, say).
+/// The pause after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the admin port shows.
+/// The state that the admin port serves.
 #[derive(Clone, Debug)]
 pub(crate) struct Admin {
     pub(crate) coordinator: ClusterCoordinator,
@@ -67,7 +68,7 @@ enum Head {
     TooLong,
 }
 
-/// Reads up to the end of the head; `None` when the client goes away before.
+/// Reads the head of a request. Returns `None` if the client disconnects first.
 async fn read_head(stream: &mut TcpStream) -> Option<Head> {
     let mut head = Vec::with_capacity(1024);
     let mut buffer = [0u8; 1024];
@@ -83,7 +84,7 @@ async fn read_head(stream: &mut TcpStream) -> Option<Head> {
     Some(Head::Whole(head))
 }
 
-/// What placement said, as HTTP.
+/// Converts the outcome of a placement request into an HTTP response.
 fn placed(outcome: Result<String, Refusal>, asked: &Target<'_>) -> Answer {
     match outcome {
         Ok(body) if asked.wants_json() => Answer {
@@ -101,7 +102,7 @@ fn placed(outcome: Result<String, Refusal>, asked: &Target<'_>) -> Answer {
 }
 
 impl Admin {
-    /// Answers until aborted.
+    /// Serves requests until aborted.
     pub(crate) async fn serve(self, listener: TcpListener) {
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {

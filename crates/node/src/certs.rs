@@ -1,4 +1,4 @@
-//! `rivven-node certs`: a CA, certificates for nodes, and the secret of the failure detector.
+//! `rivven-node certs`: creates a CA, node certificates and the gossip secret.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -13,43 +13,43 @@ const CA_DAYS: u32 = 3650;
 const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
 const GOSSIP: &str = "gossip.secret";
-/// Bytes of the secret, before they become digits.
+/// The size of the gossip secret in bytes, before hex encoding.
 const GOSSIP_BYTES: usize = 32;
 
-/// What to make.
+/// The certificates to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertsOptions {
-    /// Where everything is written.
+    /// The output directory.
     pub out: PathBuf,
-    /// The cluster's name (or id); every certificate carries it.
+    /// The name or id of the cluster, which every certificate carries.
     pub cluster: String,
-    /// The nodes to make certificates for.
+    /// The nodes that get a certificate.
     pub nodes: Vec<String>,
     /// Validity of the nodes' certificates, in days.
     pub days: u32,
 }
 
-/// Why certificates could not be made. Files that were written before stay.
+/// Why certificates could not be created. Files that were already written remain.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertsError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// A certificate is there already; it is never overwritten.
+    /// A certificate or key already exists. It is never overwritten.
     #[error("{0} exists; remove it to make a new one")]
     Exists(PathBuf),
-    /// A node's name cannot be one.
+    /// A node name is invalid.
     #[error("--node {name:?}: {reason}")]
     Name {
         /// The name.
         name: String,
-        /// Why.
+        /// What is wrong with it.
         reason: String,
     },
     /// The CA cannot be used.
@@ -57,7 +57,8 @@ pub enum CertsError {
     Certificate(#[from] TransportError),
 }
 
-/// Makes what is missing; says what it wrote. An existing CA in the folder signs the new certificates.
+/// Creates the node certificates, and the CA and gossip secret unless they exist. An existing CA in
+/// the directory signs the new certificates. Returns the paths written, one per line.
 pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
     let nodes = options.nodes.iter().map(|name| {
         NodeName::new(name).map_err(|e| CertsError::Name {
@@ -125,7 +126,7 @@ fn read(path: &Path) -> Result<String, CertsError> {
     })
 }
 
-/// Writes a file that was not there; a private one is its owner's from the first byte.
+/// Writes a new file. A private file is created with mode 600, so other users can never read it.
 fn write(path: &Path, bytes: &[u8], private: bool, said: &mut String) -> Result<(), CertsError> {
     let create = || -> io::Result<File> {
         let mut options = OpenOptions::new();

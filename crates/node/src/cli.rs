@@ -55,17 +55,17 @@ Signals: SIGTERM and SIGINT hand the leaderships over, flush and stop; a second 
 Exit status: 0 stopped in order, 1 cannot run (the reason is the last line), 2 wrong usage.
 ";
 
-/// Validity of certificates unless said otherwise, in days.
+/// The default validity of certificates, in days.
 const DEFAULT_DAYS: u32 = 365;
 
-/// What was asked for.
+/// A parsed command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Run a node.
     Run(PathBuf),
     /// Validate a configuration.
     Check(PathBuf),
-    /// Look at the logs below a data directory; with the flag, check every record.
+    /// Inspect the partition logs in a data directory.
     Log {
         /// The data directory.
         data_dir: PathBuf,
@@ -74,13 +74,13 @@ pub enum Request {
     },
     /// Show or change a running cluster.
     Cluster(cluster::ClusterCommand),
-    /// Look at the Raft store of a stopped node.
+    /// Inspect the Raft store of a stopped node.
     Raft(raft::RaftCommand),
     /// Show or change consumer groups.
     Group(group::GroupCommand),
-    /// Make certificates.
+    /// Create certificates.
     Certs(CertsOptions),
-    /// Ask a running node about replicas and leaders, or have it move them.
+    /// Show or move replicas and leaders through a running node.
     Placement(placement::Call),
     /// Print this help.
     Help(&'static str),
@@ -88,7 +88,7 @@ pub enum Request {
     Version,
 }
 
-/// The help for a command, by the first argument.
+/// Returns the help text for the command named by the first argument.
 pub fn help(command: Option<&str>) -> &'static str {
     match command {
         Some("cluster") => cluster::HELP,
@@ -99,7 +99,7 @@ pub fn help(command: Option<&str>) -> &'static str {
     }
 }
 
-/// Parses the arguments behind the program's name; the error says what is wrong.
+/// Parses the arguments after the program name. The error describes the mistake.
 pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Request, String> {
     let mut config = None;
     let mut check = false;

@@ -1,16 +1,19 @@
-//! How many files and connections the process may have open.
+//! Divides the limit on open files between client connections and partition logs.
 
 use rivven_kafka::KafkaConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors for everything but clients and partition logs: peers, the Raft stores, runtimes, reads ahead.
+/// File descriptors reserved for everything but clients and partition logs: peers, the Raft stores,
+/// runtimes and read-ahead.
 const OWN_DESCRIPTORS: u64 = 2_048;
-/// Least and most files of partition logs that stay open unless the configuration says how many.
+/// The range of the default number of open partition log files.
 const LOG_FILES: (u64, u64) = (512, 16_384);
 
-/// Raises the soft limit to the hard one, as servers may (the soft one is for programs that use `select`), and
-/// lowers the number of clients if there is no room for all: a refused one is better off than a node that
-/// cannot open its files. Says how many files of partition logs may stay open, if nobody has.
+/// Raises the soft limit on open files to the hard limit. The soft limit exists for programs that
+/// use `select`.
+///
+/// Sets `log_files` if it is not configured. Lowers the connection limit if the descriptors do not
+/// suffice, because refusing a client is better than failing to open a file.
 pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -38,7 +41,8 @@ pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) 
     }
 }
 
-/// Where more partitions are written to than files stay open, each write costs opening a few.
+/// A generous share: if more partitions are written than files stay open, each write has to reopen
+/// several files.
 fn log_files_that_fit(limit: u64) -> usize {
     let (least, most) = LOG_FILES;
     usize::try_from((limit / 4).clamp(least, most)).unwrap_or(usize::MAX)
@@ -47,7 +51,8 @@ fn log_files_that_fit(limit: u64) -> usize {
 fn clients_that_fit(limit: u64, log_files: usize) -> usize {
     let logs = u64::try_from(log_files).unwrap_or(u64::MAX);
     let rest = limit.saturating_sub(OWN_DESCRIPTORS).saturating_sub(logs);
-    // With next to nothing left a few clients are let in all the same: most nodes need less than that.
+    // Admit some clients even if the reserve takes the whole limit, since most nodes use less than
+    // the reserve.
     usize::try_from(rest.max(limit / 4))
         .unwrap_or(usize::MAX)
         .max(1)

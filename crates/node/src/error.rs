@@ -1,4 +1,4 @@
-//! Why a node cannot run.
+//! The error type of a running node.
 
 use std::net::SocketAddr;
 
@@ -8,33 +8,33 @@ use rivven_kafka::KafkaError;
 
 use crate::config::ConfigError;
 
-/// Why a node cannot run. Each message says what a person can do.
+/// Why a node cannot run. Each message says what the operator can do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The configuration was refused.
+    /// The configuration was rejected.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The operating system gave no thread or no signal handler.
+    /// The operating system could not create a thread or install a signal handler.
     #[error("cannot start a runtime: {0}")]
     Runtime(std::io::Error),
     /// The metrics recorder could not be installed.
     #[error("cannot install the metrics recorder: {0}")]
     Metrics(String),
-    /// A listen address has no IP address.
+    /// The host name of a listen address could not be resolved.
     #[error("cannot resolve {address}: {reason}")]
     Resolve {
         /// The address.
         address: Address,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A port is occupied or not permitted.
+    /// A port is in use, or the process may not bind it.
     #[error("cannot listen on {address}: {source}; is another process using it?")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
     /// The cluster node could not start.
@@ -43,7 +43,7 @@ pub enum NodeError {
     /// The Kafka port could not start.
     #[error(transparent)]
     Kafka(#[from] KafkaError),
-    /// The node failed for good while it ran.
+    /// The node failed permanently while it was running.
     #[error("{0}")]
     Failed(String),
 }

@@ -1,5 +1,5 @@
-//! What `rivven-node group` does: a client of the Kafka port, so that it asks what every other tool
-//! asks, and is told what every other tool is told.
+//! Implements `rivven-node group` as a client of the Kafka port, so it sees the same state as any
+//! other Kafka tool.
 
 mod change;
 mod client;
@@ -20,7 +20,7 @@ use client::Result;
 
 const LIST_GROUPS_VERSION: i16 = 5;
 
-/// Carries a command out.
+/// Runs a command.
 pub(crate) fn run(bootstrap: Vec<Address>, action: &Action, json: bool) -> Result<Outcome> {
     let mut client = Client::new(bootstrap);
     let client = &mut client;
@@ -67,7 +67,7 @@ impl Row for Listed {
 fn list(client: &mut Client, states: &[String], json: bool) -> Result<String> {
     let request = ListGroupsRequest::default()
         .with_states_filter(states.iter().map(|state| text(state)).collect());
-    // Whoever coordinates one group coordinates all of them.
+    // One node coordinates all groups, so any group id finds it.
     let found = client.at_coordinator("-", LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
     check(found.error_code, || "the groups are not listed".to_owned())?;
     let listed = found.groups.into_iter().map(|group| Listed {

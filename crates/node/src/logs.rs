@@ -1,4 +1,4 @@
-//! `rivven-node log`: the partition logs of a stopped node, for people.
+//! `rivven-node log`: a readable report on the partition logs of a stopped node.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,10 +6,11 @@ use std::path::Path;
 use rivven_cluster::coordinator::segment_log::{PartitionReport, inspect};
 use rivven_cluster::types::OsVfs;
 
-/// Describes every partition log below `data_dir`, and says whether all are sound.
+/// Describes every partition log below `data_dir`, and returns whether all are intact. With
+/// `verify` it checks every record, otherwise only the headers.
 ///
 /// # Errors
-/// Says what cannot be read.
+/// The message names what could not be read.
 pub fn report(data_dir: &Path, verify: bool) -> Result<(String, bool), String> {
     let dir = data_dir.join("logs");
     let reports = inspect(&OsVfs, &dir, verify)

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use rivven_node::cli::{self, Request};
 
-/// Most of what a node allocates is freed by another thread, at which the C library is slow (decision 0016).
+/// Most allocations of a node are freed by another thread, which is slow with the C library's
+/// allocator. See decision 0016.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -77,7 +78,7 @@ fn main() -> ExitCode {
 }
 
 fn say(text: &str) -> ExitCode {
-    // A closed standard output is the reader's wish, not a failure.
+    // The reader may close standard output early, which is not an error.
     drop(std::io::stdout().write_all(text.as_bytes()));
     ExitCode::SUCCESS
 }

@@ -1,4 +1,5 @@
-//! A node, composed: two runtimes, the coordinator, the Kafka port, the admin port, the signals.
+//! Assembles a node: two runtimes, the coordinator, the Kafka port, the admin port and signal
+//! handling.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,21 +20,22 @@ use crate::config::{NodeLimits, NodeOptions};
 use crate::error::NodeError;
 use crate::{descriptors, telemetry};
 
-/// Threads of the control runtime: consensus, membership, sessions, the control and rpc lanes.
+/// Worker threads of the control runtime, which runs consensus, membership, sessions, and the
+/// control and RPC lanes.
 const CONTROL_THREADS: usize = 1;
-/// How often gauges that nobody else feeds are refreshed.
+/// How often the node-wide gauges are refreshed.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long tasks may take to end after everything has been told to stop.
+/// How long tasks may take to end after the shutdown.
 const RUNTIME_GRACE: Duration = Duration::from_secs(2);
 
-/// Runs a node until it is told to stop or fails for good.
+/// Runs a node until it receives a stop signal or fails permanently.
 pub(crate) fn run(
     options: (NodeOptions, NodeLimits),
     metrics: PrometheusHandle,
 ) -> Result<(), NodeError> {
     let control = runtime("rivven-control", CONTROL_THREADS)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    // No more workers than cores: one that is woken to share the work would only take a core from another.
+    // Use no more workers than cores: an extra worker would only take a core from another one.
     let data = runtime("rivven-data", cores.saturating_sub(CONTROL_THREADS).max(1))?;
     let outcome = control.block_on(serve(options, metrics, control.handle(), data.handle()));
     data.shutdown_timeout(RUNTIME_GRACE);
@@ -120,10 +122,10 @@ async fn serve(
     );
     let mut kafka = None;
     let serve_clients = async {
-        // To half of the metadata clients would believe that their topics or the other brokers are gone:
-        // librdkafka forgets each broker that an answer lacks, and then has nobody left to ask. Its own
-        // registration would be too late: it comes after the look at all logs, and this node may coordinate
-        // the groups by then.
+        // Incomplete metadata would make clients believe that topics or brokers are gone.
+        // librdkafka forgets every broker that a response omits, and then has none left to ask.
+        // Waiting for this node's new registration would take too long: it follows the recovery of
+        // all logs, and by then this node may already be the group coordinator.
         coordinator.wait_until_informed().await;
         let broker = Arc::new(CoordinatorBroker::new(coordinator.clone()));
         let _data = data.enter();
@@ -141,8 +143,8 @@ async fn serve(
         tracing::info!("stopping");
         tokio::select! {
             () = async {
-                // The coordinator first: it moves the leaderships away while clients are still
-                // answered, which costs them one refresh instead of a broken connection.
+                // Stop the coordinator first. It moves the leaderships away while the Kafka port
+                // still responds, so clients need a metadata refresh instead of a reconnect.
                 coordinator.shutdown().await;
                 if let Some(kafka) = kafka {
                     kafka.shutdown().await;

@@ -1,4 +1,4 @@
-//! What the admin port says and does about replicas and leaders.
+//! The admin port's endpoints for replicas and leaders.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,18 +8,18 @@ use rivven_cluster::coordinator::{ClusterCoordinator, CoordinatorError};
 use rivven_cluster::placement::{Goals, Limits, Plan, Stats};
 use rivven_cluster::types::{BrokerId, NodeName, TopicName};
 
-/// How long a command may take. Less than an admin connection may.
+/// The deadline of a command. It is shorter than the timeouts of the admin port.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(4);
-/// Most moves that a plan shows one by one, as text.
+/// Maximum number of moves that the text form of a plan lists.
 const MAX_MOVES_SHOWN: usize = 50;
 
-/// Why a request was not carried out.
+/// Why a request failed.
 pub(crate) enum Refusal {
-    /// The request makes no sense.
+    /// The request is invalid.
     Bad(String),
-    /// The cluster said no, or nothing.
+    /// The cluster rejected the request or did not respond.
     Failed(CoordinatorError),
-    /// There is no such page.
+    /// The path is unknown.
     Unknown,
 }
 
@@ -29,7 +29,7 @@ impl From<CoordinatorError> for Refusal {
     }
 }
 
-/// A target of a request: its path and its parameters.
+/// The path and query parameters of a request.
 pub(crate) struct Target<'a> {
     pub(crate) path: &'a str,
     parameters: BTreeMap<&'a str, &'a str>,
@@ -67,7 +67,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Answers a question about placement.
+/// Handles a GET request.
 pub(crate) async fn show(
     coordinator: &ClusterCoordinator,
     target: &Target<'_>,
@@ -77,7 +77,7 @@ pub(crate) async fn show(
         "/placement" => Ok(status(coordinator, json)),
         "/placement/plan" => {
             let coordinator = coordinator.clone();
-            // Consensus and sessions run on this thread too.
+            // Plan on another thread, because this one also runs consensus and sessions.
             let planned = tokio::task::spawn_blocking(move || plan(&coordinator, json));
             let lost = |error| CoordinatorError::Task(std::io::Error::other(error));
             Ok(planned.await.map_err(lost)?)
@@ -97,7 +97,7 @@ fn plan(coordinator: &ClusterCoordinator, json: bool) -> String {
     }
 }
 
-/// Carries out a command about placement.
+/// Handles a POST request.
 pub(crate) async fn command(
     coordinator: &ClusterCoordinator,
     target: &Target<'_>,
@@ -231,12 +231,12 @@ fn status(coordinator: &ClusterCoordinator, json: bool) -> String {
     text
 }
 
-/// Adds a line; writing to a String cannot fail.
+/// Appends a line. Writing to a String cannot fail.
 fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     writeln!(text, "{arguments}").unwrap_or_default();
 }
 
-/// The moves of a plan for a person.
+/// Formats a plan as readable text.
 fn plan_text(plan: &Plan, names: &Names, limits: &Limits) -> String {
     let mut text = String::new();
     if plan.is_empty() && plan.shortages.is_empty() {
@@ -283,7 +283,7 @@ fn plan_text(plan: &Plan, names: &Names, limits: &Limits) -> String {
         line(&mut text, format_args!("{row}"));
     }
     let waves = plan.waves(limits).len();
-    // Leaders tell the controller alone how long their logs are.
+    // Leaders report log sizes only to the controller, so other nodes see 0 bytes.
     let bytes = match plan.bytes() {
         0 => String::new(),
         bytes => format!(" ({bytes} bytes)"),
@@ -337,7 +337,7 @@ fn stats_json(stats: &Stats) -> String {
 }
 
 fn plan_json(plan: &Plan, names: &Names) -> String {
-    // Names hold no character that would have to be escaped.
+    // Names contain no characters that need escaping.
     let moves: Vec<String> = plan
         .moves
         .iter()

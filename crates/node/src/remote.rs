@@ -1,4 +1,4 @@
-//! Talking to the admin port of a running node, from the command line.
+//! The command line's client for the admin port of a running node.
 
 use std::fmt;
 use std::io::{Read as _, Write as _};
@@ -9,12 +9,12 @@ use rivven_cluster::types::Address;
 
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the answer may take: a removal waits for the group.
+/// The timeout for a response. It is long because removing a node waits for the Raft group.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
-/// Longest answer, in bytes.
+/// Maximum size of a response, in bytes.
 const MAX_ANSWER_BYTES: u64 = 16 * 1024 * 1024;
 
-/// A request to an admin port.
+/// The HTTP method of a request to an admin port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
     /// Changes nothing.
@@ -23,12 +23,12 @@ pub(crate) enum Method {
     Post,
 }
 
-/// Why there is no answer, or not the one that was asked for.
+/// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum RemoteError {
-    /// Nobody answers. Whether a change was made is unknown.
+    /// There was no response. Whether a change was made is unknown.
     Unreachable { address: Address, reason: String },
-    /// The node refuses; the text is its own.
+    /// The node rejected the request with this text.
     Refused(String),
 }
 
@@ -43,7 +43,7 @@ impl fmt::Display for RemoteError {
     }
 }
 
-/// Sends one request and returns the body of the answer.
+/// Sends one request and returns the body of the response.
 pub(crate) fn ask(address: &Address, method: Method, path: &str) -> Result<String, RemoteError> {
     let unreachable = |reason: String| RemoteError::Unreachable {
         address: address.clone(),

@@ -1,4 +1,4 @@
-//! Logging, and the gauges of the whole node.
+//! Logging and node-wide gauges.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::metrics::PrometheusHandle;
 use tracing_subscriber::EnvFilter;
 
-/// What is logged unless `RUST_LOG` says otherwise: openraft tells each vote at the level
-/// info and each failed heartbeat at warn, which the transport and the failure detector say once.
+/// The log filter if `RUST_LOG` is not set. openraft logs every vote at info and every failed
+/// heartbeat at warn, while the transport and SWIM already report each failure once.
 const DEFAULT_FILTER: &str = "info,openraft=error";
 
-/// Logs to standard error; `RUST_LOG` filters.
+/// Logs to standard error, filtered by `RUST_LOG`.
 pub(crate) fn install_logging() {
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
@@ -19,12 +19,12 @@ pub(crate) fn install_logging() {
         .with_writer(std::io::stderr)
         .with_ansi(false)
         .finish();
-    // A second node in the same process keeps the first one's.
+    // If the process already has a subscriber, that one stays.
     drop(tracing::subscriber::set_global_default(subscriber));
 }
 
-/// Feeds the gauges that describe the cluster as this node sees it, and lets the recorder drop old
-/// samples. Runs until aborted.
+/// Updates the gauges that describe the cluster as this node sees it, and lets the recorder drop
+/// old samples. Runs until aborted.
 pub(crate) async fn feed(
     coordinator: ClusterCoordinator,
     recorder: PrometheusHandle,

@@ -1,6 +1,6 @@
-//! Announces this node's generation to the voters, answers their announcements, and leads a stale node
-//! through its quarantine. The survivors of a lost quorum go through the same quarantine, which elects the most
-//! up-to-date log among them.
+//! Announces this node's generation to the voters, handles their announcements, and takes a stale
+//! node through its quarantine. The survivors of a lost quorum go through the same quarantine,
+//! which elects the most up-to-date log among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,11 +35,12 @@ const CALL_DEADLINE: Duration = Duration::from_secs(1);
 const CLONE_CHECK: Duration = Duration::from_millis(2_500);
 /// How long a peer's earlier process gets to respond when a new one appears at another address.
 const ORIGINAL_DEADLINE: Duration = Duration::from_millis(500);
-/// How often a waiting stale node says so, in rounds.
+/// How often a stale node logs that it is waiting, in rounds.
 const REPORT_ROUNDS: u32 = 50;
-/// A stale node skips this many generations, more than any peer that is down can have seen of it.
+/// A stale node skips this many generations, which exceeds any generation that a stopped peer can
+/// have stored for it.
 const SKIPPED_GENERATIONS: u64 = 1 << 32;
-/// Where fewer other nodes vote, learners remember this node's generation too.
+/// If there are fewer other voters than this, learners also store this node's generation.
 const MIN_WITNESSES: usize = 2;
 
 struct Progress {
@@ -48,7 +49,7 @@ struct Progress {
     contradiction: Option<(NodeName, Generation)>,
     /// Whether every voter has responded or failed to respond at least once.
     has_asked_all: bool,
-    /// Whether the broker has decided which replicas to register as lossy.
+    /// Whether the broker has decided which replicas to register as having lost records.
     is_registering: bool,
     /// The peers to which the last announcement failed, with the error.
     unresponsive: BTreeMap<NodeName, String>,
@@ -166,7 +167,7 @@ impl Generations {
         names.filter(|name| *name != self.name).collect()
     }
 
-    /// The peers that remember this node's generation.
+    /// The peers that store this node's generation.
     fn witnesses(&self) -> BTreeSet<NodeName> {
         let mut witnesses = self.other_voters();
         for learner in self.rafts[0].status().learners {
@@ -183,7 +184,7 @@ impl Generations {
         saved.map_err(CoordinatorError::DataDir)
     }
 
-    /// Makes the next generation durable, together with everything remembered of the peers.
+    /// Makes the next generation durable, together with the known generations of the peers.
     async fn advance(&self) {
         {
             let mut record = self.file.record();
@@ -229,7 +230,7 @@ impl Generations {
         };
         let report = match self.announce(peer, &sent).await {
             Ok(report) => report,
-            // An earlier release remembers no generations.
+            // The peer runs an earlier release, which stores no generations.
             Err(RpcError::UnknownKind { .. }) => {
                 self.gate.lock().unchecked.remove(peer);
                 return None;
@@ -338,7 +339,8 @@ impl Generations {
         }
     }
 
-    /// Whether a survivor has not been recovered together with this node. Its log could not be compared.
+    /// Whether the peer is lost, or was not part of the same recovery as this node. Its log is then
+    /// not comparable.
     fn disagrees_on_recovery(&self, peer: &NodeName, report: &Report) -> bool {
         let id = RaftNodeId::derive(peer, &report.incarnation);
         self.recovery.awaits_survivors()
@@ -347,8 +349,9 @@ impl Generations {
                     && report.cohort.as_ref() != Some(self.recovery.cohort()))
     }
 
-    /// Tells a clone from a restored backup: returns a peer that sees another process advance this node's
-    /// generation. Silence proves nothing, so it waits until a peer has responded twice.
+    /// Distinguishes a clone from a restored backup. Returns a peer that sees another process
+    /// advance this node's generation. A missing response proves nothing, so it waits until a peer
+    /// has responded twice.
     async fn find_original(
         &self,
         (witness, seen): (&NodeName, Generation),
@@ -408,7 +411,8 @@ impl Generations {
         Ok(())
     }
 
-    /// Tells the network about the leaders that peers have named, and returns them.
+    /// Passes the addresses of the leaders that peers have reported to the network, and returns
+    /// their names.
     fn learn_leaders(&self, reports: &BTreeMap<NodeName, Report>) -> BTreeSet<NodeName> {
         let groups = reports.values().flat_map(|report| &report.groups);
         let leaders = groups.filter_map(|group| group.leader.clone());
@@ -447,7 +451,8 @@ impl Generations {
         }
     }
 
-    /// Forgets former members, and that this node was restored once all its partitions have leaders.
+    /// Drops the generations of former members. Clears the `Restored` condition once all partitions
+    /// of this node have leaders.
     fn tidy_record(&self) {
         let status = self.rafts[0].status();
         let members = status.voters.iter().chain(&status.learners);
@@ -473,8 +478,9 @@ impl Generations {
         }
     }
 
-    /// Waits until every voter has been asked, any quarantine is over, and the metadata is current. Returns
-    /// true if the node is stale: all its replicas must then be registered as lossy.
+    /// Waits until every voter has been asked, any quarantine is over, and the metadata is current.
+    /// Returns true if the node is stale. All its replicas must then be registered as having lost
+    /// records.
     pub(crate) async fn wait_until_checked(&self) -> bool {
         loop {
             // The barrier passes the gate, so its leader has compared generations.
@@ -490,14 +496,14 @@ impl Generations {
         self.file.is_stale()
     }
 
-    /// Records that the stale node has registered its replicas as lossy.
+    /// Records that the stale node has registered its replicas as having lost records.
     pub(crate) async fn finish_restore(&self) -> Result<(), CoordinatorError> {
         self.file.record().condition = Condition::Restored;
         self.save().await.map(drop)
     }
 
-    /// Exchanges final generations before an orderly stop. Both sides then recognise every copy of the
-    /// other that was made before.
+    /// Exchanges final generations before a controlled shutdown. Each side can then detect every
+    /// earlier copy of the other's data directory.
     pub(crate) async fn exchange_last(&self) {
         let witnesses = self.witnesses();
         if witnesses.is_empty() || !self.progress().announced.has_advanced() {
@@ -526,9 +532,9 @@ impl Generations {
         }
     }
 
-    /// A clone that starts right after it was copied has the original's newest generation. So before a new
-    /// process at a new address is accepted, the earlier one is asked to advance. If that one still runs, the
-    /// new process is then an older copy.
+    /// A clone that starts right after it was copied has the original's latest generation. Before a
+    /// new process at a new address is accepted, the earlier process is therefore asked to advance.
+    /// If it still runs, the new process becomes an older copy.
     async fn let_original_advance(&self, peer: &PeerIdentity, sent: &Announcement) {
         let seen = self.file.record().seen(&peer.name, peer.incarnation);
         let is_successor = seen.is_some_and(|seen| {
@@ -539,14 +545,14 @@ impl Generations {
         let has_moved = registered.is_some_and(|broker| broker.info.cluster_addr != sent.address);
         if is_successor && has_moved && !sent.asks_to_advance {
             let request = self.request_to_advance();
-            // It fails if the node has really moved.
+            // The call fails if the node has really moved.
             drop(
                 tokio::time::timeout(ORIGINAL_DEADLINE, self.announce(&peer.name, &request)).await,
             );
         }
     }
 
-    /// Answers `GENERATION`.
+    /// Handles `GENERATION`.
     pub(crate) fn answer(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let (this, peer, sent) = (Arc::clone(self), peer.clone(), messages::decode(meta));
         Reply::Later(Box::pin(async move {

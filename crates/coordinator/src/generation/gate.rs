@@ -24,12 +24,12 @@ pub(crate) enum Direction {
 pub(super) enum Access {
     #[default]
     Closed,
-    /// It votes for this peer and takes its entries, but does not campaign.
+    /// The node votes for this peer and accepts its entries, but does not campaign.
     Follow(NodeName),
     Open,
 }
 
-/// Starts closed.
+/// Filters Raft messages. It starts closed.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     pub(super) access: [Access; GROUPS],
@@ -74,14 +74,15 @@ impl SharedGate {
         self.lock().is_open()
     }
 
-    /// Closes the gate for good if `peer` has failed a request because it has given this node up.
+    /// Closes the gate permanently if `peer` rejected a request because a recovery excluded this
+    /// node.
     pub(super) fn note_failure(&self, peer: &NodeName, error: &RpcError) {
         if is_exclusion(error) {
             self.lock().excluded_by = Some(peer.clone());
         }
     }
 
-    /// Refuses a Raft request that may not pass.
+    /// Rejects a Raft request that may not pass.
     pub(crate) fn check(
         &self,
         peer: &NodeName,
@@ -97,7 +98,7 @@ impl SharedGate {
     }
 }
 
-/// The network as the Raft nodes see it.
+/// The network of the Raft nodes, filtered by the gate.
 pub(crate) struct GatedRpc {
     pub(crate) gate: SharedGate,
     pub(crate) rpc: Arc<dyn PeerRpc>,

@@ -10,14 +10,15 @@ use crate::lost_quorum::Cohort;
 pub(crate) struct Generation {
     /// Drawn at random when the process starts.
     pub(super) process: u64,
-    /// What the process found on its disk.
+    /// The generation that the process read from disk at its start.
     pub(super) at_start: u64,
-    /// The greatest value that it has made durable.
+    /// The highest generation that the process has made durable.
     pub(super) current: u64,
 }
 
 impl Generation {
-    /// Whether another process took the data directory further than this one found it.
+    /// Whether another process has advanced the data directory beyond the generation at which this
+    /// one started.
     pub(super) const fn is_older_copy_than(self, seen: Self) -> bool {
         self.process != seen.process && self.at_start < seen.current
     }
@@ -31,12 +32,13 @@ impl Generation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Announcement {
     pub(super) generation: Generation,
-    /// Where the sender is now. It cannot register a new address before the leader reaches it there.
+    /// The sender's current address. The sender cannot register a new address until the leader
+    /// reaches it there.
     pub(super) address: Address,
     /// The sender is in quarantine and asks for the state of the receiver's Raft groups.
     pub(super) is_stale: bool,
-    /// The receiver advances its own generation before it responds. Set by a sender that is about to stop, or
-    /// that has heard from another process with the receiver's name.
+    /// Asks the receiver to advance its own generation before it responds. Set by a sender that is
+    /// about to stop, or that was contacted by another process with the receiver's name.
     pub(super) asks_to_advance: bool,
 }
 
@@ -45,11 +47,12 @@ pub(crate) struct Announcement {
 pub(crate) struct Report {
     pub(super) incarnation: Incarnation,
     pub(super) generation: Generation,
-    /// The greatest generation that the responder has seen of the sender.
+    /// The highest generation that the responder has seen of the sender.
     pub(super) seen: Option<Generation>,
     /// For a stale sender, one entry per Raft group in the order of their ids.
     pub(super) groups: Vec<GroupReport>,
-    /// With `groups`, the responder's last recovery from a lost quorum. It travels in the body of the response.
+    /// The responder's last recovery from a lost quorum. Set together with `groups`, and sent in
+    /// the body of the response.
     #[serde(skip)]
     pub(super) cohort: Option<Cohort>,
 }

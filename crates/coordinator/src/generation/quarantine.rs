@@ -1,4 +1,4 @@
-//! Whom a stale node may follow in one Raft group, and when it may take part again.
+//! Decides which peer a stale node may follow in one Raft group, and when its quarantine ends.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The file `GENERATIONS`: this node's generation and what it remembers of its peers'.
+//! The file `GENERATIONS`, which stores the generations of this node and of its peers.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,9 +19,9 @@ const MAX_FILE_BYTES: usize = 1 << 20;
 pub(super) enum Condition {
     #[default]
     Current,
-    /// Its Raft logs or its registration do not yet account for what it has lost.
+    /// The node's Raft logs or its registration do not yet account for the lost data.
     Stale,
-    /// It has registered, but some of its partitions may still await recovery.
+    /// The node has registered, but some of its partitions may still await recovery.
     Restored,
 }
 
@@ -44,14 +44,14 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The greatest generation seen of this incarnation of a peer.
+    /// The highest generation seen of this incarnation of a peer.
     pub(super) fn seen(&self, name: &NodeName, incarnation: Incarnation) -> Option<Generation> {
         let (known, generation) = self.peers.get(name)?;
         (*known == incarnation).then_some(*generation)
     }
 
-    /// Remembers a peer's generation, unless the peer is stale or has not yet advanced it. Returns true
-    /// if this is the first generation remembered of that process.
+    /// Stores a peer's generation, unless the peer is stale or has not yet advanced it. Returns
+    /// true if this is the first generation stored for that process.
     pub(super) fn observe(
         &mut self,
         name: &NodeName,
@@ -139,7 +139,8 @@ pub(crate) struct RecordFile {
 }
 
 impl RecordFile {
-    /// A missing or corrupt file counts as generation 0, which is stale if any peer remembers this node.
+    /// A missing or corrupt file counts as generation 0, which is stale if any peer has a
+    /// generation for this node.
     pub(crate) fn load(vfs: Arc<dyn Vfs>, data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(FILE_NAME);
         let mut record = Record::default();

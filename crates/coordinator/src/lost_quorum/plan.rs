@@ -1,4 +1,4 @@
-//! The offline half of a recovery: what may be lost, and the change of the data directory.
+//! The offline part of a recovery: reports what may be lost, and changes the data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,13 +18,13 @@ use crate::error::CoordinatorError;
 use crate::generation::RecordFile;
 use crate::state::StateWatch;
 
-/// What a survivor holds of one Raft group.
+/// A survivor's copy of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupOutlook {
     /// The group.
     pub group: RaftGroupId,
-    /// Its last entry here. `None` if this node has never been a member.
+    /// The last entry of the local log. `None` if this node has never been a member.
     pub last: Option<LogPosition>,
     /// The group's voters according to this log.
     pub voters: Vec<NodeName>,
@@ -32,13 +32,15 @@ pub struct GroupOutlook {
     pub is_member: bool,
 }
 
-/// What the survivors hold of a partition, according to this node's metadata. Ordered from best to worst.
+/// How much of a partition has survived, according to this node's metadata. Ordered from best to
+/// worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PartitionOutlook {
     /// A survivor is in the ISR or the ELR, and so holds every committed record.
     InSync,
-    /// The same with `durability=replicated`: records may be missing if the survivor has lost power.
+    /// Like `InSync`, but with `durability=replicated`: records may be missing if the survivor lost
+    /// power.
     InSyncUnlessPowerLost,
     /// A survivor was in sync, but its log is torn, corrupt or restored from a backup.
     Incomplete,
@@ -54,11 +56,11 @@ pub enum PartitionOutlook {
 pub struct RecoveryPlan {
     /// The owner of the data directory.
     pub node: NodeName,
-    /// The nodes that go on, this one included.
+    /// The surviving nodes, including this one.
     pub survivors: Vec<Member>,
-    /// The brokers that are given up.
+    /// The brokers that the recovery excludes permanently.
     pub lost: Vec<NodeName>,
-    /// This node has not heard from a peer after this time, if that is known.
+    /// The latest time at which this node can have had contact with a peer, if known.
     pub last_contact: Option<UnixMillis>,
     /// The metadata group, then the group of the consumer offsets.
     pub groups: Vec<GroupOutlook>,
@@ -70,11 +72,11 @@ pub struct RecoveryPlan {
 }
 
 impl RecoveryPlan {
-    /// Reads the data directory of a stopped node and changes nothing. `survivors` names the other nodes that
-    /// go on, and may name this one too. Blocks on the disk.
+    /// Reads the data directory of a stopped node and changes nothing. `survivors` names the other
+    /// surviving nodes, and may include this one. Blocks on disk I/O.
     ///
     /// # Errors
-    /// [`CoordinatorError::RaftStore`] if the node runs or a Raft store is corrupt;
+    /// [`CoordinatorError::RaftStore`] if the node is running or a Raft store is corrupt.
     /// [`CoordinatorError::InvalidRequest`] if a survivor is not a member of the cluster.
     pub fn new(
         vfs: &Arc<dyn Vfs>,
@@ -113,12 +115,12 @@ impl RecoveryPlan {
         })
     }
 
-    /// Makes the survivors the only voters of both Raft groups. With `accept_loss`, the node also holds an
-    /// unclean election after its start for each partition that is left with a replica but without a leader.
-    /// Blocks on the disk.
+    /// Makes the survivors the only voters of both Raft groups. With `accept_loss`, the node also
+    /// holds an unclean election after its start for each partition that has a replica but no
+    /// leader. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Those of the disk. The node then refuses to start until a plan has been applied in full.
+    /// Disk errors. The node then refuses to start until a plan has been applied completely.
     pub fn apply(&self, accept_loss: bool) -> Result<(), CoordinatorError> {
         let (vfs, dir) = (&self.vfs, self.data_dir.as_path());
         let force = |group| offline::force_voters(vfs, dir, group, &self.survivors);
@@ -138,11 +140,12 @@ impl RecoveryPlan {
     }
 }
 
-/// As [`offline::force_single`], for the data directory of a cluster node. For the metadata group it is a
-/// recovery with this node as the only survivor that leaves the other group alone. Blocks on the disk.
+/// Like [`offline::force_single`], for the data directory of a cluster node. For the metadata
+/// group, it is a recovery with this node as the only survivor that does not change the other
+/// group. Blocks on disk I/O.
 ///
 /// # Errors
-/// As [`offline::force_single`].
+/// Those of [`offline::force_single`].
 pub fn force_single(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -154,7 +157,7 @@ pub fn force_single(
     }
     let report = offline::inspect_before_forcing(vfs, data_dir, group)?;
     if !outlook(&report).is_member {
-        // It is refused, with the reason.
+        // The store rejects this, with an error that gives the reason.
         return force();
     }
     let earlier = Record::load(&**vfs, data_dir)?;
@@ -162,7 +165,8 @@ pub fn force_single(
     record_around(&**vfs, data_dir, record, force)
 }
 
-/// Keeps the node from starting while `force` runs, which returns the forced entry of the metadata group.
+/// Marks the directory so that the node cannot start until `force` has succeeded. `force` returns
+/// the forced entry of the metadata group.
 fn record_around(
     vfs: &dyn Vfs,
     data_dir: &Path,
@@ -228,7 +232,8 @@ fn find_survivor(
     let invalid = |why: &str| Err(CoordinatorError::InvalidRequest(format!("{name} {why}")));
     let broker = state.broker_by_name(name);
     let registered = broker.filter(|b| b.state != FencedState::Removed);
-    // The registration has the newer address, and outlasts a forced membership that is being corrected.
+    // Prefer the registration: it has the newer address, and an earlier forced membership has not
+    // changed it.
     let registered = registered.map(|broker| Member {
         raft_id: broker.raft_id,
         name: name.clone(),

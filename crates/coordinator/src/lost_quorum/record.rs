@@ -13,10 +13,11 @@ use crate::error::CoordinatorError;
 const FILE_NAME: &str = "RECOVERY";
 const VERSION: u8 = 1;
 const MAX_FILE_BYTES: usize = 1 << 20;
-/// The refusal that a lost node gets. The lost node recognises this text, so it is part of the protocol.
+/// The error text that a lost node receives. The lost node matches this text, so it is part of the
+/// protocol.
 const EXCLUSION: &str = "the cluster was recovered without this node";
 
-/// Whether a peer has refused a request because it was recovered without this node.
+/// Whether a peer rejected a request because a recovery excluded this node.
 pub(crate) fn is_exclusion(error: &RpcError) -> bool {
     matches!(error, RpcError::Refused(text) if text.contains(EXCLUSION))
 }
@@ -24,7 +25,7 @@ pub(crate) fn is_exclusion(error: &RpcError) -> bool {
 /// Identifies one recovery. All its survivors must agree on it before they elect a leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cohort {
-    /// How often the voters of the metadata group have been forced, this time included.
+    /// How often the voters of the metadata group have been forced, including this recovery.
     pub(super) times_forced: u64,
     pub(super) survivors: BTreeSet<RaftNodeId>,
 }
@@ -39,12 +40,12 @@ pub(super) enum Stage {
     Running,
 }
 
-/// The content of the file. The default stands for a node that was never recovered.
+/// The content of the file. The default is that of a node that was never recovered.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) stage: Stage,
     pub(super) cohort: Cohort,
-    /// The nodes that this recovery or an earlier one has given up.
+    /// The nodes that this recovery or an earlier one has excluded.
     pub(super) lost: BTreeSet<RaftNodeId>,
     /// The operator has asked for unclean elections, and they have not been held yet.
     pub(super) accept_loss: bool,
@@ -89,7 +90,7 @@ impl Record {
 pub(crate) struct RecoveryFile {
     vfs: Arc<dyn Vfs>,
     data_dir: PathBuf,
-    /// These two do not change while the node runs.
+    /// `cohort` and `lost` do not change while the node runs, so they need no lock.
     cohort: Cohort,
     lost: BTreeSet<RaftNodeId>,
     record: Mutex<Record>,
@@ -126,7 +127,7 @@ impl RecoveryFile {
         self.lost.contains(&node)
     }
 
-    /// Refuses a peer that a recovery has given up.
+    /// Rejects a peer that a recovery has excluded.
     pub(crate) fn admit(&self, peer: &PeerIdentity) -> Result<(), RpcError> {
         if self.lost.is_empty() || !self.is_lost(RaftNodeId::derive(&peer.name, &peer.incarnation))
         {

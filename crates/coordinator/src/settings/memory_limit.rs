@@ -1,9 +1,9 @@
-//! How much memory this process may use: the machine's, or less if a cgroup limits it.
+//! Detects how much memory this process may use: that of the machine, or a lower cgroup limit.
 
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// The limit in bytes; `None` where the system does not report one, as outside Linux.
+/// Returns the memory limit in bytes, or `None` if the system reports none, as outside Linux.
 #[doc(hidden)]
 pub fn detect() -> Option<u64> {
     detect_below(Path::new("/"))
@@ -33,7 +33,7 @@ fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
     };
     let limit = |cgroup: &Path| {
         let text = read_to_string(root.join(mount).join(cgroup).join(file)).ok()?;
-        // "max" is no limit.
+        // The value "max" means no limit.
         text.trim().parse().ok()
     };
     Path::new(path.trim_start_matches('/'))

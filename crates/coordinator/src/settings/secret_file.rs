@@ -1,4 +1,4 @@
-//! Files with secrets, which may be replaced while the node runs.
+//! Secret files, which may be replaced while the node runs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,22 +7,22 @@ use rivven_swim::{SharedSecret, SwimError};
 use rivven_transport::{Secret, TransportError};
 use zeroize::Zeroizing;
 
-/// Longest secret file, in bytes.
+/// Maximum size of a secret file, in bytes.
 const MAX_SECRET_FILE_BYTES: u64 = 1024;
 
-/// The files that the configuration names, and what they held when it was read.
+/// The secret files that the configuration names, with their last accepted contents.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct SecretFiles {
-    /// The secret that is preferred.
+    /// The file of the preferred secret.
     pub(crate) primary: PathBuf,
-    /// The one that is being rotated out (or in); an empty file holds none.
+    /// The file of the secret that is being rotated out or in. An empty file holds no secret.
     pub(crate) previous: Option<PathBuf>,
-    /// What they held.
+    /// The contents of the files.
     pub held: Secrets,
 }
 
-/// What secret files hold. Never printed; wiped from memory when dropped.
+/// The contents of the secret files. Never printed, and wiped from memory when dropped.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secrets {
@@ -41,7 +41,7 @@ impl SecretFiles {
     /// Reads the files again.
     ///
     /// # Errors
-    /// Says which file, and what is wrong with it.
+    /// The message names the file and the problem.
     pub fn read(&self) -> Result<Secrets, String> {
         let previous = match &self.previous {
             Some(path) => Some(read(path)?).filter(|secret| !secret.is_empty()),
@@ -53,7 +53,7 @@ impl SecretFiles {
 }
 
 impl Secrets {
-    /// As the transport takes them.
+    /// Converts the secrets for the transport.
     pub(crate) fn transport(&self) -> Result<Secret, TransportError> {
         let secret = Secret::new(&self.primary)?;
         match &self.previous {
@@ -62,7 +62,7 @@ impl Secrets {
         }
     }
 
-    /// As the failure detector takes them.
+    /// Converts the secrets for SWIM.
     pub(crate) fn swim(&self) -> Result<SharedSecret, SwimError> {
         let secret = SharedSecret::new(self.primary.to_vec())?;
         match &self.previous {
@@ -72,7 +72,7 @@ impl Secrets {
     }
 }
 
-/// Reads a secret file; line ends at its end are not part of the secret.
+/// Reads a secret file. Trailing line breaks are not part of the secret.
 pub(super) fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     let unreadable = |e: std::io::Error| format!("cannot read {}: {e}", path.display());
     let length = std::fs::metadata(path).map_err(unreadable)?.len();

@@ -1,5 +1,4 @@
-//! Secrets that are replaced while the node runs: their files are looked at again and again, as those of
-//! certificates are.
+//! Reloads secret files while the node runs. Like certificate files, they are polled.
 
 use std::time::Duration;
 
@@ -9,11 +8,12 @@ use super::{SecretFiles, Secrets};
 use crate::config::ClusterMode;
 use crate::coordinator::ClusterCoordinator;
 
-/// How often the files are looked at. They are small, and a rotation waits for it twice.
+/// How often the files are read. They are small, and a change takes two intervals to take effect.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 impl SecretFiles {
-    /// Follows the files; whatever is wrong with new ones, the old secrets stay. Runs until aborted.
+    /// Polls the files and applies changed secrets. If the new contents are invalid, the old
+    /// secrets stay in use. Runs until aborted.
     pub async fn reload(mut self, security: Security, coordinator: ClusterCoordinator) {
         let mut seen = self.held.clone();
         let mut complained = String::new();
@@ -26,7 +26,7 @@ impl SecretFiles {
                     count("ok");
                     tracing::info!(file = %self.primary.display(), "replaced the secrets");
                 }
-                // What stays wrong is said once.
+                // Log a persistent error only once.
                 Err(reason) if reason == complained => {}
                 Err(reason) => {
                     count("failed");
@@ -42,7 +42,7 @@ fn count(outcome: &'static str) {
     metrics::counter!("rivven_secret_reloads_total", "outcome" => outcome).increment(1);
 }
 
-/// Uses what the files hold now, if that is something else; whether it was.
+/// Applies the contents of the files if they have changed. Returns whether it did.
 async fn look(
     files: &mut SecretFiles,
     seen: &mut Secrets,
@@ -52,7 +52,8 @@ async fn look(
     let read = files.clone();
     let found = tokio::task::spawn_blocking(move || read.read()).await;
     let found = found.map_err(|e| e.to_string())??;
-    // A file that is just being written, or one of two, is not taken for the whole.
+    // Require two equal reads, so that a half-written file, or a change to only one of the two
+    // files, is not applied.
     let settled = found == *seen;
     seen.clone_from(&found);
     if !settled || found == files.held {
@@ -61,14 +62,14 @@ async fn look(
     let transport = found.transport().map_err(|e| e.to_string())?;
     let swim = found.swim().map_err(|e| e.to_string())?;
     match coordinator.membership() {
-        // The one that can refuse goes first.
+        // Update SWIM first, because only that update can fail.
         Some(membership) => {
             let replaced = membership.replace_secrets(swim).await;
             replaced.map_err(|e| e.to_string())?;
         }
         None if coordinator.config().mode == ClusterMode::Standalone => {}
-        // A node that joins needs it for that; the detector, which starts with the old one, gets it at
-        // a look after it has started.
+        // A joining node needs the new secret in its transport now. SWIM starts with the old secret
+        // and gets the new one at a later poll.
         None => {
             if let Security::SharedSecret(secret) = security {
                 secret.replace(&transport);

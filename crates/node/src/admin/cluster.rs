@@ -1,4 +1,4 @@
-//! `/cluster`: who is in the cluster, and changing that.
+//! `/cluster`: shows and changes the members of the cluster.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::Answer;
 /// How long a removal may take before it is reported as not finished.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The parameters of a request: `key=value`, joined by `&`. Names need no escapes.
+/// The query string of a request: `key=value` pairs joined by `&`. Node names need no escaping.
 pub(super) struct Parameters<'a>(pub(super) &'a str);
 
 impl<'a> Parameters<'a> {
@@ -88,7 +88,7 @@ const fn state(node: &ClusterNode) -> &'static str {
     }
 }
 
-/// For people: one node a line. Only the controller knows how far the others are behind.
+/// A readable table with one line per node. Only the controller knows the lag of the other nodes.
 fn table(nodes: &[ClusterNode]) -> String {
     let dash = || "-".to_owned();
     let head = [

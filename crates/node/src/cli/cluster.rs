@@ -1,5 +1,5 @@
-//! `rivven-node cluster ...`: what an operator asks of a running cluster, through the admin port of any
-//! of its nodes.
+//! `rivven-node cluster ...`: shows and changes a running cluster through the admin port of any
+//! node.
 
 use std::path::PathBuf;
 
@@ -28,33 +28,33 @@ Options:
 Exit status: 0 done, 1 refused or not reachable (the reason is the last line), 2 wrong usage.
 ";
 
-/// Which admin port to ask.
+/// The admin port to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
-    /// This one.
+    /// This address.
     Address(Address),
-    /// The one that a configuration names.
+    /// The `admin_addr` in this configuration file.
     Config(PathBuf),
 }
 
-/// What to ask.
+/// The operation to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Print the nodes.
     Status {
-        /// As JSON.
+        /// Whether to print JSON.
         json: bool,
     },
-    /// Remove a node for good.
+    /// Remove a node permanently.
     RemoveNode {
         /// The node.
         name: NodeName,
-        /// Even if records are lost.
+        /// Whether to remove it even if records are lost.
         accept_loss: bool,
     },
     /// Move the leadership of the metadata group.
     Transfer {
-        /// The voter that is to lead.
+        /// The voter that becomes the leader.
         name: NodeName,
     },
 }
@@ -62,9 +62,9 @@ pub enum Action {
 /// A parsed `cluster` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterCommand {
-    /// Which admin port to ask.
+    /// The admin port to connect to.
     pub endpoint: Endpoint,
-    /// What to ask.
+    /// The operation to perform.
     pub action: Action,
 }
 
@@ -108,7 +108,7 @@ fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, S
     Ok(Some(found))
 }
 
-/// Parses what follows `cluster`; `None` asks for the help.
+/// Parses the arguments after `cluster`. Returns `None` if help was requested.
 pub(super) fn parse(
     arguments: impl Iterator<Item = String>,
 ) -> Result<Option<ClusterCommand>, String> {
@@ -133,7 +133,7 @@ pub(super) fn parse(
     Ok(Some(ClusterCommand { endpoint, action }))
 }
 
-/// Runs a command; the answer is text for standard output.
+/// Runs a command and returns the text for standard output.
 pub fn run(command: &ClusterCommand) -> Result<String, String> {
     let admin = match &command.endpoint {
         Endpoint::Address(address) => address.clone(),

@@ -1,5 +1,4 @@
-//! `rivven-node group ...`: what an operator asks about consumer groups, through the Kafka port of any
-//! node of the cluster.
+//! `rivven-node group ...`: shows and changes consumer groups through the Kafka port of any node.
 
 use std::path::PathBuf;
 
@@ -47,16 +46,16 @@ partition holds are moved to its nearest end.
 Exit status: 0 done, 1 refused or not reachable (the reason is the last line), 2 wrong usage.
 ";
 
-/// Where the cluster is.
+/// The Kafka ports to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
-    /// Kafka ports of its nodes.
+    /// These addresses, tried in turn.
     Bootstrap(Vec<Address>),
-    /// What a node's configuration names.
+    /// The client address in this configuration file.
     Config(PathBuf),
 }
 
-/// Whom to take out of a group.
+/// The member to remove from a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Who {
     /// The member with this id.
@@ -65,18 +64,18 @@ pub enum Who {
     Instance(String),
 }
 
-/// Where to a reset goes.
+/// The target of an offset reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetTo {
-    /// The first record that is there.
+    /// The log start offset.
     Earliest,
-    /// The end.
+    /// The end of the partition.
     Latest,
     /// This offset.
     Offset(i64),
-    /// The first record at or after this time, Unix milliseconds.
+    /// The first record at or after this time, in Unix milliseconds.
     Time(i64),
-    /// So many records further.
+    /// The committed offset plus this number, which may be negative.
     Shift(i64),
 }
 
@@ -85,51 +84,51 @@ pub enum ResetTo {
 pub struct TopicChoice {
     /// The topic.
     pub name: TopicName,
-    /// Its partitions; none stand for all.
+    /// The partition indexes. Empty means all.
     pub partitions: Vec<i32>,
 }
 
-/// What to do.
+/// The operation to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Print the groups.
     List {
-        /// Only those in one of these states; none stand for all.
+        /// The states to list. Empty means all.
         states: Vec<String>,
     },
     /// Print members and offsets.
     Describe {
-        /// Of these groups.
+        /// The groups to describe.
         groups: Vec<String>,
     },
     /// Delete groups.
     Delete {
-        /// These.
+        /// The groups to delete.
         groups: Vec<String>,
     },
     /// Delete committed offsets.
     DeleteOffsets {
-        /// Of this group.
+        /// The group.
         group: String,
-        /// Of these topics.
+        /// The topics whose offsets are deleted.
         topics: Vec<TopicChoice>,
     },
     /// Reset committed offsets.
     Reset {
-        /// Of this group.
+        /// The group.
         group: String,
-        /// Where to.
+        /// The new offsets.
         to: ResetTo,
-        /// Only these topics; none stand for all that the group has committed.
+        /// The topics to reset. Empty means all topics with a committed offset.
         topics: Vec<TopicChoice>,
-        /// Do it, and not only show it.
+        /// Whether to commit the new offsets. Otherwise they are only shown.
         execute: bool,
     },
-    /// Take a member out.
+    /// Remove a member from a group.
     RemoveMember {
-        /// Of this group.
+        /// The group.
         group: String,
-        /// Whom.
+        /// The member.
         who: Who,
     },
 }
@@ -137,11 +136,11 @@ pub enum Action {
 /// A parsed `group` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupCommand {
-    /// Where the cluster is.
+    /// The Kafka ports to connect to.
     pub endpoint: Endpoint,
-    /// What to do.
+    /// The operation to perform.
     pub action: Action,
-    /// Print JSON.
+    /// Whether to print JSON.
     pub json: bool,
 }
 
@@ -157,7 +156,8 @@ struct Options {
     words: Vec<String>,
 }
 
-/// A state as Kafka spells it. One that does not exist would list nothing, as if there were no group.
+/// Returns Kafka's spelling of a state. An unknown state is an error, because it would silently
+/// match no group.
 fn state(text: &str) -> Result<String, String> {
     let names = GroupPhase::ALL.map(GroupPhase::name);
     match names.iter().find(|name| name.eq_ignore_ascii_case(text)) {
@@ -196,14 +196,14 @@ fn topic(text: &str) -> Result<TopicChoice, String> {
         Ok(index) if index >= 0 => Ok(index),
         _ => Err(format!("--topic {text}: {word:?} is no partition")),
     };
-    // All of them only where no colon is: `t:$UNSET` must not mean everything.
+    // Only a topic without a colon means all partitions. `t:$UNSET` must not select everything.
     let words = partitions.into_iter().flat_map(|words| words.split(','));
     let partitions = words.map(parse).collect::<Result<_, _>>()?;
     Ok(TopicChoice { name, partitions })
 }
 
 impl Options {
-    /// Reads the arguments; `None` asks for the help.
+    /// Parses the arguments. Returns `None` if help was requested.
     fn read(arguments: impl Iterator<Item = String>) -> Result<Option<Self>, String> {
         let mut found = Self::default();
         let mut arguments = arguments;
@@ -230,7 +230,7 @@ impl Options {
         Ok(Some(found))
     }
 
-    /// Takes an option without a value; says whether it is one.
+    /// Applies an option that has no value. Returns false if `key` is not such an option.
     fn flag(&mut self, key: &str) -> bool {
         match key {
             "--json" => self.json = true,
@@ -273,7 +273,7 @@ impl Options {
         Ok(())
     }
 
-    /// An option that the command has no use for is a mistake, not something to pass over.
+    /// Rejects options that do not apply to the command.
     fn check(&self, command: &str) -> Result<(), String> {
         let resets = command == "reset";
         let misplaced = [
@@ -296,7 +296,7 @@ impl Options {
     }
 }
 
-/// Parses what follows `group`; `None` asks for the help.
+/// Parses the arguments after `group`. Returns `None` if help was requested.
 pub(super) fn parse(
     arguments: impl Iterator<Item = String>,
 ) -> Result<Option<GroupCommand>, String> {
@@ -363,12 +363,12 @@ pub(super) fn parse(
     }))
 }
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// For standard output.
+    /// The text for standard output.
     pub text: String,
-    /// Why a part of it was not done.
+    /// Why part of the command failed, if it did.
     pub refused: Option<String>,
 }
 

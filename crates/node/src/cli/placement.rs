@@ -1,4 +1,4 @@
-//! The commands about replicas and leaders, which any running node answers over its admin port.
+//! The commands for replicas and leaders, which any running node serves on its admin port.
 
 use rivven_cluster::types::{Address, NodeName, TopicName};
 
@@ -7,11 +7,11 @@ use crate::remote::{self, Method};
 /// A request to a running node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Its admin address.
+    /// The admin address of the node.
     pub admin: Address,
-    /// Whether it changes anything.
+    /// Whether the request changes the cluster.
     pub changes: bool,
-    /// Path and parameters.
+    /// The path and query string.
     pub target: String,
 }
 
@@ -26,7 +26,7 @@ pub(super) const COMMANDS: [&str; 7] = [
     "add-partitions",
 ];
 
-/// Parses the arguments behind the name of a command.
+/// Parses the arguments after the name of a command.
 pub(super) fn parse(
     command: &str,
     arguments: impl Iterator<Item = String>,
@@ -92,7 +92,7 @@ pub(super) fn parse(
     })
 }
 
-/// Asks the node; the answer is text for standard output.
+/// Sends the request and returns the text for standard output.
 pub fn run(call: &Call) -> Result<String, String> {
     let method = if call.changes {
         Method::Post

@@ -1,4 +1,4 @@
-//! `rivven-node raft ...`: looking at the Raft store of a node that does not run.
+//! `rivven-node raft ...`: inspects the Raft store of a stopped node.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -32,40 +32,40 @@ All but force-single read alone. Exit status: 0 sound or done, 1 cannot look or 
 3 the store is damaged or contradicts itself.
 ";
 
-/// What to do.
+/// The operation to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Print what is there.
+    /// Print a summary of the store.
     Inspect,
-    /// Print what is wrong.
+    /// Check the store and print its problems.
     Verify,
     /// Print the log.
     Dump,
-    /// Become the only voter.
+    /// Make this node the only voter.
     ForceSingle,
 }
 
 /// A parsed `raft` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftCommand {
-    /// What to do.
+    /// The operation to perform.
     pub action: Action,
     /// The data directory, or a configuration that names it.
     pub place: Place,
-    /// The group.
+    /// The Raft group.
     pub group: RaftGroupId,
-    /// As JSON.
+    /// Whether to print JSON.
     pub json: bool,
-    /// The operator means it.
+    /// Whether the operator confirmed with `--yes`.
     pub yes: bool,
 }
 
-/// Where the store is.
+/// The location of the data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
     /// This directory.
     DataDir(PathBuf),
-    /// The one that a configuration names.
+    /// The `data_dir` in this configuration file.
     Config(PathBuf),
 }
 
@@ -81,16 +81,16 @@ impl Place {
     }
 }
 
-/// What to print, and how the process ends.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// For standard output.
+    /// The text for standard output.
     pub text: String,
-    /// Whether nothing contradicts itself.
+    /// Whether the store is intact and consistent.
     pub is_sound: bool,
 }
 
-/// Parses what follows `raft`; `None` asks for the help.
+/// Parses the arguments after `raft`. Returns `None` if help was requested.
 pub(super) fn parse(
     mut arguments: impl Iterator<Item = String>,
 ) -> Result<Option<RaftCommand>, String> {
@@ -192,7 +192,8 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
     }
 }
 
-/// Damage is what these commands look for; whatever else keeps them from looking is an error.
+/// Reports corruption as a finding, since these commands check for it. Any other failure is an
+/// error.
 fn damage(error: &RaftStoreError, json: bool) -> Result<Outcome, String> {
     let found = error.to_string();
     if !matches!(error, RaftStoreError::Corrupt { .. }) {
@@ -223,7 +224,7 @@ fn problems(report: &StoreReport) -> String {
     report.problems.join("\n") + "\n"
 }
 
-/// For people. Positions are term/index.
+/// A readable summary. Positions are shown as term/index.
 fn describe(report: &StoreReport) -> String {
     let cluster = report
         .cluster
@@ -277,7 +278,7 @@ fn describe(report: &StoreReport) -> String {
     text
 }
 
-/// A JSON string.
+/// Quotes `text` as a JSON string.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {

@@ -1,4 +1,4 @@
-//! `rivven-node recover-quorum`: the way back when a majority of the voters is lost for good.
+//! `rivven-node recover-quorum`: recovers from the permanent loss of a majority of the voters.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -38,10 +38,10 @@ pub struct RecoverCommand {
     yes: bool,
 }
 
-/// Parses what follows [`NAME`]; `None` asks for the help.
+/// Parses the arguments after [`NAME`]. Returns `None` if help was requested.
 ///
 /// # Errors
-/// Says what is wrong.
+/// The message describes the mistake.
 pub fn parse(
     mut arguments: impl Iterator<Item = String>,
 ) -> Result<Option<RecoverCommand>, String> {
@@ -78,10 +78,10 @@ pub fn parse(
     }))
 }
 
-/// Runs the command and returns what to print.
+/// Runs the command and returns the text for standard output.
 ///
 /// # Errors
-/// Says why the data directory cannot be read or changed.
+/// The message says why the data directory cannot be read or changed.
 pub fn run(command: &RecoverCommand) -> Result<String, String> {
     let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
     let plan = RecoveryPlan::new(&vfs, &command.place.data_dir()?, &command.survivors);
@@ -194,7 +194,7 @@ fn explain(outlook: PartitionOutlook, accept_loss: bool) -> (&'static str, Strin
     }
 }
 
-/// Ascending numbers as `0-2, 5`.
+/// Formats ascending numbers as ranges, such as `0-2, 5`.
 fn ranges(indexes: &[u32]) -> String {
     let runs = indexes.chunk_by(|a, b| a + 1 == *b).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),

@@ -1,10 +1,10 @@
-//! What can be wrong with a configuration.
+//! Errors in a configuration file.
 
 use std::path::{Path, PathBuf};
 
 use rivven_coordinator::settings;
 
-/// Why a configuration was refused. Nothing was started.
+/// Why a configuration was rejected. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -13,10 +13,10 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
-    /// The file is absurdly long.
+    /// The file exceeds the size limit.
     #[error("the configuration {} is {length} bytes; at most {max} are allowed", path.display())]
     TooLong {
         /// The file.
@@ -26,16 +26,15 @@ pub enum ConfigError {
         /// The limit in bytes.
         max: u64,
     },
-    /// Not YAML, or a key that does not exist, or a value of the wrong type. The reason holds the
-    /// line, the column and an excerpt.
+    /// The text is not YAML, or has an unknown key or a value of the wrong type.
     #[error("{}: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The problem, with its line, its column and an excerpt.
         reason: String,
     },
-    /// A value that makes no sense.
+    /// A value is invalid.
     #[error("{}:{line}:{column}: {key}: {reason}", path.display())]
     Invalid {
         /// The file.
@@ -44,19 +43,19 @@ pub enum ConfigError {
         line: u64,
         /// Column, from 1.
         column: u64,
-        /// The key, dotted from the root.
+        /// The full key, such as `cluster.raft.voters`.
         key: &'static str,
-        /// What is wrong and what would be right.
+        /// What is wrong and what is allowed.
         reason: String,
     },
-    /// A key that must be there is not.
+    /// A required key is missing.
     #[error("{}: {key} is missing: {reason}", path.display())]
     Missing {
         /// The file.
         path: PathBuf,
-        /// The key, dotted from the root.
+        /// The full key, such as `cluster.security`.
         key: &'static str,
-        /// What to write.
+        /// What to add.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Deleting groups and offsets, and taking members out.
+//! Deletes groups and offsets, and removes members.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,8 @@ fn done(said: String, json: bool, value: &impl Serialize) -> Result<String> {
     if json { output::json(value) } else { Ok(said) }
 }
 
-/// One after the other; the first that is refused ends it, and says which are gone.
+/// Deletes the groups in order. Stops at the first failure, whose message lists the groups already
+/// deleted.
 pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Result<String> {
     let mut gone: Vec<&String> = Vec::new();
     for group in groups {
@@ -39,7 +40,7 @@ pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Resu
         let answer = answer.map_err(|error| {
             GroupCommandError::Failed(format!("{}: {error}", before("may not be")))
         })?;
-        // The first attempt, whose answer was lost, may have deleted it.
+        // An earlier attempt, whose response was lost, may have deleted the group.
         let is_gone =
             client.was_repeated() && code(&answer) == ResponseError::GroupIdNotFound.code();
         if !is_gone {
@@ -101,7 +102,7 @@ pub(super) fn delete_offsets(
     done(said, json, &gone)
 }
 
-/// The committed partitions that are chosen; a choice without any is a mistake.
+/// Selects the committed partitions that `topics` names. A choice that matches none is an error.
 fn choose<'a>(
     group: &str,
     topics: &[TopicChoice],
@@ -158,7 +159,7 @@ pub(super) fn remove_member(
         answer.error_code
     };
     let is_unknown = code == ResponseError::UnknownMemberId.code();
-    // The first attempt, whose answer was lost, may have removed it.
+    // An earlier attempt, whose response was lost, may have removed the member.
     if is_unknown && !client.was_repeated() {
         let none = format!("group {group} has no member {name}; describe shows its members");
         return Err(GroupCommandError::Failed(none));

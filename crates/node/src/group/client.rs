@@ -1,4 +1,4 @@
-//! A client of the Kafka port, as small as the commands need it: one request at a time.
+//! A minimal blocking Kafka client that sends one request at a time.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -15,27 +15,27 @@ use rivven_cluster::types::Address;
 
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an answer may take.
+/// The timeout for a response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a coordinator that is being elected is waited for.
+/// How long to wait for a group coordinator to be elected.
 const COORDINATOR_DEADLINE: Duration = Duration::from_secs(15);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Longest answer, in bytes.
+/// Maximum size of a response, in bytes.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 const METADATA_VERSION: i16 = 12;
 const FIND_COORDINATOR_VERSION: i16 = 3;
 
-/// Why a command was not carried out.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GroupCommandError {
-    /// Nobody answers. Whether a change was made is unknown.
+    /// There was no response. Whether a change was made is unknown.
     #[error("no answer from the Kafka port {address}: {reason}")]
     Unreachable { address: Address, reason: String },
-    /// The cluster refuses.
+    /// The cluster returned an error code.
     #[error("{what}: {}", describe_code(*.code))]
     Refused { what: String, code: i16 },
-    /// The cluster or this command says why not.
+    /// Any other failure, with its description.
     #[error("{0}")]
     Failed(String),
 }
@@ -49,7 +49,7 @@ pub(super) fn describe_code(code: i16) -> String {
     }
 }
 
-/// Refuses an answer that has an error code.
+/// Converts a non-zero error code into an error.
 pub(super) fn check(code: i16, what: impl FnOnce() -> String) -> Result<()> {
     if code == 0 {
         return Ok(());
@@ -67,7 +67,7 @@ pub(super) struct Client {
     bootstrap: Vec<Address>,
     open: BTreeMap<String, TcpStream>,
     issued: i32,
-    /// Something of the last request may have been sent.
+    /// Whether any part of the last request may have been sent.
     sent: bool,
     repeated: bool,
 }
@@ -83,7 +83,7 @@ impl Client {
         }
     }
 
-    /// One request to one node, one answer.
+    /// Sends a request to one node and returns the response.
     pub(super) fn call<R: Request>(
         &mut self,
         to: &Address,
@@ -109,7 +109,7 @@ impl Client {
         Ok(answer)
     }
 
-    /// One request to whichever node answers.
+    /// Tries the bootstrap addresses in turn until one responds.
     pub(super) fn any<R: Request>(&mut self, version: i16, request: &R) -> Result<R::Response> {
         let mut last = GroupCommandError::Failed("no address is given".to_owned());
         for address in self.bootstrap.clone() {
@@ -121,7 +121,7 @@ impl Client {
         Err(last)
     }
 
-    /// Brokers and the named topics.
+    /// Fetches the metadata of all brokers and of the named topics.
     pub(super) fn metadata(&mut self, topics: &[String]) -> Result<MetadataResponse> {
         use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
         let one =
@@ -132,7 +132,7 @@ impl Client {
         self.any(METADATA_VERSION, &request)
     }
 
-    /// The node that coordinates the groups.
+    /// Finds the group coordinator.
     fn coordinator(&mut self, group: &str) -> Result<Address> {
         let request = FindCoordinatorRequest::default().with_key(text(group));
         let found = self.any(FIND_COORDINATOR_VERSION, &request)?;
@@ -140,14 +140,14 @@ impl Client {
         address(&found.host, found.port)
     }
 
-    /// Whether the last request to a coordinator was sent again because an answer was lost: the first may
-    /// have done what it asked for.
+    /// Whether the last request to the coordinator was resent after a lost response. The first
+    /// attempt may then have taken effect.
     pub(super) const fn was_repeated(&self) -> bool {
         self.repeated
     }
 
-    /// One request to the node that coordinates the groups, which is waited for if it is being elected.
-    /// `code` finds the error that says so in an answer. See [`Self::was_repeated`].
+    /// Sends a request to the group coordinator, and retries while one is being elected. `code`
+    /// extracts the error code from a response. See [`Self::was_repeated`].
     pub(super) fn at_coordinator<R: Request>(
         &mut self,
         group: &str,
@@ -163,7 +163,7 @@ impl Client {
                 Ok(coordinator) => {
                     self.repeated |= is_lost;
                     let asked = self.call(&coordinator, version, request);
-                    // A node that could not be connected to has done nothing.
+                    // If the connection could not be opened, the request had no effect.
                     is_lost |= asked.is_err() && self.sent;
                     asked
                 }
@@ -172,22 +172,22 @@ impl Client {
             let passing = match &asked {
                 Ok(answer) => is_passing(code(answer)),
                 Err(GroupCommandError::Refused { code, .. }) => is_passing(*code),
-                // The coordinator that a node still names may have died.
+                // The node may have named a coordinator that has since failed.
                 Err(GroupCommandError::Unreachable { .. }) => true,
                 Err(GroupCommandError::Failed(_)) => false,
             };
             if !passing || started.elapsed() > COORDINATOR_DEADLINE {
                 return asked;
             }
-            // A node that is cut off knows no coordinator: another one may.
+            // A partitioned node knows no coordinator, so ask the next one.
             self.bootstrap.rotate_left(1);
-            // Waking up early costs one request more.
+            // A spurious wake-up only costs one extra request.
             std::thread::park_timeout(RETRY_PAUSE);
         }
     }
 }
 
-/// Whether the coordinator is loading, not there or elsewhere: all of that passes.
+/// Whether the error is transient: the coordinator is loading, is unavailable or has moved.
 fn is_passing(code: i16) -> bool {
     [
         ResponseError::CoordinatorLoadInProgress,

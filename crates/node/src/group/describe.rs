@@ -1,4 +1,4 @@
-//! `describe`: who is in a group, and how far it lags behind.
+//! `describe`: shows the members and the lag of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -20,9 +20,9 @@ use crate::cli::group::Outcome;
 
 const CONSUMER_DESCRIBE_VERSION: i16 = 1;
 const CLASSIC_DESCRIBE_VERSION: i16 = 5;
-/// What DescribeGroups calls a group that does not exist, before version 6 (KIP-1043).
+/// The state that DescribeGroups reports for an unknown group before version 6 (KIP-1043).
 const DEAD: &str = "Dead";
-/// What Kafka calls a group without members.
+/// The state of a group without members.
 pub(super) const EMPTY: &str = "Empty";
 
 /// A group as its coordinator describes it.
@@ -46,9 +46,9 @@ pub(super) struct MemberRow {
     host: String,
     rack: Option<String>,
     epoch: Option<i32>,
-    /// What it may read now.
+    /// The member's current assignment.
     assigned: BTreeMap<String, Vec<i32>>,
-    /// What it shall read, if that is something else.
+    /// The member's target assignment, if it differs from the current one.
     #[serde(skip_serializing_if = "Option::is_none")]
     target: Option<BTreeMap<String, Vec<i32>>>,
 }
@@ -77,16 +77,16 @@ impl Row for MemberRow {
     }
 }
 
-/// How far a group has read a partition.
+/// A group's progress in one partition.
 #[derive(Debug, Serialize)]
 struct PartitionRow {
     topic: String,
     partition: i32,
     committed: Option<i64>,
     end: Option<i64>,
-    /// In messages; none without a committed offset, which is not the same as 0.
+    /// The lag in records. `None` without a committed offset, which is different from 0.
     lag: Option<i64>,
-    /// Age of the oldest batch that is not read whole.
+    /// The age of the oldest batch that is not fully consumed.
     time_lag_ms: Option<i64>,
     member: Option<String>,
 }
@@ -119,20 +119,22 @@ impl Row for PartitionRow {
 struct Report {
     #[serde(flatten)]
     group: Described,
-    /// Of all partitions of which it is known; none if it is known of none.
+    /// The total lag of the partitions whose lag is known. `None` if it is unknown for all.
     lag: Option<i64>,
-    /// Of how many partitions it is not: nothing is committed, or no leader answers.
+    /// The number of partitions with unknown lag, because no offset is committed or the leader does
+    /// not respond.
     lag_unknown: usize,
     partitions: Vec<PartitionRow>,
 }
 
-/// Describes those that there are, and says which are not.
+/// Describes the groups that exist, and reports those that do not.
 pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<Outcome> {
     let (mut reports, mut missing) = (Vec::new(), Vec::new());
     for group in groups {
         match report(client, group) {
             Ok(report) => reports.push(report),
-            // A name that cannot be one, such as an empty variable, is no reason to keep silent on the others.
+            // An invalid name, such as an empty shell variable, does not prevent describing the
+            // other groups.
             Err(error) if is_of_group(&error) => missing.push(error.to_string()),
             Err(error) => return Err(error),
         }
@@ -145,7 +147,7 @@ pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<
     Ok(Outcome { text, refused })
 }
 
-/// Whether another group may still be described.
+/// Whether the error concerns only one group, so that others can still be described.
 fn is_of_group(error: &GroupCommandError) -> bool {
     match error {
         GroupCommandError::Failed(_) => true,
@@ -207,7 +209,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     let leaders = Leaders::of(client, &topics)?;
     let ends = leaders.list_offsets(client, &all, LATEST)?;
     let starts = leaders.list_offsets(client, &all, EARLIEST)?;
-    // What retention has deleted is not waiting any more.
+    // Records that retention has deleted do not count as unread.
     let unread = committed.iter().filter_map(|(at, done)| {
         let offset = |offsets: &BTreeMap<_, Option<i64>>| offsets.get(at).copied().flatten();
         let next = offset(&starts).unwrap_or(0).max(*done);
@@ -248,7 +250,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     })
 }
 
-/// Asks for a group of either protocol.
+/// Describes a group that uses either the consumer or the classic protocol.
 pub(super) fn describe(client: &mut Client, name: &str) -> Result<Described> {
     let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![text(name).into()]);
     let code = |answer: &ConsumerGroupDescribeResponse| {
@@ -324,8 +326,8 @@ fn classic(client: &mut Client, name: &str) -> Result<Described> {
     })
 }
 
-/// A classic consumer's assignment: a version, then topics with partitions, then whatever the assignor
-/// likes. The bytes are a client's own; what does not parse is none.
+/// Decodes a classic consumer's assignment: a version, the topics with their partitions, then user
+/// data. A client supplies these bytes, so malformed input returns `None`.
 fn assignment(mut bytes: Bytes) -> Option<BTreeMap<String, Vec<i32>>> {
     let mut topics = BTreeMap::new();
     let _version = bytes.try_get_i16().ok()?;

@@ -1,4 +1,4 @@
-//! Tables for people, JSON for scripts.
+//! Formats output as tables or JSON.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ pub(super) trait Row {
     /// The names of the columns.
     const HEAD: &'static [&'static str];
 
-    /// What is in them.
+    /// The cells of this row.
     fn cells(&self) -> Vec<String>;
 }
 
@@ -41,7 +41,8 @@ pub(super) fn json<T: Serialize>(value: &T) -> Result<String> {
     Ok(text + "\n")
 }
 
-/// Clients choose ids freely: what would break a table's line is shown as an escape.
+/// Formats a cell: a dash if it is empty, and control characters escaped, since clients choose
+/// their ids freely.
 pub(super) fn or_dash(text: &str) -> String {
     if text.is_empty() {
         return "-".to_owned();
@@ -61,7 +62,7 @@ pub(super) fn number<N: ToString>(number: Option<N>) -> String {
     number.map_or_else(|| "-".to_owned(), |n| n.to_string())
 }
 
-/// Milliseconds as people read them.
+/// Formats milliseconds in a readable unit.
 pub(super) fn duration(millis: Option<i64>) -> String {
     let Some(millis) = millis else {
         return "-".to_owned();

@@ -1,4 +1,4 @@
-//! Offsets of partitions: what is committed, and what their leaders have.
+//! Reads committed offsets, and the offsets and timestamps that partition leaders have.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +15,23 @@ use super::client::{Client, GroupCommandError, Result, address, check, text};
 const OFFSET_FETCH_VERSION: i16 = 8;
 const LIST_OFFSETS_VERSION: i16 = 7;
 const FETCH_VERSION: i16 = 11;
-/// Who asks as a client and not as a replica.
+/// The replica id that marks a request as coming from a client.
 const CLIENT: i32 = -1;
 
-/// Most partitions of which the first batch is asked for at once: 4 MiB of short ones.
+/// Maximum number of partitions in one fetch of first batches. With short batches that is 4 MiB.
 const FETCHED_AT_ONCE: usize = 128;
-/// What clients send as one batch unless told otherwise is no longer.
+/// The maximum size of a short batch. Clients with default settings send none larger.
 const SHORT_BATCH_BYTES: i32 = 32 << 10;
 
 /// A topic's name and a partition's index.
 pub(super) type TopicPartition = (String, i32);
 
-/// The special times of ListOffsets.
+/// The ListOffsets timestamp for the end of the log.
 pub(super) const LATEST: i64 = -1;
-/// The log's start.
+/// The ListOffsets timestamp for the start of the log.
 pub(super) const EARLIEST: i64 = -2;
 
-/// What a group has committed, by partition.
+/// The committed offsets of a group, by partition.
 pub(super) fn committed(client: &mut Client, group: &str) -> Result<BTreeMap<TopicPartition, i64>> {
     let one = OffsetFetchRequestGroup::default()
         .with_group_id(text(group).into())
@@ -54,12 +54,12 @@ pub(super) fn committed(client: &mut Client, group: &str) -> Result<BTreeMap<Top
     Ok(offsets)
 }
 
-/// The partitions of some topics, and who leads them.
+/// The partitions of some topics, with the addresses of their leaders.
 #[derive(Debug, Default)]
 pub(super) struct Leaders(pub(super) BTreeMap<TopicPartition, Option<Address>>);
 
 impl Leaders {
-    /// Asks for them; a topic that does not exist has none.
+    /// Fetches the leaders. A topic that does not exist has no entries.
     pub(super) fn of(client: &mut Client, topics: &BTreeSet<String>) -> Result<Self> {
         if topics.is_empty() {
             return Ok(Self::default());
@@ -84,7 +84,7 @@ impl Leaders {
         Ok(Self(leaders))
     }
 
-    /// The partitions by the node that leads them; those that nobody leads are left out.
+    /// Groups the partitions by leader, omitting those without one.
     fn by_leader<'a>(
         &self,
         partitions: impl Iterator<Item = &'a TopicPartition>,
@@ -100,8 +100,8 @@ impl Leaders {
         led.into_values().collect()
     }
 
-    /// The offsets at a time or a special one, of the partitions whose leader answers. `None`: no record
-    /// is so late.
+    /// Lists the offsets at `time`, which may be [`LATEST`] or [`EARLIEST`]. Omits partitions whose
+    /// leader does not respond. `None` means that no record is at or after that time.
     pub(super) fn list_offsets(
         &self,
         client: &mut Client,
@@ -138,8 +138,8 @@ impl Leaders {
         Ok(offsets)
     }
 
-    /// The times of the first batches that reach to these offsets, Unix milliseconds, where there is one
-    /// and its leader answers.
+    /// Returns the base timestamp, in Unix milliseconds, of the first batch at each offset. Omits
+    /// partitions that have no such batch or whose leader does not respond.
     pub(super) fn times_at(
         &self,
         client: &mut Client,
@@ -147,8 +147,8 @@ impl Leaders {
     ) -> Result<BTreeMap<TopicPartition, i64>> {
         let mut times = BTreeMap::new();
         for (leader, mut waiting) in self.by_leader(offsets.keys()) {
-            // The first partition gives its batch however long that is (KIP-74), the others if it is short:
-            // each answer settles the first one at least.
+            // The first partition returns its batch whatever the size (KIP-74), and the others only
+            // short batches. Each response therefore completes at least one partition.
             while let Some(first) = waiting.first().copied() {
                 let asked = &waiting[..waiting.len().min(FETCHED_AT_ONCE)];
                 let request = first_batches(asked, offsets);
@@ -172,7 +172,7 @@ impl Leaders {
     }
 }
 
-/// Asks for one short batch of each partition.
+/// Builds a request for one short batch of each partition.
 fn first_batches(
     partitions: &[&TopicPartition],
     offsets: &BTreeMap<TopicPartition, i64>,

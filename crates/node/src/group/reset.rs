@@ -1,4 +1,4 @@
-//! `reset`: committed offsets of a group that nobody is in.
+//! `reset`: changes the committed offsets of an empty group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
 use crate::cli::group::{ResetTo, TopicChoice};
 
 const OFFSET_COMMIT_VERSION: i16 = 8;
-/// In the place of a generation: whoever commits is no member.
+/// The generation id of a commit that does not come from a member.
 const NO_MEMBER: i32 = -1;
 
 /// One partition's reset.
@@ -80,11 +80,11 @@ pub(super) fn run(
     Ok(render(&steps) + &end)
 }
 
-/// Members keep their own positions and would commit over the reset ones. The coordinator refuses the
-/// commit too, should one join meanwhile.
+/// Rejects a group that has members, because they keep their own positions and would overwrite the
+/// reset. If a member joins after this check, the coordinator rejects the commit.
 fn refuse_live(client: &mut Client, group: &str) -> Result<()> {
     let described = match describe(client, group) {
-        // A group may be made by its first offsets.
+        // The group does not exist yet. Committing offsets creates it.
         Err(GroupCommandError::Failed(_)) => return Ok(()),
         described => described?,
     };
@@ -158,17 +158,18 @@ fn plan(
             ResetTo::Earliest => start,
             ResetTo::Latest => end,
             ResetTo::Offset(offset) => offset,
-            // Where no record is so late, whatever comes next is.
+            // If no record is at or after that time, use the end of the log.
             ResetTo::Time(_) => offset(&timed).ok_or_else(silent)?.unwrap_or(end),
             ResetTo::Shift(by) => match from {
                 Some(from) => from.saturating_add(by),
-                // From nowhere nothing can be shifted.
+                // A partition without a committed offset cannot be shifted.
                 None => continue,
             },
         };
         steps.push(Step {
             from,
-            // The two are asked for one after the other: the topic may be another one by then.
+            // `start` and `end` come from separate requests. If the topic was recreated in between,
+            // `start` may exceed `end`, so `clamp` could panic.
             to: wanted.min(end).max(start),
             topic: at.0,
             partition: at.1,
