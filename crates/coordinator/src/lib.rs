@@ -30,6 +30,7 @@ mod error;
 mod follower_contact;
 mod formation;
 #[cfg(feature = "fuzzing")]
+#[doc(hidden)]
 pub mod fuzzing;
 mod generation;
 mod groups;
@@ -96,6 +97,7 @@ pub use operations::PlacementStatus;
 pub use partitioner::partition_for_key;
 pub use reassignments::ReassignTo;
 pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};
+#[doc(hidden)]
 pub use state::StateWatch;
 pub use state_limits::StateLimits;
 pub use topics::NewTopic;
