@@ -1,11 +1,18 @@
-//! One cluster node, wired: the only place that knows all parts.
+//! The cluster node: starts all components and connects them.
+//!
+//! This is the only crate that depends on all the sibling crates. It forms the cluster, runs both
+//! sides of the broker sessions, passes metadata to replication and ISR proposals back, places topics
+//! and allocates producer ids. Partition leader election is in `rivven-metadata`, and replication in
+//! `rivven-isr`. The README lists the invariants.
 
 mod administration;
 mod after_lost_quorum;
 mod builder;
+mod client;
 mod creation;
 mod isolation;
 mod launch;
+mod new_replicas;
 mod queries;
 mod readiness;
 mod registration;
@@ -13,6 +20,7 @@ mod shutdown;
 mod watchers;
 
 pub use builder::CoordinatorBuilder;
+pub(crate) use client::WeakCoordinator;
 pub use queries::{PartitionInfo, TopicState};
 pub use readiness::CoordinatorState;
 
@@ -32,6 +40,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::broker::{self, BrokerSession, DiskInventory, SessionStatus};
+use crate::client::ClientState;
 use crate::config::{ClusterMode, CoordinatorConfig};
 use crate::controller::Controller;
 use crate::error::CoordinatorError;
@@ -45,7 +54,7 @@ use crate::member_probe::MemberProbe;
 use crate::members::Members;
 use crate::messages::FirstVoter;
 use crate::network::{BoundNetwork, NetworkFactory, NetworkIdentity};
-use crate::partitions::{self, AlterPartitions};
+use crate::partitions::{self, AlterPartitions, FeedProgress};
 use crate::producer_ids::ProducerIds;
 use crate::proposals::MetadataProposer;
 use crate::rebalancer::Rebalancer;
@@ -123,6 +132,8 @@ struct Inner {
     /// Lets one large placement run at a time.
     placing: Arc<tokio::sync::Mutex<()>>,
     producer_ids: ProducerIds,
+    client: ClientState,
+    feed_progress: watch::Sender<FeedProgress>,
     session: watch::Sender<SessionStatus>,
     failure: tokio::sync::watch::Sender<Option<Arc<CoordinatorError>>>,
     stopping: Arc<AtomicBool>,
@@ -278,6 +289,8 @@ impl ClusterCoordinator {
             partition_quota: PartitionQuota::new(limits.max_partitions),
             placing: Arc::default(),
             producer_ids: ProducerIds::default(),
+            client: ClientState::default(),
+            feed_progress: watch::Sender::new(FeedProgress::default()),
             session: watch::Sender::new(SessionStatus::NONE),
             failure: tokio::sync::watch::Sender::new(None),
             stopping: Arc::default(),
@@ -320,6 +333,7 @@ impl ClusterCoordinator {
             replication: Arc::clone(&inner.replication),
             follower_contact: Arc::clone(&inner.follower_contact),
             boot_id: boot,
+            node: self.downgrade(),
         }));
         let raft = inner.raft.clone();
         self.spawn_control(async move { recovery.run(|| raft.is_leader()).await });
@@ -518,6 +532,7 @@ impl ClusterCoordinator {
             session.local.subscribe(),
             replication.clone(),
             inventory.partitions,
+            inner.feed_progress.clone(),
         ));
         self.remember(inner.ports.data.spawn(feed));
         replication

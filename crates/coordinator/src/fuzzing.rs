@@ -1,10 +1,15 @@
 //! The decoders of what peers send, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
 
+use rivven_consumer_groups::{GroupError, MemberRequest, MemberResponse};
 use rivven_core_types::{
-    Address, ClusterId, Incarnation, NodeName, PartitionEpoch, PartitionId, RaftNodeId, TopicId,
+    Address, ClusterId, Incarnation, LeaderEpoch, NodeName, Offset, PartitionEpoch, PartitionId,
+    RaftNodeId, TopicId,
 };
 use serde::de::DeserializeOwned;
 
+use crate::client::messages::{
+    FetchFrom, FetchReply, FetchRequest, FetchedSlice, ProduceReply, ProduceRequest, Refusal,
+};
 use crate::generation::messages::{Announcement, Report};
 use crate::messages::{
     ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, FirstVoter, GroupLeaderReply,
@@ -12,7 +17,7 @@ use crate::messages::{
     ProposeReply, ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
 };
 
-const DECODERS: [fn(&[u8]) -> bool; 17] = [
+const DECODERS: [fn(&[u8]) -> bool; 23] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -30,6 +35,12 @@ const DECODERS: [fn(&[u8]) -> bool; 17] = [
     is::<GroupLeaderReply>,
     is::<ClaimsRequest>,
     is::<ClaimsReply>,
+    is::<ProduceRequest>,
+    is::<ProduceReply>,
+    is::<FetchRequest>,
+    is::<FetchReply>,
+    |bytes| MemberRequest::decode(bytes).is_ok(),
+    |bytes| MemberResponse::decode(bytes).is_ok(),
 ];
 
 fn is<T: DeserializeOwned>(bytes: &[u8]) -> bool {
@@ -68,9 +79,35 @@ pub fn samples() -> Option<Vec<Vec<u8>>> {
         encode(&ProposeReply::Unknown {
             reason: "the leader is gone".to_owned(),
         }),
+        encode(&ProduceRequest {
+            partition,
+            timeout_ms: 10_000,
+        }),
+        encode(&FetchRequest::Records {
+            partitions: vec![
+                FetchFrom {
+                    partition,
+                    offset: Offset::ZERO,
+                    leader_epoch: LeaderEpoch::new(2)
+                };
+                2
+            ],
+            max_wait_ms: 500,
+        }),
+        encode::<FetchReply>(&vec![
+            Ok(FetchedSlice {
+                log_start: Offset::ZERO,
+                high_watermark: Offset::MAX,
+                length: 70,
+            }),
+            Err(Refusal::Retry("not the leader".to_owned())),
+        ]),
     ];
+    let refused = MemberResponse::refused(GroupError::InvalidRequest("no topics".to_owned()));
     encoded
         .into_iter()
-        .map(|bytes| bytes.ok().map(Vec::from))
+        .map(Result::ok)
+        .chain([refused.encode().ok()])
+        .map(|bytes| bytes.map(Vec::from))
         .collect()
 }

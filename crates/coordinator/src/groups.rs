@@ -10,7 +10,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rivven_consumer_groups::{
     Batch, ConsumerCoordinator, Group, GroupConfig, GroupError, GroupPhase, GroupPorts,
-    GroupsState, GroupsWatch, Request, Response, TopicCatalog, TopicShape,
+    GroupsState, GroupsWatch, MemberRequest, MemberResponse, Request, Response, TopicCatalog,
+    TopicShape,
 };
 use rivven_core_types::{
     BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, Proposer as _, RackId,
@@ -163,7 +164,14 @@ impl GroupService {
         })
     }
 
-    /// The groups with everything that was committed before this call, on the coordinator alone.
+    /// Handles a request of an in-process consumer. Waits briefly for an election, as [`Self::call`] does.
+    pub(crate) async fn serve(&self, request: MemberRequest) -> MemberResponse {
+        self.wait_until_ready().await;
+        self.coordinator.serve(request).await
+    }
+
+    /// Returns the group state, including everything committed before this call. Only the
+    /// coordinator can do this.
     ///
     /// # Errors
     /// [`GroupError::NotCoordinator`] elsewhere; [`GroupError::LoadInProgress`] when no quorum has

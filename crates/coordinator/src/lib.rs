@@ -1,19 +1,4 @@
-//! One cluster node, wired: consensus, membership, replication and placement behind one handle.
-//!
-//! This is the only crate that sees the siblings. It forms the cluster, keeps the
-//! broker sessions (controller and broker side), carries metadata to replication and ISR proposals
-//! back, places topics and hands out producer ids. It holds no protocol rules of its own beyond these:
-//! elections are in the metadata crate, replication in the isr crate.
-//!
-//! # Invariants
-//! - A cluster is formed once, by the smallest name of one agreed set of blank nodes (D17).
-//! - A broker acts on metadata only after its own registration has been applied.
-//! - A node that cut bytes off a log registers as lossy before it takes part in anything (D9).
-//! - A node on an older copy of its data directory neither votes nor leads until it has caught up.
-//! - Control tasks and record I/O run on different runtimes (D8).
-//!
-//! # Sources
-//! KIP-500, KIP-631 (broker registration and heartbeats), KIP-730 (producer ids), KIP-841.
+#![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 
@@ -23,6 +8,7 @@ mod bootstrap;
 mod broker;
 #[cfg(test)]
 mod builds;
+mod client;
 mod config;
 mod controller;
 mod coordinator;
@@ -65,7 +51,11 @@ mod voters;
 
 /// Consumer groups, as [`ClusterCoordinator::groups`] serves them.
 pub use rivven_consumer_groups as consumer_groups;
-/// Replication, as [`ClusterCoordinator::replication`] gives access to it.
+/// The types in the API of [`Consumer`].
+pub use rivven_consumer_groups::{GroupMember, GroupMemberBuilder, MemberError, TopicPartition};
+/// The types in the API of [`Client`].
+pub use rivven_core_types::{Bytes, TopicId, TopicName};
+/// The replication types that [`ClusterCoordinator::replication`] uses.
 pub use rivven_isr as replication;
 /// The cluster metadata, as [`ClusterCoordinator::cluster_state`] shows it.
 pub use rivven_metadata as metadata;
@@ -81,6 +71,9 @@ pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 pub use rivven_segment_log as segment_log;
 
 pub use broker::SessionStatus;
+pub use client::{
+    Client, ClientError, Consumer, FetchedRecords, NewRecord, Record, RecordPosition,
+};
 pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, TopicDefaults,
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rivven_core_types::watch;
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId,
-    NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState,
+    LogIndex, NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState, TopicId,
 };
 use rivven_isr::{
     ControllerError, LocalBroker, MetadataUpdate, PartitionController, ReplicationManager,
@@ -76,12 +76,28 @@ fn all_stale(partitions: &[PartitionId]) -> Vec<AlterPartitionOutcome> {
     partitions.iter().map(outcome).collect()
 }
 
+/// How much of the metadata [`feed`] has passed to replication.
+#[derive(Debug, Default)]
+pub(crate) struct FeedProgress {
+    applied: Option<LogIndex>,
+    /// The topics with new partitions that a later step will pass on.
+    incomplete: BTreeSet<TopicId>,
+}
+
+impl FeedProgress {
+    /// Whether replication has all local replicas of `topic` as of the metadata at `index`.
+    pub(crate) fn covers(&self, topic: TopicId, index: LogIndex) -> bool {
+        self.applied >= Some(index) && !self.incomplete.contains(&topic)
+    }
+}
+
 /// Follows the metadata and hands each change to replication. Runs until the metadata feed closes.
 pub(crate) async fn feed(
     state: StateWatch,
     mut local: watch::Receiver<Option<LocalBroker>>,
     replication: ReplicationManager,
     on_disk: Vec<PartitionId>,
+    progress: watch::Sender<FeedProgress>,
 ) {
     let mut states = state.subscribe();
     let mut applied: Option<(LocalBroker, Arc<ClusterState>)> = None;
@@ -111,10 +127,14 @@ pub(crate) async fn feed(
             let began = tokio::time::Instant::now();
             match replication.apply(update).await {
                 Ok(()) => {
-                    applied = Some((local, current));
                     for id in &given {
                         deferred.remove(id);
                     }
+                    progress.send_replace(FeedProgress {
+                        applied: Some(current.applied()),
+                        incomplete: deferred.iter().map(|id| id.topic).collect(),
+                    });
+                    applied = Some((local, current));
                     pause = (!deferred.is_empty()).then(|| began.elapsed() * STEP_PAUSE_FACTOR);
                 }
                 Err(error) => {
@@ -242,7 +262,7 @@ fn update(
 
 #[cfg(test)]
 mod tests {
-    use rivven_core_types::{Durability, LogConfig, TopicId, TopicName};
+    use rivven_core_types::{Durability, LogConfig, TopicName};
 
     use super::*;
     use crate::builds::Builds;

@@ -165,12 +165,14 @@ impl ClusterCoordinator {
         assignment: Option<Vec<Vec<BrokerId>>>,
         deadline: Duration,
     ) -> Result<(), CoordinatorError> {
-        let partitions_now = record(&self.cluster_state(), topic)?.partitions;
+        let end = self.now() + deadline;
+        let (id, partitions_now) =
+            record(&self.cluster_state(), topic).map(|record| (record.id, record.partitions))?;
         let insisted = assignment.clone();
         let replicas = self
             .validate_partitions(topic.clone(), total, assignment)
             .await?;
-        let _reserved = self.reserve_partitions(replicas.len())?;
+        let reserved = self.reserve_partitions(replicas.len())?;
         let command = PlacementCommand::AddPartitions {
             topic: topic.clone(),
             partitions_now,
@@ -184,7 +186,11 @@ impl ClusterCoordinator {
                 Ok(())
             }
             outcome => outcome.map(drop),
-        }
+        }?;
+        drop(reserved);
+        let left = end.since(self.now());
+        self.wait_for_leaders(id, partitions_now, left).await;
+        Ok(())
     }
 
     /// As [`Self::check_partitions`], but a large topic is placed on another thread.

@@ -8,7 +8,9 @@ use rivven_core_types::{
 use rivven_isr::ReplicationManager;
 use rivven_raft_store::{RaftHandle, raft_group_of};
 
+use crate::client::serve;
 use crate::controller::Controller;
+use crate::coordinator::{ClusterCoordinator, WeakCoordinator};
 use crate::follower_contact::FollowerContact;
 use crate::formation::Former;
 use crate::generation::{Direction, Generations};
@@ -34,9 +36,19 @@ pub(crate) struct Router {
     pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
     /// Which life of this node it is.
     pub(crate) boot_id: u64,
+    pub(crate) node: WeakCoordinator,
 }
 
 impl Router {
+    fn handle_client(
+        &self,
+        answer: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
+    ) -> Reply {
+        let node = self.node.upgrade().ok_or(RpcError::Shutdown);
+        node.and_then(answer)
+            .unwrap_or_else(|error| Reply::Now(Err(error)))
+    }
+
     fn handle_raft(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         let gate = self.generations.gate();
         let admitted = gate.check(&peer.name, &request, Direction::Inbound);
@@ -90,6 +102,15 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_READ_INDEX
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
             RpcKind::GROUP_LEADER => self.groups.answer_leader(),
+            RpcKind::CLIENT_PRODUCE => {
+                self.handle_client(|node| serve::answer_produce(node, &peer.name, request))
+            }
+            RpcKind::CLIENT_FETCH => {
+                self.handle_client(|node| serve::answer_fetch(node, &peer.name, &request))
+            }
+            RpcKind::CLIENT_GROUP => {
+                self.handle_client(|node| serve::answer_group(node, &peer.name, &request))
+            }
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
         }
     }

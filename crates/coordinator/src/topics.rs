@@ -30,6 +30,21 @@ pub struct NewTopic {
     pub log: LogConfig,
 }
 
+impl NewTopic {
+    /// A topic with the node's default settings. Set the fields to change them.
+    pub fn new(name: TopicName) -> Self {
+        Self {
+            name,
+            partitions: None,
+            replication_factor: None,
+            assignment: None,
+            min_isr: None,
+            durability: Durability::default(),
+            log: LogConfig::default(),
+        }
+    }
+}
+
 /// Places `topic` on the brokers of `state` that are active.
 pub(crate) fn place(
     topic: &NewTopic,

@@ -41,7 +41,7 @@ impl ClusterCoordinator {
         deadline: Duration,
     ) -> Result<TopicId, CoordinatorError> {
         let (config, end) = (self.config(), self.now() + deadline);
-        let _reserved = self.reserve_topic(topic)?;
+        let reserved = self.reserve_topic(topic)?;
         let placing = topic.clone();
         let replicas = self.run_placement(self.partitions_of(topic), move |this| {
             this.place_topic(&placing)
@@ -70,7 +70,7 @@ impl ClusterCoordinator {
             .proposer()
             .commit(&command, end.since(self.now()))
             .await;
-        match committed.map(|committed| committed.result) {
+        let id = match committed.map(|committed| committed.result) {
             Ok(CommandResult::TopicCreated { id }) => Ok(id),
             Ok(other) => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
             // A retry of this node's own command, whose first response was lost.
@@ -80,7 +80,10 @@ impl ClusterCoordinator {
                 Ok(id)
             }
             Err(error) => Err(error),
-        }
+        }?;
+        drop(reserved);
+        self.wait_for_leaders(id, 0, end.since(self.now())).await;
+        Ok(id)
     }
 
     /// Checks a topic as [`Self::create_topic`] would, without creating it.

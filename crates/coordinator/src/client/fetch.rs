@@ -1,0 +1,222 @@
+//! Reads committed records from partition leaders.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::{
+    LogIndex, NodeName, Offset, PartitionId, RecordBatch, RpcKind, TopicId, TopicName,
+};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::messages::{FetchFrom, FetchReply, FetchRequest, FetchedSlice, Refusal, millis};
+use super::record::{self, Record};
+use super::routing::{self, Deadline, Leader, NO_LEADER};
+use super::{Client, ClientError, MAX_TIMEOUT, serve, topic_name};
+use crate::coordinator::ClusterCoordinator;
+
+/// Decoding of a response stops once its records take this much memory. The rest is fetched again.
+pub(super) const MAX_DECODED_BYTES: usize = 32 << 20;
+/// Minimum interval between fetches that return nothing. A busy leader does not hold long polls.
+pub(super) const MIN_EMPTY_FETCH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The result of [`Client::fetch`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FetchedRecords {
+    /// The records from the requested offset on, in order. Empty if none arrived in time.
+    pub records: Vec<Record>,
+    /// The offset to fetch next.
+    pub next_offset: i64,
+    /// The first offset of the log.
+    pub log_start: i64,
+    /// The offset after the last committed record.
+    pub high_watermark: i64,
+}
+
+/// What a leader returned for one partition.
+pub(super) type PartitionData = Result<(FetchedSlice, Bytes), Refusal>;
+
+impl Client {
+    /// Reads committed records of one partition from `offset` on, about 1 MiB at most. If there are
+    /// none yet, this waits up to `max_wait` for some. The client's timeout starts after `max_wait`.
+    ///
+    /// # Errors
+    /// [`ClientError::OffsetOutOfRange`] gives the valid range. [`ClientError::UnreadableBatch`] is
+    /// returned once `offset` has reached a batch that cannot be decoded.
+    pub async fn fetch(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: i64,
+        max_wait: Duration,
+    ) -> Result<FetchedRecords, ClientError> {
+        let name = topic_name(topic)?;
+        let from = Offset::new(offset).map_err(|e| ClientError::InvalidArgument(e.to_string()))?;
+        let max_wait = max_wait.min(MAX_TIMEOUT);
+        let wait_until = Instant::now() + max_wait;
+        let mut deadline = Deadline::after(max_wait + self.timeout);
+        let topic = self.topic(&name, partition, &deadline).await?;
+        let id = PartitionId::new(topic.id, partition);
+        let operation = || format!("fetch from {name}-{partition}");
+        loop {
+            self.check_running()?;
+            if self.node.cluster_state().partition(&id).is_none() {
+                return Err(ClientError::UnknownTopic { topic: name });
+            }
+            let started = Instant::now();
+            let wait = wait_until.saturating_duration_since(started);
+            let attempt = timeout_at(deadline.at, fetch_one(&self.node, id, from, wait)).await;
+            match attempt.map_err(|_| deadline.expired(operation()))? {
+                Ok((slice, bytes)) => {
+                    let mut budget = MAX_DECODED_BYTES;
+                    let records = decode(&name, partition, from, bytes, &mut budget)?;
+                    if !records.is_empty() || Instant::now() >= wait_until {
+                        return Ok(FetchedRecords {
+                            next_offset: records.last().map_or(offset, |last| last.offset + 1),
+                            records,
+                            log_start: slice.log_start.get(),
+                            high_watermark: slice.high_watermark.get(),
+                        });
+                    }
+                    sleep_until(wait_until.min(started + MIN_EMPTY_FETCH_INTERVAL)).await;
+                }
+                Err(Refusal::Retry(cause)) => deadline.retry(cause, operation).await?,
+                Err(Refusal::OffsetOutOfRange { log_start, log_end }) => {
+                    return Err(ClientError::OffsetOutOfRange {
+                        topic: name,
+                        partition,
+                        offset,
+                        log_start: log_start.get(),
+                        log_end: log_end.get(),
+                    });
+                }
+                Err(refusal) => return Err(ClientError::rejected(operation(), refusal)),
+            }
+        }
+    }
+}
+
+async fn fetch_one(
+    node: &ClusterCoordinator,
+    partition: PartitionId,
+    offset: Offset,
+    wait: Duration,
+) -> PartitionData {
+    let leader = Leader::of(&node.cluster_state(), partition);
+    let leader = leader.ok_or_else(|| Refusal::retry(NO_LEADER))?;
+    let from = [FetchFrom {
+        partition,
+        offset,
+        leader_epoch: leader.epoch,
+    }];
+    let mut results = fetch_from(node, &leader.name, &from, wait).await;
+    let missing = || Err(Refusal::retry("the response is empty"));
+    results.pop().unwrap_or_else(missing)
+}
+
+/// Sends one fetch to `leader`. Returns one result for each partition, in the order of the request.
+pub(super) async fn fetch_from(
+    node: &ClusterCoordinator,
+    leader: &NodeName,
+    partitions: &[FetchFrom],
+    wait: Duration,
+) -> Vec<PartitionData> {
+    let Some(first) = partitions.first() else {
+        return Vec::new();
+    };
+    let wait = wait.min(serve::MAX_WAIT);
+    let attempt = async {
+        if *leader == node.config().node.name {
+            return Ok(serve::fetch(node, partitions, wait).await);
+        }
+        let request = FetchRequest::Records {
+            partitions: partitions.to_vec(),
+            max_wait_ms: millis(wait),
+        };
+        let request = (&request, Bytes::new());
+        let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
+        let (reply, body) = response.await?;
+        split(reply, body, partitions.len())
+            .ok_or_else(|| format!("{leader}: the fetch response does not match the request"))
+    };
+    // A broker that fails loses all its partitions at once, so watching one of them is enough.
+    let watched = Leader {
+        name: leader.clone(),
+        epoch: first.leader_epoch,
+    };
+    let outcome = routing::while_leader(node, (first.partition, &watched), attempt).await;
+    outcome.unwrap_or_else(|cause| vec![Err(Refusal::Retry(cause)); partitions.len()])
+}
+
+/// Splits a response body among the partitions. Returns `None` if counts or lengths do not match.
+pub(super) fn split(
+    reply: FetchReply,
+    mut body: Bytes,
+    partitions: usize,
+) -> Option<Vec<PartitionData>> {
+    let lengths = reply.iter().flatten().map(|slice| u64::from(slice.length));
+    if reply.len() != partitions || lengths.sum::<u64>() != body.len() as u64 {
+        return None;
+    }
+    let mut take = |slice: FetchedSlice| (slice, body.split_to(slice.length as usize));
+    Some(reply.into_iter().map(|r| r.map(&mut take)).collect())
+}
+
+/// Decodes the records from offset `from` on, and subtracts their memory from `budget`. Stops when
+/// the budget is used up, or before an unreadable batch. That batch is an error only if no record
+/// precedes it, so the caller first receives everything that is readable.
+pub(super) fn decode(
+    topic: &TopicName,
+    partition: u32,
+    from: Offset,
+    mut bytes: Bytes,
+    budget: &mut usize,
+) -> Result<Vec<Record>, ClientError> {
+    let mut records: Vec<Record> = Vec::new();
+    let first = from.get();
+    while !bytes.is_empty() && *budget > 0 {
+        let mut next_offset = first.saturating_add(1);
+        let batch = RecordBatch::split_from(&mut bytes).map_err(|e| e.to_string());
+        let decoded = batch.and_then(|batch| {
+            let end = batch.header().end_offset();
+            next_offset = end.ok_or("the batch has invalid offsets")?.get();
+            record::decode(topic, partition, &batch)
+        });
+        match decoded {
+            Ok((decoded, memory)) => {
+                *budget = budget.saturating_sub(memory);
+                // The first batch may start before the requested offset.
+                let next = records.last().map_or(first, |last| last.offset + 1);
+                records.extend(decoded.into_iter().filter(|r| r.offset >= next));
+            }
+            Err(reason) if records.is_empty() => {
+                return Err(ClientError::UnreadableBatch {
+                    topic: topic.clone(),
+                    partition,
+                    offset: first,
+                    next_offset,
+                    reason,
+                });
+            }
+            Err(_) => break,
+        }
+    }
+    Ok(records)
+}
+
+/// Waits up to `wait` until `peer` has opened its replicas of `topic` as of the metadata at `index`.
+pub(crate) async fn await_remote_replicas(
+    node: &ClusterCoordinator,
+    peer: &NodeName,
+    (topic, index): (TopicId, LogIndex),
+    wait: Duration,
+) -> Result<(), String> {
+    let request = FetchRequest::AwaitReplicas {
+        topic,
+        index,
+        max_wait_ms: millis(wait),
+    };
+    let request = (&request, Bytes::new());
+    let response = routing::call::<FetchReply>(node, peer, RpcKind::CLIENT_FETCH, request, wait);
+    response.await.map(drop)
+}

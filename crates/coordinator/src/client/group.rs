@@ -1,0 +1,81 @@
+//! Carries a group member's requests to the group coordinator, on this node or another.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_consumer_groups::{GroupConnection, GroupError, MemberRequest, MemberResponse};
+use rivven_core_types::{BoxFuture, Lane, NodeName, RpcError, RpcKind, RpcRequest};
+
+use super::{Client, ClientError, routing, serve};
+use crate::coordinator::ClusterCoordinator;
+
+/// How often a request in flight checks whether the coordinator has moved.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Lets a [`rivven_consumer_groups::GroupMember`] use the cluster's group coordinator, for an
+/// application that wants assignments and offsets without a [`crate::Consumer`].
+impl GroupConnection for Client {
+    fn send(&self, request: MemberRequest) -> BoxFuture<'static, MemberResponse> {
+        let node = self.node.clone();
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                // The error is not retriable, so the member stops and releases the node.
+                () = node.stopped() => {
+                    let reason = ClientError::Shutdown.to_string();
+                    MemberResponse::refused(GroupError::InvalidRequest(reason))
+                }
+                response = route(&node, request) => response,
+            }
+        })
+    }
+}
+
+async fn route(node: &ClusterCoordinator, request: MemberRequest) -> MemberResponse {
+    let Some(coordinator) = find_coordinator(node).await else {
+        return MemberResponse::unavailable("no group coordinator is elected");
+    };
+    if coordinator == node.config().node.name {
+        return node.groups().serve(request).await;
+    }
+    let body = match request.encode() {
+        Ok(body) => body,
+        Err(e) => return MemberResponse::refused(GroupError::InvalidRequest(e.to_string())),
+    };
+    let moved = async {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        while (find_coordinator(node).await).is_none_or(|now| now == coordinator) {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        response = call(node, &coordinator, body) => response.unwrap_or_else(|error| {
+            MemberResponse::unavailable(routing::describe(&coordinator, &error))
+        }),
+        () = moved => {
+            MemberResponse::unavailable(format!("{coordinator} is no longer the coordinator"))
+        }
+    }
+}
+
+async fn find_coordinator(node: &ClusterCoordinator) -> Option<NodeName> {
+    let broker = node.group_coordinator().await?;
+    Some(node.cluster_state().broker(broker)?.info.name.clone())
+}
+
+async fn call(
+    node: &ClusterCoordinator,
+    coordinator: &NodeName,
+    body: Bytes,
+) -> Result<MemberResponse, RpcError> {
+    let request = RpcRequest {
+        kind: RpcKind::CLIENT_GROUP,
+        lane: Lane::Rpc,
+        meta: Bytes::new(),
+        body,
+        deadline: serve::MAX_WAIT,
+    };
+    let response = node.peers().call(coordinator, request).await?;
+    MemberResponse::decode(&response.body).map_err(|e| RpcError::Malformed(e.to_string()))
+}

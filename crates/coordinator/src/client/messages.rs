@@ -1,0 +1,111 @@
+//! The messages of `CLIENT_PRODUCE` and `CLIENT_FETCH`. `docs/formats.md` specifies them.
+
+use rivven_core_types::{LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use rivven_isr::ReplicationError;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of partitions in one fetch. The response must fit into the 64 KiB of a message
+/// even if every partition fails.
+pub(super) const MAX_FETCH_PARTITIONS: usize = 256;
+/// Maximum length of the reason in a [`Refusal`], in bytes.
+const MAX_REASON_BYTES: usize = 200;
+
+/// `CLIENT_PRODUCE`: append the record batch in the body with acks=all.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProduceRequest {
+    pub(crate) partition: PartitionId,
+    pub(crate) timeout_ms: u32,
+}
+
+/// The offset of the batch's first record.
+pub(crate) type ProduceReply = Result<Offset, Refusal>;
+
+/// `CLIENT_FETCH`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FetchRequest {
+    /// Read committed records. The response is a [`FetchReply`].
+    Records {
+        partitions: Vec<FetchFrom>,
+        max_wait_ms: u32,
+    },
+    /// Wait until the peer has opened its replicas of `topic` as of the metadata at `index`. The
+    /// response is an empty [`FetchReply`].
+    AwaitReplicas {
+        topic: TopicId,
+        index: LogIndex,
+        max_wait_ms: u32,
+    },
+}
+
+/// Where to read one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FetchFrom {
+    pub(crate) partition: PartitionId,
+    pub(crate) offset: Offset,
+    /// The leader epoch in the client's metadata (KIP-320).
+    pub(crate) leader_epoch: LeaderEpoch,
+}
+
+/// One entry for each requested partition, in the order of the request. The body holds their
+/// record batches in the same order.
+pub(crate) type FetchReply = Vec<Result<FetchedSlice, Refusal>>;
+
+/// The result of reading one partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FetchedSlice {
+    pub(crate) log_start: Offset,
+    pub(crate) high_watermark: Offset,
+    /// How many bytes of the body belong to this partition.
+    pub(crate) length: u32,
+}
+
+/// Why a partition leader did not serve a request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// The request may succeed later or at another leader. A batch may have been appended.
+    #[error("{0}")]
+    Retry(String),
+    /// The request can never succeed. Nothing was appended.
+    #[error("{0}")]
+    Invalid(String),
+    /// The batch does not continue the producer's sequence and is not in the log.
+    #[error("the batch does not continue the producer's sequence")]
+    OutOfOrderSequence,
+    #[error("the offset is outside {log_start}..={log_end}")]
+    OffsetOutOfRange { log_start: Offset, log_end: Offset },
+}
+
+impl Refusal {
+    pub(super) fn retry(reason: impl std::fmt::Display) -> Self {
+        Self::Retry(truncated(reason.to_string()))
+    }
+
+    pub(super) fn invalid(reason: impl std::fmt::Display) -> Self {
+        Self::Invalid(truncated(reason.to_string()))
+    }
+}
+
+impl From<ReplicationError> for Refusal {
+    fn from(error: ReplicationError) -> Self {
+        match error {
+            ReplicationError::OutOfOrderSequence { .. } => Self::OutOfOrderSequence,
+            ReplicationError::OffsetOutOfRange {
+                log_start, log_end, ..
+            } => Self::OffsetOutOfRange { log_start, log_end },
+            error if error.is_retriable() => Self::retry(error),
+            error => Self::invalid(error),
+        }
+    }
+}
+
+fn truncated(mut reason: String) -> String {
+    while reason.len() > MAX_REASON_BYTES {
+        reason.pop();
+    }
+    reason
+}
+
+/// A duration as the messages carry it.
+pub(super) fn millis(duration: std::time::Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}

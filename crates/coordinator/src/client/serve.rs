@@ -1,0 +1,249 @@
+//! Serves the requests of in-process clients, both this node's own and those of its peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_consumer_groups::MemberRequest;
+use rivven_core_types::{
+    BatchError, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcRequest, RpcResponse,
+};
+use rivven_isr::{Acks, Fetch, FetchPartition, Produce};
+
+use super::messages::{
+    FetchFrom, FetchReply, FetchRequest, FetchedSlice, MAX_FETCH_PARTITIONS, ProduceReply,
+    ProduceRequest, Refusal,
+};
+use super::slots::Slots;
+use crate::coordinator::ClusterCoordinator;
+use crate::messages;
+
+/// Maximum time for which a leader holds one request.
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);
+/// Maximum record bytes in one fetch response, and for one partition in it. The first batch is
+/// returned even if it is larger.
+const MAX_FETCH_BYTES: usize = 4 << 20;
+const MAX_PARTITION_FETCH_BYTES: usize = 1 << 20;
+
+const NOT_REGISTERED: &str = "the broker is not registered yet";
+const ISOLATED: &str = "the leader has lost the controller and its followers";
+
+/// Limits the client requests of each peer that wait here.
+///
+/// The transport stops reading a connection at 256 requests in flight. Replica fetches share the
+/// bulk connection, and a produce waits for them. Clients must therefore never fill it.
+#[derive(Default)]
+pub(super) struct Admission {
+    produces: Slots<96>,
+    long_polls: Slots<64>,
+    /// These share the rpc connection with forwarded proposals.
+    group_requests: Slots<128>,
+}
+
+/// Appends a batch to a partition that this node leads, and waits until the ISR has it.
+pub(super) async fn produce(
+    node: &ClusterCoordinator,
+    partition: PartitionId,
+    batch: RecordBatch,
+    timeout: Duration,
+) -> ProduceReply {
+    let batch = check_batch(node, partition, batch)?;
+    if node.is_isolated_leader(partition) {
+        return Err(Refusal::retry(ISOLATED));
+    }
+    let replication = node.replication();
+    let replication = replication.ok_or_else(|| Refusal::retry(NOT_REGISTERED))?;
+    // A client has one batch in flight per partition and waits for its acknowledgement. That is
+    // stricter than `ReplicationManager::backpressure`, which paces callers that pipeline.
+    let written = replication.produce(Produce {
+        partition,
+        batch,
+        acks: Acks::All,
+        timeout: timeout.min(MAX_WAIT),
+    });
+    tokio::select! {
+        biased;
+        written = written => Ok(written?.base_offset),
+        () = node.wait_until_isolated_leader(partition) => Err(Refusal::retry(ISOLATED)),
+    }
+}
+
+/// Applies the checks of the Kafka port: the records must match the header and the topic's
+/// timestamp limits (KIP-937). In-process clients send only uncompressed, idempotent batches.
+fn check_batch(
+    node: &ClusterCoordinator,
+    partition: PartitionId,
+    batch: RecordBatch,
+) -> Result<RecordBatch, Refusal> {
+    let header = batch.header();
+    if header.attributes != 0 {
+        return Err(Refusal::invalid(format_args!(
+            "batch attributes {:#06x} are not supported",
+            header.attributes
+        )));
+    }
+    if header.producer_id < 0 || header.producer_epoch < 0 || header.base_sequence < 0 {
+        return Err(Refusal::invalid(
+            "the batch lacks a producer id, epoch or sequence",
+        ));
+    }
+    let range = (i64::MAX, i64::MIN);
+    let range = batch.records().try_fold(range, |(min, max), record| {
+        let timestamp = record?.timestamp;
+        Ok::<_, BatchError>((min.min(timestamp), max.max(timestamp)))
+    });
+    let (min, max) = range.map_err(Refusal::invalid)?;
+    let options = node.cluster_state().topic_options(&partition.topic);
+    let now = node.ports().clock.wall().0;
+    let exceeds = |timestamp: i64, side: &str, limit: u64| {
+        Refusal::invalid(format_args!(
+            "timestamp {timestamp} is more than {limit} ms {side} the broker's time {now} \
+             (message.timestamp.{side}.max.ms)"
+        ))
+    };
+    let (before, after) = (
+        options.timestamp_before_max_ms,
+        options.timestamp_after_max_ms,
+    );
+    if let Some(limit) = before.filter(|ms| min < now.saturating_sub_unsigned(*ms)) {
+        return Err(exceeds(min, "before", limit));
+    }
+    if let Some(limit) = after.filter(|ms| max > now.saturating_add_unsigned(*ms)) {
+        return Err(exceeds(max, "after", limit));
+    }
+    Ok(batch.with_max_timestamp(max))
+}
+
+/// Reads committed records, and waits up to `max_wait` if there are none. Returns one result for
+/// each partition, in the order of the request.
+pub(super) async fn fetch(
+    node: &ClusterCoordinator,
+    partitions: &[FetchFrom],
+    max_wait: Duration,
+) -> Vec<Result<(FetchedSlice, Bytes), Refusal>> {
+    let Some(replication) = node.replication() else {
+        return vec![Err(Refusal::retry(NOT_REGISTERED)); partitions.len()];
+    };
+    let wanted = partitions.iter().map(|from| FetchPartition {
+        partition: from.partition,
+        offset: from.offset,
+        current_leader_epoch: Some(from.leader_epoch),
+        max_bytes: MAX_PARTITION_FETCH_BYTES,
+    });
+    let fetched = replication.fetch(Fetch {
+        partitions: wanted.collect(),
+        max_wait: max_wait.min(MAX_WAIT),
+        min_bytes: 1,
+        max_bytes: MAX_FETCH_BYTES,
+        rack_brokers: Arc::default(),
+    });
+    let results = fetched.await.into_iter().map(|answer| {
+        let fetched = answer.result?;
+        // An isolated leader would report "no new records" while its successor accepts writes.
+        if fetched.bytes.is_empty() && node.is_isolated_leader(answer.partition) {
+            return Err(Refusal::retry(ISOLATED));
+        }
+        let slice = FetchedSlice {
+            log_start: fetched.log_start,
+            high_watermark: fetched.high_watermark,
+            length: u32::try_from(fetched.bytes.len()).map_err(Refusal::invalid)?,
+        };
+        Ok((slice, fetched.bytes))
+    });
+    results.collect()
+}
+
+/// Handles `CLIENT_PRODUCE`.
+pub(crate) fn answer_produce(
+    node: ClusterCoordinator,
+    peer: &NodeName,
+    request: RpcRequest,
+) -> Result<Reply, RpcError> {
+    let asked: ProduceRequest = messages::decode(&request.meta)?;
+    let mut body = request.body;
+    let batch = RecordBatch::split_from(&mut body).map_err(|e| malformed(e.to_string()))?;
+    if !body.is_empty() {
+        return Err(malformed("the body must hold exactly one record batch"));
+    }
+    let slots = node.client_state().admission.produces.of(peer);
+    let busy = |_| RpcError::Refused("too many produce requests are in flight".to_owned());
+    let slot = slots.try_acquire_owned().map_err(busy)?;
+    Ok(Reply::Later(Box::pin(async move {
+        let _slot = slot;
+        let timeout = Duration::from_millis(asked.timeout_ms.into());
+        let reply = produce(&node, asked.partition, batch, timeout).await;
+        let (meta, body) = (messages::encode(&reply)?, Bytes::new());
+        Ok(RpcResponse { meta, body })
+    })))
+}
+
+/// Handles `CLIENT_FETCH`. Beyond the peer's limit of long polls, it responds without waiting.
+pub(crate) fn answer_fetch(
+    node: ClusterCoordinator,
+    peer: &NodeName,
+    request: &RpcRequest,
+) -> Result<Reply, RpcError> {
+    let asked: FetchRequest = messages::decode(&request.meta)?;
+    if let FetchRequest::Records { partitions, .. } = &asked
+        && !(1..=MAX_FETCH_PARTITIONS).contains(&partitions.len())
+    {
+        return Err(malformed(format!(
+            "a fetch names {} partitions; 1 to {MAX_FETCH_PARTITIONS} are allowed",
+            partitions.len()
+        )));
+    }
+    let slots = node.client_state().admission.long_polls.of(peer);
+    let slot = slots.try_acquire_owned().ok();
+    Ok(Reply::Later(Box::pin(async move {
+        let wait = |ms: u32| match slot {
+            Some(_) => Duration::from_millis(ms.into()).min(MAX_WAIT),
+            None => Duration::ZERO,
+        };
+        let results = match asked {
+            FetchRequest::Records {
+                partitions,
+                max_wait_ms,
+            } => fetch(&node, &partitions, wait(max_wait_ms)).await,
+            FetchRequest::AwaitReplicas {
+                topic,
+                index,
+                max_wait_ms,
+            } => {
+                let opened = node.local_replicas_opened(topic, index);
+                let late = |_| RpcError::Refused("the replicas are not open yet".to_owned());
+                let opened = tokio::time::timeout(wait(max_wait_ms), opened);
+                opened.await.map_err(late)?;
+                Vec::new()
+            }
+        };
+        drop(slot);
+        let records = results.iter().flatten().map(|(_, bytes)| bytes.as_ref());
+        let body = records.collect::<Vec<&[u8]>>().concat().into();
+        let reply: FetchReply = results.into_iter().map(|r| Ok(r?.0)).collect();
+        let meta = messages::encode(&reply)?;
+        Ok(RpcResponse { meta, body })
+    })))
+}
+
+/// Handles `CLIENT_GROUP`.
+pub(crate) fn answer_group(
+    node: ClusterCoordinator,
+    peer: &NodeName,
+    request: &RpcRequest,
+) -> Result<Reply, RpcError> {
+    let asked = MemberRequest::decode(&request.body).map_err(|e| malformed(e.to_string()))?;
+    let slots = node.client_state().admission.group_requests.of(peer);
+    let busy = |_| RpcError::Refused("too many group requests are in flight".to_owned());
+    let slot = slots.try_acquire_owned().map_err(busy)?;
+    Ok(Reply::Later(Box::pin(async move {
+        let _slot = slot;
+        let response = node.groups().serve(asked).await;
+        let body = response.encode().map_err(|e| malformed(e.to_string()))?;
+        let meta = Bytes::new();
+        Ok(RpcResponse { meta, body })
+    })))
+}
+
+fn malformed(reason: impl Into<String>) -> RpcError {
+    RpcError::Malformed(reason.into())
+}

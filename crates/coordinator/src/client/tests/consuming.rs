@@ -1,0 +1,81 @@
+use std::time::Duration;
+
+use rivven_core_types::{Offset, PartitionId};
+
+use super::cluster::{Cluster, DEADLINE};
+use super::{append, numbers, orders, plain_batch, read, rewritten, values};
+use crate::{ClientError, NewRecord};
+
+const SHORT: Duration = Duration::from_millis(100);
+
+#[tokio::test(start_paused = true)]
+async fn a_rebalance_moves_a_partition_together_with_its_last_commit() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.nodes[0].client();
+    client.create_topic("orders", 2).await.unwrap();
+    let to_both = async |value: &str| {
+        let records = [0, 1].map(|n| NewRecord::new(value).partition(n));
+        client.produce_batch("orders", records).await.unwrap();
+    };
+    to_both("old").await;
+    let mut first = client.consumer("billing", ["orders"]).await.unwrap();
+    assert_eq!(read(&mut first, 2).await, ["old", "old"]);
+
+    // The first consumer keeps both partitions until it polls again, so it can still commit.
+    let mut second = client.consumer("billing", ["orders"]).await.unwrap();
+    assert_eq!(second.poll(SHORT * 30).await, Ok(vec![]));
+    first.commit().await.unwrap();
+    assert_eq!(first.poll(SHORT).await, Ok(vec![]));
+    to_both("new").await;
+    for consumer in [&mut first, &mut second] {
+        assert_eq!(values(&consumer.poll(DEADLINE).await.unwrap()), ["new"]);
+        assert_eq!(consumer.assignment().len(), 1);
+    }
+
+    // The second consumer leaves without a commit, so its record is delivered again.
+    second.close().await.unwrap();
+    assert_eq!(values(&first.poll(DEADLINE).await.unwrap()), ["new"]);
+    assert_eq!(first.assignment().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_survives_deleted_records_an_unreadable_batch_and_a_recreated_topic() {
+    let cluster = Cluster::start(1).await;
+    let (node, client) = (&cluster.nodes[0], cluster.nodes[0].client());
+    let id = client.create_topic("orders", 1).await.unwrap();
+    let partition = PartitionId::new(id, 0);
+    let records = numbers(0..5).into_iter().map(NewRecord::new);
+    client.produce_batch("orders", records).await.unwrap();
+    let replication = node.replication().unwrap();
+    let deleted = replication.delete_records(partition, Offset::new(3).ok(), DEADLINE);
+    deleted.await.unwrap();
+    let unknown_codec = rewritten(&plain_batch("5"), 7, b"junk");
+    append(node, partition, unknown_codec).await.unwrap();
+    client.produce("orders", "key", "6").await.unwrap();
+
+    let mut consumer = client.consumer("billing", ["orders"]).await.unwrap();
+    assert_eq!(read(&mut consumer, 2).await, ["3", "4"]);
+    for _ in 0..2 {
+        let error = consumer.next().await.unwrap_err();
+        let is_named = matches!(error, ClientError::UnreadableBatch { offset, next_offset, .. }
+            if (offset, next_offset) == (5, 6));
+        assert!(is_named, "{error}");
+    }
+    consumer.seek("orders", 0, 6).unwrap();
+    assert_eq!(read(&mut consumer, 1).await, ["6"]);
+    consumer.seek("orders", 0, 99).unwrap();
+    assert_eq!(read(&mut consumer, 1).await, ["3"]);
+    consumer.seek("orders", 1, 0).unwrap_err();
+    consumer.commit().await.unwrap();
+    assert_eq!(read(&mut consumer, 1).await, ["4"]);
+
+    node.delete_topic(&orders(), id, DEADLINE).await.unwrap();
+    consumer.commit().await.unwrap();
+    client.create_topic("orders", 1).await.unwrap();
+    let records = numbers(10..20).into_iter().map(NewRecord::new);
+    client.produce_batch("orders", records).await.unwrap();
+    assert_eq!(read(&mut consumer, 10).await, numbers(10..20));
+
+    node.shutdown().await;
+    assert_eq!(consumer.next().await, Err(ClientError::Shutdown));
+}
