@@ -1,4 +1,4 @@
-//! What an operator asks of the cluster, beyond creating topics.
+//! Operator requests that delete and configure topics, and unclean elections.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use crate::coordinator::ClusterCoordinator;
 use crate::error::CoordinatorError;
 
 impl ClusterCoordinator {
-    /// Deletes a topic with all its records, everywhere, and waits until this node has applied it. Another
-    /// topic that has got the name meanwhile stays.
+    /// Deletes a topic and its records on all nodes, and waits until this node has applied the
+    /// deletion. `id` protects a newer topic of the same name.
     ///
     /// # Errors
-    /// [`CoordinatorError::Rejected`] changed nothing (there is no such topic);
-    /// [`CoordinatorError::Propose`] may still delete it.
+    /// [`CoordinatorError::Rejected`] if there is no such topic; nothing changed. After
+    /// [`CoordinatorError::Propose`] the topic may still be deleted.
     pub async fn delete_topic(
         &self,
         name: &TopicName,
@@ -27,11 +27,12 @@ impl ClusterCoordinator {
         proposer.commit_once(&command, deadline, is_gone).await
     }
 
-    /// Changes settings of a topic and waits until this node has applied them. Another topic that has got the
-    /// name meanwhile stays as it is.
+    /// Changes a topic's settings, and waits until this node has applied the change. `id` protects
+    /// a newer topic of the same name.
     ///
     /// # Errors
-    /// [`CoordinatorError::Rejected`] changed nothing; [`CoordinatorError::Propose`] may still do it.
+    /// [`CoordinatorError::Rejected`] changed nothing. After [`CoordinatorError::Propose`] the
+    /// change may still be applied.
     pub async fn alter_topic(
         &self,
         name: &TopicName,
@@ -43,7 +44,8 @@ impl ClusterCoordinator {
         self.proposer().commit(&command, deadline).await.map(drop)
     }
 
-    /// As [`Self::alter_topic`], and sets `options` in the same step. Any option needs metadata level 3.
+    /// Like [`Self::alter_topic`], and sets `options` in the same command. Options need metadata
+    /// level 3.
     pub async fn configure_topic(
         &self,
         name: &TopicName,
@@ -62,13 +64,16 @@ impl ClusterCoordinator {
         Command::for_topic(self.cluster_state().level(), name.clone(), id, action)
     }
 
-    /// Has the active replica with the longest sound log elected for a partition without leader, though it may
-    /// lack committed records: for an operator who has given the others up. The node that is elected counts and logs it.
+    /// Elects the active replica with the longest intact log as leader of a leaderless partition,
+    /// although it may lack committed records. Use this only when the other replicas are lost for
+    /// good. The elected node logs and counts the election.
     ///
     /// # Errors
-    /// [`CoordinatorError::Rejected`] changed nothing (there is a leader, or no active replica has a sound log),
-    /// nor did [`CoordinatorError::NotYet`] (a replica has not said in time how far its log reaches);
-    /// [`CoordinatorError::Propose`] may still do it.
+    /// - [`CoordinatorError::Rejected`]: the partition has a leader, or no active replica has an
+    ///   intact log. Nothing changed.
+    /// - [`CoordinatorError::NotYet`]: a replica did not report its log end in time. Nothing
+    ///   changed.
+    /// - [`CoordinatorError::Propose`]: the election may still happen.
     pub async fn elect_unclean(
         &self,
         partition: PartitionId,

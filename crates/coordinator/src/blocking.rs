@@ -1,4 +1,4 @@
-//! Running short blocking disk work on an I/O thread, never on an asynchronous worker.
+//! Runs short blocking disk work on an I/O thread instead of an async worker.
 
 use std::io;
 
@@ -17,7 +17,7 @@ pub(crate) async fn run<T: Send + 'static>(
     io.spawn(
         name,
         Box::pin(async move {
-            // The receiver is gone only when the caller has given up.
+            // Sending fails only if the caller was cancelled.
             drop(done.send(work()));
         }),
     );

@@ -25,24 +25,24 @@ use crate::proposals::MetadataProposer;
 use crate::state::StateWatch;
 use crate::storage_fault::{FaultLog, StorageFault};
 
-/// How long one attempt to register may take.
+/// Timeout of one registration attempt.
 const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
-/// Most lossy logs that one registration names: a command holds no more than 4 MiB.
+/// Maximum number of logs with lost records in one registration. A command is limited to 4 MiB.
 const MAX_LOSSY: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Longest pause after a refused registration: each try is an entry of the log.
+/// Maximum pause after a refused registration. Each attempt adds an entry to the Raft log.
 const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// The pause after a registration that was refused `refusals` times in a row, 0 for one that did not get
-/// through.
+/// The pause after `refusals` consecutive refused registrations. `refusals` is 0 if the attempt did
+/// not reach the controller.
 fn register_pause(refusals: u32) -> Duration {
     let doubled = 2u32.saturating_pow(refusals.saturating_sub(1));
     RETRY_PAUSE.saturating_mul(doubled).min(MAX_REFUSED_PAUSE)
 }
 
-/// The command that announces a broker, unless the cluster would refuse its build.
+/// The registration command, or an error if the cluster's metadata level excludes this build.
 fn announcement(
     registration: &Registration,
     state: &ClusterState,
@@ -51,22 +51,22 @@ fn announcement(
     Ok(registration.clone().into_command())
 }
 
-/// What the disk held when the process started.
+/// The logs found on disk when the process started.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskInventory {
-    /// Every partition that has a log here.
+    /// Every partition that has a log on this node.
     pub(crate) partitions: Vec<PartitionId>,
-    /// Those whose logs lost bytes, or cannot be read.
+    /// The partitions whose logs have lost bytes or cannot be read.
     pub(crate) lossy: Vec<PartitionId>,
-    /// Every partition that should have a log here; `None` if the disk does not say.
+    /// Every partition that should have a log on this node; `None` if the disk has no such list.
     pub(crate) remembered: Option<BTreeSet<PartitionId>>,
 }
 
 impl DiskInventory {
-    /// The partitions whose records `broker` should hold by the metadata, but of which there is not
-    /// even a directory though the disk remembers that they were written: somebody has removed it
-    /// while the node was down. A log that is gone has cut nothing, so that only the metadata can tell.
-    /// One that was never written lacks nothing: its partition may be led at once.
+    /// The partitions whose log directory was deleted while the node was down: the metadata says
+    /// that `broker` holds their records, and the disk's list says that they were written. A
+    /// deleted log shows no truncation, so only the metadata reveals the loss. A log that was never
+    /// written has lost nothing, and its replica may lead immediately.
     pub(crate) fn missing(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
         let holds = |p: &&PartitionState| {
             [&p.isr, &p.elr, &p.last_known_isr]
@@ -81,7 +81,7 @@ impl DiskInventory {
     }
 }
 
-/// Opens every log once, so that recovery has run before this broker says what it holds (D9).
+/// Opens every log once, so that log recovery has finished before the broker reports its losses.
 pub(crate) async fn take_inventory(
     io: &SharedIoExecutor,
     logs: &Arc<dyn LogStore>,
@@ -104,7 +104,7 @@ pub(crate) async fn take_inventory(
             }
         }
         let remembered = logs.remembered()?;
-        // What was lost is on record now, log by log.
+        // Each log has now recorded its own loss, so the store can be marked as running.
         logs.mark_running()?;
         Ok::<_, CoordinatorError>(DiskInventory {
             partitions,
@@ -115,21 +115,22 @@ pub(crate) async fn take_inventory(
     inventory.await?
 }
 
-/// Where a broker stands with the controller.
+/// The state of a broker's session with the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionStatus {
-    /// Id and epoch of the current registration.
+    /// The broker id and node epoch of the current registration.
     pub local: Option<LocalBroker>,
-    /// Whether the controller keeps this broker from leading.
+    /// Whether the controller has fenced this broker, so that it cannot lead partitions.
     pub fenced: bool,
-    /// Whether the controller has let this broker go (it asked to stop).
+    /// Whether the controller has approved this broker's request to shut down.
     pub may_stop: bool,
-    /// Whether no controller has answered for a whole session: it may have fenced this broker, or removed it.
+    /// Whether no controller has responded for a whole session timeout. The broker may have been
+    /// fenced or removed.
     pub is_lost: bool,
 }
 
 impl SessionStatus {
-    /// Before the first registration.
+    /// The status before the first registration.
     pub(crate) const NONE: Self = Self {
         local: None,
         fenced: true,
@@ -137,7 +138,7 @@ impl SessionStatus {
         is_lost: false,
     };
 
-    /// Whether this broker may lead.
+    /// Whether this broker may lead partitions.
     pub fn is_active(&self) -> bool {
         self.local.is_some() && !self.fenced && !self.is_lost
     }
@@ -168,11 +169,12 @@ enum Beat {
 }
 
 impl BrokerSession {
-    /// Registers, trying until it works, and publishes the registration.
+    /// Registers the broker, retrying until it succeeds, and publishes the registration.
     pub(crate) async fn register(&self, lossy: &[PartitionId]) -> LocalBroker {
         let mut parts = lossy.chunks(MAX_LOSSY);
         let mut local = self.announce(parts.next().unwrap_or_default()).await;
-        // Nobody elects this broker before its first heartbeat, so that it may say the rest after.
+        // A broker is not elected before its first heartbeat, so it can report the rest in further
+        // registrations.
         for more in parts {
             local = self.announce(more).await;
         }
@@ -223,9 +225,9 @@ impl BrokerSession {
         }
     }
 
-    /// Keeps the session alive and reports partition events, forever.
+    /// Keeps the session alive and reports partition events. Never returns.
     ///
-    /// `lossy` is what the registration has named already.
+    /// `lossy` lists the logs that the registration has already reported as having lost records.
     pub(crate) async fn run(
         &self,
         local: LocalBroker,
@@ -237,7 +239,7 @@ impl BrokerSession {
         tokio::join!(self.keep_alive(local, &replication, lossy), events);
     }
 
-    /// Sends heartbeats; registers again when the controller calls for it.
+    /// Sends heartbeats, and registers again when the controller requires it.
     async fn keep_alive(
         &self,
         mut local: LocalBroker,
@@ -252,14 +254,14 @@ impl BrokerSession {
             let failed = replication.failed_logs();
             let damaged: Vec<_> = failed.iter().filter(|(_, c)| *c).map(|(p, _)| *p).collect();
             if damaged.iter().any(|partition| !told.contains(partition)) {
-                // Found only now. Nobody must count on these replicas any more, which is what a
-                // registration as lossy says; then they are made anew.
+                // Newly found corruption. Registering these replicas as having lost records stops
+                // the cluster from relying on them. They are then rebuilt.
                 tracing::error!(logs = damaged.len(), "damaged logs: registering as lossy");
                 self.update_status(|status| status.fenced = true);
                 local = self.register(&damaged).await;
                 told = damaged.into_iter().collect();
             } else {
-                // One that is not open yet has not been found sound either.
+                // A log that is not open yet is not known to be intact.
                 told.retain(|p| damaged.contains(p) || replication.status(*p).is_none());
             }
             let sent = self.clock.now();
@@ -275,7 +277,8 @@ impl BrokerSession {
                         (status.fenced, status.may_stop) = (fenced, may_stop);
                         status.is_lost = false;
                     });
-                    // While it is fenced a broker serves nobody: it hurries.
+                    // A fenced broker serves no clients, so it sends heartbeats faster to get
+                    // unfenced.
                     if fenced {
                         RETRY_PAUSE
                     } else {
@@ -285,7 +288,8 @@ impl BrokerSession {
                 Beat::StaleEpoch => {
                     tracing::warn!("the controller does not know this registration; again");
                     self.update_status(|status| status.fenced = true);
-                    // Same process, same logs: nothing was lost but what has been told.
+                    // The process and its logs are unchanged, so only the losses already reported
+                    // apply.
                     let lossy: Vec<_> = told.iter().copied().collect();
                     local = self.register(&lossy).await;
                     RETRY_PAUSE

@@ -1,5 +1,6 @@
-//! The controller: the leader of the metadata group keeps the broker sessions and fences whoever
-//! loses one. Elections happen in the state machine, as part of the fencing command.
+//! The controller: the leader of the metadata Raft group tracks broker sessions and fences brokers
+//! whose session expires. The state machine elects new partition leaders as part of the fencing
+//! command.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -22,19 +23,20 @@ use crate::proposals;
 use crate::sessions::Sessions;
 use crate::state::StateWatch;
 
-/// How often the sessions are looked through.
+/// How often the sessions are checked.
 const TICK: Duration = Duration::from_millis(50);
-/// How long a command of the controller itself may take.
+/// Timeout of the controller's own commands.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The controller's side of this node; idle unless this node leads the metadata group.
+/// This node's controller role. It is idle unless the node leads the metadata group.
 pub(crate) struct Controller {
     pub(crate) own_name: NodeName,
     pub(crate) raft: RaftHandle,
     pub(crate) state: StateWatch,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: SessionConfig,
-    /// How old the last word of a quorum may be before this controller keeps no session alive any more.
+    /// Maximum age of the last quorum acknowledgement. Beyond it, the controller stops extending
+    /// sessions.
     pub(crate) quorum_patience: Duration,
     pub(crate) former: Arc<Former>,
     pub(crate) groups: GroupService,
@@ -44,9 +46,9 @@ pub(crate) struct Controller {
     pub(crate) log_sizes: Arc<LogSizes>,
 }
 
-/// Raises the metadata level once every registered broker understands the next one, and every member of
-/// the group, which applies what comes then, is the present life of such a broker. A member that has not
-/// registered yet has not said what it understands.
+/// The command that raises the metadata level, if it is safe. Every registered broker must support
+/// the next level. Every Raft member must also be the current incarnation of such a broker, because
+/// it will apply the new commands. A member that has not registered has not reported its levels.
 fn level_due(state: &ClusterState, raft: &RaftStatus) -> Option<Command> {
     let (from, to) = (state.level(), state.next_level()?);
     let has_said = |member: &Member| {
@@ -59,32 +61,33 @@ fn level_due(state: &ClusterState, raft: &RaftStatus) -> Option<Command> {
         .then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
-/// A new cluster begins with the first level, at which a build beyond it cannot register: its leader raises
-/// the level to the least that it understands before anybody has registered. Those who formed the cluster
-/// begin with the same one.
+/// The command that raises a new cluster to this build's minimum level. A cluster starts at level
+/// 1, where a build with a higher minimum cannot register, so the leader raises the level before
+/// any broker registers. All founding members have the same minimum.
 fn first_level_due(state: &ClusterState, own: LevelRange) -> Option<Command> {
     let (from, to) = (state.level(), own.min);
     let nobody = state.brokers().all(|b| b.state == FencedState::Removed);
     (nobody && from < to).then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
-/// Whether SWIM holds a majority of the voters for dead. Whoever leads has one with it: then the links are back,
-/// SWIM has not found out yet, and its word would fence the living.
+/// Whether SWIM considers a majority of the voters dead. A Raft leader has a majority, so this
+/// means that a partition has healed and SWIM's view is stale. Acting on it would fence live
+/// brokers.
 fn is_behind(voters: &[Member], is_dead: impl Fn(&NodeName) -> bool) -> bool {
     let living = voters.iter().filter(|voter| !is_dead(&voter.name)).count();
     living * 2 <= voters.len()
 }
 
 impl Controller {
-    /// Runs for ever; the caller aborts it at shutdown.
+    /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
         let mut status = self.raft.watch_status();
         let mut stood_still = false;
         let mut doubts_swim_until = self.clock.now();
         loop {
             self.follow_leadership(stood_still);
-            // SWIM finds the lost ones again one by one, so its word counts only a whole session later. A
-            // follower watches too: it may be elected in between.
+            // SWIM rediscovers members one by one, so it is trusted again only after a full session
+            // timeout. Followers track this too, because they may be elected in the meantime.
             let now = self.clock.now();
             if stood_still || is_behind(&self.raft.status().voters, |name| self.is_dead(name)) {
                 doubts_swim_until = now + self.config.timeout;
@@ -95,7 +98,7 @@ impl Controller {
                 self.groups.form(&metadata, &self.rpc).await;
             }
             let slept = self.clock.now();
-            // Both a tick and a change of leadership lead to another look.
+            // The next check follows a tick or a change of the Raft status.
             if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
                 return;
             }
@@ -103,7 +106,8 @@ impl Controller {
         }
     }
 
-    /// `stood_still` says whether this process has not run for a while.
+    /// Resets or drops the session table as leadership changes. `stood_still` is true if this
+    /// process was paused.
     fn follow_leadership(&self, stood_still: bool) {
         let status = self.raft.status();
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,14 +125,16 @@ impl Controller {
             tracing::info!(term = %status.term, "this node is the controller");
             metrics::counter!("rivven_controller_elections_total").increment(1);
         }
-        // Whom it turned away while it was cut off, or did not hear, has been silent for no fault of its own.
+        // Restart all sessions. Brokers are not at fault for heartbeats that this node refused or
+        // missed while it was partitioned or paused.
         if is_new || stood_still || !self.raft.is_followed(self.quorum_patience) {
             let table = Sessions::new(self.config.clone(), self.clock.now());
             *sessions = Some((status.term, table));
         }
     }
 
-    /// `trusts_swim` says whether a broker that SWIM holds for dead is fenced at once.
+    /// Proposes the commands that are due. If `trusts_swim` is true, a broker that SWIM considers
+    /// dead is fenced early.
     async fn act(&self, trusts_swim: bool) {
         for command in self.due(trusts_swim) {
             let bytes = match proposals::encode(&command, &self.state.current()) {
@@ -150,7 +156,7 @@ impl Controller {
                 }
                 Ok(Ok(result)) => tracing::info!(?command, ?result, "session changed"),
                 Ok(Err(error)) => tracing::error!(%error, "unreadable result"),
-                // Elected a moment ago, or deposed: the next look at the status tells which.
+                // This node was just elected or deposed. The next status check shows which.
                 Err(error @ ProposeError::NotLeader { .. }) => {
                     tracing::debug!(%error, ?command, "not the leader to commit this");
                     return;
@@ -193,7 +199,7 @@ impl Controller {
                 .is_some_and(|state| matches!(state, MemberState::Dead | MemberState::Left))
     }
 
-    /// Answers a broker's heartbeat.
+    /// Handles a broker's heartbeat.
     pub(crate) fn heartbeat(
         &self,
         sender: &NodeName,
@@ -201,9 +207,10 @@ impl Controller {
         sizes: &SizeReport,
     ) -> HeartbeatReply {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        // A table of an earlier term must not keep a session alive, and neither must a controller that is cut
-        // off: openraft's leader does not step down, and this node's own broker would serve for ever what
-        // others lead by now. One that has applied nothing of its term may not know the registration yet.
+        // A session table from an earlier term must not extend a session. Neither must a
+        // partitioned controller: an openraft leader does not step down, so this node's broker
+        // would keep serving partitions that other brokers now lead. A leader that has applied no
+        // entry of its term may not know the registration yet.
         let leads =
             |term: &Term| self.raft.term() == *term && self.raft.is_followed(self.quorum_patience);
         let Some((_, sessions)) = sessions.as_mut().filter(|(term, _)| leads(term)) else {
@@ -219,7 +226,7 @@ impl Controller {
         reply
     }
 
-    /// Answers `BROKER_HEARTBEAT`.
+    /// Handles `BROKER_HEARTBEAT`.
     pub(crate) fn answer(&self, peer: &PeerIdentity, request: &RpcRequest) -> Reply {
         let answer = || -> Result<RpcResponse, RpcError> {
             let sizes = SizeReport::decode(&request.body)?;
@@ -273,7 +280,8 @@ mod tests {
         }
     }
 
-    /// Nobody could register, and without a registered broker no level would ever rise.
+    /// Otherwise no broker could register, and without a registered broker the level would never
+    /// rise.
     #[test]
     fn a_build_beyond_the_first_level_begins_a_cluster_with_its_own() {
         let mut builds = Builds::new();
@@ -291,8 +299,8 @@ mod tests {
         assert!(first_level_due(older.state(), range(2, 2)).is_some());
     }
 
-    /// In a new cluster the first to register says nothing for those that are still about to: of an older
-    /// build, they would stop at the raised level.
+    /// In a new cluster, the first broker to register says nothing about the others. If they run an
+    /// older build, they would stop at the raised level.
     #[test]
     fn the_level_rises_only_once_every_member_of_the_group_has_said_what_it_understands() {
         let (from, to) = (MetadataLevel::new(1), MetadataLevel::new(2));
@@ -305,7 +313,7 @@ mod tests {
         builds.register(3, 1, 3);
         assert_eq!(level_due(builds.state(), &group(&[1, 2, 3], &[])), raise);
         assert_eq!(level_due(builds.state(), &group(&[1, 2, 3], &[4])), None);
-        // A member whose disk was exchanged has another Raft id: the new one has not registered.
+        // A member whose disk was replaced has a new Raft id, which has not registered.
         assert_eq!(level_due(builds.state(), &group(&[1, 2, 9], &[])), None);
 
         builds.remove(3);

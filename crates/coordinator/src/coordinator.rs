@@ -64,29 +64,29 @@ use crate::startup::{self, rpc_of};
 use crate::state::StateWatch;
 use crate::state_limits::{PartitionQuota, StateLimits};
 
-/// How often a node that starts looks whether it knows its cluster by now.
+/// How often a starting node checks whether its metadata is current.
 const INFORMED_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a coordinator needs of its surroundings; the simulator brings its own.
+/// The interfaces through which a node reaches its environment. The simulator replaces them.
 #[derive(Clone)]
 pub struct CoordinatorPorts {
-    /// The disk.
+    /// The file system.
     pub vfs: Arc<dyn Vfs>,
-    /// The clocks.
+    /// The monotonic clock and the wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Random bytes.
+    /// The source of random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// Runs the I/O loops: the Raft log writer, each shard, the flusher.
+    /// Runs the blocking I/O loops: the Raft log writer, each shard and the flusher.
     pub io: SharedIoExecutor,
     /// Binds the network.
     pub network: Arc<dyn NetworkFactory>,
-    /// Runs consensus, membership, sessions.
+    /// The runtime for Raft, SWIM and broker sessions.
     pub control: Handle,
-    /// Whose clock, randomness and fate the Raft nodes have: the operating system's, or those of a
-    /// simulated node.
+    /// Whether the Raft nodes run on the operating system's clock and randomness, or in a
+    /// simulator.
     pub runtime: RuntimeHooks,
-    /// Runs record I/O. Another runtime than `control`, so that a stalled disk or a flood of records
-    /// never delays a heartbeat (D8).
+    /// The runtime for record I/O. It should differ from `control`, so that a stalled disk or a
+    /// flood of records never delays a heartbeat.
     pub data: Handle,
 }
 
@@ -96,7 +96,7 @@ impl std::fmt::Debug for CoordinatorPorts {
     }
 }
 
-/// A running node of a cluster. Clones share it.
+/// A running cluster node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct ClusterCoordinator {
     inner: Arc<Inner>,
@@ -129,7 +129,7 @@ struct Inner {
     replication: Arc<OnceLock<ReplicationManager>>,
     follower_contact: Arc<FollowerContact>,
     partition_quota: PartitionQuota,
-    /// Lets one large placement run at a time.
+    /// Allows one large placement at a time.
     placing: Arc<tokio::sync::Mutex<()>>,
     producer_ids: ProducerIds,
     client: ClientState,
@@ -142,13 +142,13 @@ struct Inner {
 }
 
 impl ClusterCoordinator {
-    /// Starts a node: reads its identity, binds its network, opens its stores and begins to form or
-    /// rejoin its cluster in the background. Returns as soon as it answers peers; use
-    /// [`Self::watch_session`] to learn when it serves, and [`Self::watch_failure`] to learn why it
-    /// never will.
+    /// Starts a node: reads its identity, binds its network and opens its stores. The node forms or
+    /// rejoins its cluster in the background, and this returns as soon as it responds to peers.
+    /// [`Self::watch_session`] reports when it is active, [`Self::watch_failure`] a fatal error.
     ///
     /// # Errors
-    /// An occupied port, a damaged or foreign data directory: nothing runs then.
+    /// Fails if the port is in use, or the data directory is corrupt or belongs to another node.
+    /// Nothing is left running.
     pub async fn start(
         config: CoordinatorConfig,
         ports: CoordinatorPorts,
@@ -156,7 +156,7 @@ impl ClusterCoordinator {
         Self::start_with_limits(config, ports, StateLimits::default()).await
     }
 
-    /// As [`Self::start`], with other limits on the replicated state than the defaults.
+    /// Like [`Self::start`], with custom limits on the size of the replicated state.
     pub async fn start_with_limits(
         config: CoordinatorConfig,
         ports: CoordinatorPorts,
@@ -176,7 +176,7 @@ impl ClusterCoordinator {
             gate: gate.clone(),
             rpc: rpc_of(&network),
         });
-        // The Raft store first: it locks the data directory against a second process.
+        // Open the Raft store first: it locks the data directory against a second process.
         let mut raft_node = startup::open_raft(&config, &ports, &identity, &gated, &state).await?;
         let groups_state = GroupsWatch::default();
         let mut groups_node =
@@ -362,7 +362,8 @@ impl ClusterCoordinator {
             Arc::clone(inner),
             inner.groups_raft.clone(),
         ));
-        // Among the records: a large group's plan or a commit storm must not hold up the controller.
+        // On the data runtime: a large assignment or a burst of commits must not delay the
+        // controller.
         let groups = inner
             .ports
             .runtime
@@ -392,7 +393,7 @@ impl ClusterCoordinator {
         tasks.push(task);
     }
 
-    /// Forms or rejoins the cluster, then keeps the session until aborted.
+    /// Forms or rejoins the cluster, then keeps the broker session alive until aborted.
     async fn live(
         &self,
         controller: Arc<Controller>,
@@ -442,7 +443,8 @@ impl ClusterCoordinator {
         if inner.config.mode == ClusterMode::Standalone {
             return Ok(());
         }
-        // The boot id of a clone would supersede the original's, and peers would hold the original for dead.
+        // A cloned node's boot id would supersede the original's, and peers would declare the
+        // original dead.
         inner.generations.wait_until_uncontradicted().await;
         let mut config = inner.config.swim.clone();
         config.boot_id = Some(boot);
@@ -466,12 +468,12 @@ impl ClusterCoordinator {
         let seeds = watchers::seeds(inner);
         let joining = membership.clone();
         self.spawn_control(async move {
-            // The driver goes on contacting the seeds; failing to reach one now is no failure.
+            // SWIM keeps contacting the seeds, so an unreachable seed is not an error.
             if let Err(error) = joining.join(&seeds).await {
                 tracing::info!(%error, "no seed has answered yet");
             }
         });
-        // It is set once: `live` runs once.
+        // This cannot fail, because `live` runs once.
         drop(inner.membership.set(membership));
         Ok(())
     }
@@ -505,12 +507,12 @@ impl ClusterCoordinator {
         inventory: DiskInventory,
     ) -> ReplicationManager {
         let inner = &self.inner;
-        // Fetchers and timers of the manager belong to the data runtime, and the shards to who asks them.
+        // The manager's fetchers, timers and shards run on the data runtime, like its callers.
         let _data = inner.ports.data.enter();
         let io = &inner.ports.io;
         let shards: SharedIoExecutor = match inner.ports.runtime {
             RuntimeHooks::Production => Arc::new(TokioExecutor::current()),
-            // There all loops are tasks, which end with their node.
+            // In the simulator, all loops are tasks that end with their node.
             _ => Arc::clone(io),
         };
         let ports = ReplicationPorts {
@@ -538,19 +540,19 @@ impl ClusterCoordinator {
         replication
     }
 
-    /// The newest cluster metadata that this node has applied.
+    /// The latest cluster metadata that this node has applied.
     pub fn cluster_state(&self) -> Arc<ClusterState> {
         self.inner.state.current()
     }
 
-    /// Follows the cluster metadata.
+    /// Subscribes to changes of the cluster metadata.
     pub fn watch_cluster_state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner.state.subscribe()
     }
 
-    /// Waits until this node knows its cluster: it has applied all that was agreed on before this call, and is
-    /// itself among the brokers, be it by its former life. Before that it knows half, by which topics and
-    /// other brokers look gone.
+    /// Waits until this node has applied all metadata committed before the call and is registered,
+    /// possibly from before its restart. Until then its metadata is incomplete, and existing topics
+    /// and brokers may appear deleted.
     pub async fn wait_until_informed(&self) {
         let known = |state: &ClusterState| {
             let own = state.broker_by_name(&self.inner.config.node.name);
@@ -561,66 +563,66 @@ impl ClusterCoordinator {
         }
     }
 
-    /// Where this broker stands with the controller.
+    /// The state of this broker's session with the controller.
     pub fn session(&self) -> SessionStatus {
         *self.inner.session.borrow()
     }
 
-    /// Follows [`Self::session`].
+    /// Subscribes to changes of [`Self::session`].
     pub fn watch_session(&self) -> watch::Receiver<SessionStatus> {
         self.inner.session.subscribe()
     }
 
-    /// Why this node can never take part in its cluster, once that is known. The process should say
-    /// so and stop.
+    /// Reports a fatal error that keeps this node out of its cluster. The process should log it and
+    /// exit.
     pub fn watch_failure(&self) -> tokio::sync::watch::Receiver<Option<Arc<CoordinatorError>>> {
         self.inner.failure.subscribe()
     }
 
-    /// Record I/O of this node; `None` until the broker has been registered.
+    /// This node's replication manager; `None` until the broker has registered.
     pub fn replication(&self) -> Option<ReplicationManager> {
         self.inner.replication.get().cloned()
     }
 
-    /// The metadata group as this node sees it.
+    /// This node's view of the metadata Raft group.
     pub fn raft_status(&self) -> RaftStatus {
         self.inner.raft.status()
     }
 
-    /// The broker that leads the metadata group, as far as this node knows.
+    /// The controller (the leader of the metadata Raft group), as far as this node knows.
     pub fn controller(&self) -> Option<BrokerId> {
         let name = self.inner.raft.published_leader()?;
         self.cluster_state().broker_by_name(&name).map(|b| b.id)
     }
 
-    /// The consumer groups.
+    /// This node's consumer group service.
     pub fn groups(&self) -> &GroupService {
         &self.inner.groups
     }
 
-    /// The broker that coordinates the consumer groups; waits a moment for one to be elected.
+    /// The broker that is the group coordinator. Waits briefly if an election is in progress.
     pub async fn group_coordinator(&self) -> Option<BrokerId> {
         let (metadata, rpc) = (self.raft_status(), rpc_of(&self.inner.network));
         let name = self.inner.groups.find_coordinator(&metadata, &rpc).await?;
         self.cluster_state().broker_by_name(&name).map(|b| b.id)
     }
 
-    /// The hash of the applied metadata, comparable between nodes at equal index.
+    /// The hash of the applied metadata. It is equal on nodes that have applied the same index.
     pub fn metadata_hash(&self) -> u64 {
         self.inner.state.current().hash()
     }
 
-    /// This node's monotonic clock.
+    /// The current time on this node's monotonic clock.
     pub fn now(&self) -> MonoTime {
         self.inner.ports.clock.now()
     }
 
-    /// The configuration it was started with.
+    /// The configuration that the node was started with.
     pub fn config(&self) -> &CoordinatorConfig {
         &self.inner.config
     }
 
-    /// How the cluster is doing.
+    /// The health of the cluster, as this node sees it.
     pub fn health(&self) -> ClusterHealth {
         let failed = self.replication().map_or(0, |r| r.failed_logs().len());
         ClusterHealth::new(
@@ -653,7 +655,7 @@ impl ClusterCoordinator {
         &self.inner.proposer
     }
 
-    /// A producer id that no other producer of this cluster has had or will have (KIP-98).
+    /// Allocates a producer id that is unique for the lifetime of the cluster (KIP-98).
     pub async fn next_producer_id(
         &self,
         deadline: Duration,
@@ -674,8 +676,9 @@ impl ClusterCoordinator {
     }
 }
 
-/// Half of a session, so that a controller which is cut off keeps its own broker in session for half of one more;
-/// but quorums are heard of only with Raft's heartbeats.
+/// How long a controller keeps sessions alive without a quorum. Half a session timeout lets a
+/// partitioned controller extend its own broker's session by only that half. The minimum is one
+/// election timeout, because only Raft heartbeats confirm a quorum.
 fn quorum_patience(config: &CoordinatorConfig) -> Duration {
     let election = Duration::from_millis(config.raft.election_timeout_max_ms);
     election.max(config.session.timeout / 2)

@@ -1,4 +1,4 @@
-//! When each peer last sent this node a replica fetch.
+//! Tracks when each peer last sent this node a replica fetch.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! The decoders of what peers send, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
+//! Exposes the decoders of peer messages to the fuzzer. Requires the feature `fuzzing`.
 
 use rivven_consumer_groups::{GroupError, MemberRequest, MemberResponse};
 use rivven_core_types::{
@@ -47,12 +47,12 @@ fn is<T: DeserializeOwned>(bytes: &[u8]) -> bool {
     decode::<T>(bytes).is_ok()
 }
 
-/// Gives `bytes` to the decoder of every message; whether one of them takes them.
+/// Passes `bytes` to every message decoder. Returns whether any of them accepts the input.
 pub fn decodes(bytes: &[u8]) -> bool {
     DECODERS.iter().filter(|decodes| decodes(bytes)).count() > 0
 }
 
-/// Valid messages with each kind of field: names, addresses, ids, lists and texts.
+/// Valid messages that cover each kind of field: names, addresses, ids, lists and strings.
 pub fn samples() -> Option<Vec<Vec<u8>>> {
     let node = FirstVoter {
         name: NodeName::new("node-1").ok()?,

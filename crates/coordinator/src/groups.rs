@@ -1,4 +1,4 @@
-//! Consumer groups on this node: Raft group 1 follows its leader, its leader coordinates the groups.
+//! Runs the group coordinator on the leader of Raft group 1, which stores the consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -27,30 +27,31 @@ use crate::messages::{self, GroupLeaderReply};
 use crate::state::StateWatch;
 use crate::voters::{self, FollowStep};
 
-/// How long a quorum may take to confirm what this node knows, per attempt.
+/// Timeout of one attempt to get a quorum's confirmation.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
-/// How often the coordinator has a quorum confirm that nobody else was elected.
+/// How often the coordinator confirms its leadership with a quorum.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// How many attempts in a row fail before it takes itself for cut off: one may meet a slow disk.
+/// Consecutive failed confirmations after which the coordinator resigns. A single failure may be
+/// caused by a slow disk.
 const FAILED_CONFIRMS: u32 = 2;
 /// Pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a request waits for a coordinator that is being elected or is loading: clients that are
-/// refused meanwhile back off for seconds.
+/// How long a request waits while a coordinator is being elected or is loading. A refused client
+/// would back off for seconds.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
-/// How long a read may take to be confirmed.
+/// Timeout of the quorum confirmation for a read.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
 /// How often the voters are compared with those of the metadata group.
 const VOTERS_INTERVAL: Duration = Duration::from_millis(500);
-/// How long one change of the voters may take.
+/// Timeout of one change of the voters.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a peer may take to say who coordinates.
+/// Timeout for asking a peer which node is the coordinator.
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
-/// How long callers share what peers have told of the coordinator, unless it is fenced meanwhile.
+/// How long the coordinator reported by peers is cached, unless that broker is fenced first.
 const TOLD_FOR: Duration = Duration::from_secs(1);
 
-/// Consumer groups, as this node serves them. Clones share them.
+/// The consumer group service of a node. Clones refer to the same service.
 #[derive(Debug, Clone)]
 pub struct GroupService {
     raft: RaftHandle,
@@ -59,19 +60,19 @@ pub struct GroupService {
     state: GroupsWatch,
     topics: StateWatch,
     entropy: Entropies,
-    /// The term in which this node coordinates.
+    /// The Raft term in which this node is the coordinator, if it is.
     leading: watch::Sender<Option<Term>>,
     told: Arc<Mutex<Option<Told>>>,
 }
 
-/// Who coordinates, as peers have told this node last.
+/// The coordinator that peers last reported.
 #[derive(Debug)]
 struct Told {
     at: Instant,
     leader: Option<NodeName>,
 }
 
-/// A source of entropy that can be printed.
+/// A source of entropy that implements `Debug`.
 #[derive(Clone)]
 struct Entropies(Arc<dyn Entropy>);
 
@@ -113,18 +114,18 @@ impl GroupService {
         self.coordinator.set_max_state_bytes(bytes);
     }
 
-    /// Raft group 1 as this node sees it.
+    /// This node's view of Raft group 1, which stores the consumer groups.
     pub fn raft_status(&self) -> RaftStatus {
         self.raft.status()
     }
 
-    /// The hash of the applied groups, comparable between nodes at equal index.
+    /// The hash of the applied group state. It is equal on nodes that have applied the same index.
     pub fn state_hash(&self) -> u64 {
         self.state.current().hash()
     }
 
-    /// The newest state that this node has applied: as old as its last word from the leader. See
-    /// [`GroupService::read`].
+    /// The latest group state that this node has applied. It may be stale; [`GroupService::read`]
+    /// returns the current state.
     pub fn applied_state(&self) -> Arc<GroupsState> {
         self.state.current()
     }
@@ -136,13 +137,14 @@ impl GroupService {
         bytes
     }
 
-    /// Whether this node coordinates the groups.
+    /// Whether this node is the group coordinator.
     pub fn is_coordinator(&self) -> bool {
         self.coordinator.is_leading()
     }
 
-    /// Answers a request, if this node coordinates the groups. While it is being elected or loads,
-    /// the request waits for a moment; otherwise it is taken up before this returns. Requests keep their order.
+    /// Handles a request if this node is the group coordinator. While a coordinator is being
+    /// elected or is loading, the request waits briefly. Otherwise it is queued before this
+    /// function returns. Requests are handled in the order of the calls.
     pub fn call(&self, request: Request) -> BoxFuture<'static, Response> {
         if self.is_coordinator() || !is_undecided(&self.raft.status()) {
             return Box::pin(self.coordinator.call(request));
@@ -174,7 +176,7 @@ impl GroupService {
     /// coordinator can do this.
     ///
     /// # Errors
-    /// [`GroupError::NotCoordinator`] elsewhere; [`GroupError::LoadInProgress`] when no quorum has
+    /// [`GroupError::NotCoordinator`] on other nodes. [`GroupError::LoadInProgress`] if no quorum
     /// confirmed in time that this node is the coordinator.
     pub async fn read(&self) -> Result<Arc<GroupsState>, GroupError> {
         self.wait_until_ready().await;
@@ -188,17 +190,18 @@ impl GroupService {
         }
     }
 
-    /// The state of a group as its members see it.
+    /// The state of a group as reported to its members.
     pub fn phase(&self, group: &Group) -> GroupPhase {
         self.coordinator.phase(group)
     }
 
-    /// The topics as this node knows them.
+    /// The topics in this node's metadata.
     pub fn catalog(&self) -> impl TopicCatalog + use<> {
         Catalog(self.topics.clone())
     }
 
-    /// Waits while this node leads the Raft group without coordinating yet, and while nobody leads.
+    /// Waits while Raft group 1 has no leader, or this node leads it but is not the coordinator
+    /// yet.
     async fn wait_until_ready(&self) {
         if self.is_coordinator() || !is_undecided(&self.raft.status()) {
             return;
@@ -221,17 +224,18 @@ impl GroupService {
                 }
             }
         };
-        // Late is as good as in time: the request is refused then.
+        // A timeout needs no handling: the caller then refuses the request.
         drop(tokio::time::timeout(ELECTION_WAIT, ready).await);
     }
 
-    /// The name of the node that coordinates the groups; waits a moment for one to be elected.
+    /// The name of the group coordinator. Waits briefly if an election is in progress.
     pub(crate) async fn find_coordinator(
         &self,
         metadata: &RaftStatus,
         rpc: &Arc<dyn PeerRpc>,
     ) -> Option<NodeName> {
-        // A node that is no voter any more hears of no new leader, and remembers the last.
+        // Only voters trust their own view. A former voter is not told of new leaders and still
+        // remembers the last one.
         if metadata.voters.iter().any(|v| v.name == self.own_name) {
             self.wait_until_ready().await;
             if let Some(leader) = self.leader() {
@@ -244,7 +248,8 @@ impl GroupService {
         let holds = |told: &Told| {
             let broker = told.leader.as_ref().and_then(|l| state.broker_by_name(l));
             let is_good = broker.is_some_and(BrokerRecord::is_active);
-            // Whoever has waited for another's lookup shares its answer, whatever that is.
+            // A caller that waited for another caller's lookup uses its result, even a negative
+            // one.
             told.at >= asked || is_good && told.at.elapsed() < TOLD_FOR
         };
         if !told.as_ref().is_some_and(holds) {
@@ -255,13 +260,15 @@ impl GroupService {
         told.as_ref()?.leader.clone()
     }
 
-    /// Who coordinates, as far as this node knows. It still takes itself for the leader when it is cut off.
+    /// The coordinator, as far as this node knows. A partitioned Raft leader still reports itself
+    /// as leader, so this node counts only while it is the coordinator.
     fn leader(&self) -> Option<NodeName> {
         let leader = self.raft.status().leader;
         leader.filter(|leader| *leader != self.own_name || self.is_coordinator())
     }
 
-    /// Not every node follows Raft group 1: the voters of the metadata group do.
+    /// Asks the voters of the metadata group for the coordinator. Only they are members of Raft
+    /// group 1.
     async fn ask_voters(&self, metadata: &RaftStatus, rpc: &Arc<dyn PeerRpc>) -> Option<NodeName> {
         let others = metadata.voters.iter().filter(|v| v.name != self.own_name);
         let mut replies: FuturesUnordered<_> = others.map(|v| ask(rpc, &v.name)).collect();
@@ -273,7 +280,7 @@ impl GroupService {
         None
     }
 
-    /// Answers `GROUP_LEADER`.
+    /// Handles `GROUP_LEADER`.
     pub(crate) fn answer_leader(&self) -> Reply {
         let leader = self.leader();
         let formed = self.raft.is_initialized();
@@ -284,7 +291,7 @@ impl GroupService {
         }))
     }
 
-    /// Runs the coordinator and follows the leadership; for ever, the caller aborts it.
+    /// Runs the coordinator and tracks Raft leadership until the caller aborts it.
     pub(crate) async fn run(self, metadata: RaftHandle) {
         tokio::join!(
             self.coordinator.run(),
@@ -293,8 +300,9 @@ impl GroupService {
         );
     }
 
-    /// openraft's leader does not step down when it hears of nobody any more. Its members would be told that all is
-    /// well, while the coordinator that was elected meanwhile takes them for dead and gives their partitions away.
+    /// Resigns when no quorum confirms the leadership. An openraft leader does not step down when
+    /// it is partitioned. It would keep acknowledging heartbeats while the new coordinator expires
+    /// the same members and reassigns their partitions.
     async fn resign_when_cut_off(&self) {
         let mut leading = self.leading.subscribe();
         let mut failed = 0;
@@ -355,16 +363,18 @@ impl GroupService {
         }
     }
 
-    /// Answers for no group any more.
+    /// Stops acting as the coordinator.
     pub(crate) fn resign(&self) {
         self.coordinator.resign();
         self.leading.send_replace(None);
     }
 
-    /// Only a quorum knows that nobody else leads. Once an entry of its own is committed everything older is applied
-    /// here, also what this node proposed when it coordinated before in the same term. What is known of the topics must
-    /// be as new: to a node that has just started, those that it has not heard of yet look deleted, and their
-    /// partitions would be taken from the members.
+    /// Whether this node's state is current enough to coordinate.
+    ///
+    /// Committing an empty entry proves that no other node leads. It also ensures that all earlier
+    /// entries are applied, including those that this node proposed earlier in the same term. The
+    /// topic metadata must be current too. On a node that has just started, topics that it has not
+    /// applied yet appear deleted, and their partitions would be revoked.
     async fn is_up_to_date(&self, metadata: &RaftHandle) -> bool {
         let topics = async {
             planted("coordinator.lead-groups-with-old-topics")
@@ -386,10 +396,10 @@ impl GroupService {
         groups && topics
     }
 
-    /// Forms Raft group 1 on the voters of the metadata group, if no voter has it yet. Called by the
-    /// controller: so a cluster from before consumer groups gets them, and one whose formation was cut
-    /// short. Every voter is asked first: a node that has just become one must not form a second group
-    /// beside the one that it is about to be taken into.
+    /// Forms Raft group 1 on the voters of the metadata group, unless a voter already has it. The
+    /// controller calls this. It covers clusters created before consumer groups existed, and
+    /// interrupted formations. Every voter is asked first, so that a new voter does not form a
+    /// second group beside the one that is about to add it.
     pub(crate) async fn form(&self, metadata: &RaftStatus, rpc: &Arc<dyn PeerRpc>) {
         if self.raft.is_initialized() || metadata.voters.is_empty() {
             return;
@@ -407,7 +417,7 @@ impl GroupService {
         }
     }
 
-    /// Keeps the voters of Raft group 1 those of the metadata group, while this node leads it.
+    /// While this node leads Raft group 1, keeps its voters equal to those of the metadata group.
     pub(crate) async fn follow_voters(&self, metadata: &RaftHandle) {
         loop {
             tokio::time::sleep(VOTERS_INTERVAL).await;
@@ -424,7 +434,8 @@ impl GroupService {
         }
     }
 
-    /// One step towards the voters of the metadata group; false if none is due.
+    /// Makes one membership change towards the voters of the metadata group. Returns false if none
+    /// is needed.
     async fn match_voters(&self, metadata: &RaftHandle) -> Result<bool, RaftStoreError> {
         let due = || {
             let (groups, metadata) = (self.raft.membership()?, metadata.membership()?);
@@ -433,7 +444,7 @@ impl GroupService {
         if due()?.is_none() {
             return Ok(false);
         }
-        // One that is behind in the metadata group must not give a vote back to who has gone for good.
+        // With stale metadata, this node could make a removed node a voter again.
         if let Err(error) = metadata.read_barrier(CONFIRM_DEADLINE).await {
             return Err(RaftStoreError::Unavailable(error.to_string()));
         }
@@ -446,7 +457,7 @@ impl GroupService {
         Ok(true)
     }
 
-    /// Whether Raft group 1 has let this member go for good, as its majority confirms.
+    /// Whether the removal of this member from Raft group 1 is committed, as confirmed by a quorum.
     pub(crate) async fn has_let_go(&self, id: RaftNodeId) -> bool {
         if self.raft.read_barrier(CONFIRM_DEADLINE).await.is_err() {
             return false;
@@ -456,14 +467,14 @@ impl GroupService {
     }
 }
 
-/// Whether nobody leads the Raft group yet, or this node does and may not coordinate yet.
+/// Whether the Raft group has no leader yet, or this node is the leader and may still be loading.
 fn is_undecided(status: &RaftStatus) -> bool {
     let leads = status.state == RaftState::Leader;
     let stopped = status.state == RaftState::Stopped;
     !stopped && !status.voters.is_empty() && (status.leader.is_none() || leads)
 }
 
-/// Asks a peer about the consumer groups.
+/// Sends `GROUP_LEADER` to a peer.
 async fn ask(rpc: &Arc<dyn PeerRpc>, peer: &NodeName) -> Option<GroupLeaderReply> {
     let request = RpcRequest {
         kind: RpcKind::GROUP_LEADER,
@@ -476,7 +487,7 @@ async fn ask(rpc: &Arc<dyn PeerRpc>, peer: &NodeName) -> Option<GroupLeaderReply
     messages::decode(&response.meta).ok()
 }
 
-/// The topics of the cluster, from the metadata.
+/// The topic catalog, backed by the cluster metadata.
 #[derive(Debug, Clone)]
 struct Catalog(StateWatch);
 

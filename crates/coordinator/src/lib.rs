@@ -49,7 +49,7 @@ mod storage_fault;
 mod topics;
 mod voters;
 
-/// Consumer groups, as [`ClusterCoordinator::groups`] serves them.
+/// The consumer group types that [`ClusterCoordinator::groups`] uses.
 pub use rivven_consumer_groups as consumer_groups;
 /// The types in the API of [`Consumer`].
 pub use rivven_consumer_groups::{GroupMember, GroupMemberBuilder, MemberError, TopicPartition};
@@ -57,17 +57,17 @@ pub use rivven_consumer_groups::{GroupMember, GroupMemberBuilder, MemberError, T
 pub use rivven_core_types::{Bytes, TopicId, TopicName};
 /// The replication types that [`ClusterCoordinator::replication`] uses.
 pub use rivven_isr as replication;
-/// The cluster metadata, as [`ClusterCoordinator::cluster_state`] shows it.
+/// The metadata types that [`ClusterCoordinator::cluster_state`] uses.
 pub use rivven_metadata as metadata;
 /// The argument and the result of [`ClusterCoordinator::propose`].
 pub use rivven_metadata::{Command as MetadataCommand, CommandResult as MetadataResponse};
-/// Placement, whose errors topic creation may answer.
+/// Replica placement. Topic creation can return its errors.
 pub use rivven_placement as placement;
 #[doc(hidden)]
 pub use rivven_raft_store::NodeScope;
 /// Types of the Raft store that appear in this API.
 pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
-/// The partition logs on disk, for tools that look at a stopped node.
+/// The on-disk partition logs, for tools that inspect a stopped node.
 pub use rivven_segment_log as segment_log;
 
 pub use broker::SessionStatus;

@@ -1,9 +1,9 @@
-//! How long the partitions' logs are, and whether there is room for more: what brokers tell the controller beside
-//! their heartbeats, so that it can bound the bytes that are copied at a time, and have others lead what a full
-//! disk can take no records for.
+//! Log sizes and low disk space, which brokers report to the controller with their heartbeats. The
+//! controller uses them to limit the bytes that reassignments copy at a time, and to move
+//! leaderships away from full disks.
 //!
-//! Sizes change with every record and decide nothing but the pace of moves, so that they are no part of
-//! the replicated metadata. A controller that has just been elected learns them within one interval.
+//! Sizes change with every record and only pace the moves, so they are not part of the replicated
+//! metadata. A new controller learns them within one reporting interval.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,22 +18,23 @@ use serde::{Deserialize, Serialize};
 use crate::layout::Sizes;
 use crate::messages;
 
-/// How often a leader tells the sizes of its logs.
+/// How often a partition leader reports the sizes of its logs.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Most sizes beside one heartbeat: they must not hold it up. The next one has the next of them.
+/// Maximum number of sizes per heartbeat, so that the report does not delay it. The following
+/// heartbeats carry the rest.
 const MAX_PER_REPORT: usize = 1_000;
 
-/// The body of a `BROKER_HEARTBEAT`; most have none.
+/// The body of a `BROKER_HEARTBEAT`. It is usually empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct SizeReport {
-    /// Partitions that the sender leads, and the bytes of their logs.
+    /// The partitions that the sender leads, with their log sizes in bytes.
     pub(crate) sizes: Vec<(PartitionId, u64)>,
-    /// The sender's disk is too full for records: its leaders refuse them.
+    /// Whether the sender's disk is so full that its leaders refuse records.
     pub(crate) is_disk_low: bool,
 }
 
 impl SizeReport {
-    /// Nothing at all if there is nothing to tell.
+    /// Encodes the report. An empty report takes no bytes.
     pub(crate) fn encode(&self) -> Result<Bytes, RpcError> {
         if *self == Self::default() {
             return Ok(Bytes::new());
@@ -49,16 +50,16 @@ impl SizeReport {
     }
 }
 
-/// The leader's side: what to tell next.
+/// The broker's side: the sizes that remain to be reported.
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
-    /// When all sizes were taken last.
+    /// When the sizes were last collected.
     taken: Option<MonoTime>,
     left: Vec<(PartitionId, u64)>,
 }
 
 impl Reporter {
-    /// What goes beside the heartbeat of `now`; `sizes` takes them all.
+    /// The report for the heartbeat at `now`. `sizes` collects the sizes of all led logs.
     pub(crate) fn due(
         &mut self,
         now: MonoTime,
@@ -77,11 +78,11 @@ impl Reporter {
     }
 }
 
-/// The controller's side.
+/// The controller's side: the reported sizes.
 #[derive(Debug, Default)]
 pub(crate) struct LogSizes(Mutex<Told>);
 
-/// What each broker told last.
+/// The latest reports of all brokers.
 #[derive(Debug, Default)]
 struct Told {
     sizes: PartitionMap<u64>,
@@ -93,7 +94,7 @@ impl LogSizes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of what `broker` tells of itself and of the partitions that it leads.
+    /// Records a broker's disk state and the sizes of the partitions that it leads.
     pub(crate) fn record(&self, broker: BrokerId, report: &SizeReport, state: &ClusterState) {
         let mut told = self.lock();
         let _changed = if report.is_disk_low {
@@ -117,12 +118,12 @@ impl LogSizes {
         }
     }
 
-    /// Forgets everything: another node is the controller.
+    /// Discards all reports. Called when this node is not the controller.
     pub(crate) fn clear(&self) {
         *self.lock() = Told::default();
     }
 
-    /// A copy to plan with; `unknown` counts for logs that nobody has told of.
+    /// A copy for planning. Logs without a report count as `unknown` bytes.
     pub(crate) fn snapshot(&self, state: &ClusterState, unknown: u64) -> Sizes {
         let low_disks = self.low_disks(state);
         let known = self.lock().sizes.iter().map(|(id, n)| (id, *n)).collect();
@@ -133,7 +134,8 @@ impl LogSizes {
         }
     }
 
-    /// The active brokers whose disks are too full for records. One that is away tells nothing new of its disk.
+    /// The active brokers whose disks are too full for records. Inactive brokers are left out,
+    /// because their reports are stale.
     pub(crate) fn low_disks(&self, state: &ClusterState) -> BTreeSet<BrokerId> {
         let told = self.lock();
         let low = told.low_disks.iter().copied();
@@ -141,8 +143,8 @@ impl LogSizes {
     }
 }
 
-/// What counts as the size of a log of which nobody has told: as much as may be copied at a time, so that
-/// it is copied alone where bytes are limited.
+/// The size assumed for a log without a report. It equals the largest byte limit, so that such a
+/// log is copied alone if bytes are limited.
 pub(crate) fn unknown_size(limits: &Limits) -> u64 {
     let bounds = [
         limits.max_bytes_in_flight,

@@ -1,5 +1,5 @@
-//! The failure detector's second way to a member: a call over the connections of the cluster, for when
-//! its datagrams stay out.
+//! SWIM's fallback probe: a call over the cluster transport, for members whose datagrams do not
+//! arrive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use rivven_swim::{Destination, StreamProbe};
 
 use crate::messages;
 
-/// Asks members over the control lane.
+/// Probes members on the control lane.
 pub(crate) struct MemberProbe {
     pub(crate) rpc: Arc<dyn PeerRpc>,
-    /// How long an answer may take: the detector's ping time-out.
+    /// The timeout of a probe, which is SWIM's ping timeout.
     pub(crate) deadline: Duration,
 }
 
@@ -31,13 +31,14 @@ impl StreamProbe for MemberProbe {
         let answer = self.rpc.call(&member, request);
         Box::pin(async move {
             let answer = answer.await;
-            // An earlier or later life behind the same name says nothing about the one in question.
+            // A response with another boot id comes from another process and says nothing about the
+            // probed one.
             answer.is_ok_and(|answer| messages::decode::<u64>(&answer.meta) == Ok(boot_id))
         })
     }
 }
 
-/// The answer: which life this is.
+/// Handles `MEMBER_PROBE`: responds with this process's boot id.
 pub(crate) fn answer(boot_id: u64) -> Reply {
     Reply::Now(messages::encode(&boot_id).map(|meta| RpcResponse {
         meta,

@@ -1,5 +1,5 @@
-//! The members of the cluster: who joins, who votes, who is removed. The leader of the metadata group
-//! decides; [`crate::voters`] holds the rules.
+//! Cluster membership: joins, voter changes and removals. The leader of the metadata group makes
+//! the changes, by the rules in [`crate::voters`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,21 +22,21 @@ use crate::proposals::MetadataProposer;
 use crate::state::StateWatch;
 use crate::voters::{self, Standing, Step, View};
 
-/// How often the leader looks whether a change is due.
+/// How often the leader checks whether a change is needed.
 const TICK: Duration = Duration::from_millis(200);
-/// How long one change of the membership may take.
+/// Timeout of one membership change.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a quorum may take to confirm what this node knows.
+/// Timeout of a read barrier.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
-/// A voter whose session has been lost for longer is replaced by a learner, if there is one. Longer
-/// than any restart should take.
+/// A voter without a session for this long is replaced by a learner, if there is one. This is
+/// longer than any restart should take.
 const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(60);
-/// Pause before a request to the leader is tried again.
+/// Pause before a request to the leader is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Longest time that a forwarded request may keep this node busy.
+/// Maximum time that this node spends on a forwarded request.
 const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Keeps the members of this node's cluster; acts while this node leads the metadata group.
+/// Manages the cluster's membership. It acts only while this node leads the metadata group.
 pub(crate) struct Members {
     pub(crate) own: FirstVoter,
     pub(crate) target_voters: usize,
@@ -46,14 +46,14 @@ pub(crate) struct Members {
     pub(crate) proposer: MetadataProposer,
     pub(crate) rpc: Arc<dyn PeerRpc>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// Since when each voter has been seen without a session.
+    /// The time at which each voter was first seen without a session.
     pub(crate) away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
 }
 
-/// What the cluster knows of a name.
+/// The cluster's record of a node name.
 enum Known<'a> {
     Nobody,
-    /// This very life.
+    /// The name is registered to the same incarnation.
     Same(&'a BrokerRecord),
     Other(&'a BrokerRecord),
 }
@@ -67,7 +67,7 @@ fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> Known<'a> {
 }
 
 impl Members {
-    /// Runs for ever; the caller aborts it at shutdown.
+    /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
         let mut status = self.raft.watch_status();
         loop {
@@ -88,9 +88,10 @@ impl Members {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until this node has applied all that was committed. One that has just been elected knows the
-    /// members at once, by its log, and what the metadata say of them only then: before, the new life of a
-    /// node that was removed looks like somebody who has taken its name.
+    /// Waits until this node has applied all committed metadata, and returns whether it has. A new
+    /// leader knows the Raft members from its log immediately, but their broker records only after
+    /// this. Until then, the new incarnation of a removed node appears to have taken another node's
+    /// name.
     pub(crate) async fn is_current(&self) -> bool {
         self.raft.read_barrier(CONFIRM_DEADLINE).await.is_ok()
     }
@@ -110,7 +111,7 @@ impl Members {
                 tracing::info!(?step, "the members of the metadata group have changed");
                 metrics::counter!("rivven_raft_membership_changes_total").increment(1);
             }
-            // Another change is under way, or this node has just been elected or deposed.
+            // Another change is in progress, or this node was just elected or deposed.
             Err(
                 error @ (RaftStoreError::MembershipRefused(_) | RaftStoreError::NotLeader { .. }),
             ) => {
@@ -120,10 +121,11 @@ impl Members {
         }
     }
 
-    /// Takes a member out of the metadata group, its vote first, and itself once Raft group 1 has let it
-    /// go: that group follows a change later, and two voters that are gone for good before it has
-    /// followed would leave it without a majority for ever. So whoever is told that a node is removed may
-    /// stop the next one. Nothing else waits for the groups: the metadata must heal without them.
+    /// Removes a member from the metadata group. It loses its vote first, and is removed only after
+    /// Raft group 1 has removed it. Group 1 follows membership changes with a delay, and would lose
+    /// its majority permanently if two voters were shut down before it had caught up. With this
+    /// order, an operator may stop the next node as soon as a removal is reported. Nothing else
+    /// waits for group 1, because the metadata group must be able to recover without it.
     async fn release(&self, id: RaftNodeId) -> Result<(), RaftStoreError> {
         let mut voters = self.raft.membership()?.voter_ids();
         if id != self.own.raft_id && voters.remove(&id) {
@@ -136,10 +138,10 @@ impl Members {
         self.raft.remove_member(id, CHANGE_DEADLINE).await
     }
 
-    /// The next step, or the one that would be if `leaving` were removed.
+    /// The next membership change, assuming that `leaving` has been removed.
     fn due(&self, leaving: Option<RaftNodeId>) -> Option<Step> {
         let state = self.state.current();
-        // Before the first command nobody is registered, and nothing is known of anybody.
+        // No broker is registered before the cluster's first command.
         state.cluster_id()?;
         let membership = self.raft.membership().ok()?;
         let now = self.clock.now();
@@ -163,13 +165,13 @@ impl Members {
         })
     }
 
-    /// Answers `CLUSTER_JOIN`.
+    /// Handles `CLUSTER_JOIN`.
     pub(crate) fn answer_join(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let request: JoinRequest = match messages::decode(meta) {
             Ok(request) => request,
             Err(error) => return Reply::Now(Err(error)),
         };
-        // A node speaks for itself; a member may pass on what it was asked.
+        // A node may only ask for itself, but a member may forward a request.
         let own_words =
             request.node.name == peer.name && request.node.incarnation == peer.incarnation;
         if !own_words && !request.forwarded {
@@ -205,7 +207,7 @@ impl Members {
         }
     }
 
-    /// Makes a node a learner, on the leader.
+    /// Adds a node as a learner. Runs on the leader.
     async fn admit(&self, node: FirstVoter) -> JoinReply {
         if !self.is_current().await {
             let reason = format!("no quorum follows {} now", self.own.name);
@@ -220,7 +222,7 @@ impl Members {
                 let known = record.incarnation;
                 return JoinReply::NameTaken { known };
             }
-            // The new node takes over the removed one's broker id, but was never asked to drain.
+            // The new node inherits the removed node's broker id, but not its request to drain.
             Known::Other(record) if state.is_draining(record.id) => {
                 let undrain = Command::Place(PlacementCommand::SetDraining {
                     broker: record.id,
@@ -249,12 +251,13 @@ impl Members {
         }
     }
 
-    /// Has `name` removed, by whichever node leads. Returns once it is no member of a Raft group any
-    /// more: the next node may be stopped then.
+    /// Asks the current leader to remove a node. Returns once the node is in neither Raft group, so
+    /// that the next node may be stopped.
     ///
     /// # Errors
-    /// [`CoordinatorError::Rejected`] and [`CoordinatorError::InvalidRequest`]: nothing changed.
-    /// [`CoordinatorError::Rpc`]: no leader carried it out in time; asking again is safe.
+    /// [`CoordinatorError::Rejected`] and [`CoordinatorError::InvalidRequest`] changed nothing.
+    /// [`CoordinatorError::Rpc`] means that no leader completed the removal in time; retrying is
+    /// safe.
     pub(crate) async fn remove(
         &self,
         target: RemoveTarget,
@@ -298,7 +301,7 @@ impl Members {
         }
     }
 
-    /// Answers `CLUSTER_REMOVE`.
+    /// Handles `CLUSTER_REMOVE`.
     pub(crate) fn answer_remove(self: &Arc<Self>, meta: &[u8]) -> Reply {
         let request: RemoveRequest = match messages::decode(meta) {
             Ok(request) => request,
@@ -315,8 +318,8 @@ impl Members {
         }))
     }
 
-    /// Removes a node, on the leader: first in the metadata, from where every later leader takes it
-    /// up, then from the Raft group.
+    /// Removes a node. Runs on the leader. The removal is first recorded in the metadata, so that
+    /// any later leader can complete it, and then applied to the Raft group.
     async fn remove_here(&self, target: &RemoveTarget, deadline: Duration) -> RemoveReply {
         let retry = |reason: String| RemoveReply::Retry { reason };
         if !self.is_current().await {
@@ -344,7 +347,7 @@ impl Members {
             };
             match self.proposer.commit(&command, deadline).await {
                 Ok(_) => tracing::warn!(node = %target.name, "removed by an operator"),
-                // It has registered again a moment ago; look again.
+                // The node has just registered again, so retry with its new epoch.
                 Err(CoordinatorError::Rejected(stale @ Rejection::StaleNodeEpoch { .. })) => {
                     return retry(stale.to_string());
                 }
@@ -357,7 +360,7 @@ impl Members {
         self.until_gone(record.raft_id, deadline).await
     }
 
-    /// One that joined and never registered: only the Raft group knows it.
+    /// Removes a node that joined but never registered. Only the Raft group knows of it.
     async fn remove_unregistered(
         &self,
         target: &RemoveTarget,
@@ -374,7 +377,7 @@ impl Members {
         }
     }
 
-    /// Waits until `run` has taken the member out of the Raft groups, of the metadata group last.
+    /// Waits until `run` has removed the member from both Raft groups. The metadata group is last.
     async fn until_gone(&self, raft_id: RaftNodeId, deadline: Duration) -> RemoveReply {
         let mut status = self.raft.watch_status();
         let gone = async {
@@ -427,7 +430,7 @@ impl Members {
     }
 }
 
-/// Where a member stands, by its broker's record.
+/// Derives a Raft member's status from its broker record.
 fn standing(
     state: &ClusterState,
     member: &Member,
@@ -438,8 +441,8 @@ fn standing(
         return Standing::Unknown;
     };
     if record.raft_id != member.raft_id {
-        // Either its life was removed and another has registered, or another life has joined since
-        // and has not registered yet.
+        // Either this member was removed and another incarnation has registered, or this member is
+        // a new incarnation that has not registered yet.
         return if record.state == FencedState::Removed {
             Standing::Unknown
         } else {
@@ -463,41 +466,41 @@ fn standing(
     }
 }
 
-/// The part of a member in the metadata group.
+/// A node's role in the metadata Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
-    /// Leads the group: the controller.
+    /// The leader, which is the controller.
     Leader,
-    /// Votes.
+    /// A follower that votes.
     Voter,
-    /// Receives the metadata and does not vote.
+    /// A member that replicates the metadata but does not vote.
     Learner,
-    /// Is no member: it has been removed, or is not in yet.
+    /// Not a member: the node was removed or has not joined yet.
     None,
 }
 
-/// One node of the cluster, as another one knows it.
+/// A node of the cluster, as listed by [`crate::ClusterCoordinator::nodes`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterNode {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// Its id within Raft.
+    /// The node's Raft id.
     pub raft_id: RaftNodeId,
-    /// Its part in the metadata group.
+    /// The node's role in the metadata Raft group.
     pub role: MemberRole,
-    /// Its broker number and state, once it has registered.
+    /// The broker id and state, once the node has registered.
     pub broker: Option<(BrokerId, FencedState)>,
-    /// The life of its data directory, once it has registered.
+    /// The incarnation of its data directory, once the node has registered.
     pub incarnation: Option<Incarnation>,
-    /// Where its peers reach it.
+    /// The address at which peers reach the node.
     pub address: rivven_core_types::Address,
-    /// Replicas that it holds or should hold, and how many of them lead.
+    /// The number of replicas assigned to the node, and how many of them are leaders.
     pub replicas: (usize, usize),
-    /// How many entries its metadata log is behind; only the controller knows.
+    /// How many entries its metadata log lags behind the leader's. Only the controller knows this.
     pub behind: Option<u64>,
 }
 
-/// The nodes by name: every member of the group, and every broker that ever registered.
+/// Lists every Raft member and every broker that has ever registered, sorted by name.
 pub(crate) fn list(
     state: &ClusterState,
     membership: &RaftMembership,

@@ -1,4 +1,4 @@
-//! The messages that coordinators exchange, beside Raft's and the replication's own.
+//! The messages between nodes, other than those of Raft, replication and the in-process client.
 
 use bytes::Bytes;
 use rivven_core_types::{
@@ -23,24 +23,24 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
         .map_err(|e| RpcError::Malformed(e.to_string()))
 }
 
-/// How far a node is on its way into a cluster.
+/// A node's progress in joining a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Formation {
-    /// Knows of no cluster.
+    /// Uninitialized: the node has no cluster id.
     Blank,
-    /// Has been told its cluster, but its Raft log is still empty.
+    /// The node has a cluster id, but its Raft log is still empty.
     Announced(ClusterId),
-    /// Is a member: its Raft log has entries.
+    /// The node is a member: its Raft log has entries.
     Member(ClusterId),
 }
 
-/// `BOOTSTRAP_PROBE`: how far are you, and with whom do you want to form a cluster?
+/// `BOOTSTRAP_PROBE`: asks for a peer's formation state and its list of initial members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProbeRequest {
     pub(crate) name: NodeName,
 }
 
-/// A first voter of a cluster.
+/// An initial voter of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FirstVoter {
     pub(crate) name: NodeName,
@@ -51,16 +51,16 @@ pub(crate) struct FirstVoter {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProbeReply {
-    /// The answering node.
+    /// The responding node.
     pub(crate) node: FirstVoter,
     pub(crate) formation: Formation,
-    /// The names it wants to form a cluster with, itself included, sorted; empty until it knows
-    /// them all.
+    /// The sorted names of the initial members, including the responder. Empty until it knows all
+    /// of them.
     pub(crate) members: Vec<NodeName>,
-    /// What the cluster knows of the asking node's name, if anything.
+    /// The cluster's record of the requester's name, if there is one.
     pub(crate) known_as: Option<KnownAs>,
-    /// The metadata levels that its build understands. They travel beside the message, for builds that know
-    /// of the first level alone say nothing of levels and expect nothing.
+    /// The metadata levels that the responder's build supports. They are sent in the body, because
+    /// builds that know only level 1 neither send nor expect them.
     #[serde(skip, default = "unsaid")]
     pub(crate) levels: LevelRange,
 }
@@ -89,39 +89,39 @@ impl ProbeReply {
     }
 }
 
-/// The life of a data directory that registered under a name last.
+/// The incarnation that last registered under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownAs {
     pub(crate) incarnation: Incarnation,
-    /// An operator has removed it: another one may take the name.
+    /// Whether an operator has removed it, so that another incarnation may take the name.
     pub(crate) removed: bool,
 }
 
-/// `CLUSTER_JOIN`: make this node a learner of the metadata group.
+/// `CLUSTER_JOIN`: asks to add the node as a learner of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
     pub(crate) node: FirstVoter,
-    /// A member passes it on to the leader.
+    /// Whether a member forwarded the request to the leader.
     pub(crate) forwarded: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum JoinReply {
-    /// It is a member, or was one already.
+    /// The node is now a member, or already was.
     Accepted,
-    /// Not now.
+    /// The node should retry later.
     Retry { reason: String },
-    /// The name belongs to another life.
+    /// The name belongs to another incarnation.
     NameTaken { known: Incarnation },
-    /// An operator has removed this life.
+    /// An operator has removed this incarnation.
     Removed,
 }
 
-/// Whom an operator has removed.
+/// The node that an operator wants to remove.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RemoveTarget {
     pub(crate) name: NodeName,
-    /// The operator knows that records will be lost, or that they are lost already.
+    /// Whether the operator accepts that records will be lost, or already are.
     pub(crate) accept_loss: bool,
 }
 
@@ -134,17 +134,17 @@ pub(crate) struct RemoveRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RemoveReply {
-    /// It is no member any more, and its life will never be one again.
+    /// The node is no longer a member, and its incarnation can never rejoin.
     Removed,
-    /// Nothing changed.
+    /// The request was refused. Nothing changed.
     Rejected(Rejection),
-    /// Nobody bears that name.
+    /// No node has that name.
     Unknown,
-    /// Not now, or not by this node.
+    /// The sender should retry later, possibly at another node.
     Retry { reason: String },
 }
 
-/// `BOOTSTRAP_COMMIT`: this is our cluster, and these are its first voters.
+/// `BOOTSTRAP_COMMIT`: announces the cluster id and the initial voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommitRequest {
     pub(crate) cluster: ClusterId,
@@ -155,7 +155,7 @@ pub(crate) struct CommitRequest {
 pub(crate) enum CommitReply {
     /// The cluster id is on stable storage.
     Accepted,
-    /// Belongs to another cluster, or is not the node that was probed.
+    /// The receiver belongs to another cluster, or is not the node that was probed.
     Refused(String),
 }
 
@@ -166,7 +166,7 @@ pub(crate) struct ProposeRequest {
     pub(crate) deadline_ms: u64,
 }
 
-/// The result is in the body when it committed.
+/// The response to `PROPOSE`. If the command was committed, its result is in the body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ProposeReply {
     Committed { index: LogIndex },
@@ -188,36 +188,36 @@ impl ProposeReply {
     }
 }
 
-/// `BROKER_HEARTBEAT`: keeps the sender's session with the controller. The body has sizes of logs
-/// ([`crate::log_sizes::SizeReport`]).
+/// `BROKER_HEARTBEAT`: keeps the sender's session with the controller alive. The body holds log
+/// sizes ([`crate::log_sizes::SizeReport`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HeartbeatRequest {
     pub(crate) broker: BrokerId,
     pub(crate) node_epoch: NodeEpoch,
-    /// How far the sender has applied the metadata.
+    /// The last metadata index that the sender has applied.
     pub(crate) applied: LogIndex,
-    /// Whether its log directory works.
+    /// Whether the sender's log directory works.
     pub(crate) disk_healthy: bool,
-    /// Whether it wants to hand its leaderships over and stop (KIP-841).
+    /// Whether the sender requests a controlled shutdown (KIP-841).
     pub(crate) wants_shutdown: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HeartbeatReply {
-    /// The session lives.
+    /// The session is alive.
     Alive {
-        /// Whether the sender may lead and be in-sync.
+        /// Whether the sender is fenced, so that it may neither lead nor join an ISR.
         fenced: bool,
-        /// Whether the sender leads nothing any more and may stop.
+        /// Whether the sender no longer leads any partition and may stop.
         may_stop: bool,
     },
     /// The sender must register again.
     StaleEpoch,
-    /// Ask there.
+    /// The receiver is not the controller. `leader` is the controller, if known.
     NotController { leader: Option<NodeName> },
 }
 
-/// The answer to `GROUP_LEADER`: who coordinates the consumer groups, if the peer knows.
+/// The response to `GROUP_LEADER`: the group coordinator, if the peer knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupLeaderReply {
     pub(crate) leader: Option<NodeName>,
@@ -225,32 +225,34 @@ pub(crate) struct GroupLeaderReply {
     pub(crate) formed: bool,
 }
 
-/// `LOG_CLAIMS`: how far do your logs of these leaderless partitions reach?
+/// `LOG_CLAIMS`: asks for the last epoch and end offset of the peer's logs of leaderless
+/// partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClaimsRequest {
-    /// Each with the partition epoch at which it has no leader.
+    /// Each partition, with the partition epoch at which it has no leader.
     pub(crate) partitions: Vec<(PartitionId, PartitionEpoch)>,
 }
 
-/// What a replica says of its log.
+/// A replica's report on its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LogClaim {
-    /// It has not applied that partition epoch: its log may still change.
+    /// The replica has not applied that partition epoch, so its log may still change.
     NotYet,
-    /// How far it reaches: the log with the greater (last epoch, end) has more of what was committed.
+    /// The end of the log. The log with the greater (last epoch, end offset) has more of the
+    /// committed records.
     Reaches {
         last_epoch: Option<LeaderEpoch>,
         log_end: Offset,
     },
-    /// It is damaged, or its disk has failed.
+    /// The log is corrupt, or its disk has failed.
     Offline,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClaimsReply {
-    /// The life of the broker that answers.
+    /// The node epoch of the responding broker.
     pub(crate) node_epoch: NodeEpoch,
-    /// In the order asked.
+    /// One claim per partition, in the order of the request.
     pub(crate) claims: Vec<LogClaim>,
     /// Whether the broker was restored from a backup. Sent in the body, which earlier releases ignore.
     #[serde(skip)]

@@ -1,4 +1,4 @@
-//! What an operator asks of the cluster's replicas and leaders.
+//! Operator requests that drain brokers, rebalance replicas and elect preferred leaders.
 
 use std::time::Duration;
 
@@ -10,31 +10,32 @@ use crate::coordinator::ClusterCoordinator;
 use crate::error::CoordinatorError;
 use crate::layout::{led_by_another, plan_for, still_draining};
 
-/// How far the cluster is on its way to what was asked for.
+/// The progress of draining, rebalancing and reassignments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementStatus {
-    /// The brokers that are to be emptied, and how many replicas each still has.
+    /// The draining brokers, each with the number of replicas that it still has.
     pub draining: Vec<(NodeName, usize)>,
-    /// Whether replicas are being evened out.
+    /// Whether a rebalance is in progress.
     pub rebalancing: bool,
-    /// Partitions whose replicas are on their way.
+    /// Number of partitions with a reassignment in progress.
     pub reassigning: usize,
-    /// Partitions under their min ISR: while there is one, only lost replicas are replaced.
+    /// Number of partitions below their min ISR. While there are any, the only moves are those that
+    /// replace lost replicas.
     pub under_min_isr: usize,
-    /// Partitions that are not led by their preferred replica though it is in sync.
+    /// Number of partitions whose preferred replica is in sync but is not the leader.
     pub not_preferred: usize,
 }
 
 impl ClusterCoordinator {
-    /// What a rebalance would do now, without doing it. Bytes are those that leaders have told this node:
-    /// all of them if it is the controller, else none. For a large cluster this computes for long: call it on a
-    /// thread that may be blocked.
+    /// Returns the plan that a rebalance would follow now, without executing it. Only the
+    /// controller knows log sizes, so on other nodes the plan has no byte counts. Planning a large
+    /// cluster is slow: call this on a thread that may block.
     pub fn placement_plan(&self, goals: &Goals) -> Plan {
         let state = self.cluster_state();
         plan_for(&state, goals, &self.log_sizes().snapshot(&state, 0))
     }
 
-    /// How far draining and rebalancing are.
+    /// The progress of draining and rebalancing.
     pub fn placement_status(&self) -> PlacementStatus {
         let state = self.cluster_state();
         let replicas = |broker: BrokerId| state.partitions_of(broker).count();
@@ -50,16 +51,16 @@ impl ClusterCoordinator {
         }
     }
 
-    /// Whether every broker that is to be emptied is empty.
+    /// Whether no draining broker has replicas left.
     pub fn is_drained(&self) -> bool {
         still_draining(&self.cluster_state()).is_empty()
     }
 
-    /// Says whether a broker is to be emptied. The controller moves its replicas away in the background;
-    /// of a broker that is fenced, which cannot give anything away, they are replaced.
+    /// Starts or stops draining a broker. The controller moves its replicas to other brokers in the
+    /// background. A fenced broker cannot serve its data, so its replicas are replaced instead.
     ///
     /// # Errors
-    /// [`CoordinatorError::InvalidRequest`] for a name that no broker has; nothing changed.
+    /// [`CoordinatorError::InvalidRequest`] if no broker has this name. Nothing changed.
     pub async fn set_draining(
         &self,
         name: &NodeName,
@@ -71,10 +72,11 @@ impl ClusterCoordinator {
         self.place(command, deadline).await.map(drop)
     }
 
-    /// Has the controller even replicas and leaders out, or stop doing so. Moves under way are finished.
+    /// Starts or stops a rebalance of replicas and leaders. Moves in progress are completed either
+    /// way.
     ///
     /// # Errors
-    /// [`CoordinatorError::Propose`]: the command may still be executed; asking again is harmless.
+    /// After [`CoordinatorError::Propose`] the command may still be applied. Retrying is safe.
     pub async fn rebalance(
         &self,
         rebalancing: bool,
@@ -84,10 +86,11 @@ impl ClusterCoordinator {
         self.place(command, deadline).await.map(drop)
     }
 
-    /// Makes the preferred replicas lead wherever they are in sync. Returns how many leaders changed.
+    /// Elects the preferred replica of every partition where it is in sync. Returns the number of
+    /// leader changes.
     ///
     /// # Errors
-    /// [`CoordinatorError::Propose`]: the command may still be executed; asking again is harmless.
+    /// After [`CoordinatorError::Propose`] the command may still be applied. Retrying is safe.
     pub async fn elect_preferred(&self, deadline: Duration) -> Result<u32, CoordinatorError> {
         let state = self.cluster_state();
         let partitions: Vec<PartitionId> = led_by_another(&state)

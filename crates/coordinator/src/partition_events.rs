@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Of each kind of event, at most this many lines are logged per [`WINDOW`].
 const LINES_PER_WINDOW: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(10);
-/// Partitions compared before other tasks, such as the heartbeat, get a turn.
+/// Number of partitions compared before yielding to other tasks, such as the heartbeat.
 const PARTITIONS_PER_YIELD: usize = 512;
 
 const SHRINKS: &str = "rivven_isr_shrinks_total";
@@ -65,7 +65,7 @@ impl Reason {
         }
     }
 
-    /// The metadata records no reasons; they follow from what else has changed.
+    /// Infers the reason from the other changes, because the metadata does not record it.
     fn of(broker: BrokerId, new: &PartitionState, [before, after]: [&ClusterState; 2]) -> Self {
         let Some(record) = after
             .broker(broker)
@@ -120,7 +120,7 @@ fn changes(me: BrokerId, id: &PartitionId, states: [&ClusterState; 2]) -> Vec<Ch
     changes
 }
 
-/// Limits the lines of one kind of event.
+/// Rate-limits the log lines of one kind of event.
 #[derive(Debug)]
 struct Limiter {
     kind: &'static str,
@@ -137,7 +137,7 @@ impl Limiter {
         }
     }
 
-    /// Counts an event; `true` if it is to be logged.
+    /// Counts an event. Returns whether it should be logged.
     fn admit(&mut self, now: MonoTime) -> bool {
         self.end_window(now);
         if self.events == 0 {
@@ -172,7 +172,8 @@ impl fmt::Display for Topic<'_> {
     }
 }
 
-/// Each kind has its own limit, so that a flood of one does not hide another.
+/// Logs events. Each kind has its own rate limit, so that a flood of one kind does not hide
+/// another.
 #[derive(Debug)]
 struct EventLog {
     shrinks: Limiter,
@@ -263,7 +264,7 @@ impl EventLog {
         }
     }
 
-    /// The replication manager has counted the event already.
+    /// Logs an event of a local replica. The replication manager has already counted it.
     fn replica_event(&mut self, now: MonoTime, state: &ClusterState, event: &ReplicaEvent) {
         match event {
             ReplicaEvent::Truncated {

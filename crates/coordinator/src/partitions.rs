@@ -1,4 +1,4 @@
-//! Carries metadata to replication, and replication's ISR proposals to the controller.
+//! Passes metadata changes to replication, and ISR proposals from replication to the controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,14 +18,15 @@ use crate::error::CoordinatorError;
 use crate::proposals::MetadataProposer;
 use crate::state::StateWatch;
 
-/// How long one batch of ISR proposals may take before it is tried again.
+/// Timeout of one batch of ISR proposals. The batch is retried afterwards.
 const ALTER_DEADLINE: Duration = Duration::from_secs(5);
-/// Pause before metadata is offered again to a replication manager that could not take it.
+/// Pause before retrying a metadata update that the replication manager refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Most new partitions in one update. Shards serve no records while they apply an update, and followers name
-/// each new partition in their next fetch, so a huge topic is handed over in steps.
+/// Maximum number of new partitions in one update. Shards serve no records while they apply an
+/// update, and followers list each new partition in their next fetch. A very large topic is
+/// therefore applied in steps.
 const NEW_PARTITIONS_PER_STEP: usize = 1_000;
-/// The pause after such a step is this many times as long as the step.
+/// The pause after such a step, as a multiple of the step's duration.
 const STEP_PAUSE_FACTOR: u32 = 3;
 
 /// Sends ISR proposals to the controller, with this broker's id and epoch.
@@ -91,7 +92,7 @@ impl FeedProgress {
     }
 }
 
-/// Follows the metadata and hands each change to replication. Runs until the metadata feed closes.
+/// Passes each metadata change to replication, until the metadata channel closes.
 pub(crate) async fn feed(
     state: StateWatch,
     mut local: watch::Receiver<Option<LocalBroker>>,
@@ -101,14 +102,14 @@ pub(crate) async fn feed(
 ) {
     let mut states = state.subscribe();
     let mut applied: Option<(LocalBroker, Arc<ClusterState>)> = None;
-    // New partitions that replication has not been given yet.
+    // New partitions that have not been passed to replication yet.
     let mut deferred = BTreeSet::new();
     loop {
         let mut pause = None;
         let current = Arc::clone(&states.borrow_and_update());
         let registered = *local.borrow_and_update();
-        // Before its own registration is applied a broker must not act on anything: the metadata
-        // still describes its earlier life.
+        // A broker must not act on metadata before its own registration is applied. Until then the
+        // metadata describes its previous node epoch.
         let ready = registered.filter(|l| is_current(*l, &current));
         if let Some(local) = ready {
             let update = match &applied {
@@ -156,8 +157,9 @@ pub(crate) async fn feed(
     }
 }
 
-/// Whoever asked for an unclean election may never hear of its outcome. The new leader always does: the partition is
-/// recovering until that has said otherwise.
+/// Logs and counts unclean elections on the new leader. The requester may never receive the result,
+/// but the leader always sees it: the partition stays in recovery until that leader reports
+/// otherwise.
 fn report_unclean_elections(update: &MetadataUpdate, earlier: Option<&ClusterState>) {
     let recovers_here = |p: &PartitionState| {
         p.recovery == RecoveryState::Recovering && p.leader == Some(update.local.id)
@@ -180,8 +182,8 @@ fn is_current(local: LocalBroker, state: &ClusterState) -> bool {
         .is_some_and(|record| record.node_epoch == local.node_epoch)
 }
 
-/// All that a new life of the broker has to know. `on_disk` is what the process found there, `earlier` what
-/// was applied last, in which logs may have been written that were not there yet.
+/// The full update for a new node epoch. `on_disk` lists the logs found at process start. `earlier`
+/// is the last applied metadata, under which more logs may have been created.
 fn everything(
     local: LocalBroker,
     state: &ClusterState,
@@ -190,7 +192,8 @@ fn everything(
 ) -> MetadataUpdate {
     let mine = state.partitions_of(local.id);
     let changed = mine.filter_map(|p| state.shared_partition(&p.id)).collect();
-    // Topics deleted while this node was down; topic ids are never reused (KIP-516).
+    // Removes topics that were deleted while this node was down. Topic ids are never reused
+    // (KIP-516).
     let gone = |id: &PartitionId| state.partition(id).is_none_or(|p| !p.is_replica(local.id));
     let held = earlier.into_iter().flat_map(|s| s.partitions_of(local.id));
     let had: BTreeSet<PartitionId> = held.map(|p| p.id).chain(on_disk.iter().copied()).collect();
@@ -198,8 +201,9 @@ fn everything(
     update(local, state, changed, removed)
 }
 
-/// What has changed since `earlier`, and the next step of the `deferred` partitions. New partitions join
-/// `deferred`; the caller removes those of the update once it is applied.
+/// The changes since `earlier`, plus the next step of the `deferred` partitions. New partitions are
+/// added to `deferred`. The caller removes the update's partitions from it once the update is
+/// applied.
 fn changes(
     local: LocalBroker,
     earlier: &ClusterState,
@@ -218,7 +222,8 @@ fn changes(
         if is_held && (earlier.partition(&id).is_none() || deferred.contains(&id)) {
             deferred.insert(id);
         } else if is_held || is_replica(earlier, &id, local.id) {
-            // If it was reassigned elsewhere, the record makes replication delete its copy.
+            // If the partition was reassigned away, this record makes replication delete the local
+            // replica.
             changed.push(partition);
         }
     }
@@ -328,7 +333,7 @@ mod tests {
         assert!(all.eq(given));
     }
 
-    /// A log that is blank has no directory when the process starts.
+    /// A log that was never written has no directory when the process starts.
     #[test]
     fn what_was_deleted_before_a_new_registration_is_removed_though_it_was_not_on_disk_at_the_start()
      {

@@ -1,5 +1,5 @@
-//! Producer ids (KIP-98), handed out from blocks that are allocated through Raft (KIP-730), so that
-//! an id is never given twice in the life of a cluster.
+//! Producer ids (KIP-98). Brokers allocate them in blocks through Raft (KIP-730), so a cluster
+//! never issues an id twice.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use tokio::sync::Mutex;
 use crate::error::CoordinatorError;
 use crate::proposals::MetadataProposer;
 
-/// This broker's supply of producer ids.
+/// This broker's block of unused producer ids.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
-    // Held across the proposal on purpose: one block is fetched at a time, and whoever else asks
-    // meanwhile takes from it.
+    // The lock is deliberately held during the proposal: one block is allocated at a time, and
+    // concurrent callers take their ids from it.
     block: Mutex<Range<i64>>,
 }
 
 impl ProducerIds {
-    /// The next id; fetches a block when there is none left.
+    /// Returns the next id. Allocates a new block if the current one is used up.
     pub(crate) async fn next(
         &self,
         local: LocalBroker,

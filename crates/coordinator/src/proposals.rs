@@ -1,4 +1,4 @@
-//! Getting a metadata command committed from any node, and answering those that peers forward.
+//! Commits metadata commands from any node, and handles the proposals that peers forward.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::error::CoordinatorError;
 use crate::messages::{self, ProposeReply, ProposeRequest};
 use crate::state::StateWatch;
 
-/// Pause before a proposal is tried again while there is no leader, or the leader is not reachable.
+/// Pause before a proposal is retried while the leader is unknown or unreachable.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Time given to the network on top of the proposal's own deadline.
+/// Time allowed for the network in addition to the proposal's deadline.
 const NETWORK_SLACK: Duration = Duration::from_millis(50);
-/// Longest time that a forwarded proposal may keep this node busy.
+/// Maximum time that this node spends on a forwarded proposal.
 const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(30);
 
 /// A committed command.
@@ -29,16 +29,16 @@ pub(crate) struct Committed {
     pub(crate) result: CommandResult,
 }
 
-/// What the leader has answered.
+/// The leader's response to a proposal.
 struct Answered {
     proposed: Proposed,
-    /// Of the deadline.
+    /// The time left until the deadline.
     left: Duration,
     /// Whether an earlier attempt may have been executed.
     is_repeated: bool,
 }
 
-/// Proposes metadata commands: here if this node leads the group, else at the leader.
+/// Proposes metadata commands: locally if this node is the Raft leader, otherwise by forwarding.
 #[derive(Clone)]
 pub(crate) struct MetadataProposer {
     own_name: NodeName,
@@ -66,9 +66,10 @@ impl MetadataProposer {
     }
 
     /// Commits `command` and waits until this node has applied it, so that the caller reads its own
-    /// write. Tries again until `deadline` whatever goes wrong on the way: every command carries the
-    /// epochs that it expects, so that a second execution is refused or changes nothing. A command of a
-    /// level that is not active here yet waits for it as long.
+    /// write. Transient failures are retried until `deadline`. That is safe because every command
+    /// carries the epochs that it expects, so a second execution is refused or has no effect. If
+    /// the command's metadata level is not active on this node yet, this waits for it until
+    /// `deadline`.
     pub(crate) async fn commit(
         &self,
         command: &Command,
@@ -78,8 +79,8 @@ impl MetadataProposer {
         self.applied_here(answered.proposed, answered.left).await
     }
 
-    /// As [`Self::commit`], of a command whose second execution gets the refusal that `is_done` knows. After an attempt of
-    /// unknown outcome that is a success.
+    /// Like [`Self::commit`], for a command whose second execution is refused. `is_done` recognises
+    /// that refusal. It counts as success if an earlier attempt had an unknown outcome.
     pub(crate) async fn commit_once(
         &self,
         command: &Command,
@@ -138,7 +139,7 @@ impl MetadataProposer {
         let result = CommandResult::decode(&proposed.result)
             .map_err(|e| CoordinatorError::UnexpectedAnswer(e.to_string()))?;
         let result = result.into_result();
-        // Other refusals changed nothing that one could wait for.
+        // Other refusals imply no change that this node would have to wait for.
         if result.as_ref().err().is_none_or(may_follow_own_attempt) {
             self.raft.wait_applied(proposed.index, deadline).await?;
         }
@@ -214,7 +215,7 @@ impl MetadataProposer {
         }
     }
 
-    /// Answers a proposal that a peer forwarded.
+    /// Handles a proposal that a peer forwarded.
     pub(crate) fn answer(
         &self,
         peer: &PeerIdentity,
@@ -240,8 +241,8 @@ impl MetadataProposer {
     }
 }
 
-/// Whether it is what a command gets that is repeated after it was executed. Its proposer tells that by the state of this
-/// node, which must have got so far.
+/// Whether a repeat of an already applied command gets this refusal. The proposer detects that case
+/// from this node's metadata, so the node must first apply the log up to the refusal.
 const fn may_follow_own_attempt(refusal: &Rejection) -> bool {
     matches!(
         refusal,
@@ -251,11 +252,11 @@ const fn may_follow_own_attempt(refusal: &Rejection) -> bool {
     )
 }
 
-/// The bytes of a command that may be proposed: every way to propose one begins here, or at [`admit`].
+/// Checks and encodes a command. Every proposal passes through this function or [`admit`].
 ///
 /// # Errors
-/// [`CoordinatorError::Rejected`] before the command's level is active,
-/// [`CoordinatorError::InvalidRequest`] if it is too long.
+/// [`CoordinatorError::Rejected`] if the command's metadata level is not active.
+/// [`CoordinatorError::InvalidRequest`] if the command is too large.
 pub(crate) fn encode(command: &Command, state: &ClusterState) -> Result<Bytes, CoordinatorError> {
     state.check_level(command)?;
     command
@@ -263,7 +264,8 @@ pub(crate) fn encode(command: &Command, state: &ClusterState) -> Result<Bytes, C
         .map_err(|e| CoordinatorError::InvalidRequest(e.to_string()))
 }
 
-/// As [`encode`], but this node may lag behind the one that has raised the level: it is given time.
+/// Like [`encode`], but waits for the level, because this node may lag behind the node that raised
+/// it.
 async fn encode_when_active(
     command: &Command,
     state: &StateWatch,
@@ -312,8 +314,8 @@ fn refusal(error: ProposeError) -> ProposeReply {
     }
 }
 
-/// Whether a peer may have this command proposed. What this build cannot read is for its sender to know:
-/// trying again does not help.
+/// Checks whether a peer may propose this command. A command that this build cannot decode gets its
+/// own refusal, so that the sender does not retry it.
 fn admit(peer: &PeerIdentity, command: &[u8], state: &ClusterState) -> Result<(), ProposeReply> {
     let command = Command::decode(command).map_err(|e| ProposeReply::NotUnderstood {
         reason: e.to_string(),
@@ -325,7 +327,8 @@ fn admit(peer: &PeerIdentity, command: &[u8], state: &ClusterState) -> Result<()
     state.check_level(&command).map_err(early)
 }
 
-/// A peer may speak for itself only, and sessions are the controller's own business.
+/// A peer may propose broker commands only for itself. Only the controller may propose session
+/// commands.
 fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Result<(), String> {
     let sender = match command {
         Command::RegisterBroker { info, .. } => Some(info.name.clone()),
@@ -431,7 +434,7 @@ mod tests {
         );
     }
 
-    /// Once in the log it would stop the nodes that do not know it.
+    /// In the log, such a command would stop the nodes that cannot decode it.
     #[test]
     fn a_command_of_a_later_level_is_proposed_by_nobody_until_the_level_is_active() {
         let mut builds = Builds::new();
@@ -439,7 +442,7 @@ mod tests {
         let bytes = later_command().encode().unwrap();
         too_early(encode(&later_command(), builds.state()));
         let forwarded = admit(&peer(), &bytes, builds.state());
-        // The sender tries again until its deadline.
+        // The sender retries until its deadline.
         assert!(
             matches!(&forwarded, Err(ProposeReply::Unavailable { reason })
                 if reason.contains("metadata level 2 is needed")),
@@ -450,7 +453,7 @@ mod tests {
         assert!(admit(&peer(), &bytes, builds.state()).is_ok());
     }
 
-    /// It has not heard of the raise yet, which the leader has applied.
+    /// The leader has applied the new level, but this node has not.
     #[tokio::test(start_paused = true)]
     async fn a_node_that_lags_behind_the_raise_waits_for_it_until_the_deadline() {
         let deadline = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! What an operator or a client asks of single partitions: other replicas, another leader, more of them.
+//! Requests that reassign partitions, elect their preferred leaders, or add partitions to a topic.
 
 use std::time::Duration;
 
@@ -9,28 +9,28 @@ use crate::coordinator::ClusterCoordinator;
 use crate::error::CoordinatorError;
 use crate::topics;
 
-/// Pause before a command is made anew from newer metadata.
+/// Pause before a command is rebuilt from newer metadata.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a partition's replicas are to be.
+/// The requested replicas of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReassignTo {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The brokers that are to hold it, the preferred leader first; `None` for those that it had before
-    /// the reassignment under way.
+    /// The target brokers, preferred leader first. `None` cancels the reassignment in progress and
+    /// restores the original replicas.
     pub target: Option<Vec<BrokerId>>,
-    /// Whether it may have more or fewer replicas then (KIP-860).
+    /// Whether the number of replicas may change (KIP-860).
     pub may_change_count: bool,
 }
 
 impl ClusterCoordinator {
-    /// Moves the replicas of a partition to the nodes named, the preferred leader first: as many as it has,
-    /// or more, or fewer. `None` cancels a reassignment under way. It is done once all of them are in sync
-    /// (KIP-455).
+    /// Starts moving a partition's replicas to the named nodes, preferred leader first. The number
+    /// of replicas may change. `None` cancels a reassignment in progress. The reassignment
+    /// completes once all target replicas are in sync (KIP-455).
     ///
     /// # Errors
-    /// [`CoordinatorError::InvalidRequest`] or [`CoordinatorError::Rejected`]: nothing changed.
+    /// [`CoordinatorError::InvalidRequest`] and [`CoordinatorError::Rejected`] changed nothing.
     pub async fn reassign(
         &self,
         topic: &TopicName,
@@ -51,8 +51,8 @@ impl ClusterCoordinator {
         self.reassign_one(&before, &change, deadline).await
     }
 
-    /// As [`Self::reassign`], for many; one answer for each, in the order asked. They are one command if
-    /// none of them is refused, else each is one by itself.
+    /// Like [`Self::reassign`], for many partitions. Returns one result per change, in order. The
+    /// changes are committed as one command if all are valid, and otherwise one by one.
     pub async fn reassign_partitions(
         &self,
         changes: &[ReassignTo],
@@ -81,8 +81,8 @@ impl ClusterCoordinator {
         answers
     }
 
-    /// Whoever asks names no epoch, so that a change of the ISR in between is no reason to refuse.
-    /// `before` is how the metadata were when the caller was asked.
+    /// Retries on a stale partition epoch: the caller gives no epoch, so a concurrent ISR change
+    /// must not fail the request. `before` is the metadata at the time of the request.
     async fn reassign_one(
         &self,
         before: &ClusterState,
@@ -93,7 +93,8 @@ impl ClusterCoordinator {
         loop {
             let changes = vec![target(&self.cluster_state(), change)?];
             let left = end.since(self.now());
-            // A command without time may still be executed, though it is answered as failed.
+            // A command proposed with no time left would be reported as failed but might still be
+            // applied.
             if left.is_zero() {
                 return Err(CoordinatorError::NotYet);
             }
@@ -105,7 +106,7 @@ impl ClusterCoordinator {
                     }
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                // Our own first attempt, whose answer was lost on the way.
+                // This node's own first attempt succeeded, and its response was lost.
                 Err(CoordinatorError::Rejected(Rejection::NoReassignment { .. }))
                     if cancelled_since(before, &self.cluster_state(), change) =>
                 {
@@ -116,12 +117,15 @@ impl ClusterCoordinator {
         }
     }
 
-    /// Makes the first replica of each partition its leader; one answer for each, in the order asked.
+    /// Elects the preferred (first) replica of each partition. Returns one result per partition, in
+    /// order.
     ///
     /// # Errors
-    /// [`Rejection::ElectionNotNeeded`] where it leads already,
-    /// [`CoordinatorError::PreferredLeaderNotAvailable`] where it is not in sync or not active: nothing
-    /// changed. [`CoordinatorError::Propose`]: it may still happen, and asking again is harmless.
+    /// - [`Rejection::ElectionNotNeeded`]: the preferred replica is already the leader. Nothing
+    ///   changed.
+    /// - [`CoordinatorError::PreferredLeaderNotAvailable`]: it is not in sync or not active.
+    ///   Nothing changed.
+    /// - [`CoordinatorError::NotYet`]: the election may still happen. Retrying is safe.
     pub async fn elect_preferred_of(
         &self,
         partitions: &[PartitionId],
@@ -141,23 +145,25 @@ impl ClusterCoordinator {
         let answer = |id: &PartitionId| {
             electable(&state, id)?;
             match electable(&after, id) {
-                // It leads now.
+                // The preferred replica is now the leader.
                 Err(CoordinatorError::Rejected(Rejection::ElectionNotNeeded { .. })) => Ok(()),
                 Err(error) => Err(error),
-                // It could, but the command did not get through.
+                // The preferred replica is electable, but the command was not committed.
                 Ok(()) => Err(CoordinatorError::NotYet),
             }
         };
         partitions.iter().map(answer).collect()
     }
 
-    /// Adds partitions to a topic until it has `total`; `assignment` names the replicas of each new one,
-    /// if the caller insists.
+    /// Adds partitions to a topic until it has `total`. `assignment` optionally gives the replicas
+    /// of each new partition. Like [`Self::create_topic`], this waits until the new partitions'
+    /// leaders accept records.
     ///
     /// # Errors
-    /// [`CoordinatorError::InvalidRequest`] or [`CoordinatorError::Rejected`] if it has as many already
-    /// or the assignment is not valid, [`CoordinatorError::Placement`] if they cannot be placed; nothing
-    /// changed.
+    /// [`CoordinatorError::InvalidRequest`], [`CoordinatorError::InvalidAssignment`] or
+    /// [`CoordinatorError::Rejected`] if the topic already has that many partitions or the
+    /// assignment is invalid. [`CoordinatorError::Placement`] if the partitions cannot be placed.
+    /// In these cases nothing changed.
     pub async fn add_partitions(
         &self,
         topic: &TopicName,
@@ -179,7 +185,8 @@ impl ClusterCoordinator {
             replicas,
         };
         match self.place(command, deadline).await {
-            // Our own first attempt, whose answer was lost on the way, or somebody who wanted the same.
+            // This node's first attempt succeeded and its response was lost, or another caller made
+            // the same change.
             Err(CoordinatorError::Rejected(Rejection::InvalidPartitionCount { .. }))
                 if is_grown(&self.cluster_state(), topic, total, insisted.as_deref()) =>
             {
@@ -193,7 +200,7 @@ impl ClusterCoordinator {
         Ok(())
     }
 
-    /// As [`Self::check_partitions`], but a large topic is placed on another thread.
+    /// Like [`Self::check_partitions`], but places a large topic on another thread.
     pub async fn validate_partitions(
         &self,
         topic: TopicName,
@@ -204,7 +211,8 @@ impl ClusterCoordinator {
         self.run_placement(total as usize, check).await
     }
 
-    /// Where [`Self::add_partitions`] would put the new partitions now. Changes nothing; fails as it does.
+    /// Returns the replicas that [`Self::add_partitions`] would choose now, or its error. Changes
+    /// nothing.
     pub fn check_partitions(
         &self,
         topic: &TopicName,
@@ -236,9 +244,9 @@ fn record<'a>(state: &'a ClusterState, name: &TopicName) -> Result<&'a TopicReco
     state.topic(name).ok_or_else(unknown)
 }
 
-/// The change on the metadata as they are. A broker that was removed for good never catches up, so that
-/// a reassignment to it would never end. The number of replicas is compared here, where the epoch is taken: if it
-/// changes afterwards, the epoch has too.
+/// Validates a change against the current metadata. A removed broker is refused as a target: it
+/// never catches up, so the reassignment would never complete. The replica count is checked here,
+/// together with reading the partition epoch, so a later change of the count makes the epoch stale.
 pub(crate) fn target(
     state: &ClusterState,
     change: &ReassignTo,
@@ -271,8 +279,8 @@ pub(crate) fn target(
     })
 }
 
-/// Whether the change cancels a reassignment that was under way `before` and is cancelled now. One that was
-/// completed in the meantime is not.
+/// Whether `change` is a cancellation, and the reassignment that was in progress in `before` has
+/// been cancelled since. A reassignment that has completed does not count.
 pub(crate) fn cancelled_since(
     before: &ClusterState,
     now: &ClusterState,
@@ -287,7 +295,8 @@ pub(crate) fn cancelled_since(
     target.is_none() && now.reassignment(id).is_none() && as_before
 }
 
-/// Whether the topic has `total` partitions, the last of them on the replicas that the caller insists on.
+/// Whether the topic has `total` partitions, and its last partitions have the replicas in
+/// `assignment`.
 pub(crate) fn is_grown(
     state: &ClusterState,
     topic: &TopicName,
@@ -305,7 +314,7 @@ pub(crate) fn is_grown(
     })
 }
 
-/// Whether another than the preferred replica leads though that one may.
+/// Checks that the preferred replica can be elected and is not already the leader.
 fn electable(state: &ClusterState, id: &PartitionId) -> Result<(), CoordinatorError> {
     let unknown = Rejection::UnknownPartition { partition: *id };
     let partition = state.partition(id).ok_or(unknown)?;
@@ -324,8 +333,8 @@ fn electable(state: &ClusterState, id: &PartitionId) -> Result<(), CoordinatorEr
     Ok(())
 }
 
-/// An assignment of new partitions: as many as are added, each of as many known brokers as the topic's
-/// first partition has.
+/// Checks an assignment for new partitions. It needs one entry per new partition, each with as many
+/// distinct, known brokers as the topic's first partition has replicas.
 fn check_assignment(
     state: &ClusterState,
     topic: &TopicRecord,

@@ -1,10 +1,10 @@
-//! The controller's work on replicas and leaders: it empties brokers that are to be drained, evens the
-//! cluster out when asked to, brings leaders back to their preferred replicas, and away from full disks.
+//! The controller's background moves. It drains brokers, rebalances on request, restores preferred
+//! leaders, and moves leaderships away from full disks.
 //!
-//! What is wanted stands in the metadata, so that another controller goes on where this one stopped. Each
-//! round plans anew from the metadata and begins as many moves as the limits allow; nothing else is
-//! remembered between rounds. Plans for large clusters take long: an I/O thread makes them, since consensus and
-//! sessions run on this one (D8).
+//! The goals are stored in the metadata, so a new controller continues where the previous one
+//! stopped. Each round plans from the current metadata and starts as many moves as the limits
+//! allow. No other state is kept between rounds. Planning a large cluster is slow, so it runs on an
+//! I/O thread and never delays Raft or broker sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,16 +31,17 @@ use crate::proposals;
 use crate::state::StateWatch;
 use rivven_core_types::Clock;
 
-/// How often the metadata is looked through for something to do.
+/// How often the metadata is checked for work.
 const ROUND: Duration = Duration::from_secs(1);
-/// How often leaders are brought back to their preferred replicas: seldom enough that a broker that
-/// comes and goes does not take leaderships with it.
+/// How often preferred leaders are restored. The interval is long, so that a flapping broker does
+/// not keep taking leaderships.
 const LEADER_ROUND: Duration = Duration::from_secs(30);
-/// Most leaderships that a broker is given in one round, so that its clients do not all come at once.
+/// Maximum number of leaderships that a broker gains per round, so that its clients do not all
+/// arrive at once.
 const MAX_LEADERS_PER_BROKER: usize = 100;
-/// Most commands that are proposed at once.
+/// Maximum number of concurrent proposals.
 const MAX_PROPOSALS: usize = 500;
-/// How long a command may take.
+/// Timeout of one command.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Rebalancer {
@@ -54,7 +55,7 @@ pub(crate) struct Rebalancer {
 }
 
 impl Rebalancer {
-    /// Runs for ever; the caller aborts it at shutdown.
+    /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut leaders_due: Option<MonoTime> = None;
         loop {
@@ -74,11 +75,11 @@ impl Rebalancer {
             if !low.is_empty() {
                 self.carry_out(move |_, state| leave_low_disks(state, &low))
                     .await;
-                // Nobody is given leaders back before all disks have room.
+                // Preferred leaders are not restored until all disks have free space.
                 continue;
             }
             let now = self.clock.now();
-            // A new controller waits for a whole interval first.
+            // A new controller first waits a full interval.
             let due = *leaders_due.get_or_insert(now + LEADER_ROUND);
             if now >= due {
                 leaders_due = Some(now + LEADER_ROUND);
@@ -90,7 +91,8 @@ impl Rebalancer {
         }
     }
 
-    /// Has an I/O thread find out what to do about the present state, and does it.
+    /// Runs `find` on an I/O thread with the current metadata, and commits the commands that it
+    /// returns.
     async fn carry_out(
         self: &Arc<Self>,
         find: impl FnOnce(&Self, &ClusterState) -> Vec<PlacementCommand> + Send + 'static,
@@ -131,7 +133,7 @@ impl Rebalancer {
                     .increment(u64::from(partitions_changed));
                 tracing::info!(partitions_changed, "placement changed");
             }
-            // Something changed in the meantime: the next round plans on it.
+            // The metadata changed in the meantime. The next round plans from the new state.
             Ok(Ok(result)) => tracing::debug!(?result, "the placement command came too late"),
             Ok(Err(error)) => tracing::error!(%error, "unreadable result"),
             Err(error) => tracing::debug!(%error, "cannot commit a placement command"),
@@ -139,7 +141,7 @@ impl Rebalancer {
     }
 }
 
-/// What is wanted of replicas and leaders now, if anything.
+/// The current placement goals, if a drain or a rebalance is in progress.
 fn goals(state: &ClusterState, config: &PlacementConfig) -> Option<Goals> {
     let rebalancing = state.is_rebalancing();
     let wanted = rebalancing || !still_draining(state).is_empty();
@@ -151,7 +153,7 @@ fn goals(state: &ClusterState, config: &PlacementConfig) -> Option<Goals> {
     })
 }
 
-/// What is to be begun now.
+/// The commands to propose in this round.
 fn next_steps(
     state: &ClusterState,
     goals: &Goals,
@@ -160,8 +162,8 @@ fn next_steps(
 ) -> Vec<PlacementCommand> {
     let mut plan = plan_for(state, goals, sizes);
     let planned = plan.moves.len();
-    // What somebody has asked of a partition is not redirected only to even things out. One that is to have
-    // fewer replicas is no move: the wave knows nothing of it.
+    // A requested reassignment is not overridden merely for balance. This is checked here because a
+    // reassignment that only removes replicas is not a move, so the wave does not see it.
     let mut awaited = false;
     plan.moves.retain(|step| {
         let urgent = matches!(step.phase, Phase::Repair | Phase::Drain);
@@ -178,7 +180,7 @@ fn next_steps(
         let begin = |step: &Move| change(state, step.partition, |now| step.apply(now));
         return wave.iter().filter_map(begin).collect();
     }
-    // Leaders that are evened out would go back to a full disk.
+    // Balancing leaders now would move some back to a full disk.
     let at_rest = plan.moves.is_empty() && in_flight.is_empty() && sizes.low_disks.is_empty();
     if goals.balance && at_rest && !awaited {
         return finish(state, &plan);
@@ -186,8 +188,8 @@ fn next_steps(
     Vec::new()
 }
 
-/// Changes the replicas of one partition. Each is a command by itself: one that comes too late must not hold
-/// up the others.
+/// Builds the command that changes one partition's replicas. Each partition has its own command, so
+/// that a stale one does not fail the others.
 fn change(
     state: &ClusterState,
     id: PartitionId,
@@ -204,9 +206,11 @@ fn change(
     })
 }
 
-/// The data is where it should be: now the leaders, which costs nothing.
+/// The last phase of a rebalance: the replicas are in place, so balance the leaders, which copies
+/// no data.
 fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
-    // Where a reassignment waits for a broker that is not there, somebody else has said who is to lead.
+    // A reassignment that waits for an absent broker has already chosen the partition's preferred
+    // leader.
     let free = |step: &&LeaderMove| state.reassignment(&step.partition).is_none();
     let moves = plan.leader_moves.iter().filter(free);
     let mut commands: Vec<PlacementCommand> = moves
@@ -222,7 +226,8 @@ fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
     commands
 }
 
-/// Whether a broker may be given one more leadership in this round.
+/// Returns a filter that accepts a broker until it has reached this round's limit of new
+/// leaderships.
 fn paced() -> impl FnMut(BrokerId) -> bool {
     let mut given: BTreeMap<BrokerId, usize> = BTreeMap::new();
     move |broker| {
@@ -242,8 +247,8 @@ fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
     (!partitions.is_empty()).then_some(PlacementCommand::ElectPreferred { partitions })
 }
 
-/// Has others lead what brokers without room for records lead, if any in sync has room. Another replica becomes the
-/// preferred one first, and the leader in the next round.
+/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. The
+/// replica first becomes the preferred one, and is elected in the next round.
 fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<PlacementCommand> {
     let has_room = |b: &BrokerId| state.is_active(*b) && !state.is_draining(*b) && !low.contains(b);
     let (mut commands, mut preferred) = (Vec::new(), Vec::new());
@@ -275,9 +280,10 @@ fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<Placem
     commands
 }
 
-/// Preferred leaders of the topics that [`PlacementStrategy::Balanced`] has placed, evened out: what a
-/// creation cannot do where nodes have come and topics gone since. Nothing is copied. Only in a cluster at
-/// rest: a broker that is away leads again when it is back.
+/// Balances the preferred leaders of the topics placed by [`PlacementStrategy::Balanced`]. Topic
+/// creation cannot keep them balanced when nodes are added and topics deleted later. No data is
+/// copied. This runs only in a stable cluster, because an absent broker regains its leaderships
+/// when it returns.
 fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<PlacementCommand> {
     let balanced = PlacementStrategy::Balanced.to_string();
     let placed_so = |topic: &&TopicRecord| {
@@ -286,7 +292,8 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
     };
     let topics: BTreeSet<TopicId> = state.topics().filter(placed_so).map(|t| t.id).collect();
     let present = |b: &BrokerRecord| b.is_active() || b.state == FencedState::Removed;
-    // The mark of one that is empty stays, also when it is removed: only those not empty yet count.
+    // A drained broker keeps its draining flag, even after removal, so only brokers that still have
+    // replicas count.
     let at_rest = !state.is_rebalancing()
         && still_draining(state).is_empty()
         && state.reassignments().next().is_none()
@@ -301,7 +308,7 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
         ..Goals::of(config)
     };
     let plan = plan_for(state, &goals, &Sizes::default());
-    // Lost replicas are not replaced on this occasion: somebody has to ask for that.
+    // Lost replicas are replaced only when an operator requests it.
     if !plan.moves.is_empty() {
         return Vec::new();
     }
@@ -313,7 +320,7 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
         .collect()
 }
 
-/// A count as the gauge wants it.
+/// Converts a count to a gauge value.
 fn count(n: usize) -> f64 {
     f64::from(u32::try_from(n).unwrap_or(u32::MAX))
 }

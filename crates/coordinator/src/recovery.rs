@@ -1,18 +1,20 @@
-//! Recovery of partitions that have nobody electable left (D9): ISR and ELR are empty, since every
-//! replica that held all committed records has lost some of its log.
+//! Recovers partitions that have no electable replica (KIP-966). Their ISR and ELR are empty,
+//! because every replica that held all committed records has lost part of its log.
 //!
-//! The controller waits until all members of the last known ISR are back, asks each how far its log
-//! reaches, and proposes the longest by (last epoch, end offset). With fewer members the partition
-//! stays offline: one of the missing may hold a record that nobody else has. So may one whose log is
-//! damaged, and that log is removed as soon as another replica leads. To go on without them is an operator's
-//! decision: an unclean election, for which every active replica is asked.
+//! The controller waits until all members of the last known ISR are back, asks each for the end of
+//! its log, and proposes the longest log by (last epoch, end offset). While a member is missing,
+//! the partition stays offline, because that member may hold the only copy of a record. The same
+//! applies to a member with a corrupt log, which is deleted as soon as another replica leads. Only
+//! an operator can decide to continue without them, through an unclean election that asks every
+//! active replica.
 //!
-//! The other replicas are asked as well. When all have lost power, whoever registers first leaves a set that is large
-//! enough without it, and may have the longest log all the same. Such a log counts only where it continues the best
-//! member's: a later epoch in it may be one that never committed anything (Raft paper, figure 8).
+//! Replicas outside the last known ISR are asked too. After a power failure of all nodes, the first
+//! broker to register leaves an ISR that is large enough without it, yet it may have the longest
+//! log. Such a log counts only if it extends the best member's log in the same epoch. A later epoch
+//! may never have committed anything (Raft paper, figure 8).
 //!
-//! A member that was restored from a backup may lack any number of committed records and whole epochs. The controller
-//! then waits for every replica, and the longest log of all leads.
+//! A member that was restored from a backup may lack any number of committed records and whole
+//! epochs. In that case the controller waits for every replica and elects the longest log of all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -37,20 +39,20 @@ use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
 use crate::proposals::MetadataProposer;
 use crate::state::StateWatch;
 
-/// Pause between two looks for partitions to recover.
+/// Pause between checks for partitions to recover.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long a broker may take to answer.
+/// Timeout of a call to a broker.
 const CALL_DEADLINE: Duration = Duration::from_secs(2);
-/// Partitions that a broker is asked about at once: their ids have to fit into one message.
+/// Maximum number of partitions per call. Their ids must fit into one message.
 const MAX_PARTITIONS_PER_CALL: usize = 2_000;
-/// How long the proposal for one partition may take.
+/// Timeout of the proposal for one partition.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
-/// How long replicas outside the last known ISR are waited for once all its members are back.
+/// How long to wait for replicas outside the last known ISR, once all its members are back.
 const OTHERS_DEADLINE: Duration = Duration::from_secs(10);
-/// Most partitions that are proposed at once.
+/// Maximum number of concurrent proposals.
 const MAX_PROPOSALS: usize = 500;
 
-/// What brokers say of their logs; `None` of one that is offline.
+/// The brokers' reports on their logs; `None` for an offline log.
 type Claims = BTreeMap<(PartitionId, BrokerId), Option<ReplicaClaim>>;
 
 /// One broker's response.
@@ -60,7 +62,7 @@ struct BrokerClaims {
     was_restored: bool,
 }
 
-/// Both sides of recovery: the controller that asks, and the broker that answers.
+/// Both sides of recovery: the controller's requests and the broker's responses.
 pub(crate) struct Recovery {
     pub(crate) own_name: NodeName,
     pub(crate) state: StateWatch,
@@ -73,7 +75,7 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    /// Looks for partitions to recover while this node is the controller. Runs until aborted.
+    /// Recovers partitions while this node is the controller. Runs until aborted.
     pub(crate) async fn run(&self, is_controller: impl Fn() -> bool) {
         let mut stuck = BTreeSet::new();
         let mut ready_since = BTreeMap::new();
@@ -138,8 +140,8 @@ impl Recovery {
         }
     }
 
-    /// The command that elects the longest sound log of all active replicas. Asks until each has answered or is
-    /// fenced.
+    /// Builds the command that elects the longest intact log among the active replicas. Retries
+    /// until each replica has responded or is fenced.
     pub(crate) async fn unclean_election(
         &self,
         partition: PartitionId,
@@ -177,7 +179,7 @@ impl Recovery {
         broker.is_active() && reply.is_ok_and(|reply| reply.node_epoch == broker.node_epoch)
     }
 
-    /// What `broker` says of its logs of these partitions.
+    /// Asks `broker` for its reports on the logs of these partitions.
     async fn claims_by(
         &self,
         broker: BrokerId,
@@ -249,13 +251,14 @@ impl Recovery {
         let not_ready = || RpcError::Refused("not registered yet".to_owned());
         let replication = self.replication.get().ok_or_else(not_ready)?;
         let local = self.session.borrow().local.ok_or_else(not_ready)?;
-        // A build of the first level would not understand any claim of the answer.
+        // A level 1 build cannot decode a response that contains `Offline`.
         let may_say_offline = self.state.current().level() >= MetadataLevel::SECOND;
         let claim = |(id, epoch): &(_, _)| match replication.status(*id) {
             Some(status) if status.role == ReplicaRole::Offline && may_say_offline => {
                 LogClaim::Offline
             }
-            // Only a replica that knows of the missing leader has stopped changing its log.
+            // A replica's log is stable only once it has applied the partition epoch that has no
+            // leader.
             Some(status)
                 if status.partition_epoch == *epoch && status.role == ReplicaRole::Idle =>
             {
@@ -274,14 +277,15 @@ impl Recovery {
         })
     }
 
-    /// Answers `LOG_CLAIMS`.
+    /// Handles `LOG_CLAIMS`.
     pub(crate) fn answer(&self, meta: &[u8]) -> Reply {
         let reply = messages::decode(meta).and_then(|request| self.claims(&request));
         Reply::Now(reply.and_then(|reply| reply.to_response()))
     }
 }
 
-/// Tells the operator of the offline logs that a recovery waits for, but for those `told` of; returns all.
+/// Logs the offline logs that block a recovery, except those already in `told`. Returns all of
+/// them.
 fn report_offline_logs(
     claims: &Claims,
     told: &BTreeSet<(PartitionId, BrokerId)>,
@@ -319,9 +323,9 @@ fn replicas(partitions: &[PartitionState]) -> BTreeSet<BrokerId> {
         .collect()
 }
 
-/// The claims of all members of the last known ISR, and of the active replicas that have more of the same history. `None`
-/// while a member's is missing; as long as it `waits`, also while an active replica has not answered or a fenced one has
-/// more.
+/// The claims of all members of the last known ISR, plus those of active replicas whose logs extend
+/// the same history. Returns `None` while a member's claim is missing. If `waits` is true, it also
+/// returns `None` while an active replica has not responded or a fenced replica has a longer log.
 fn claims_of(
     partition: &PartitionState,
     claims: &Claims,
@@ -332,7 +336,8 @@ fn claims_of(
     let members = &partition.last_known_isr;
     let mut counted: Vec<_> = members.iter().map(|b| answer(b)?).collect::<Option<_>>()?;
     let (epoch, end) = counted.iter().map(|c| (c.last_epoch, c.log_end)).max()?;
-    // Members without records have no epoch to compare, but still an end: retention may have emptied them.
+    // Members without records have no epoch to compare, but they have an end offset: retention may
+    // have emptied their logs.
     let has_more = |other: &ReplicaClaim| {
         other.log_end > end
             && other
@@ -352,8 +357,8 @@ fn claims_of(
     Some(counted)
 }
 
-/// The claims of all replicas that have not been removed. `None` while one of them is not active or has not
-/// answered, or the log of a member of the last known ISR is offline.
+/// The claims of all replicas that have not been removed. Returns `None` while one of them is
+/// inactive or has not responded, or while a member of the last known ISR has an offline log.
 fn claims_of_all(
     partition: &PartitionState,
     claims: &Claims,

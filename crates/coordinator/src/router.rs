@@ -1,4 +1,4 @@
-//! Hands each request of a peer to the part that answers it.
+//! Dispatches each peer request to the component that handles it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -34,7 +34,7 @@ pub(crate) struct Router {
     pub(crate) state: StateWatch,
     pub(crate) follower_contact: Arc<FollowerContact>,
     pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
-    /// Which life of this node it is.
+    /// Identifies this start of the process.
     pub(crate) boot_id: u64,
     pub(crate) node: WeakCoordinator,
 }
@@ -68,7 +68,7 @@ impl RpcHandler for Router {
             RpcKind::BOOTSTRAP_COMMIT => return self.former.answer_commit(peer, &request.meta),
             _ => {}
         }
-        // The handshake lets a blank node in; only bootstrap is open to it.
+        // The handshake admits uninitialized nodes, but they may only send bootstrap requests.
         if peer.cluster.is_none() || peer.cluster != self.former.cluster_id() {
             let text = format!(
                 "{} and this node are not members of one cluster yet",

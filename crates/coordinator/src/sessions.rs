@@ -1,8 +1,8 @@
-//! The controller's side of the broker sessions (D12): who is alive, who must be fenced.
+//! The controller's table of broker sessions: which brokers are alive, and which must be fenced.
 //!
-//! A pure table. The session rests on heartbeats that carry the broker's node epoch and the health of
-//! its disk; SWIM only shortens the wait. Losing the controller loses the table: a new controller
-//! gives every broker a whole session time-out again, unless SWIM has found it dead.
+//! The table does no I/O. A session depends on heartbeats, which carry the broker's node epoch and
+//! disk health. SWIM only shortens the timeout. The table is not replicated: a new controller gives
+//! every broker a full session timeout, unless SWIM considers the broker dead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use rivven_metadata::{BrokerRecord, ClusterState, Command};
 use crate::config::SessionConfig;
 use crate::messages::{HeartbeatReply, HeartbeatRequest};
 
-/// Heartbeats that a broker must have missed before SWIM's word is taken.
+/// Number of heartbeats that a broker must miss before SWIM's verdict can fence it.
 const MISSED_BEFORE_SWIM_COUNTS: u32 = 2;
 
 #[derive(Debug, Clone)]
@@ -34,7 +34,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// The table of a controller that has just been elected.
+    /// The table of a newly elected controller.
     pub(crate) const fn new(config: SessionConfig, now: MonoTime) -> Self {
         Self {
             config,
@@ -43,7 +43,7 @@ impl Sessions {
         }
     }
 
-    /// Takes note of a heartbeat from the node called `sender`.
+    /// Records a heartbeat from the node named `sender`.
     pub(crate) fn heartbeat(
         &mut self,
         now: MonoTime,
@@ -62,8 +62,7 @@ impl Sessions {
             at: now,
             disk_healthy: request.disk_healthy,
             wants_shutdown: request.wants_shutdown,
-            // The registration itself must have reached the broker: it then knows the metadata of
-            // that index and is fit to lead.
+            // A broker may lead only once it has applied the metadata up to its own registration.
             caught_up: i64::try_from(request.applied.get())
                 .is_ok_and(|applied| applied >= record.node_epoch.get()),
         };
@@ -78,7 +77,7 @@ impl Sessions {
         }
     }
 
-    /// The commands that the sessions call for now. `dead` says whether SWIM holds a node for dead.
+    /// The session commands that are due now. `dead` returns whether SWIM considers a node dead.
     pub(crate) fn due(
         &self,
         now: MonoTime,
@@ -212,7 +211,7 @@ mod tests {
             sessions.due(at(now), self.state(), &|_| dead)
         }
 
-        /// A world whose broker is active, and its session, last heard of at time 0.
+        /// A cluster whose broker is active, and its session, with the last heartbeat at time 0.
         fn active() -> (Self, Sessions) {
             let mut world = Self::new();
             let mut sessions = Sessions::new(CONFIG, at(0));

@@ -1,11 +1,12 @@
-//! The published cluster metadata: the latest immutable state, and word of every change.
+//! Publishes the cluster metadata: the latest immutable state, and a notification of each change.
 
 use std::sync::Arc;
 
 use rivven_core_types::watch;
 use rivven_metadata::ClusterState;
 
-/// Publishes each state that the metadata state machine reaches. Readers never wait for the writer.
+/// Publishes each new state of the metadata state machine. Readers do not wait for commands to be
+/// applied.
 #[derive(Debug, Clone)]
 pub struct StateWatch {
     sender: Arc<watch::Sender<Arc<ClusterState>>>,
@@ -20,19 +21,19 @@ impl Default for StateWatch {
 }
 
 impl StateWatch {
-    /// The newest state that this node has applied.
+    /// The latest state that this node has applied.
     pub fn current(&self) -> Arc<ClusterState> {
         Arc::clone(&self.sender.borrow())
     }
 
-    /// Follows the changes; a slow reader sees the newest state, not each.
+    /// Subscribes to changes. A slow reader sees the latest state and may skip earlier ones.
     pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.sender.subscribe()
     }
 
-    /// Takes a state, unless a newer one is out. A Raft core that was built anew applies the log once more from its
-    /// last snapshot on, and what was created since must not look deleted meanwhile: replicas and committed
-    /// offsets of deleted topics are removed.
+    /// Publishes a state unless a newer one is already published. A restarted Raft core replays the
+    /// log from its last snapshot. Topics created since that snapshot must not appear deleted
+    /// during the replay, because the replicas and committed offsets of deleted topics are removed.
     pub(crate) fn publish(&self, mut state: Arc<ClusterState>) {
         self.sender.send_if_modified(|newest| {
             let is_newest = state.applied() >= newest.applied();

@@ -1,10 +1,10 @@
-//! The reasons for which a broker asks the controller to fence it, and the log line that gives them.
+//! The storage faults for which a broker asks the controller to fence it, and their log lines.
 
 use rivven_core_types::PartitionId;
 use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
 
-/// Most corrupt logs at a time with which the disk still counts as healthy.
+/// Maximum number of corrupt logs with which the disk still counts as healthy.
 const MAX_CORRUPT_LOGS: usize = 16;
 
 /// Why a broker cannot rely on its storage.
@@ -21,7 +21,7 @@ pub(crate) enum StorageFault {
 }
 
 impl StorageFault {
-    /// `failed_logs` is as [`ReplicationManager::failed_logs`] returns it.
+    /// Returns the fault, if any. `failed_logs` comes from [`ReplicationManager::failed_logs`].
     pub(crate) fn find(
         failed_logs: &[(PartitionId, bool)],
         is_disk_stalled: bool,

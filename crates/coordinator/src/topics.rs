@@ -1,4 +1,4 @@
-//! Placing the partitions of new and growing topics.
+//! Places the replicas of new topics and of added partitions.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,24 @@ use crate::config::TopicDefaults;
 use crate::error::CoordinatorError;
 use crate::layout::populate;
 
-/// A topic to be made. What is `None` is taken from [`TopicDefaults`].
+/// The settings of a topic to create. Fields that are `None` use the node's [`TopicDefaults`].
 #[derive(Debug, Clone)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
     /// Number of partitions.
     pub partitions: Option<u32>,
-    /// Replicas of each partition.
+    /// Number of replicas of each partition.
     pub replication_factor: Option<u32>,
-    /// The replicas of each partition, if the creator insists; excludes the two above.
+    /// An explicit list of replicas for each partition. It replaces `partitions` and
+    /// `replication_factor`.
     pub assignment: Option<Vec<Vec<BrokerId>>>,
-    /// `min.insync.replicas`; by default that of the configuration, but never more than there are
-    /// replicas.
+    /// `min.insync.replicas`. The default is the node's configured value, capped at the replication
+    /// factor.
     pub min_isr: Option<u32>,
-    /// When a record counts as stored.
+    /// When a replica counts a record as stored.
     pub durability: Durability,
-    /// How long records are kept.
+    /// The retention settings.
     pub log: LogConfig,
 }
 
@@ -45,7 +46,7 @@ impl NewTopic {
     }
 }
 
-/// Places `topic` on the brokers of `state` that are active.
+/// Places `topic` on the active brokers of `state`.
 pub(crate) fn place(
     topic: &NewTopic,
     defaults: &TopicDefaults,
@@ -83,7 +84,7 @@ pub(crate) fn place(
     Ok(numbers.collect())
 }
 
-/// The replicas by number.
+/// Converts node names to broker ids.
 fn numbers(placed: &[Vec<NodeName>], ids: &BTreeMap<&NodeName, BrokerId>) -> Vec<Vec<BrokerId>> {
     let number = |name: &NodeName| ids.get(name).copied();
     placed
@@ -92,8 +93,8 @@ fn numbers(placed: &[Vec<NodeName>], ids: &BTreeMap<&NodeName, BrokerId>) -> Vec
         .collect()
 }
 
-/// Places the partitions from `current` on of a topic that is to have `total` of them, balanced
-/// against those that it has, by the strategy that placed those.
+/// Places the partitions that a topic needs to reach `total`. They are balanced against the
+/// existing partitions, with the strategy that placed those.
 pub(crate) fn place_more(
     topic: &TopicRecord,
     total: u32,

@@ -1,8 +1,8 @@
-//! Who votes: the pure plan by which the controller keeps the metadata group at its voters.
+//! The rules by which the controller chooses the voters of the metadata group. No I/O happens here.
 //!
-//! One step at a time, each decided anew from what is committed, so that a fallen controller leaves
-//! nothing that the next one has to know. Every step is a change that Raft itself makes safe (joint
-//! consensus); the plan only decides which is useful.
+//! Each step is derived from the committed state alone, so a new controller needs nothing from a
+//! failed one. Raft's joint consensus makes every step safe. These rules only decide which step is
+//! useful.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,56 +10,56 @@ use std::time::Duration;
 use rivven_core_types::{LogIndex, NodeName, RaftNodeId};
 use rivven_raft_store::{Member, RaftMembership};
 
-/// A learner whose log lags by more entries is not promoted: it would be waited for.
+/// A learner that lags by more entries is not promoted, because commits would wait for it.
 const MAX_PROMOTION_LAG: u64 = 1_000;
-/// Nor is one that has been silent for longer.
+/// A learner that has been silent for longer is not promoted.
 const MAX_PROMOTION_SILENCE: Duration = Duration::from_secs(2);
 
-/// What the metadata says of a member of the Raft group.
+/// The status of a Raft member according to the metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// Registered, in session.
+    /// Registered, with a live session.
     Active,
-    /// Registered, its session lost a moment ago.
+    /// Registered, but its session expired recently.
     Away,
-    /// Registered, its session lost for so long that a learner should vote in its place.
+    /// Registered, but without a session for so long that a learner should replace it as voter.
     Lost,
-    /// An operator has removed it, or another life has registered under its name since.
+    /// Removed by an operator, or replaced by another incarnation of the same name.
     Removed,
-    /// Has not registered yet.
+    /// Not registered yet.
     Unknown,
 }
 
-/// What the plan is made from.
+/// The inputs for choosing the next step.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
     pub(crate) own: RaftNodeId,
     pub(crate) membership: &'a RaftMembership,
-    /// The leader's last entry.
+    /// The index of the leader's last log entry.
     pub(crate) last_log: LogIndex,
-    /// `raft.voters`.
+    /// The configured number of voters (`raft.voters`).
     pub(crate) target: usize,
 }
 
-/// The next change.
+/// The next membership change of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Make exactly these vote.
+    /// Make exactly these members the voters.
     SetVoters(BTreeSet<RaftNodeId>),
-    /// Remove one that does not vote.
+    /// Remove a learner.
     Remove(RaftNodeId),
-    /// This node is to go: somebody else must lead first.
+    /// Transfer leadership to this node, because the current leader is being removed.
     HandOver(NodeName),
 }
 
-/// The next change of the groups' Raft group.
+/// The next membership change of Raft group 1, which stores the consumer groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FollowStep {
-    /// Take in one that is to vote.
+    /// Add a future voter as a learner.
     Add(Member),
-    /// Make exactly these vote.
+    /// Make exactly these members the voters.
     SetVoters(BTreeSet<RaftNodeId>),
-    /// Remove one that does not vote.
+    /// Remove a learner.
     Remove(RaftNodeId),
 }
 
@@ -67,7 +67,8 @@ pub(crate) enum FollowStep {
 pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing) -> Option<Step> {
     let membership = view.membership;
     if !membership.outgoing.is_empty() {
-        // A fallen leader has left a change half-way, where two majorities are needed.
+        // A failed leader left a joint configuration, which needs two majorities. Complete that
+        // change.
         return Some(Step::SetVoters(membership.voter_ids()));
     }
     let (gone, stay): (Vec<&Member>, Vec<&Member>) = membership
@@ -85,7 +86,7 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
         if let Some(heir) = heirs.max_by_key(|v| membership.matched.get(&v.raft_id)) {
             return Some(Step::HandOver(heir.name.clone()));
         }
-        // Nobody who votes is there: one who has it all is given a vote first.
+        // No other voter is active, so first promote a learner that has caught up.
         let mut voters = membership.voter_ids();
         voters.insert(candidates.first()?.raft_id);
         return Some(Step::SetVoters(voters));
@@ -96,7 +97,8 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
     let missing = wanted.saturating_sub(voters.len());
     let mut candidates = candidates.into_iter().map(|learner| learner.raft_id);
     voters.extend(candidates.by_ref().take(missing));
-    // A voter that will hardly come back is replaced, not just left: the group stays as large.
+    // A voter that is unlikely to return is replaced, not just dropped, so that the group keeps its
+    // size.
     for lost in stay.iter().filter(|v| standing(v) == Standing::Lost) {
         if let (true, Some(heir)) = (voters.contains(&lost.raft_id), candidates.next()) {
             voters.remove(&lost.raft_id);
@@ -113,17 +115,17 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
     removed.map(|learner| Step::Remove(learner.raft_id))
 }
 
-/// The next change by which the groups' Raft group, `groups`, comes to the voters of the metadata group.
-/// Called by its leader.
+/// The next change that brings the voters of Raft group 1 (`groups`) closer to those of the
+/// metadata group. The leader of group 1 calls this.
 pub(crate) fn next_to_follow(
     groups: &RaftMembership,
     metadata: &RaftMembership,
 ) -> Option<FollowStep> {
     if !groups.outgoing.is_empty() {
-        // As above: a fallen leader has left it half-way.
+        // A failed leader left a joint configuration. Complete that change.
         return Some(FollowStep::SetVoters(groups.voter_ids()));
     }
-    // One change at a time, on both sides.
+    // Wait until the metadata group has completed its own change.
     if !metadata.outgoing.is_empty() || metadata.voters.is_empty() {
         return None;
     }
@@ -131,7 +133,7 @@ pub(crate) fn next_to_follow(
         .voters
         .iter()
         .partition(|voter| groups.members().any(|m| m.raft_id == voter.raft_id));
-    // One whose name another life still has waits until that one has gone.
+    // A voter whose name is still held by an older incarnation waits until that one is removed.
     let is_free = |voter: &&&Member| groups.members().all(|m| m.name != voter.name);
     if let Some(missing) = missing.iter().find(is_free) {
         return Some(FollowStep::Add((*missing).clone()));
@@ -144,8 +146,8 @@ pub(crate) fn next_to_follow(
     gone.map(|gone| FollowStep::Remove(gone.raft_id))
 }
 
-/// Takes the vote from those that are too many: the absent first, then from the end of the names,
-/// and never from the leader.
+/// Demotes surplus voters: inactive ones first, then in reverse order of name. The leader is never
+/// demoted.
 fn demote(
     view: &View<'_>,
     stay: &[&Member],
@@ -168,8 +170,8 @@ fn is_current(view: &View<'_>, learner: &Member) -> bool {
     near && silent.is_some_and(|silent| *silent <= MAX_PROMOTION_SILENCE)
 }
 
-/// The number of voters to have, from `now` and at most `available` more: never grown to an even
-/// number, which survives no more failures than one less and needs one more vote.
+/// The number of voters to aim for, given `now` voters and `available` candidates. The group never
+/// grows to an even size, which needs one more vote but tolerates no more failures.
 fn useful_size(now: usize, available: usize, target: usize) -> usize {
     let most = target.min(now + available);
     if most <= now {
@@ -277,7 +279,8 @@ mod tests {
         assert_eq!(step_of(&membership, 3, &alone), None);
     }
 
-    /// As where one node has got a second, which does not vote: the metadata would have no voter left.
+    /// This happens when a second node has joined a single node as a learner. The metadata group
+    /// would have no voter left.
     #[test]
     fn a_removed_leader_that_alone_votes_gives_a_learner_a_vote_and_then_hands_over() {
         let gone = [(1, Standing::Removed)];
@@ -366,7 +369,7 @@ mod tests {
         assert_eq!(step(&[1, 2], &[]), Some(FollowStep::Add(new)));
     }
 
-    /// Nothing else ends it, and until then two majorities are needed for everything.
+    /// Nothing else ends the joint configuration, in which every commit needs two majorities.
     #[test]
     fn a_change_of_the_groups_that_was_left_half_way_is_finished_whatever_the_metadata_says() {
         let mut joint = membership(&[1, 2, 3], &[]);

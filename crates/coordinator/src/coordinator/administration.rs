@@ -1,4 +1,4 @@
-//! What an operator asks of a cluster: who is in it, and who is to go.
+//! Operator requests that list and remove nodes and move the controller.
 
 use std::time::Duration;
 
@@ -12,16 +12,17 @@ use crate::members::{self, ClusterNode};
 use crate::messages::RemoveTarget;
 
 impl ClusterCoordinator {
-    /// The failure detector: `None` in a standalone node, and before the node belongs to a cluster.
-    /// What it believes is a hint.
+    /// The SWIM failure detector. `None` in standalone mode and until the node belongs to a
+    /// cluster. Its view is only a hint: the metadata decides which brokers are active.
     pub fn membership(&self) -> Option<Membership> {
         self.inner.membership.get().cloned()
     }
 
-    /// Every node that is a member or ever registered, by name, as this node has applied it.
+    /// Lists every node that is a Raft member or has ever registered, sorted by name, according to
+    /// this node's metadata.
     ///
     /// # Errors
-    /// [`CoordinatorError::RaftStore`] while the Raft core does not run.
+    /// [`CoordinatorError::RaftStore`] while the Raft core is not running.
     pub fn nodes(&self) -> Result<Vec<ClusterNode>, CoordinatorError> {
         let inner = &self.inner;
         let membership = inner.raft.membership()?;
@@ -36,15 +37,17 @@ impl ClusterCoordinator {
         ))
     }
 
-    /// Removes a node for good, from any node: its life of the data directory never comes back. Its
-    /// vote goes to a learner if there is one. Its replicas stay assigned to it, not in sync, until
-    /// they are moved or a new life of the same name has copied them from their leaders.
+    /// Removes a node permanently: its incarnation can never rejoin. Any node accepts this call. If
+    /// the node is a voter, a learner replaces it if there is one. Its replicas stay assigned to
+    /// it, out of sync, until they are reassigned or a new incarnation of the same name has copied
+    /// them from their leaders.
     ///
     /// # Errors
-    /// [`CoordinatorError::Rejected`] when it is active and holds replicas, or when it alone holds
-    /// the records of a partition and `accept_loss` is not set; [`CoordinatorError::InvalidRequest`]
-    /// for an unknown name: nothing changed. [`CoordinatorError::Rpc`]: not finished within
-    /// `deadline`; it may still happen, and asking again is safe.
+    /// - [`CoordinatorError::Rejected`]: the node is active and holds replicas, or it holds the
+    ///   only copy of a partition and `accept_loss` is false. Nothing changed.
+    /// - [`CoordinatorError::InvalidRequest`]: no node has this name. Nothing changed.
+    /// - [`CoordinatorError::Rpc`]: the removal did not finish within `deadline`. It may still
+    ///   complete, and retrying is safe.
     pub async fn remove_node(
         &self,
         name: NodeName,
@@ -55,12 +58,12 @@ impl ClusterCoordinator {
         self.inner.members.remove(target, deadline).await
     }
 
-    /// Hands the leadership of the metadata group, and with it the controller, to the voter `to`.
-    /// Returns when the request is on its way.
+    /// Transfers the leadership of the metadata Raft group, and so the controller role, to the
+    /// voter `to`. Returns once the transfer has been requested.
     ///
     /// # Errors
-    /// [`CoordinatorError::RaftStore`]: this node does not lead (ask the one that it names), or `to`
-    /// is no voter. Nothing changed.
+    /// [`CoordinatorError::RaftStore`] if this node is not the leader (the error names the leader)
+    /// or `to` is not a voter. Nothing changed.
     pub async fn transfer_controller(&self, to: &NodeName) -> Result<(), CoordinatorError> {
         let own = &self.inner.former.own.name;
         match self.inner.raft.leader() {

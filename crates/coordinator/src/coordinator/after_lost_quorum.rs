@@ -1,4 +1,5 @@
-//! What a survivor does at its first start after a recovery; see [`crate::lost_quorum`].
+//! The steps that a surviving node takes at its first start after a quorum recovery. See
+//! [`crate::lost_quorum`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +17,11 @@ use crate::lost_quorum::RecoveryFile;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Blocks of producer ids to skip. The lost nodes may have given out blocks that the survivors do not know of,
-/// and the batches of a second producer with the same id would be dropped as duplicates.
+/// Number of producer id blocks to skip. The lost nodes may have allocated blocks that the
+/// survivors do not know of, and the batches of a second producer with the same id would be dropped
+/// as duplicates.
 const SKIPPED_PRODUCER_BLOCKS: usize = 100;
-/// Most unclean elections at a time.
+/// Maximum number of concurrent unclean elections.
 const MAX_ELECTIONS: usize = 64;
 
 /// Completes a recovery, if one is pending. Must return before this node's controller fences any broker.
@@ -61,14 +63,15 @@ fn is_lost(broker: BrokerId, state: &ClusterState, file: &RecoveryFile) -> bool 
         .is_some_and(|b| file.is_lost(b.raft_id))
 }
 
-/// Commits the whole log of partitions that have no other replica left, so that no leader can truncate it. The
-/// checkpoint lags, and the high watermark does not advance below min ISR: consumers would otherwise miss
-/// acknowledged records until new nodes have joined.
+/// Commits the whole log of each partition that has no other replica left, so that no leader can
+/// truncate it. The checkpoint lags, and the high watermark does not advance below min ISR. Without
+/// this, consumers would not see acknowledged records until new nodes have joined.
 fn raise_high_watermarks(
     logs: &dyn LogStore,
     partitions: BTreeSet<PartitionId>,
 ) -> Result<(), CoordinatorError> {
-    // The checkpoint is a hint, and a log that cannot be opened is reported by the registration.
+    // Errors are ignored: the checkpoint is only a hint, and registration reports logs that cannot
+    // be opened.
     let checkpoint = logs.load_checkpoint().unwrap_or_default();
     let mut checkpoint: BTreeMap<_, _> = checkpoint.into_iter().collect();
     for partition in logs.list()?.into_iter().filter(|p| partitions.contains(p)) {
@@ -79,8 +82,8 @@ fn raise_high_watermarks(
     Ok(logs.save_checkpoint(&Vec::from_iter(checkpoint))?)
 }
 
-/// Fences the brokers that are not members of the metadata group. Only a forced membership leaves any. The
-/// metadata must be current.
+/// Fences the brokers that are not members of the metadata Raft group. Such brokers exist only
+/// after a forced membership change. This node's metadata must be current.
 pub(super) async fn fence_non_members(inner: &Inner) {
     loop {
         let state = inner.state.current();
@@ -126,7 +129,7 @@ async fn skip_producer_ids(inner: &Inner) -> Result<(), CoordinatorError> {
     results.try_for_each(|result| result.map(drop))
 }
 
-/// Holds the unclean elections that the operator has asked for, once every survivor can report its logs.
+/// Runs the unclean elections that the operator requested, once every survivor can report its logs.
 pub(super) async fn elect_accepting_loss(node: ClusterCoordinator) {
     let file = Arc::clone(node.inner.generations.recovery());
     while !(survivors_serve(&node).await && elect_all(&node).await) {
@@ -149,7 +152,7 @@ async fn survivors_serve(node: &ClusterCoordinator) -> bool {
     serving.into_iter().all(|is_serving| is_serving)
 }
 
-/// Returns false if an election must be tried again.
+/// Returns false if an election must be retried.
 async fn elect_all(node: &ClusterCoordinator) -> bool {
     let state = node.cluster_state();
     let is_lost = |id: &BrokerId| is_lost(*id, &state, node.inner.generations.recovery());

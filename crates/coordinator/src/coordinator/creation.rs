@@ -1,4 +1,4 @@
-//! Creating topics and partitions: the partition limit, placement, then one command.
+//! Topic creation: checks the partition limit, places the replicas, then commits one command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,18 +12,24 @@ use crate::error::CoordinatorError;
 use crate::state_limits::Reserved;
 use crate::topics::{self, NewTopic};
 
-/// More partitions than this are placed on an I/O thread, so that they do not hold up the caller's runtime.
+/// Placement of more partitions than this runs on an I/O thread, so that it does not block the
+/// caller's runtime.
 const MAX_PLACED_INLINE: usize = 1_000;
 
 /// The replicas of each partition.
 type Placed = Result<Vec<Vec<BrokerId>>, CoordinatorError>;
 
 impl ClusterCoordinator {
-    /// Creates a topic and waits until this node has applied it.
+    /// Creates a topic. Returns once this node has applied it and the partition leaders accept
+    /// records.
+    ///
+    /// The wait for the leaders takes at most 5 seconds or half of the remaining `deadline`. The
+    /// call succeeds even if a leader is down, is slower than that, or runs an older version.
     ///
     /// # Errors
     /// [`CoordinatorError::Rejected`], [`CoordinatorError::Placement`] and
-    /// [`CoordinatorError::TooManyPartitions`] changed nothing; [`CoordinatorError::Propose`] may still create it.
+    /// [`CoordinatorError::TooManyPartitions`] changed nothing. After [`CoordinatorError::Propose`]
+    /// the topic may still be created.
     pub async fn create_topic(
         &self,
         topic: &NewTopic,
@@ -33,7 +39,7 @@ impl ClusterCoordinator {
             .await
     }
 
-    /// As [`Self::create_topic`]. Any option needs metadata level 3.
+    /// Like [`Self::create_topic`], with topic options. Options need metadata level 3.
     pub async fn create_topic_with_options(
         &self,
         topic: &NewTopic,
@@ -86,8 +92,8 @@ impl ClusterCoordinator {
         Ok(id)
     }
 
-    /// Checks a topic as [`Self::create_topic`] would, without creating it.
-    /// Returns the placement that it would have now.
+    /// Validates a topic as [`Self::create_topic`] would, without creating it. Returns the replicas
+    /// that each partition would get now.
     pub fn check_topic(&self, topic: &NewTopic) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
         if self.cluster_state().topic(&topic.name).is_some() {
             let name = topic.name.clone();
@@ -97,7 +103,7 @@ impl ClusterCoordinator {
         self.place_topic(topic)
     }
 
-    /// As [`Self::check_topic`], but a large topic is placed on another thread.
+    /// Like [`Self::check_topic`], but places a large topic on another thread.
     pub async fn validate_topic(
         &self,
         topic: NewTopic,
@@ -125,7 +131,8 @@ impl ClusterCoordinator {
         topic.assignment.as_ref().map_or(count as usize, Vec::len)
     }
 
-    /// A topic that exists or has too many partitions reserves nothing: it is refused for that reason later.
+    /// Reserves the topic's partitions in the quota. A topic that exists or is too large reserves
+    /// nothing, so that it is later refused for that reason.
     fn reserve_topic(&self, topic: &NewTopic) -> Result<Option<Reserved<'_>>, CoordinatorError> {
         let count = self.partitions_of(topic);
         let is_refused = count > limits::MAX_PARTITIONS_PER_TOPIC as usize
@@ -144,7 +151,7 @@ impl ClusterCoordinator {
             .reserve(&self.cluster_state(), count)
     }
 
-    /// Runs `place`, which places `partitions` partitions.
+    /// Runs `place`, on an I/O thread if the number of `partitions` is large.
     pub(crate) async fn run_placement(
         &self,
         partitions: usize,

@@ -1,4 +1,4 @@
-//! Detects that this node leads a partition only in its own, outdated, metadata.
+//! Detects that this node leads a partition only according to its own stale metadata.
 
 use std::time::Duration;
 
@@ -10,9 +10,10 @@ use super::ClusterCoordinator;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ClusterCoordinator {
-    /// Whether this node leads `partition` by its own metadata, but has lost the controller and cannot commit:
-    /// an in-sync follower has stopped fetching, or the ISR is below its minimum. Only the controller could
-    /// change the ISR. Another node has probably been elected, and clients should look for it.
+    /// Whether this node leads `partition` according to its own metadata, but has lost the
+    /// controller and cannot commit records. It cannot commit if an in-sync follower has stopped
+    /// fetching or the ISR is below its minimum, because only the controller can change the ISR.
+    /// Another leader has probably been elected, and clients should look for it.
     pub fn is_isolated_leader(&self, partition: PartitionId) -> bool {
         let inner = &self.inner;
         let session = self.session();
@@ -42,7 +43,7 @@ impl ClusterCoordinator {
         record.is_under_min_isr() || record.isr.iter().any(is_silent)
     }
 
-    /// Waits until [`Self::is_isolated_leader`] holds.
+    /// Waits until [`Self::is_isolated_leader`] is true.
     pub async fn wait_until_isolated_leader(&self, partition: PartitionId) {
         while !self.is_isolated_leader(partition) {
             tokio::time::sleep(CHECK_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! A broker's first registration after a start, which names the replicas that have lost records.
+//! A broker's first registration after a start. It reports the replicas that have lost records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) async fn register(
     }
     let mut lossy: Vec<PartitionId> = lossy.into_iter().collect();
     let mut local = session.register(&lossy).await;
-    // No broker is elected before its first heartbeat, so the registration can still be corrected.
+    // A broker is not elected before its first heartbeat, so it can still correct its registration.
     let missing = inventory.missing(local.id, &inner.state.current());
     if !missing.is_empty() && !planted("coordinator.missing-log-not-told") {
         tracing::error!(
@@ -39,7 +39,7 @@ pub(super) async fn register(
     if is_stale {
         inner.generations.finish_restore().await?;
     }
-    // The controller now knows of every loss.
+    // The controller now knows of every loss, so the log store can clear its markers.
     let (logs, truncated) = (Arc::clone(logs), inventory.lossy.clone());
     let acknowledge = move || {
         logs.remember_stored()?;

@@ -1,19 +1,21 @@
-//! How a node stops, in order or at once.
+//! Graceful and immediate shutdown of a node.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::ClusterCoordinator;
 
-/// How long an orderly stop waits for the controller to move the leaderships away.
+/// How long a graceful shutdown waits for the controller to move this broker's leaderships.
 const CONTROLLED_SHUTDOWN_WAIT: Duration = Duration::from_secs(5);
-/// After its leaderships have moved, a stopping broker goes on answering "not the leader" for this
-/// long: an answer costs a client a refresh, a broken connection up to a second and a half.
+/// How long a stopping broker keeps responding "not the leader" after its leaderships have moved.
+/// That response costs a client a metadata refresh, whereas a broken connection costs up to 1.5
+/// seconds.
 const CLIENT_GRACE: Duration = Duration::from_millis(200);
 
 impl ClusterCoordinator {
-    /// Stops in order: hands the leaderships over, flushes the logs, leaves the failure detector,
-    /// closes the stores. Bounded in time; a node that cannot reach a controller stops all the same.
+    /// Shuts down gracefully: transfers leaderships, leaves the SWIM cluster, flushes the logs and
+    /// closes the stores. The waits are bounded, so a node that cannot reach a controller still
+    /// stops.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         inner.stopping.store(true, Ordering::Relaxed);
@@ -28,8 +30,8 @@ impl ClusterCoordinator {
         self.abandon().await;
     }
 
-    /// Stops without telling anybody and without handing anything over; frees what the node holds.
-    /// For a node whose network and disk have been taken away.
+    /// Stops without notifying peers or transferring leaderships, and releases the node's
+    /// resources. Use it when the node has lost its network and disk.
     pub async fn abandon(&self) {
         let inner = &self.inner;
         inner.swim_shutdown.send_replace(true);
@@ -42,7 +44,8 @@ impl ClusterCoordinator {
         for task in tasks {
             task.abort();
         }
-        // Whoever still asks is sent to the successor, whose sessions run already.
+        // Redirects remaining requests to the next group coordinator, whose session timers already
+        // run.
         inner.groups.resign();
         if let Some(replication) = inner.replication.get() {
             replication.shutdown().await;
@@ -52,7 +55,7 @@ impl ClusterCoordinator {
         inner.network.rpc.shutdown().await;
     }
 
-    /// Lets another voter coordinate the groups at once, instead of after an election time-out.
+    /// Makes another voter the group coordinator now, instead of after an election timeout.
     async fn hand_groups_over(&self) {
         let raft = &self.inner.groups_raft;
         if !raft.is_leader() {

@@ -1,4 +1,4 @@
-//! What a node keeps an eye on: where its peers are, whether it still belongs to them, its Raft stores.
+//! Background tasks that watch peer addresses, this node's membership and its Raft stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use rivven_swim::MAX_SEEDS;
 use super::Inner;
 use crate::error::CoordinatorError;
 
-/// How long a removed node waits until it votes no more, once it does not lead.
+/// How long a removed node that is not the Raft leader waits to be removed from the voters.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Tells the network where the peers are: from the membership of the metadata group, and from the
-/// brokers' registrations, which are newer. Only changes are passed on, so that an old entry does not
-/// overwrite the address from which a peer has since been heard.
+/// Passes peer addresses to the transport. They come from the members of the metadata Raft group
+/// and from broker registrations, which take precedence. Only changes are passed on, so that a
+/// stale entry does not overwrite an address that the transport has learned since.
 pub(super) async fn follow_addresses(inner: Arc<Inner>) {
     let mut states = inner.state.subscribe();
     let mut status = inner.raft.watch_status();
@@ -58,8 +58,8 @@ pub(super) async fn rediscover_peers(inner: Arc<Inner>) {
     inner.former.rediscover_peers(is_in_session).await;
 }
 
-/// Ends the node when this life of it has been removed: by what it has applied, or by what the others
-/// say while it is cut off.
+/// Reports a fatal error when this incarnation has been removed. The node learns that from its own
+/// metadata or, while it has no session, from its peers.
 pub(super) async fn watch_standing(inner: Arc<Inner>) {
     let own = &inner.former.own;
     let mut states = inner.state.subscribe();
@@ -82,10 +82,12 @@ pub(super) async fn watch_standing(inner: Arc<Inner>) {
             if !gone {
                 return;
             }
-            // Its vote may be the one that lets it go.
+            // Keep running while this node is a voter: its vote may be needed to commit its own
+            // removal.
             let is_free = |status: &RaftStatus| status.voters.iter().all(|v| v.raft_id != own.raft_id);
             for raft in [&inner.raft, &inner.groups_raft] {
-                // The others may learn of it without this node; but while it leads they need it.
+                // The others may commit the removal without notifying this node, so the wait is
+                // bounded. But they need this node while it is the leader.
                 let release = || raft.wait_status(RELEASE_DEADLINE, "the release of its vote", is_free);
                 while release().await.is_err() && raft.status().state == RaftState::Leader {}
             }
@@ -96,7 +98,8 @@ pub(super) async fn watch_standing(inner: Arc<Inner>) {
     inner.failure.send_replace(Some(Arc::new(error)));
 }
 
-/// Exchanges generations with the voters, and ends the node if it must not run on its data directory.
+/// Exchanges data directory generations with the voters. Reports a fatal error if the node must not
+/// run on its data directory.
 pub(super) async fn watch_generations(inner: Arc<Inner>) {
     let exchange = async {
         let error = inner.generations.run().await;
@@ -105,7 +108,8 @@ pub(super) async fn watch_generations(inner: Arc<Inner>) {
     futures_util::future::join(inner.generations.check_voters(), exchange).await;
 }
 
-/// Reports a store that has failed for good: the node must stop, and another may take over.
+/// Reports a permanently failed Raft store as a fatal error, so that the node stops and another can
+/// take over.
 pub(super) async fn watch_raft(inner: Arc<Inner>, raft: RaftHandle) {
     let mut status = raft.watch_status();
     let failed = status
@@ -118,14 +122,14 @@ pub(super) async fn watch_raft(inner: Arc<Inner>, raft: RaftHandle) {
     }
 }
 
-/// Whom the failure detector asks first: the configured members, and after a restart also where the
-/// brokers were that the replicated metadata remembers.
+/// The SWIM seeds: the configured members and, after a restart, the brokers in the replicated
+/// metadata.
 pub(super) fn seeds(inner: &Inner) -> Vec<Address> {
     let configured = inner.config.members.iter().map(|m| m.address.clone());
     seed_addresses(configured, &inner.state.current())
 }
 
-/// No broker is ever forgotten: those that were removed would take the places of the living.
+/// Skips removed brokers. The metadata keeps them forever, and they would crowd out the live ones.
 fn seed_addresses(configured: impl Iterator<Item = Address>, state: &ClusterState) -> Vec<Address> {
     let remembered = state
         .brokers()
