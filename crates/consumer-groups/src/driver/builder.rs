@@ -10,7 +10,7 @@ use rivven_core_types::{
     RaftGroupId, StateMachine, SystemClock, Term, UnixMillis,
 };
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{ConsumerCoordinator, GroupPorts, PROPOSAL_DEADLINE, within_deadline};
 use crate::command::Batch;
@@ -19,6 +19,8 @@ use crate::machine::{GroupsStateMachine, GroupsWatch};
 
 /// How often the coordinator checks whether its Raft node leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(25);
+/// Maximum time between two confirmations of leadership.
+const MAX_CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a failed attempt to take over.
 const TAKEOVER_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -83,6 +85,9 @@ impl ConsumerCoordinatorBuilder {
     /// In each term, the coordinator first commits an empty command, which proves that it has
     /// applied all earlier ones. If that fails, it retries and reports the cause through
     /// [`ConsumerCoordinator::last_proposal_error`], the log, and the errors of members.
+    ///
+    /// While it leads, the coordinator commits another empty command ten times per session timeout,
+    /// and at least every 5 s. It resigns if that fails, so a partitioned leader stops responding.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -171,6 +176,7 @@ impl ConsumerCoordinator {
                 sleep(LEADERSHIP_INTERVAL).await;
                 continue;
             };
+            let sent = Instant::now();
             let caught_up = self.catch_up().await;
             self.inner.record(caught_up.as_ref().err());
             if caught_up.is_err() {
@@ -182,11 +188,39 @@ impl ConsumerCoordinator {
             }
             tracing::info!(%term, "this node is the group coordinator");
             self.lead();
-            while leader_term() == Some(term) {
-                sleep(LEADERSHIP_INTERVAL).await;
+            let deposed = async {
+                while leader_term() == Some(term) {
+                    sleep(LEADERSHIP_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = deposed => {}
+                error = self.keep_confirming(sent) => self.inner.record(Some(&error)),
             }
             tracing::info!(%term, "no longer the group coordinator");
             self.resign();
+        }
+    }
+
+    /// Commits an empty command periodically, and returns when a quorum no longer confirms this leader.
+    ///
+    /// A partitioned Raft leader does not step down. It would keep extending its members' sessions
+    /// while its successor gives their partitions away. This returns at most a fifth of the session
+    /// timeout after the last confirmed proposal was sent, which is within the members' margin.
+    async fn keep_confirming(&self, mut last_sent: Instant) -> ProposeError {
+        let interval = (self.inner.session_timeout / 10).min(MAX_CONFIRM_INTERVAL);
+        loop {
+            sleep_until(last_sent + interval).await;
+            let sent = Instant::now();
+            match timeout_at(last_sent + interval * 2, self.catch_up()).await {
+                Ok(Ok(())) => last_sent = sent,
+                Ok(Err(error)) => return error,
+                Err(_) => {
+                    let reason = format!("no quorum confirmed the leader within {interval:?}");
+                    return ProposeError::Unknown { reason };
+                }
+            }
         }
     }
 

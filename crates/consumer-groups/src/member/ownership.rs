@@ -151,10 +151,10 @@ impl Ownership {
         } else if !was_revoking {
             self.revoking_since = first_sent;
         }
-        // The last tenth is a margin for clock drift, and for a deposed coordinator that responds
-        // until it learns of the election.
+        // The last quarter is a margin for clock drift, and for a partitioned coordinator that
+        // responds until it notices that it has lost its quorum.
         let session = Duration::from_millis(reply.session_timeout_ms.into());
-        self.session_end = Some(sent + (session - session / 10));
+        self.session_end = Some(sent + (session - session / 4));
         self.epoch = reply.epoch;
         self.seen = self.seen.max(reply.applied);
         self.last_failure = None;

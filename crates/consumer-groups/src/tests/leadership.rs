@@ -1,6 +1,6 @@
 //! A coordinator that follows Raft leadership, with a scripted Raft node on a paused clock.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ struct Node {
     machine: Arc<Mutex<GroupsStateMachine>>,
     /// The term in which the node leads; 0 for none.
     term: Arc<AtomicU64>,
+    /// Whether proposals hang for lack of a quorum.
+    partitioned: Arc<AtomicBool>,
 }
 
 impl Node {
@@ -28,6 +30,7 @@ impl Node {
         Self {
             machine: Arc::new(Mutex::new(builder.state_machine())),
             term: Arc::new(AtomicU64::new(1)),
+            partitioned: Arc::default(),
         }
     }
 
@@ -47,6 +50,9 @@ impl Proposer for Node {
         command: Bytes,
         _: Duration,
     ) -> BoxFuture<'static, Result<Proposed, ProposeError>> {
+        if self.partitioned.load(Ordering::SeqCst) {
+            return Box::pin(std::future::pending());
+        }
         let machine = Arc::clone(&self.machine);
         Box::pin(async move {
             if group.get() != 0 {
@@ -96,6 +102,25 @@ async fn the_coordinator_leads_and_resigns_with_raft_leadership() {
     coordinator.shutdown();
     sleep(MOMENT).await;
     assert!(!coordinator.is_leading());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partitioned_leader_resigns_before_its_successor_can_expire_a_session() {
+    let builder = builder();
+    let node = Node::leading(&builder);
+    let coordinator = node.start(builder, 0);
+    let member = coordinator.join("g", ["orders"]).await.unwrap();
+    let held = member.assignment();
+    let session = crate::GroupConfig::default().consumer_session_timeout;
+    sleep(session).await;
+    assert!(held.is_current());
+
+    node.partitioned.store(true, Ordering::SeqCst);
+    sleep(session).await;
+    assert!(!coordinator.is_leading() && held.is_lost());
+    node.partitioned.store(false, Ordering::SeqCst);
+    drop(held);
+    member.wait_for(session, |p| p.len() == 2).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
