@@ -12,62 +12,64 @@ use crate::ids::{GroupId, InstanceId, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
 
-/// Version of the encoding. Fields and variants are only ever added at the end; any other change
-/// raises it.
+/// Version of the encoding. Appending a field or variant keeps the version; any other change raises
+/// it.
 const VERSION: u8 = 1;
-/// Most operations in one command.
+/// Maximum number of operations in one command.
 pub const MAX_OPS: usize = 4_096;
-/// Longest encoded list of results, in bytes.
+/// Maximum size of an encoded list of results, in bytes.
 const MAX_RESULTS_BYTES: usize = 8 * 1024 * 1024;
 
-/// One Raft command: operations in the order in which the coordinator took them up.
+/// One Raft command: a list of operations, in the order in which the coordinator accepted them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The coordinator's wall clock. Applied as the greatest seen so far, so that the state's time
-    /// never goes back.
+    /// The coordinator's wall-clock time. The state keeps the maximum so far, so its clock never
+    /// goes back.
     pub at: UnixMillis,
     /// The operations.
     pub ops: Vec<Op>,
 }
 
-/// Who a client says it is; only shown to people.
+/// How a client identifies itself. It is shown to operators, and used to recognize a client that
+/// repeatedly joins and leaves.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClientInfo {
-    /// Its `client.id`.
+    /// The client's `client.id`.
     pub id: String,
-    /// The address it connects from.
+    /// The address that the client connects from.
     pub host: String,
 }
 
-/// A heartbeat of the consumer protocol (KIP-848) that changes something.
+/// A heartbeat of the consumer protocol (KIP-848). It is replicated only if it changes the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The group.
     pub group: GroupId,
     /// The member.
     pub member: MemberId,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// The epoch that it knows, or one of [`Epoch::JOIN`], [`Epoch::LEAVE`], [`Epoch::LEAVE_STATIC`].
+    /// The member epoch, or one of [`Epoch::JOIN`], [`Epoch::LEAVE`] and [`Epoch::LEAVE_STATIC`].
     pub epoch: Epoch,
-    /// Its rack, if it says so.
+    /// The member's rack; `None` if unknown or unchanged.
     pub rack: Option<RackId>,
-    /// Who it is.
+    /// The client's id and host.
     pub client: ClientInfo,
-    /// How long it may take to give partitions up, in milliseconds; `None` when unchanged.
+    /// How long the member may take to release revoked partitions, in milliseconds; `None` if
+    /// unchanged.
     pub rebalance_timeout_ms: Option<u32>,
-    /// The topics that it wants; `None` when unchanged.
+    /// The subscribed topics; `None` if unchanged.
     pub topics: Option<Vec<TopicName>>,
-    /// The pattern of the topics that it wants, empty for none; `None` when unchanged.
+    /// The subscription pattern, or empty for no pattern; `None` if unchanged.
     pub pattern: Option<String>,
-    /// The server-side assignor that it wants; `None` when unchanged.
+    /// The preferred server-side assignor; `None` if unchanged.
     pub assignor: Option<String>,
-    /// What it owns; `None` when unchanged.
+    /// The partitions that the member owns; `None` if unchanged.
     pub owned: Option<Partitions>,
 }
 
 impl Heartbeat {
-    /// Whether everything is left out that a client leaves out when it has not changed.
+    /// Returns whether the heartbeat omits every field that a client omits when it is unchanged.
     pub(crate) const fn says_nothing_new(&self) -> bool {
         self.owned.is_none()
             && self.topics.is_none()
@@ -82,45 +84,47 @@ impl Heartbeat {
 #[doc(hidden)]
 pub type TopicRuns = Vec<(u32, Vec<u32>)>;
 
-/// New target assignments.
+/// A new target assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct SetTarget {
     /// The group.
     pub group: GroupId,
-    /// The group epoch for which it was computed. Another one supersedes it.
+    /// The group epoch for which the assignment was computed. A target for a later epoch supersedes
+    /// it.
     pub epoch: Epoch,
-    /// The fingerprint of the topics for which it was computed.
+    /// The fingerprint of the topics for which the assignment was computed.
     pub fingerprint: u64,
-    /// The topics that occur.
+    /// The topics that `members` refers to.
     pub topics: Vec<TopicId>,
-    /// The members whose target changes: indexes into `topics`, each with its partitions.
+    /// The members whose target changes, each with its new partitions.
     pub members: Vec<(MemberId, TopicRuns)>,
 }
 
 /// A member of the classic protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassicMember {
-    /// Its id.
+    /// The member's id.
     pub id: MemberId,
-    /// Its static id (KIP-345).
+    /// The instance id of a static member (KIP-345).
     pub instance: Option<InstanceId>,
-    /// Who it is.
+    /// The client's id and host.
     pub client: ClientInfo,
-    /// How long it may be silent, in milliseconds.
+    /// The session timeout, in milliseconds.
     pub session_timeout_ms: u32,
-    /// How long it may take to rejoin, in milliseconds.
+    /// How long the member may take to rejoin during a rebalance, in milliseconds.
     pub rebalance_timeout_ms: u32,
-    /// The assignors that it knows, the preferred first, with its subscription as each wants it.
+    /// The assignors that the member supports, in order of preference, each with its subscription.
     pub protocols: Vec<(String, Bytes)>,
-    /// What the leader has assigned to it.
+    /// The member's assignment, as the leader encoded it.
     pub assignment: Bytes,
 }
 
 impl ClassicMember {
-    /// At most how many bytes it takes in a [`ClassicRound`], which has no assignments.
+    /// Returns an upper bound on the member's encoded size in a [`ClassicRound`], which has no
+    /// assignments.
     pub(crate) fn bytes_in_a_round(&self) -> usize {
-        /// Of a number, or of the length in front of a text.
+        /// Maximum encoded size of a number or a length prefix.
         const VARINT: usize = 5;
         let instance = self.instance.as_ref().map_or("", InstanceId::as_str);
         let texts = [
@@ -135,140 +139,144 @@ impl ClassicMember {
     }
 }
 
-/// The end of a classic join barrier: a new generation, which awaits the leader's assignment.
+/// A completed classic join barrier. It starts a new generation, which waits for the leader's
+/// assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct ClassicRound {
     /// The group.
     pub group: GroupId,
-    /// The generation that it follows. Another one supersedes it.
+    /// The previous generation. The round is superseded if the group has a different one.
     pub after: Epoch,
-    /// `consumer`, or whatever the group is for.
+    /// The group's protocol type, such as `consumer`.
     pub protocol_type: String,
     /// The chosen assignor.
     pub protocol: String,
-    /// Who assigns.
+    /// The group leader, which computes the assignment.
     pub leader: MemberId,
-    /// All members. None make the group empty.
+    /// All members. An empty list makes the group empty.
     pub members: Vec<ClassicMember>,
 }
 
-/// An offset to be committed.
+/// An offset to commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetToCommit {
-    /// Where.
+    /// The partition.
     pub partition: PartitionId,
     /// The next offset to read.
     pub offset: i64,
     /// The leader epoch of the last record read, or -1.
     pub leader_epoch: i32,
-    /// The consumer's own text.
+    /// Arbitrary text from the consumer.
     pub metadata: Box<str>,
 }
 
-/// In whose name offsets are committed.
+/// The sender of an offset commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committer {
-    /// The member; `None` for a consumer that is not a member of its group, and for tools.
+    /// The member; `None` for a tool or a consumer that has not joined the group.
     pub member: Option<MemberId>,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// Its generation or member epoch; negative for none.
+    /// The generation or member epoch; negative if there is none.
     pub epoch: Epoch,
 }
 
-/// One change. Each is checked against the state when it is applied; a loser changes nothing.
+/// One change to the groups. It is validated against the state when it is applied, and changes
+/// nothing if it is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Op {
-    /// A member of the consumer protocol joins, changes, confirms or leaves.
+    /// A member of the consumer protocol joins, changes its subscription, confirms its assignment,
+    /// or leaves.
     Heartbeat(Shared<Heartbeat>),
-    /// The planner has assigned.
+    /// Installs a new target assignment.
     SetTarget(Box<SetTarget>),
     /// The topics that a group subscribes to have changed.
     TopicsChanged {
         /// The group.
         group: GroupId,
-        /// The group epoch that was seen.
+        /// The group epoch that the coordinator saw.
         epoch: Epoch,
-        /// The fingerprint of the topics as they are now.
+        /// The new fingerprint of the topics.
         fingerprint: u64,
     },
-    /// A member of the consumer protocol was silent, or gave partitions up too slowly.
+    /// Removes a member of the consumer protocol that exceeded its session or rebalance timeout.
     Fence {
         /// The group.
         group: GroupId,
         /// The member.
         member: MemberId,
-        /// The member epoch when the time ran out.
+        /// The member epoch when the timeout expired.
         epoch: Epoch,
     },
-    /// A classic join barrier has ended.
+    /// Starts a new generation of a classic group.
     ClassicRound(Box<ClassicRound>),
-    /// The leader of a classic group has assigned.
+    /// Stores the assignment that a classic group's leader computed.
     ClassicSync {
         /// The group.
         group: GroupId,
         /// The generation.
         generation: Epoch,
-        /// What each member gets; the others get nothing.
+        /// Each member's assignment. A member that is not listed gets an empty one.
         assignments: Vec<(MemberId, Bytes)>,
     },
-    /// A static member of a stable classic group came back under a new id (KIP-345).
+    /// A static member of a stable classic group has returned with a new member id (KIP-345).
     ClassicReplace {
         /// The group.
         group: GroupId,
         /// The generation.
         generation: Epoch,
-        /// Its id so far.
+        /// The member's previous id.
         old: MemberId,
-        /// What it is now.
+        /// The member's new record.
         member: Box<ClassicMember>,
     },
-    /// Members leave, are taken out by an operator, or (classic) were silent.
+    /// Removes members that left, that an operator removed, or whose classic session expired.
     RemoveMembers {
         /// The group.
         group: GroupId,
-        /// Only if this is still the epoch; `None` whatever it is.
+        /// The group epoch that the removal requires; `None` for any epoch.
         epoch: Option<Epoch>,
-        /// Who. Those who are not there are passed over.
+        /// The members to remove. Unknown ids are ignored.
         members: Vec<MemberId>,
     },
-    /// Offsets are committed: all of them or none.
+    /// Commits offsets atomically.
     Commit {
         /// The group.
         group: GroupId,
-        /// In whose name.
+        /// The sender.
         by: Committer,
-        /// What.
+        /// The offsets.
         offsets: Vec<OffsetToCommit>,
     },
-    /// Offsets are deleted, whoever has subscribed meanwhile. Proposed by no coordinator any more, which
-    /// all use [`Op::Expire`]; logs may hold it.
+    /// Deletes offsets, even if a member has subscribed to their topic since. Coordinators use
+    /// [`Op::Expire`] instead; this variant exists because stored logs may contain it.
     DeleteOffsets {
         /// The group.
         group: GroupId,
-        /// Where.
+        /// The partitions whose offsets to delete.
         partitions: Vec<PartitionId>,
     },
-    /// The offsets of deleted topics go.
+    /// Deletes the offsets of deleted topics, in all groups.
     DeleteTopics {
         /// The topics.
         topics: Vec<TopicId>,
     },
-    /// Old offsets expire (KIP-211), or a client deletes them: those of `partitions` that were committed no
-    /// later than `before`, and the group itself when it has neither members nor offsets left.
+    /// Deletes the offsets of `partitions` that were committed at or before `before`. Also deletes
+    /// the group if it then has no members and no offsets. Used for offset expiry (KIP-211) and for
+    /// deletion by a client.
     Expire {
         /// The group.
         group: GroupId,
-        /// The group epoch that was seen.
+        /// The group epoch that the coordinator saw.
         epoch: Epoch,
-        /// Only what was committed up to this time.
+        /// The latest commit time to delete.
         before: UnixMillis,
-        /// Where.
+        /// The partitions whose offsets to delete.
         partitions: Vec<PartitionId>,
     },
-    /// An empty group is deleted with its offsets.
+    /// Deletes an empty group and its offsets.
     DeleteGroup {
         /// The group.
         group: GroupId,
@@ -278,7 +286,7 @@ pub enum Op {
 /// The outcome of an operation.
 pub type OpResult = Result<(), GroupError>;
 
-/// A [`Batch`] of operations that belong to somebody else. Its encoding is the same.
+/// A [`Batch`] of borrowed operations, with the same encoding.
 #[derive(Serialize)]
 struct BorrowedBatch<'a> {
     at: UnixMillis,
@@ -286,7 +294,7 @@ struct BorrowedBatch<'a> {
 }
 
 impl Batch {
-    /// Encodes a command of these operations; fails beyond [`limits::MAX_COMMAND_BYTES`].
+    /// Encodes a command from borrowed operations. Fails above [`limits::MAX_COMMAND_BYTES`].
     pub fn encode_ops<'a>(
         at: UnixMillis,
         ops: impl IntoIterator<Item = &'a Op>,
@@ -299,12 +307,12 @@ impl Batch {
         )
     }
 
-    /// Encodes the command; fails beyond [`limits::MAX_COMMAND_BYTES`].
+    /// Encodes the command. Fails above [`limits::MAX_COMMAND_BYTES`].
     pub fn encode(&self) -> Result<Bytes, WireError> {
         wire::encode(VERSION, self, limits::MAX_COMMAND_BYTES)
     }
 
-    /// Decodes a command. Never panics, whatever the bytes.
+    /// Decodes a command. Never panics.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         wire::decode(VERSION, bytes, limits::MAX_COMMAND_BYTES)
     }
@@ -321,7 +329,7 @@ pub fn decode_results(bytes: &[u8]) -> Result<Vec<OpResult>, WireError> {
 }
 
 impl Op {
-    /// The group that it is about, if it is one.
+    /// Returns the group that the operation changes, or `None` if it applies to all groups.
     pub fn group(&self) -> Option<&GroupId> {
         match self {
             Self::Heartbeat(heartbeat) => Some(&heartbeat.group),
@@ -340,9 +348,9 @@ impl Op {
         }
     }
 
-    /// About how many bytes it takes in a command: never less than it does.
+    /// Returns an upper bound on the operation's encoded size, in bytes.
     pub(crate) fn estimated_bytes(&self) -> usize {
-        // An encoded id has at most its text and two bytes; a number at most five.
+        // An encoded id takes its text plus at most two bytes. A number takes at most five.
         const SMALL: usize = 64;
         const PARTITION: usize = 24;
         let text = |s: &str| s.len() + 2;

@@ -1,9 +1,10 @@
-//! The incremental hash and size of the state. The hash is the sum (mod 2^64) of one hash per record, so that a change
-//! costs the hash of what changed, and the order of insertion does not count.
+//! The incremental hash and size of the state. The hash is the sum (mod 2^64) of one hash per
+//! record. An update therefore hashes only the changed records, and insertion order does not
+//! matter.
 
 use serde::Serialize;
 
-/// Separates records of different kinds with equal bytes, and versions the hash.
+/// Distinguishes records of different kinds that have the same bytes, and versions the hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     Head = 1,
@@ -24,8 +25,9 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// The tally of one record. Its hash is FNV-1a over its encoding, finished as in SplitMix64 since the
-    /// sum needs well-mixed summands. It detects accidents, not attacks.
+    /// Returns the tally of one record. The hash is FNV-1a over the record's encoding, followed by
+    /// the SplitMix64 finalizer because a sum needs well-mixed terms. It detects accidents, not
+    /// attacks.
     pub(crate) fn of<T: Serialize>(kind: Kind, record: &T) -> Self {
         let seed = Fnv(Self {
             hash: 0xcbf2_9ce4_8422_2325 ^ (kind as u64),
@@ -68,7 +70,7 @@ impl Extend<u8> for Fnv {
     }
 }
 
-/// The hash of one record.
+/// Returns the hash of one record.
 pub(crate) fn record_hash<T: Serialize>(kind: Kind, record: &T) -> u64 {
     Tally::of(kind, record).hash
 }

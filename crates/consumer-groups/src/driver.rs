@@ -1,4 +1,5 @@
-//! Runs the coordinator on tokio: hands requests in, proposes what comes out, batch by batch.
+//! Runs the coordinator on tokio: passes requests to the core, and proposes its operations in
+//! batches.
 
 mod builder;
 mod serve;
@@ -30,31 +31,33 @@ use crate::state::{Group, GroupPhase, GroupsState};
 
 pub use builder::ConsumerCoordinatorBuilder;
 
-/// Shortest time from one proposal to the next: under load what comes meanwhile goes together, which
-/// bounds the proposals at 250 a second, whatever a commit takes. A coordinator that was idle proposes at once.
+/// Minimum time between two proposals. Under load, operations that arrive in between share a batch,
+/// which limits the rate to 250 proposals per second however fast commits are. An idle coordinator
+/// proposes immediately.
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(4);
-/// Most proposals under way. One may wait for a slow disk or peer: what comes meanwhile waits for its own
-/// commit, and not for the outcome of that one and for the next commit after it.
+/// Maximum number of proposals in flight. If one waits for a slow disk or peer, later operations
+/// wait only for their own commit, rather than for two commits in sequence.
 const MAX_UNDER_WAY: usize = 4;
-/// About how many bytes of operations go into one proposal.
+/// Approximate size limit of the operations in one proposal, in bytes.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
-/// How long a proposal may take.
+/// Timeout of a proposal.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(5);
-/// How often requests from before this node leads are looked at: whoever gave up waiting has taken them back.
+/// How often cancelled requests are removed from the queue of requests that wait for this node to
+/// lead.
 const EARLY_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest time between two looks at the timers.
+/// Minimum time between two checks of the timers.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// What a coordinator needs of its surroundings.
+/// The dependencies of a coordinator that is built with [`ConsumerCoordinator::new`].
 #[derive(Clone)]
 pub struct GroupPorts {
-    /// Commits to Raft group 1, on this node.
+    /// Commits commands on this node. It must serve Raft group 1, [`RaftGroupId::GROUPS`].
     pub proposer: Arc<dyn Proposer>,
-    /// The newest state that this node has applied.
+    /// The latest state that this node has applied.
     pub state: GroupsWatch,
-    /// The topics of the cluster.
+    /// The cluster's topics.
     pub topics: Arc<dyn TopicCatalog>,
-    /// The clocks.
+    /// The monotonic and wall clocks.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -64,7 +67,11 @@ impl fmt::Debug for GroupPorts {
     }
 }
 
-/// The group coordinator of a node, idle unless the node leads the groups. Clones share it.
+/// A node's group coordinator. It serves requests only while it leads. Clones share one
+/// coordinator.
+///
+/// Start one with [`ConsumerCoordinator::in_memory`] or [`ConsumerCoordinator::builder`]. To
+/// control the task and the leadership yourself, use [`ConsumerCoordinator::new`].
 #[derive(Debug, Clone)]
 pub struct ConsumerCoordinator {
     inner: Arc<Inner>,
@@ -76,9 +83,9 @@ pub struct ConsumerCoordinator {
 struct Inner {
     core: Mutex<Core>,
     ports: GroupPorts,
-    /// There is something to propose.
+    /// Signals that operations wait to be proposed.
     wake: Notify,
-    /// Something is due earlier than the timers' loop sleeps.
+    /// Signals that a timer is due before the timer loop would wake up.
     earlier: Notify,
     raft_group: RaftGroupId,
     /// The session timeout of the consumer protocol.
@@ -110,35 +117,35 @@ impl Inner {
 struct Core {
     coordinator: GroupCoordinator,
     tickets: BTreeMap<Ticket, Asked>,
-    /// The joins of each member that wait for an answer.
+    /// The pending joins of each member.
     joining: BTreeMap<(GroupId, MemberId), Joining>,
     issued: u64,
     /// Requests that got [`GroupError::StateFull`].
     refused_as_full: u64,
-    /// Requests from before this node took over, in their order.
+    /// Requests that arrived before this node became the leader, in order of arrival.
     early: VecDeque<(Request, oneshot::Sender<Response>)>,
-    /// Until when the timers' loop sleeps; `None` until it is woken.
+    /// When the timer loop wakes up; `None` if it sleeps until notified.
     sleeps_until: Option<MonoTime>,
 }
 
-/// Who waits for an answer.
+/// A caller that waits for a response.
 #[derive(Debug)]
 struct Asked {
     sender: oneshot::Sender<Response>,
-    /// The group that it joins by the consumer protocol and as whom, if that is what it asked for.
+    /// The group and member, if the request is a join of the consumer protocol.
     joins: Option<(GroupId, MemberId)>,
 }
 
-/// The joins of one member.
+/// The overlapping joins of one member.
 #[derive(Debug, Default)]
 struct Joining {
     waiting: usize,
-    /// The last one whose answer was heard, of those that overlap.
+    /// The latest of these joins whose response was delivered.
     heard: Option<Ticket>,
 }
 
 impl Core {
-    /// When the timers' loop has something to do next.
+    /// Returns when the timer loop must run next.
     fn next_tick(&self, now: MonoTime) -> Option<MonoTime> {
         let early = (!self.early.is_empty()).then(|| now + EARLY_INTERVAL);
         self.coordinator.next_tick().into_iter().chain(early).min()
@@ -178,8 +185,9 @@ impl Core {
         }
     }
 
-    /// A join is answered, and heard or not. Whether the member has said more: another join of it waits, or a
-    /// later one was heard already.
+    /// Records that a join has its response, and whether the caller received it. Returns whether
+    /// the member has sent another join: one that is pending, or a later one whose response was
+    /// delivered.
     fn joined(&mut self, joins: &(GroupId, MemberId), ticket: Ticket, heard: bool) -> bool {
         let Some(joining) = self.joining.get_mut(joins) else {
             return false;
@@ -197,7 +205,11 @@ impl Core {
 }
 
 impl ConsumerCoordinator {
-    /// A coordinator that does not lead yet. Its [`ConsumerCoordinator::run`] must be spawned.
+    /// Creates a coordinator that does not lead yet.
+    ///
+    /// The caller must spawn [`ConsumerCoordinator::run`], and call [`lead`](Self::lead) and
+    /// [`resign`](Self::resign) as Raft leadership changes. [`ConsumerCoordinator::builder`] does
+    /// both for you.
     pub fn new(config: GroupConfig, ports: GroupPorts) -> Self {
         Self::for_raft_group(config, ports, RaftGroupId::GROUPS)
     }
@@ -239,7 +251,7 @@ impl ConsumerCoordinator {
         self.inner.last_proposal_error().clone()
     }
 
-    /// See [`GroupCoordinator::set_max_state_bytes`].
+    /// Limits the size of all groups and offsets; see [`GroupCoordinator::set_max_state_bytes`].
     pub fn set_max_state_bytes(&self, bytes: usize) {
         self.core().coordinator.set_max_state_bytes(bytes);
     }
@@ -251,11 +263,12 @@ impl ConsumerCoordinator {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One step of the core under the lock, with the newest state, and the answers that follow.
+    /// Runs one step of the core under the lock, on the latest state, and delivers the resulting
+    /// responses.
     fn step<T>(&self, step: impl FnOnce(&mut Core, View<'_>) -> T) -> T {
         let ports = &self.inner.ports;
         let mut core = self.core();
-        // Taken under the lock, so that steps see states in order.
+        // The state is read under the lock, so that consecutive steps never see an older state.
         let state = ports.state.current();
         let view = View {
             now: ports.clock.now(),
@@ -277,8 +290,10 @@ impl ConsumerCoordinator {
         outcome
     }
 
-    /// Takes over: this node has been elected and has applied all that was committed before. Whoever has waited
-    /// for it comes first.
+    /// Starts serving requests, beginning with those queued by
+    /// [`ConsumerCoordinator::call_when_leading`].
+    ///
+    /// Call this after the node has been elected and has applied all earlier commits.
     pub fn lead(&self) {
         self.step(|core, view| {
             core.coordinator.lead(view);
@@ -290,20 +305,21 @@ impl ConsumerCoordinator {
         });
     }
 
-    /// Steps down: whoever waits is refused with [`GroupError::NotCoordinator`].
+    /// Stops serving requests. Waiting requests fail with [`GroupError::NotCoordinator`].
     pub fn resign(&self) {
         self.step(|core, _| core.coordinator.resign());
     }
 
-    /// Whether it answers requests.
+    /// Returns whether the coordinator serves requests.
     pub fn is_leading(&self) -> bool {
         self.core().coordinator.is_leading()
     }
 
-    /// Answers a request, when it is due: a join may wait for the other members.
-    /// The request is taken up before this returns, so that requests keep their order. Dropping the future
-    /// takes nothing back but a join of the consumer protocol: a client that is gone before it hears that
-    /// it has joined is fenced.
+    /// Submits a request and returns a future for its response. A join may wait for other members.
+    ///
+    /// The request is submitted before this function returns, so requests keep the order of the
+    /// calls. Dropping the future does not cancel the request, with one exception: a member of the
+    /// consumer protocol that never receives the response to its join is fenced.
     pub fn call(&self, request: Request) -> impl Future<Output = Response> + Send + use<> {
         let refusal = request.refusal(GroupError::NotCoordinator);
         let (sender, receiver) = oneshot::channel();
@@ -311,9 +327,10 @@ impl ConsumerCoordinator {
         async move { receiver.await.unwrap_or(refusal) }
     }
 
-    /// As [`ConsumerCoordinator::call`], but a request that comes before this node leads is taken up when it does,
-    /// in the order of the calls: of two commits of an offset the later one counts. Whoever drops the future
-    /// before then takes the request back.
+    /// Like [`ConsumerCoordinator::call`], but queues the request until this node leads.
+    ///
+    /// Queued requests keep the order of the calls, so the later of two commits of an offset wins.
+    /// Dropping the future while the request is queued cancels the request.
     pub fn call_when_leading(
         &self,
         request: Request,
@@ -330,17 +347,19 @@ impl ConsumerCoordinator {
         async move { receiver.await.unwrap_or(refusal) }
     }
 
-    /// The state of a group as its members see it.
+    /// Returns the group's phase as its members see it.
     pub fn phase(&self, group: &Group) -> GroupPhase {
         self.core().coordinator.phase(group)
     }
 
-    /// Runs for ever; the caller aborts it at shutdown.
+    /// Runs the timers and proposals. Never returns: abort it at shutdown.
+    ///
+    /// Call this only for a coordinator from [`ConsumerCoordinator::new`].
     pub async fn run(&self) {
         tokio::join!(self.run_timers(), self.run_proposals());
     }
 
-    /// Sleeps until something is due; for good while this node does not lead.
+    /// Fires timers when they are due. Sleeps indefinitely while this node does not lead.
     async fn run_timers(&self) {
         loop {
             let next = self.step(|core, view| {
@@ -387,7 +406,7 @@ impl ConsumerCoordinator {
         }
     }
 
-    /// Proposes the operations when it is first polled.
+    /// Returns a future that proposes the operations when it is first polled.
     fn propose(&self, batch: &[Proposal]) -> BoxFuture<'static, Outcome> {
         let ports = &self.inner.ports;
         metrics::histogram!("rivven_groups_batch_operations").record(batch.len() as f64);
@@ -441,10 +460,10 @@ impl ConsumerCoordinator {
     }
 }
 
-/// The results of a batch, encoded, or why there are none.
+/// The encoded results of a batch, or the reason that it failed.
 type Outcome = Result<Bytes, GroupError>;
 
-/// The batches that were proposed and not settled yet, in their order.
+/// The batches in flight, in the order in which they were proposed.
 #[derive(Default)]
 struct UnderWay {
     proposals: VecDeque<(Vec<Proposal>, Stage)>,
@@ -460,8 +479,9 @@ impl UnderWay {
         self.proposals.push_back((batch, Stage::Waits(proposal)));
     }
 
-    /// The first batch, once its outcome is known. All are polled in their order, so that they come into the
-    /// log in that order, and settled in it, so that the coordinator learns of nothing before its cause.
+    /// Returns the oldest batch once its outcome is known. Batches are polled in order, so they
+    /// enter the log in order. They also complete in order, so the coordinator never sees an effect
+    /// before its cause.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(Vec<Proposal>, Outcome)> {
         for (_, stage) in &mut self.proposals {
             if let Stage::Waits(proposal) = stage

@@ -1,4 +1,4 @@
-//! Why a request was refused or an assignment could not be made.
+//! The errors of group requests and assignors.
 
 use rivven_core_types::TopicId;
 use serde::{Deserialize, Serialize};
@@ -6,37 +6,37 @@ use serde::{Deserialize, Serialize};
 use crate::epoch::Epoch;
 use crate::ids::{GroupId, InstanceId, MemberId};
 
-/// Why an assignment could not be made. The assignors keep no state, so nothing changed; retrying
-/// with the same input cannot help.
+/// An invalid id or assignor input. Assignors keep no state, so nothing has changed, and the same
+/// input fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AssignError {
-    /// A member or instance id is empty.
+    /// A group, member or instance id is empty.
     #[error("{what} must not be empty")]
     EmptyId {
-        /// Which id.
+        /// The kind of id.
         what: &'static str,
     },
-    /// A member or instance id is too long.
+    /// A group, member or instance id is too long.
     #[error("{what} is {length} bytes long; at most {max} are allowed")]
     IdTooLong {
-        /// Which id.
+        /// The kind of id.
         what: &'static str,
-        /// Length found, in bytes.
+        /// The id's length, in bytes.
         length: usize,
-        /// Greatest length allowed, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
     /// Two subscriptions have the same member id.
     #[error("member {member} is given twice")]
     DuplicateMember {
-        /// The member given twice.
+        /// The duplicate member id.
         member: MemberId,
     },
     /// Two members have the same static instance id (KIP-345 fences the older one).
     #[error("instance {instance} is claimed by the members {first} and {second}")]
     DuplicateInstance {
-        /// The instance id claimed twice.
+        /// The duplicate instance id.
         instance: InstanceId,
         /// The member with the smaller id.
         first: MemberId,
@@ -46,9 +46,9 @@ pub enum AssignError {
     /// The group has more members than the limit.
     #[error("the group has {members} members; at most {max} are allowed")]
     TooManyMembers {
-        /// Members given.
+        /// The number of members.
         members: usize,
-        /// Most members allowed.
+        /// The maximum number of members.
         max: usize,
     },
     /// A topic has more partitions than the limit.
@@ -56,25 +56,27 @@ pub enum AssignError {
     TooManyPartitions {
         /// The topic.
         topic: TopicId,
-        /// Its partitions.
+        /// The number of partitions.
         partitions: u32,
-        /// Most partitions allowed.
+        /// The maximum number of partitions.
         max: u32,
     },
 }
 
-/// Why a group request was refused. Nothing changed, unless a variant says otherwise.
+/// The reason that a group request failed. Nothing has changed, unless the variant says otherwise.
 ///
-/// [`GroupError::code`] is Kafka's number for it. A request of a client is only answered with codes
-/// that the common clients take well: an internal failure is never -1, which ends a librdkafka
-/// consumer for good.
+/// [`GroupError::code`] returns the Kafka error code. Client requests get only codes that common
+/// clients handle well. In particular, an internal failure is never -1, which stops a librdkafka
+/// consumer permanently.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// Another node coordinates the groups. Retry there.
+    /// This node does not coordinate the groups. Retry on the node that does. A change that was
+    /// already in flight may still be committed.
     #[error("not the group coordinator")]
     NotCoordinator,
-    /// The coordinator was elected a moment ago, or cannot commit now. Retriable.
+    /// The coordinator was just elected, or cannot commit at the moment. Retriable. A change that
+    /// timed out may still be committed.
     #[error("the group coordinator is loading")]
     LoadInProgress,
     /// No coordinator can be reached. Retriable.
@@ -83,16 +85,16 @@ pub enum GroupError {
     /// The group id is empty or too long.
     #[error("invalid group id: {0}")]
     InvalidGroupId(String),
-    /// No such group.
+    /// The group does not exist.
     #[error("group {0} does not exist")]
     GroupNotFound(GroupId),
-    /// The group has members.
+    /// The group cannot be deleted, because it has members.
     #[error("group {0} has members")]
     NonEmptyGroup(GroupId),
-    /// No such member. It must join anew.
+    /// The group has no such member. The client must rejoin.
     #[error("unknown member")]
     UnknownMember,
-    /// The client joins without an id and shall do so again with this one (KIP-394).
+    /// The client joined without a member id, and must join again with this one (KIP-394).
     #[error("join again as member {0}")]
     MemberIdRequired(MemberId),
     /// Another member has taken over the instance id.
@@ -101,28 +103,29 @@ pub enum GroupError {
     /// The instance id is in use by a member that has not left.
     #[error("the instance id is still in use")]
     UnreleasedInstance,
-    /// The member's epoch is not the coordinator's (KIP-848). It must join anew.
+    /// The member's epoch differs from the one that the coordinator has (KIP-848). The member must
+    /// rejoin.
     #[error("the member epoch is not the current one, {0}")]
     FencedMemberEpoch(Epoch),
-    /// An offset commit or fetch with a member epoch that is not the current one. Retry after the next
-    /// heartbeat.
+    /// An offset commit or fetch carried an outdated member epoch. Retry after the next heartbeat.
     #[error("the member epoch is stale")]
     StaleMemberEpoch,
     /// The generation is not the current one (classic protocol).
     #[error("illegal generation")]
     IllegalGeneration,
-    /// The group rebalances; join again (classic protocol).
+    /// The group is rebalancing, and the member must rejoin (classic protocol).
     #[error("a rebalance is in progress")]
     RebalanceInProgress,
-    /// The member has no assignor in common with the group, or is no consumer and the group one of consumers.
+    /// The member has no assignor in common with the group, or its protocol type differs from the
+    /// group's.
     #[error("inconsistent group protocol")]
     InconsistentProtocol,
-    /// The session time-out is outside of the allowed range.
+    /// The session timeout is outside the allowed range.
     #[error("the session time-out must be within {min_ms} and {max_ms} ms")]
     InvalidSessionTimeout {
-        /// Least, in milliseconds.
+        /// The minimum, in milliseconds.
         min_ms: u32,
-        /// Most, in milliseconds.
+        /// The maximum, in milliseconds.
         max_ms: u32,
     },
     /// The group is full.
@@ -131,41 +134,40 @@ pub enum GroupError {
     /// There are too many groups.
     #[error("there are {0} groups, which is the limit")]
     TooManyGroups(usize),
-    /// The server-side assignor is not known.
+    /// The coordinator has no assignor of this name.
     #[error("assignor {0:?} is not supported; there are uniform, sticky, range and roundrobin")]
     UnsupportedAssignor(String),
-    /// The subscription's pattern does not parse.
+    /// The subscription pattern is invalid.
     #[error("invalid subscription pattern: {0}")]
     InvalidRegex(String),
-    /// The request contradicts itself.
+    /// The request is invalid; the text says why.
     #[error("invalid request: {0}")]
     InvalidRequest(String),
     /// The offset's metadata is too long.
     #[error("the metadata of an offset may have {0} bytes")]
     MetadataTooLarge(usize),
-    /// No such topic or partition.
+    /// The topic or partition does not exist.
     #[error("unknown topic or partition")]
     UnknownPartition,
-    /// A member subscribes to the topic, so that its offsets must not be changed from outside.
+    /// A member subscribes to the topic, so a non-member must not change its offsets.
     #[error("the group is subscribed to the topic")]
     SubscribedToTopic,
-    /// The request is longer than a Raft command may be.
+    /// The request exceeds the maximum size of a Raft command.
     #[error("the change has {length} bytes; at most {max} can be committed at once")]
     TooLarge {
-        /// Its length, in bytes.
+        /// The request's size, in bytes.
         length: usize,
-        /// The most, in bytes.
+        /// The maximum size, in bytes.
         max: usize,
     },
-    /// The command was computed on a state that is no longer the current one. The coordinator tries
-    /// again by itself.
+    /// The operation was computed from an outdated state. The coordinator retries by itself.
     #[error("computed on an older state")]
     Superseded,
-    /// The epochs of the group are used up, after 2^31 changes.
+    /// The group has run out of epochs, after 2^31 changes.
     #[error("the epochs of the group are exhausted")]
     EpochsExhausted,
-    /// The group has members that speak the other group protocol. Retriable: the client joins once they have
-    /// left, so that a rolling restart changes the protocol.
+    /// The group has members that use the other group protocol. Retriable: the client joins once
+    /// they have left, so a rolling restart can switch protocols.
     #[error("group {0} has members of the other group protocol; they must leave first")]
     OtherProtocol(GroupId),
     /// The request would grow the state of all groups beyond its limit, given in bytes.
@@ -177,12 +179,12 @@ pub enum GroupError {
 }
 
 impl GroupError {
-    /// Kafka's error code.
+    /// Returns the Kafka error code.
     pub const fn code(&self) -> i16 {
         match self {
             Self::NotCoordinator => 16,
             Self::NotAvailable => 15,
-            // The code for another protocol, 69, ends the clients for good.
+            // Kafka uses code 69 for a protocol mismatch, but that stops clients permanently.
             Self::LoadInProgress | Self::Superseded | Self::OtherProtocol(_) => 14,
             Self::InvalidGroupId(_) => 24,
             Self::GroupNotFound(_) => 69,
@@ -208,7 +210,7 @@ impl GroupError {
         }
     }
 
-    /// Whether the same request may succeed later.
+    /// Returns whether the same request may succeed later.
     pub const fn is_retriable(&self) -> bool {
         matches!(
             self,

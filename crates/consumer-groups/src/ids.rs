@@ -1,4 +1,4 @@
-//! The ids that clients choose.
+//! The ids of groups, members and static instances.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::error::AssignError;
 
-/// Longest [`MemberId`] or [`InstanceId`], in bytes.
+/// Maximum length of a [`MemberId`] or [`InstanceId`], in bytes.
 pub const MAX_ID_BYTES: usize = 1_024;
-/// Most members of one group.
+/// Maximum number of members in one group.
 pub const MAX_GROUP_MEMBERS: usize = 10_000;
-/// Longest [`GroupId`], in bytes.
+/// Maximum length of a [`GroupId`], in bytes.
 pub const MAX_GROUP_ID_BYTES: usize = 249;
 
 macro_rules! id_type {
@@ -21,8 +21,8 @@ macro_rules! id_type {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Wraps `value`: any text that is neither empty nor longer than its limit, since clients
-            /// choose it and Kafka does not restrict it.
+            /// Creates an id from any non-empty text within the length limit. Like Kafka, this does
+            /// not restrict the characters.
             pub fn new(value: impl AsRef<str>) -> Result<Self, AssignError> {
                 let value = value.as_ref();
                 if value.is_empty() {
@@ -38,7 +38,7 @@ macro_rules! id_type {
                 Ok(Self(Arc::from(value)))
             }
 
-            /// The text.
+            /// Returns the id as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -72,14 +72,15 @@ macro_rules! id_type {
 }
 
 id_type! {
-    /// A group, `group.id`.
+    /// A group's id (`group.id`).
     GroupId, "group id", MAX_GROUP_ID_BYTES
 }
 id_type! {
-    /// A member of a group, as the coordinator named it when it joined.
+    /// A member's id. The coordinator assigns it in the classic protocol; the client chooses it in
+    /// the consumer protocol.
     MemberId, "member id", MAX_ID_BYTES
 }
 id_type! {
-    /// A static member's own stable id, `group.instance.id` (KIP-345).
+    /// A static member's stable id (`group.instance.id`, KIP-345).
     InstanceId, "instance id", MAX_ID_BYTES
 }

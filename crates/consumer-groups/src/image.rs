@@ -1,6 +1,6 @@
-//! The snapshot image: a sequence of records, each a `u32` length (little endian) and a wire
-//! envelope. The first is the header, the last the end with counts and hash, so that a cut or
-//! foreign image is never taken for a whole one.
+//! The snapshot format: a sequence of records, each a little-endian `u32` length followed by a wire
+//! envelope. The first record is the header. The last holds counts and the hash, so a truncated or
+//! foreign snapshot is never accepted.
 
 use std::io::{self, Read, Write};
 
@@ -13,9 +13,10 @@ use crate::command::ClassicMember;
 use crate::epoch::Epoch;
 use crate::state::{CommittedOffset, ConsumerMember, Group, GroupsState, Head, Kind};
 
-/// Version of the image format.
+/// Version of the snapshot format.
 const IMAGE_VERSION: u8 = 1;
-/// Longest record of an image, in bytes: a member that owns every partition of many large topics.
+/// Maximum size of a snapshot record, in bytes. It fits a member that owns every partition of many
+/// large topics.
 const MAX_IMAGE_RECORD_BYTES: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,7 +37,7 @@ enum ImageRecord {
     },
 }
 
-/// An immutable image of the groups.
+/// An immutable snapshot of the groups.
 #[derive(Debug)]
 pub(crate) struct FrozenGroups {
     state: GroupsState,
@@ -103,7 +104,7 @@ fn read_record(image: &mut dyn Read) -> Result<ImageRecord, RestoreError> {
             "a record of {length} bytes exceeds the limit of {MAX_IMAGE_RECORD_BYTES}"
         )));
     }
-    // Grown as bytes arrive, so that a cut image reserves no more than it has.
+    // The buffer grows as bytes arrive, so a truncated snapshot cannot force a large allocation.
     let mut bytes = Vec::new();
     let limit = u64::try_from(length).unwrap_or(u64::MAX);
     image.take(limit).read_to_end(&mut bytes)?;
@@ -117,8 +118,8 @@ const fn malformed(what: String) -> RestoreError {
     RestoreError::Malformed(what)
 }
 
-/// Reads an image. Whatever the bytes, the result is a state that has the hash that was written, or
-/// an error.
+/// Reads a snapshot. For any input, returns either a state that matches the stored hash, or an
+/// error.
 pub(crate) fn read(image: &mut dyn Read) -> Result<GroupsState, RestoreError> {
     let ImageRecord::Header {
         applied,

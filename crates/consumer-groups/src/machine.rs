@@ -1,4 +1,4 @@
-//! The state machine that Raft drives.
+//! The replicated state machine of the groups.
 
 use std::fmt;
 use std::io;
@@ -14,14 +14,15 @@ use crate::command::{Batch, encode_results};
 use crate::image;
 use crate::state::GroupsState;
 
-/// Takes the state after every applied batch and after a snapshot was installed. Called on the
-/// thread that applies: it must not block.
+/// A callback that receives the state after each applied batch and each installed snapshot. It runs
+/// on the thread that applies entries, and must not block.
 pub type Publisher = Arc<dyn Fn(Arc<GroupsState>) + Send + Sync>;
 
-/// The state machine of Raft group 1.
+/// The replicated state machine of groups and offsets. In a Rivven cluster, it runs in Raft group
+/// 1.
 ///
-/// Equal entries give equal states, results and hashes on every node; whatever the bytes of an
-/// entry, it never panics.
+/// The same entries produce the same states, results and hashes on every node. No entry can make it
+/// panic.
 #[derive(Clone)]
 pub struct GroupsStateMachine {
     state: GroupsState,
@@ -38,7 +39,7 @@ impl fmt::Debug for GroupsStateMachine {
 }
 
 impl GroupsStateMachine {
-    /// An empty state machine that hands its states to `publisher`.
+    /// Creates an empty state machine that passes each new state to `publisher`.
     pub fn new(publisher: Publisher) -> Self {
         Self {
             state: GroupsState::default(),
@@ -46,7 +47,7 @@ impl GroupsStateMachine {
         }
     }
 
-    /// The current state.
+    /// Returns the current state.
     pub const fn state(&self) -> &GroupsState {
         &self.state
     }
@@ -98,19 +99,20 @@ impl StateMachine for GroupsStateMachine {
     }
 }
 
-/// The newest state that a node has applied.
+/// A shared handle to the latest state that a node has applied.
 #[derive(Debug, Clone, Default)]
 pub struct GroupsWatch(Arc<Mutex<Arc<GroupsState>>>);
 
 impl GroupsWatch {
-    /// The newest state.
+    /// Returns the latest state.
     pub fn current(&self) -> Arc<GroupsState> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// What a state machine is to publish to. A state that is older than the newest one is passed over: a Raft
-    /// core that was built anew applies the log once more from its last snapshot on, and nobody's membership
-    /// must seem to be gone meanwhile.
+    /// Returns the publisher to pass to [`GroupsStateMachine::new`].
+    ///
+    /// The publisher ignores states older than the latest one. A restarted Raft core replays the
+    /// log from its last snapshot, and members must not appear to vanish during the replay.
     pub fn publisher(&self) -> Publisher {
         let cell = Arc::clone(&self.0);
         Arc::new(move |mut state| {
@@ -118,7 +120,7 @@ impl GroupsWatch {
             if state.applied() >= newest.applied() {
                 std::mem::swap(&mut *newest, &mut state);
             }
-            // The other one is freed outside of the lock.
+            // Free the discarded state outside the lock.
             drop(newest);
             drop(state);
         })

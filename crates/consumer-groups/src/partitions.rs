@@ -1,55 +1,55 @@
-//! A sorted set of partitions that is cheap to share.
+//! A sorted set of partitions that is cheap to clone.
 
 use std::sync::Arc;
 
 use rivven_core_types::{PartitionId, TopicId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A sorted set of partitions, shared when it is cloned. Encoded by topic, so that an id is written
-/// once and not per partition.
+/// A sorted set of partitions. Clones share their memory. The encoding groups partitions by topic,
+/// so each topic id is written once.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Partitions(Option<Arc<[PartitionId]>>);
 
 impl Partitions {
-    /// The partitions of `items`, sorted, each once.
+    /// Sorts `items` and removes duplicates.
     pub fn new(mut items: Vec<PartitionId>) -> Self {
         items.sort_unstable();
         items.dedup();
         Self::from_sorted(items)
     }
 
-    /// As [`Partitions::new`], for items that are in order already.
+    /// Like [`Partitions::new`], for items that are already sorted and distinct.
     pub(crate) fn from_sorted(items: Vec<PartitionId>) -> Self {
         debug_assert!(items.is_sorted());
         Self((!items.is_empty()).then(|| items.into()))
     }
 
-    /// The partitions in order.
+    /// Returns the partitions as a sorted slice.
     pub fn as_slice(&self) -> &[PartitionId] {
         self.0.as_deref().unwrap_or_default()
     }
 
-    /// The partitions in order.
+    /// Iterates over the partitions in order.
     pub fn iter(&self) -> impl Iterator<Item = &PartitionId> {
         self.as_slice().iter()
     }
 
-    /// How many there are.
+    /// Returns the number of partitions.
     pub fn len(&self) -> usize {
         self.as_slice().len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether `partition` is among them.
+    /// Returns whether the set contains `partition`.
     pub fn contains(&self, partition: &PartitionId) -> bool {
         self.as_slice().binary_search(partition).is_ok()
     }
 
-    /// The partitions with their topic said once: (topic, its indexes) in order.
+    /// Returns each topic with its partition indexes, in order.
     pub fn by_topic(&self) -> Vec<(TopicId, Vec<u32>)> {
         let mut topics: Vec<(TopicId, Vec<u32>)> = Vec::new();
         for partition in self.iter() {

@@ -1,23 +1,24 @@
-//! A value that many hold and nobody changes.
+//! A reference-counted immutable value.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A shared value. Cloning is cheap, comparing a value with itself as well; it is encoded as the value.
+/// A reference-counted value that serializes as the value itself. Cloning it, and comparing it with
+/// a clone, take constant time.
 #[derive(Debug, Default)]
 pub struct Shared<T>(Arc<T>);
 
 impl<T> Shared<T> {
-    /// Shares the value.
+    /// Wraps `value`.
     pub fn new(value: T) -> Self {
         Self(Arc::new(value))
     }
 }
 
 impl<T: Clone> Shared<T> {
-    /// The value to be changed: a copy of it if others hold it too.
+    /// Returns a mutable reference, after copying the value if it is shared.
     pub(crate) fn make_mut(&mut self) -> &mut T {
         Arc::make_mut(&mut self.0)
     }

@@ -1,4 +1,4 @@
-//! What an assignor found.
+//! The output of an assignor.
 
 use std::iter::zip;
 
@@ -7,10 +7,10 @@ use rivven_core_types::PartitionId;
 use super::claims::Claims;
 use super::spec::{GroupSpec, NOBODY};
 
-/// Partitions that are compared at once: most of them stay where they are.
+/// The number of partitions compared in one chunk. Most chunks are unchanged.
 const STRIDE: usize = 256;
 
-/// Who reads what, by the partitions' numbers; lists are only made of what is asked for.
+/// The owner of each partition. Per-member lists are built only on request.
 #[derive(Debug, Clone)]
 pub struct Assignment<'a> {
     spec: &'a GroupSpec,
@@ -27,27 +27,27 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// One sorted list for each of [`GroupSpec::members`].
+    /// Returns a sorted list of partitions for each of [`GroupSpec::members`].
     pub fn lists(&self) -> Vec<Vec<PartitionId>> {
         let lists = self.lists_of(|_, _| true).into_iter();
         lists.map(|(_, list)| list).collect()
     }
 
-    /// The members that are to have something else than they have, by their positions in
-    /// [`GroupSpec::members`], each with the sorted list of all that it is to have.
+    /// Returns the members whose partitions change. Each entry has the member's position in
+    /// [`GroupSpec::members`] and its complete new list, sorted.
     pub fn changes(&self) -> Vec<(usize, Vec<PartitionId>)> {
-        // Also whoever has something that is not there any more, or that it does not want, or that another one
-        // has a better claim to.
+        // Include members with invalid claims: the partition no longer exists, the member does not
+        // subscribe to it, or another member has a better claim.
         let mut lists = self.lists_of(|member, has_moves| {
             let valid = self.before.counts[member] as usize;
             has_moves || self.spec.members[member].owned.len() != valid
         });
-        // Who lost a claim may have been given that partition all the same.
+        // A member that lost a claim may have been assigned that partition anyway.
         lists.retain(|(member, list)| self.spec.members[*member].owned.as_slice() != list);
         lists
     }
 
-    /// For each member how many partitions it is to have, and whether any come or go.
+    /// Returns each member's new partition count, and whether it gains or loses any partition.
     fn shares(&self) -> Vec<(u32, bool)> {
         let counts = self.before.counts.iter();
         let mut shares: Vec<_> = counts.map(|count| (*count, false)).collect();
@@ -68,7 +68,8 @@ impl<'a> Assignment<'a> {
         shares
     }
 
-    /// The lists of the members that are chosen, by their position and whether partitions come or go.
+    /// Builds the lists of the members that `chooses` selects, given a member's position and
+    /// whether it gains or loses partitions.
     fn lists_of(&self, chooses: impl Fn(usize, bool) -> bool) -> Vec<(usize, Vec<PartitionId>)> {
         let mut lists = Vec::new();
         let mut places = vec![usize::MAX; self.spec.members.len()];
@@ -92,7 +93,7 @@ impl<'a> Assignment<'a> {
         lists
     }
 
-    /// Takes from members what somebody else has still.
+    /// Unassigns each partition that another member still owns.
     pub(super) fn withhold(&mut self) {
         for (before, owner) in self.before.owners.iter().zip(&mut self.owners) {
             if *before != NOBODY && before != owner {

@@ -1,13 +1,13 @@
-//! Shares as even as possible among members that want different topics, keeping what they have.
+//! Sticky, balanced assignment for members with different subscriptions.
 //!
-//! First the free partitions are poured, topic by topic, over the topic's least loaded members. Then
-//! partitions flow from more to less loaded members of each topic until no single move makes anything
-//! more even. So two members with the same subscription differ by one partition at most.
+//! First, each topic's unassigned partitions go to its least loaded subscribers. Then partitions
+//! move from more to less loaded subscribers until no single move improves the balance. Two members
+//! with the same subscription thus differ by at most one partition.
 
 use super::spec::{GroupSpec, NOBODY};
 
-/// Most passes over all topics. Each pass but the last makes the shares more even; how even they can
-/// be is reached long before.
+/// Maximum number of passes over all topics. Every pass but the last improves the balance, which
+/// converges long before this limit.
 const MAX_PASSES: usize = 64;
 
 pub(super) fn assign(spec: &GroupSpec, claims: &[u32]) -> Vec<u32> {
@@ -22,7 +22,7 @@ pub(super) fn assign(spec: &GroupSpec, claims: &[u32]) -> Vec<u32> {
     owners
 }
 
-/// Makes shares more even in which every partition has its owner. Says whether any moved.
+/// Rebalances a complete assignment. Returns whether any partition moved.
 pub(super) fn level_all(spec: &GroupSpec, owners: &mut [u32]) -> bool {
     let subscribers = spec.subscribers();
     let mut loads = loads(spec, owners);
@@ -40,7 +40,7 @@ fn loads(spec: &GroupSpec, owners: &[u32]) -> Vec<u32> {
     loads
 }
 
-/// The topics that somebody wants, those with the least choice first.
+/// Returns the subscribed topics, those with the fewest subscribers first.
 fn order(subscribers: &[Vec<u32>]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..subscribers.len())
         .filter(|topic| !subscribers[*topic].is_empty())
@@ -75,8 +75,8 @@ fn partitions(spec: &GroupSpec, topic: usize) -> std::ops::Range<usize> {
     first..first + spec.topics[topic].partitions as usize
 }
 
-/// The members in the order of their loads, equal ones in the order given. A counting sort: loads are
-/// small numbers, and this runs for every topic.
+/// Sorts members by load, stably. It uses a counting sort, because loads are small numbers and this
+/// runs for every topic.
 fn by_load(members: &[u32], loads: &[u32]) -> Vec<u32> {
     let load = |member: &u32| loads[*member as usize];
     let least = members.iter().map(load).min().unwrap_or(0);
@@ -102,7 +102,7 @@ fn by_load(members: &[u32], loads: &[u32]) -> Vec<u32> {
     sorted
 }
 
-/// Gives the topic's free partitions to its least loaded members.
+/// Gives the topic's unassigned partitions to its least loaded subscribers.
 fn pour(spec: &GroupSpec, topic: usize, members: &[u32], owners: &mut [u32], loads: &mut [u32]) {
     let mut free = owners[partitions(spec, topic)]
         .iter_mut()
@@ -112,8 +112,8 @@ fn pour(spec: &GroupSpec, topic: usize, members: &[u32], owners: &mut [u32], loa
         return;
     }
     let sorted = by_load(members, loads);
-    // The first `wide` members stand at the same level; the water rises over them and then takes the
-    // next one in.
+    // The first `wide` members have the same load. Each gets one partition per iteration, and the
+    // set grows when its load reaches that of the next member.
     let mut wide = 1;
     while free.peek().is_some() {
         let level = loads[sorted[0] as usize];
@@ -130,7 +130,7 @@ fn pour(spec: &GroupSpec, topic: usize, members: &[u32], owners: &mut [u32], loa
     }
 }
 
-/// Moves partitions of the topic from more to less loaded members. Says whether any moved.
+/// Moves the topic's partitions from more to less loaded subscribers. Returns whether any moved.
 fn level(
     spec: &GroupSpec,
     topic: usize,

@@ -1,13 +1,14 @@
-//! Who has each partition before an assignment.
+//! Determines each partition's owner before an assignment.
 
 use super::spec::{GroupSpec, NOBODY};
 
-/// The valid claims of the highest generation; nobody's where two such claims meet (KIP-792).
+/// The valid claims of the highest generation. A partition with two such claims has no owner
+/// (KIP-792).
 #[derive(Debug, Clone)]
 pub(crate) struct Claims {
-    /// By the partitions' numbers through all topics.
+    /// The owner of each partition, indexed by its number across all topics.
     pub(crate) owners: Vec<u32>,
-    /// How many of them each member has.
+    /// The number of partitions that each member owns.
     pub(super) counts: Vec<u32>,
 }
 
@@ -49,7 +50,8 @@ impl GroupSpec {
         claims
     }
 
-    /// Decides between whoever claimed a partition first and the members that did so too.
+    /// Resolves the partitions that several members claim. `contested` lists every claimant but the
+    /// first.
     fn settle(&self, claims: &mut Claims, mut contested: Vec<(usize, u32)>) {
         contested.sort_unstable();
         for rivals in contested.chunk_by(|a, b| a.0 == b.0) {

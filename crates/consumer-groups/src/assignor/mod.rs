@@ -1,6 +1,7 @@
-//! The assignors: pure functions from members and topics to who reads what.
+//! The assignors: pure functions from members and topics to an assignment.
 //!
-//! All are deterministic: members count in the order of [`MemberSpec`]'s rank, topics by id.
+//! All are deterministic. They process members in the order of [`MemberSpec`]'s rank, and topics in
+//! the order of their ids.
 
 mod assignment;
 mod balance;

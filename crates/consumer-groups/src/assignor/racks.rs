@@ -1,9 +1,10 @@
-//! Partitions near their readers (KIP-881): even shares come first, then racks, then staying where one is.
+//! Rack-aware assignment (KIP-881). The priorities are balance first, then rack locality, then
+//! stickiness.
 //!
-//! A partition whose owner is in none of its racks goes to a member that is in one of them: to one that has
-//! less than the owner, or in exchange for a partition that is none the farther for it. Each step brings one
-//! partition more near its reader and leaves the shares as even as they were, so it ends; then no other
-//! single move or exchange would bring one more.
+//! A partition is remote if its owner's rack holds none of its replicas. A remote partition moves
+//! to a member in one of its racks, if that member has fewer partitions than the owner, or can swap
+//! a partition that loses no locality. Each step makes one more partition local and preserves the
+//! balance, so the search terminates. At the end, no single move or swap improves locality.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,12 @@ use rivven_core_types::RackId;
 
 use super::spec::{GroupSpec, NOBODY};
 
-/// Most partitions looked at in search of an exchange. Racks save money and not records: what is not found
-/// by then stays far until the next plan.
+/// Maximum number of partitions examined in the search for swaps. Locality affects cost, not
+/// correctness, so the remaining partitions stay remote until the next plan.
 const MAX_LOOKS: usize = 4_000_000;
 
-/// Who looks for whom: topic, the owner's class and count, and the rack that is wanted. Where all want the same
-/// topics any topic is as good as another.
+/// The key of a search: the topic, the owner's class and partition count, and the wanted rack. If
+/// all members have the same subscription, the topic is irrelevant and set to 0.
 type Seeker<'a> = (u32, u32, usize, &'a RackId);
 
 fn classes(spec: &GroupSpec) -> Vec<u32> {
@@ -39,20 +40,21 @@ struct Search<'a> {
     spec: &'a GroupSpec,
     /// The topic of each partition.
     topics: Vec<u32>,
-    /// What each member has.
+    /// The partitions of each member.
     held: Vec<Vec<u32>>,
-    /// Where each partition is in the list of its owner.
+    /// Each partition's position in its owner's list.
     places: Vec<usize>,
     members: BTreeMap<&'a RackId, Vec<u32>>,
-    /// Members of one rack that want the same topics are of one class: what one of them sought in vain no other
-    /// need seek.
+    /// The class of each member. Members with the same rack and subscription share a class, so a
+    /// search that failed for one of them need not be repeated for another.
     classes: Vec<u32>,
-    /// How many members of the rack have been asked in vain, and for how many of its partitions the next one.
+    /// Where each search resumes: the number of the rack's members already tried, and the number of
+    /// the next member's partitions already tried.
     asked: BTreeMap<Seeker<'a>, (usize, usize)>,
     looks: usize,
 }
 
-/// Says whether anything has moved.
+/// Improves rack locality. Returns whether any partition moved.
 pub(super) fn bring_near(spec: &GroupSpec, owners: &mut [u32]) -> bool {
     if !spec.has_racks() {
         return false;
@@ -117,7 +119,8 @@ impl<'a> Search<'a> {
         moved
     }
 
-    /// Who takes a partition that is far from its owner, and what that one gives for it.
+    /// Finds a member to take a remote partition, and the partition that it gives in exchange, if
+    /// any.
     fn taker(&mut self, owner: u32, number: u32) -> Option<(u32, Option<u32>)> {
         let topic = self.topics[number as usize];
         let count = self.held[owner as usize].len();
@@ -161,7 +164,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Two partitions exchange their owners.
+    /// Swaps the owners of two partitions.
     fn exchange(&mut self, one: u32, other: u32, owners: &mut [u32]) {
         let (one, other) = (one as usize, other as usize);
         owners.swap(one, other);
@@ -195,7 +198,8 @@ impl<'a> Search<'a> {
         (number - self.spec.first[topic]) as usize
     }
 
-    /// Whether the partition has a replica in the member's rack; true when racks do not count for either.
+    /// Returns whether the partition has a replica in the member's rack. Also true if either has no
+    /// rack information.
     fn is_near(&self, member: u32, number: u32) -> bool {
         let Some(rack) = &self.spec.members[member as usize].rack else {
             return true;

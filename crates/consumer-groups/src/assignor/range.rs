@@ -1,6 +1,6 @@
-//! Kafka's range assignor: per topic, the subscribed members in order get contiguous ranges, and the
-//! first ones get one partition more if the count does not divide evenly. Topics of equal partition
-//! counts and the same subscribers therefore go together.
+//! Kafka's range assignor. For each topic, the subscribers get contiguous ranges in order. If the
+//! count does not divide evenly, the first members get one extra partition. Topics with equal
+//! partition counts and the same subscribers are therefore co-partitioned.
 
 use super::spec::{GroupSpec, NOBODY};
 
@@ -8,7 +8,7 @@ pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
     let mut owners = Vec::with_capacity(spec.total as usize);
     for (topic, members) in spec.topics.iter().zip(spec.subscribers()) {
         let count = topic.partitions;
-        // At most as many as a group may have; none at all leaves the topic alone.
+        // The group size limit bounds this count. A topic without subscribers stays unassigned.
         let members_count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         if members_count == 0 {
             owners.extend(std::iter::repeat_n(NOBODY, count as usize));

@@ -1,11 +1,12 @@
-//! Kafka's round-robin assignor: one partition after the other to one member after the other, passing
-//! over those who do not want the topic.
+//! Kafka's round-robin assignor. It gives one partition to each member in turn, and skips members
+//! that do not subscribe to the topic.
 
 use super::spec::{GroupSpec, NOBODY};
 
 pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
     let mut owners = Vec::with_capacity(spec.total as usize);
-    // Whoever comes behind the one that got the last partition, and wants the topic.
+    // The member after the one that got the last partition. The first subscriber from here on is
+    // next.
     let mut next = 0u32;
     for (topic, members) in spec.topics.iter().zip(spec.subscribers()) {
         let mut at = members.partition_point(|member| *member < next);

@@ -1,4 +1,4 @@
-//! What an assignor is given.
+//! The input of an assignor.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,50 +15,51 @@ use crate::error::AssignError;
 use crate::ids::{InstanceId, MAX_GROUP_MEMBERS, MemberId};
 use crate::partitions::Partitions;
 
-/// A topic to be assigned.
+/// A topic whose partitions are to be assigned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSpec {
-    /// Its id.
+    /// The topic's id.
     pub id: TopicId,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: u32,
-    /// The racks that hold a replica, per partition; empty when racks do not count.
+    /// For each partition, the racks that hold a replica. Empty to ignore racks.
     pub racks: Vec<Vec<RackId>>,
 }
 
-/// A member, what it wants and what it has.
+/// A member with its subscription and current partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberSpec {
-    /// Its id.
+    /// The member's id.
     pub id: MemberId,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// Its rack.
+    /// The member's rack.
     pub rack: Option<RackId>,
-    /// What it subscribes to: positions in the topics of [`GroupSpec`], ascending. Members that want the
-    /// same share one list.
+    /// The subscribed topics, as ascending positions in the topics of the [`GroupSpec`]. Members
+    /// with the same subscription can share one list.
     pub topics: Arc<[u32]>,
-    /// What it has at present.
+    /// The partitions that the member currently owns.
     pub owned: Partitions,
-    /// How recent that claim is (KIP-792): a claim of an older generation yields to a newer one, and
-    /// two of the same generation cancel each other out.
+    /// The generation in which the member owned those partitions (KIP-792). If two members claim a
+    /// partition, the newer generation wins. Claims of the same generation cancel each other.
     pub generation: i32,
 }
 
 impl MemberSpec {
-    /// The order in which members are served: static ones first, by instance id, so that their
-    /// ranges survive a restart under a new member id; then dynamic ones by member id.
+    /// Returns the member's sort key. Static members come first, by instance id, so that their
+    /// ranges survive a restart with a new member id. Dynamic members follow, by member id.
     fn rank(&self) -> (bool, Option<&InstanceId>, &MemberId) {
         (self.instance.is_none(), self.instance.as_ref(), &self.id)
     }
 }
 
-/// A group to be assigned. [`GroupSpec::new`] checks it and puts it in order.
+/// The validated and sorted input of an assignor.
 #[derive(Debug, Clone)]
 pub struct GroupSpec {
     pub(super) members: Vec<MemberSpec>,
     pub(crate) topics: Vec<TopicSpec>,
-    /// The number of each topic's first partition when all are numbered through.
+    /// The number of each topic's first partition, when the partitions of all topics are numbered
+    /// consecutively.
     pub(super) first: Vec<u32>,
     pub(super) total: u32,
     index: TopicIndex,
@@ -66,14 +67,14 @@ pub struct GroupSpec {
     pub(super) homogeneous: bool,
 }
 
-/// No member.
+/// The owner of an unassigned partition.
 pub(super) const NOBODY: u32 = u32::MAX;
 
 impl GroupSpec {
-    /// Checks and orders the members. The topics are to be in the order of their ids, each once.
+    /// Validates and sorts the members. `topics` must be sorted by id and have no duplicates.
     ///
     /// # Errors
-    /// Members or instances given twice, and more members or partitions than allowed.
+    /// Fails for a duplicate member or instance id, and for too many members or partitions.
     pub fn new(mut members: Vec<MemberSpec>, topics: Vec<TopicSpec>) -> Result<Self, AssignError> {
         if members.len() > MAX_GROUP_MEMBERS {
             return Err(AssignError::TooManyMembers {
@@ -113,28 +114,28 @@ impl GroupSpec {
         })
     }
 
-    /// The members in the order of the assignments.
+    /// Returns the members, in the order that an [`Assignment`] uses.
     pub fn members(&self) -> &[MemberSpec] {
         &self.members
     }
 
-    /// The topics, as given.
+    /// Returns the topics, in the given order.
     pub fn topics(&self) -> &[TopicSpec] {
         &self.topics
     }
 
-    /// The position of a topic.
+    /// Returns a topic's position in `topics`.
     pub(crate) fn position(&self, topic: TopicId) -> Option<usize> {
         self.index.position(&self.topics, topic)
     }
 
-    /// The numbers of a topic's partitions.
+    /// Returns the consecutive numbers of a topic's partitions.
     pub(super) fn numbers(&self, position: usize) -> Range<usize> {
         let first = self.first[position] as usize;
         first..first + self.topics[position].partitions as usize
     }
 
-    /// The members of each topic, by position.
+    /// Returns the subscribers of each topic, by position.
     pub(crate) fn subscribers(&self) -> Vec<Vec<u32>> {
         let mut subscribers = vec![Vec::new(); self.topics.len()];
         for (member, spec) in (0u32..).zip(&self.members) {
@@ -147,13 +148,13 @@ impl GroupSpec {
         subscribers
     }
 
-    /// The racks with a replica of a partition; empty when they are not known.
+    /// Returns the racks that hold a replica of a partition; empty if unknown.
     pub(super) fn racks_of(&self, position: usize, index: usize) -> &[RackId] {
         let racks = self.topics[position].racks.get(index);
         racks.map_or(&[], Vec::as_slice)
     }
 
-    /// Whether racks count at all.
+    /// Returns whether both a topic and a member have rack information.
     pub(super) fn has_racks(&self) -> bool {
         self.topics.iter().any(|t| !t.racks.is_empty())
             && self.members.iter().any(|m| m.rack.is_some())
@@ -162,7 +163,7 @@ impl GroupSpec {
 
 fn check_unique(members: &[MemberSpec]) -> Result<(), AssignError> {
     let mut ids = BTreeSet::new();
-    // Those who have no instance are in order already.
+    // Dynamic members are already sorted by id.
     let dynamic = members.partition_point(|m| m.instance.is_some());
     let (fixed, dynamic) = members.split_at(dynamic);
     for pair in fixed.windows(2) {
@@ -195,11 +196,11 @@ fn even(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
     }
 }
 
-/// Rounds of bringing near and levelling; nearly always one is enough.
+/// Maximum number of rounds of rack optimization and rebalancing. One is almost always enough.
 const MAX_ROUNDS: usize = 16;
 
-/// Exchanges partitions for nearer ones. Where members want different topics, one may then have more than
-/// another that would take some of it.
+/// Moves partitions to members in their racks. If subscriptions differ, that can unbalance the
+/// assignment, which is then rebalanced.
 fn near(spec: &GroupSpec, mut owners: Vec<u32>) -> Vec<u32> {
     for _ in 0..MAX_ROUNDS {
         let moved = racks::bring_near(spec, &mut owners);
@@ -210,23 +211,26 @@ fn near(spec: &GroupSpec, mut owners: Vec<u32>) -> Vec<u32> {
     owners
 }
 
-/// The assignors that a coordinator runs itself.
+/// The server-side assignors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum AssignorKind {
-    /// Even shares with as few moves as possible, near the members' racks (KIP-881); also known as `sticky`
-    /// and `cooperative-sticky`, which are the same where the coordinator has each partition given up before
-    /// it hands it out.
+    /// Balances partition counts with as few moves as possible, and prefers members in a
+    /// partition's racks (KIP-881).
+    ///
+    /// Also selected by the names `sticky` and `cooperative-sticky`. They are equivalent here,
+    /// because the coordinator revokes each partition before it reassigns it.
     #[default]
     Uniform,
-    /// Per topic contiguous ranges, so that topics of equal partition counts go together.
+    /// Gives each member a contiguous range of each topic, so topics with equal partition counts
+    /// are co-partitioned.
     Range,
-    /// One partition to each in turn, whatever anybody has.
+    /// Gives one partition to each member in turn, ignoring current ownership.
     RoundRobin,
 }
 
 impl AssignorKind {
-    /// The assignor of that name.
+    /// Looks up an assignor by name.
     pub fn by_name(name: &str) -> Option<Self> {
         match name {
             "uniform" | "sticky" | "cooperative-sticky" => Some(Self::Uniform),
@@ -236,7 +240,7 @@ impl AssignorKind {
         }
     }
 
-    /// Its name.
+    /// Returns the assignor's name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -245,7 +249,7 @@ impl AssignorKind {
         }
     }
 
-    /// Assigns every partition that somebody wants.
+    /// Assigns every partition of every subscribed topic.
     pub fn assign(self, spec: &GroupSpec) -> Assignment<'_> {
         let claims = spec.claims();
         let owners = match self {

@@ -1,5 +1,5 @@
-//! From a topic's id to its position, in about one step: a group that owns partitions of many topics asks
-//! once per member and topic, and a binary search over ids is a dozen cache misses.
+//! A hash table from topic id to position. An assignor looks up each topic once per member, and a
+//! binary search over ids would cost a dozen cache misses each time.
 
 use rivven_core_types::TopicId;
 
@@ -11,15 +11,15 @@ pub(super) struct TopicIndex {
     slots: Vec<u32>,
 }
 
-/// The slot where a topic is looked for first: mixes all bits of its id (the finish of SplitMix64). Ids are
-/// chosen by the cluster, not by clients: nobody gains by making them collide.
+/// Returns a topic's first slot to probe, mixing all bits of its id with the SplitMix64 finalizer.
+/// The cluster chooses topic ids, so clients cannot force collisions.
 fn home(topic: TopicId, mask: usize) -> usize {
     let [high, low] = halves(topic);
     let mut mixed = low ^ high.rotate_left(32);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^= mixed >> 31;
-    // The mask keeps it within the table.
+    // The mask keeps the slot within the table.
     usize::try_from(mixed & mask as u64).unwrap_or(0)
 }
 
@@ -32,7 +32,7 @@ fn halves(topic: TopicId) -> [u64; 2] {
 }
 
 impl TopicIndex {
-    /// `topics` are in the order of their ids, each once.
+    /// Builds the table. `topics` must be sorted by id and have no duplicates.
     pub(super) fn new(topics: &[TopicSpec]) -> Self {
         let size = (topics.len() * 2).next_power_of_two().max(2);
         let mut slots = vec![NOBODY; size];
@@ -49,7 +49,7 @@ impl TopicIndex {
     pub(super) fn position(&self, topics: &[TopicSpec], topic: TopicId) -> Option<usize> {
         let mask = self.slots.len() - 1;
         let mut at = home(topic, mask);
-        // It ends: half of the slots are free.
+        // The loop terminates because at least half of the slots are free.
         loop {
             let position = self.slots[at] as usize;
             match topics.get(position) {
@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn either_half_of_an_id_is_mixed_as_by_splitmix64() {
-        // Its first state from seed 0, of which the reference makes 0xe220_a839_7b1d_cdaf.
+        // SplitMix64's first state from seed 0. The reference implementation turns it into
+        // 0xe220_a839_7b1d_cdaf.
         let state = 0x9e37_79b9_7f4a_7c15_u64;
         for id in [u128::from(state), u128::from(state.rotate_right(32)) << 64] {
             let id = TopicId::from_bytes(id.to_be_bytes());

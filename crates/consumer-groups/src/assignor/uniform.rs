@@ -1,8 +1,8 @@
-//! Even shares among members that all want the same topics, with as few moves as possible.
+//! Balanced assignment with the fewest moves, for members that all have the same subscription.
 //!
-//! Of `P` partitions and `M` members each gets `P / M`, and `P % M` of them one more: those who hold
-//! more than the share already come first (KAFKA-18688 is what happens otherwise), so that the
-//! partitions moved are exactly those without an owner and those beyond a member's share.
+//! With `P` partitions and `M` members, each member gets `P / M`, and `P % M` members get one more.
+//! The extra partitions go first to members that already hold more than `P / M`; KAFKA-18688 shows
+//! what happens otherwise. So only unowned partitions and those above a member's quota move.
 
 use std::iter::repeat_n;
 use std::ops::Range;
@@ -23,7 +23,7 @@ pub(super) fn assign(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
         .flat_map(|(member, n)| repeat_n(member, n));
     for numbers in wanted(spec) {
         let owners = &mut owners[numbers];
-        // Much faster than the loop, and most topics have nothing free.
+        // This check is much faster than the loop, and most topics have no unassigned partition.
         if owners.contains(&NOBODY) {
             for owner in owners.iter_mut().filter(|owner| **owner == NOBODY) {
                 *owner = takers.next().unwrap_or(NOBODY);
@@ -33,7 +33,7 @@ pub(super) fn assign(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
     owners
 }
 
-/// Takes from each member so many of its partitions, the last ones.
+/// Unassigns the last `excess[member]` partitions of each member.
 fn release(owners: &mut [u32], mut excess: Vec<u32>) {
     let mut left: u32 = excess.iter().sum();
     for owner in owners.iter_mut().rev() {
@@ -48,14 +48,14 @@ fn release(owners: &mut [u32], mut excess: Vec<u32>) {
     }
 }
 
-/// The numbers of the partitions that are wanted, topic by topic.
+/// Returns the partition numbers of each subscribed topic.
 fn wanted(spec: &GroupSpec) -> impl Iterator<Item = Range<usize>> {
     let topics = spec.members.iter().take(1).flat_map(|m| m.topics.iter());
     let known = topics.filter(|topic| (**topic as usize) < spec.topics.len());
     known.map(|topic| spec.numbers(*topic as usize))
 }
 
-/// How many of `total` partitions each member gets, by how many it has.
+/// Returns how many of `total` partitions each member gets, given how many it has now.
 fn quotas(counts: &[u32], total: usize) -> Vec<u32> {
     let members = counts.len();
     let share = u32::try_from(total / members).unwrap_or(u32::MAX);

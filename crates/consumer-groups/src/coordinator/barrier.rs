@@ -1,4 +1,5 @@
-//! The join barrier of a classic group: who has joined, for whom it waits, and until when.
+//! The join barrier of a classic group: the members that have joined, those still expected, and the
+//! deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,36 +17,36 @@ struct Joining {
     member: ClassicMember,
 }
 
-/// A barrier.
+/// Collects the members of a classic group's next generation.
 #[derive(Debug)]
 pub(super) struct Barrier {
     joined: BTreeMap<MemberId, Joining>,
-    /// The static members among them.
+    /// The static members among those that have joined.
     instances: BTreeMap<InstanceId, MemberId>,
     /// Members of the last generation that have not joined yet.
     expected: BTreeMap<MemberId, Share>,
     pub(super) protocol_type: String,
-    /// It does not end before, so that the first members of a group start together.
+    /// The barrier stays open until this time, so that a group's first members start together.
     pub(super) earliest: MonoTime,
-    /// What further joins may extend `earliest` to.
+    /// The limit to which further joins can extend `earliest`.
     pub(super) latest: MonoTime,
-    /// It ends then, whoever is missing.
+    /// The barrier completes at this time even if members are missing.
     pub(super) deadline: MonoTime,
-    /// Since when nobody is expected any more.
+    /// When the last expected member joined.
     pub(super) complete_since: Option<MonoTime>,
-    /// Its end is on its way into the log, as the round of this number.
+    /// The round's number, while the completed barrier is being committed.
     pub(super) proposing: Option<u64>,
-    /// Of the joined and the expected.
+    /// The totals over joined and expected members.
     totals: Totals,
     order: usize,
     /// Counts the members against the state limit until the round is applied.
     pub(super) reservation: Reservation,
 }
 
-/// What a member adds to a round.
+/// A member's contribution to a round.
 #[derive(Debug, Clone)]
 struct Share {
-    /// Each once, whatever the client says.
+    /// The member's assignors, without any duplicates that the client sent.
     assignors: BTreeSet<String>,
     bytes: usize,
 }
@@ -60,10 +61,10 @@ impl Share {
     }
 }
 
-/// The sum of shares.
+/// The sum of several [`Share`]s.
 #[derive(Debug, Default)]
 struct Totals {
-    /// How many know each assignor.
+    /// The number of members that support each assignor.
     known: BTreeMap<String, usize>,
     bytes: usize,
 }
@@ -121,12 +122,12 @@ impl Barrier {
         }
     }
 
-    /// Whether the member has joined.
+    /// Returns whether the member has joined.
     pub(super) fn has(&self, member: &MemberId) -> bool {
         self.joined.contains_key(member)
     }
 
-    /// Whether nobody has joined and nobody is expected to.
+    /// Returns whether no member has joined and none is expected.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -135,19 +136,19 @@ impl Barrier {
         self.instances.get(instance)
     }
 
-    /// The members of the last generation that have not joined yet.
+    /// Iterates over the members of the last generation that have not joined yet.
     pub(super) fn expected(&self) -> impl Iterator<Item = &MemberId> {
         self.expected.keys()
     }
 
-    /// Waits for a member no longer.
+    /// Stops waiting for a member.
     pub(super) fn forget(&mut self, member: &MemberId) {
         if let Some(share) = self.expected.remove(member) {
             self.totals.remove(&share);
         }
     }
 
-    /// A member is another one now; if it was waited for, the other one is.
+    /// Expects `new` in place of `old`, if `old` was expected.
     pub(super) fn rename(&mut self, old: &MemberId, new: &ClassicMember) {
         if self.expected.contains_key(old) {
             self.forget(old);
@@ -157,14 +158,14 @@ impl Barrier {
         }
     }
 
-    /// Waits only for those of whom `stays` says that they are members still.
+    /// Stops waiting for the members for which `stays` returns false.
     pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
         let gone: Vec<MemberId> = self.expected().filter(|id| !stays(id)).cloned().collect();
         gone.iter().for_each(|id| self.forget(id));
     }
 
-    /// Whether the member would have an assignor in common with all others, those that have not joined yet
-    /// included: one that has none must not break up a group that works. `member` is who it was, if anybody.
+    /// Returns whether the joining member shares an assignor with all joined and expected members.
+    /// A member that does not must not break a working group. `member` is its previous id, if any.
     pub(super) fn accepts(&self, member: Option<&MemberId>, request: &JoinRequest) -> bool {
         let before = self.share_of(member).map(|share| share.assignors);
         let others = self.len() - usize::from(before.is_some());
@@ -176,7 +177,7 @@ impl Barrier {
             })
     }
 
-    /// The bytes of all in the round but this one.
+    /// Returns the size of the round without `member`, in bytes.
     pub(super) fn bytes_without(&self, member: Option<&MemberId>) -> usize {
         self.totals.bytes - self.share_of(member).map_or(0, |share| share.bytes)
     }
@@ -187,7 +188,7 @@ impl Barrier {
         joined.or_else(|| self.expected.get(member?).cloned())
     }
 
-    /// Takes a member in; returns the ticket of its earlier join, if it had one.
+    /// Adds a member. Returns the ticket of its earlier join, if it had one.
     pub(super) fn add(
         &mut self,
         id: MemberId,
@@ -210,7 +211,7 @@ impl Barrier {
         before
     }
 
-    /// Takes a member out; returns its ticket.
+    /// Removes a member that has joined, and returns its ticket.
     pub(super) fn remove(&mut self, id: &MemberId) -> Option<Ticket> {
         let gone = self.joined.remove(id)?;
         if let Some(instance) = &gone.member.instance {
@@ -220,29 +221,29 @@ impl Barrier {
         Some(gone.ticket)
     }
 
-    /// The members as they joined.
+    /// Iterates over the members that have joined.
     pub(super) fn members(&self) -> impl Iterator<Item = &ClassicMember> {
         self.joined.values().map(|j| &j.member)
     }
 
-    /// How many have joined or are expected to.
+    /// Returns the number of joined and expected members.
     pub(super) fn len(&self) -> usize {
         self.joined.len() + self.expected.len()
     }
 
-    /// Who joined first.
+    /// Returns the member that joined first.
     pub(super) fn first(&self) -> Option<&MemberId> {
         let first = self.joined.values().min_by_key(|j| j.order)?;
         Some(&first.member.id)
     }
 
-    /// The longest time that any of the joined may take to rejoin, in milliseconds.
+    /// Returns the longest rebalance timeout of the joined members, in milliseconds.
     pub(super) fn rebalance_timeout_ms(&self) -> u32 {
         let longest = self.members().map(|m| m.rebalance_timeout_ms).max();
         longest.unwrap_or(0)
     }
 
-    /// The assignor that most prefer among those that all know.
+    /// Returns the assignor that most members prefer among those that all members support.
     pub(super) fn choose(&self, all: &[&ClassicMember]) -> Option<String> {
         let knows = |m: &ClassicMember, name: &str| m.protocols.iter().any(|(n, _)| n == name);
         let common = |name: &str| all.iter().all(|m| knows(m, name));
@@ -259,7 +260,7 @@ impl Barrier {
         chosen.map(|(name, _)| name.to_owned())
     }
 
-    /// The tickets with the members that they belong to.
+    /// Returns the ticket and id of each joined member.
     pub(super) fn into_joined(self) -> Vec<(Ticket, MemberId)> {
         let joined = self.joined.into_iter();
         joined.map(|(id, j)| (j.ticket, id)).collect()

@@ -16,14 +16,15 @@ use crate::state::{Group, GroupsState};
 
 /// The default limit on [`GroupsState::size_bytes`].
 pub const DEFAULT_MAX_STATE_BYTES: usize = 256 * 1024 * 1024;
-/// New groups and offsets leave one part in this many free, so that consumers of existing groups can rejoin.
+/// New groups and offsets leave 1/N of the limit free, so that consumers of existing groups can
+/// rejoin.
 const MEMBER_SHARE: usize = 8;
-/// Pending changes may take one part in this many of the limit before clients are told to retry.
+/// Pending changes may take 1/N of the limit before clients are told to retry.
 const PENDING_SHARE: usize = 2;
-/// Encoded bytes of an offset without its group id and metadata, or of a member without its texts.
+/// Encoded size of an offset without its group id and metadata, or of a member without its strings.
 const FIXED_BYTES: usize = 40;
 
-/// Counts the bytes of a change that is not applied yet, until it is dropped.
+/// Counts the bytes of a pending change against the limit, until it is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Reservation {
     pending: Arc<AtomicUsize>,
@@ -57,7 +58,7 @@ impl Budget {
         Reservation { pending, bytes }
     }
 
-    /// Reserves about the most that `op` can add to the state.
+    /// Reserves an estimate of the maximum that `op` can add to the state.
     pub(super) fn reserve_for(&self, op: &Op) -> Reservation {
         let id = op.group().map_or(0, |group| group.as_str().len());
         let records = match op {
@@ -79,7 +80,7 @@ impl Budget {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// Whether so many bytes wait for the log that further changes must wait.
+    /// Returns whether the pending changes are so large that further changes must wait.
     pub(super) fn is_backlogged(&self) -> bool {
         self.pending() > self.limit / PENDING_SHARE
     }
@@ -89,7 +90,8 @@ impl Budget {
         state.size_bytes() + self.pending() >= self.limit
     }
 
-    /// Refuses a request that does not fit. The error is retriable if only pending changes are in the way.
+    /// Rejects a request that does not fit. The error is retriable if the request would fit without
+    /// the pending changes.
     pub(super) fn admit(&self, state: &GroupsState, request: &Request) -> Result<(), GroupError> {
         let Some((id, growth)) = growth(state, request) else {
             return Ok(());
@@ -112,7 +114,7 @@ impl Budget {
     }
 }
 
-/// The group that the request may grow, and by about how many bytes.
+/// Returns the group that the request may grow, and the estimated growth in bytes.
 fn growth<'a>(state: &GroupsState, request: &'a Request) -> Option<(&'a GroupId, usize)> {
     match request {
         Request::Propose(Op::Commit { group, offsets, .. }) => {

@@ -1,4 +1,4 @@
-//! The topics of the cluster, as the coordinator asks for them.
+//! The coordinator's view of the cluster's topics.
 
 use std::collections::BTreeSet;
 
@@ -11,30 +11,35 @@ use crate::state::Group;
 /// The protocol type of classic groups whose members are consumers.
 pub(super) const CONSUMERS: &str = "consumer";
 
-/// A topic.
+/// A topic's id, name and partition count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicShape {
-    /// Its id.
+    /// The topic's id.
     pub id: TopicId,
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: u32,
 }
 
-/// Port: the topics of the cluster, as far as this node knows them.
+/// Tells the coordinator which topics exist, as far as this node knows.
+///
+/// [`StaticCatalog`](crate::StaticCatalog) implements it for a fixed list. The methods must not
+/// block.
 pub trait TopicCatalog: Send + Sync {
-    /// Changes with every change of the topics.
+    /// Returns a number that changes whenever the topics change.
     fn version(&self) -> u64;
-    /// The topic of that name.
+    /// Looks up a topic by name.
     fn by_name(&self, name: &TopicName) -> Option<TopicShape>;
-    /// The topic with that id.
+    /// Looks up a topic by id.
     fn by_id(&self, id: TopicId) -> Option<TopicShape>;
-    /// All topics, by name.
+    /// Returns all topics, sorted by name.
     fn all(&self) -> Vec<TopicShape>;
-    /// Changes when replicas come into other racks, on one node; asked for now and then.
+    /// Returns a number that changes when replicas move to other racks. The coordinator calls this
+    /// occasionally, and compares only values from the same node.
     fn racks_version(&self) -> u64;
-    /// The racks that hold a replica, per partition, each once and in order; empty when racks are not known.
+    /// Returns, for each partition, the sorted and distinct racks that hold a replica. Empty if
+    /// racks are unknown.
     fn racks(&self, id: TopicId) -> Vec<Vec<RackId>>;
     /// Reports a configuration error in the catalog. A `GroupMember` that joins fails with this text.
     fn validate(&self) -> Result<(), String> {
@@ -51,7 +56,8 @@ pub struct SubscribedTopics {
 }
 
 impl SubscribedTopics {
-    /// `None` when the members are no consumers: what a classic member wants is read from its metadata.
+    /// Collects the group's subscriptions. A classic member's topics are parsed from its metadata.
+    /// Returns `None` if the members are not consumers.
     pub fn of(group: &Group) -> Option<Self> {
         let mut topics = Self::default();
         if let Some(consumer) = group.consumer() {
@@ -61,7 +67,7 @@ impl SubscribedTopics {
                 topics.names.extend(names);
                 patterns.insert(member.pattern.as_str());
             }
-            // Each was checked when its member sent it.
+            // Each pattern was validated when its member sent it.
             let compiled = patterns.into_iter().filter_map(|p| compile(p).ok()?);
             topics.patterns.extend(compiled);
             return Some(topics);
@@ -77,7 +83,7 @@ impl SubscribedTopics {
         Some(topics)
     }
 
-    /// Whether a member reads the topic of that name, or would if it existed.
+    /// Returns whether any member subscribes to this topic name, whether or not the topic exists.
     pub fn contains(&self, topic: &str) -> bool {
         self.names.contains(topic) || self.patterns.iter().any(|p| p.is_match(topic))
     }

@@ -1,4 +1,5 @@
-//! The classic protocol: JoinGroup, and the barrier that ends a round.
+//! The classic protocol's JoinGroup. A round is one rebalance; its join barrier collects the
+//! members of the next generation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,16 +17,18 @@ use crate::error::GroupError;
 use crate::ids::{GroupId, MAX_GROUP_MEMBERS, MemberId};
 use crate::state::{ClassicGroup, Group, MAX_GROUPS};
 
-/// How long a member id that was handed out may wait to be used, at most.
+/// Maximum time for which an issued member id stays valid if it is not used.
 const PENDING_ID_LIFE: Duration = Duration::from_secs(60);
-/// Most member ids of one group that wait to be used.
+/// Maximum number of issued but unused member ids per group.
 const MAX_PENDING_IDS: usize = 20_000;
-/// How long a round waits, once it has everybody, for those that were handed an id: clients come back with it at
-/// once.
+/// How long an otherwise complete round waits for clients that were issued an id. Clients rejoin
+/// with that id immediately.
 const PENDING_ID_WAIT: Duration = Duration::from_secs(1);
-/// Most bytes of one member's subscriptions, of which a client sends one for each assignor that it knows.
+/// Maximum total size of one member's subscriptions, in bytes. A client sends one subscription per
+/// assignor.
 const MAX_PROTOCOL_BYTES: usize = 1024 * 1024;
-/// Most bytes of all members of a round, which is one command; the rest of that is for the round's own names.
+/// Maximum total size of a round's members, in bytes. A round is one Raft command; the rest of the
+/// command is reserved for the round's own fields.
 const MAX_ROUND_BYTES: usize = MAX_COMMAND_BYTES - 128 * 1024;
 
 pub(super) fn millis(ms: u32) -> Duration {
@@ -61,7 +64,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Checks a join; returns the id under which the member joins.
+    /// Validates a join, and returns the id under which the member joins.
     fn admit(
         &mut self,
         view: View<'_>,
@@ -188,7 +191,7 @@ impl GroupCoordinator {
         if let (Some(group), Some(classic), false) = (group, classic, preparing) {
             let old = request.instance.as_ref().and_then(|i| classic.member_of(i));
             if let Some(old) = old.filter(|old| old.id != id) {
-                // A static member came back.
+                // A static member has returned.
                 if classic.settled && assignment_stands(classic, old, &request) {
                     let op = Op::ClassicReplace {
                         group: group.id.clone(),
@@ -278,15 +281,18 @@ impl GroupCoordinator {
         self.barrier_due(view, &group_id);
     }
 
-    /// Asks everybody to join anew.
+    /// Starts a rebalance, in which all members must rejoin.
     pub(super) fn start_barrier(&mut self, view: View<'_>, group: &GroupId, fresh: bool) {
         let found = view.state.group(group).and_then(Group::classic);
         let protocol_type = found.map(|c| c.protocol_type.clone()).unwrap_or_default();
         self.start_barrier_of(view, group, fresh, &protocol_type, 0);
     }
 
-    /// The barrier ends after the longest time that a member, or whoever starts it, may take to rejoin. Further joins do
-    /// not put that off: clients that come again and again would keep all others waiting for a member that never does.
+    /// Opens a join barrier. Its deadline is the longest rebalance timeout of the current members
+    /// and the joining client.
+    ///
+    /// Further joins do not extend the deadline. Otherwise clients that keep joining could make the
+    /// group wait indefinitely for a member that never rejoins.
     fn start_barrier_of(
         &mut self,
         view: View<'_>,
@@ -319,7 +325,8 @@ impl GroupCoordinator {
         local.barrier = Some(Box::new(barrier));
         local.sync_deadline = None;
         for (member, ticket) in std::mem::take(&mut local.syncs) {
-            // It waited for us; its session begins when it is answered.
+            // The member was waiting for the coordinator, so its session restarts with the
+            // response.
             self.touch(view, group, &member);
             let refused = Response::Synced(Err(GroupError::RebalanceInProgress));
             self.replies.push((ticket, refused));
@@ -327,7 +334,7 @@ impl GroupCoordinator {
         self.timers.at(wake, Timer::Group(group.clone()));
     }
 
-    /// Ends the barrier if everybody is there or its time has come.
+    /// Completes the barrier if all members have joined or its deadline has passed.
     pub(super) fn barrier_due(&mut self, view: View<'_>, group: &GroupId) {
         let Some(local) = self.groups.get_mut(group) else {
             return;
@@ -343,7 +350,7 @@ impl GroupCoordinator {
             if barrier.expected().next().is_some() {
                 return;
             }
-            // Without those who are about to join there would be one more round for each.
+            // Wait for clients that are about to join. Otherwise each would cause another round.
             let until = *barrier.complete_since.get_or_insert(now) + PENDING_ID_WAIT;
             if now < until && !local.pending_ids.is_empty() {
                 self.timers.at(until, Timer::Group(group.clone()));
@@ -353,7 +360,7 @@ impl GroupCoordinator {
         let found = view.state.group(group);
         let classic = found.and_then(Group::classic);
         let after = found.map_or(view.state.epoch_floor, |g| g.epoch);
-        // Static members keep their place until their session ends.
+        // Static members stay in the group until their sessions expire.
         let stay: Vec<_> = barrier
             .expected()
             .filter_map(|id| classic.and_then(|c| c.member(id)))
@@ -371,7 +378,8 @@ impl GroupCoordinator {
                 protocol_type: barrier.protocol_type.clone(),
                 protocol,
                 leader,
-                // Whoever is carried over has no part in what the leader assigns now, unless it says so.
+                // A static member that is carried over loses its old assignment, and gets only what
+                // the leader assigns now.
                 members: all
                     .into_iter()
                     .map(|member| ClassicMember {
@@ -380,7 +388,7 @@ impl GroupCoordinator {
                     })
                     .collect(),
             })),
-            // Nobody came: those who did not are members no longer.
+            // No member rejoined, so remove the absent dynamic members.
             _ => {
                 let stays = |id: &&MemberId| stay.iter().any(|m| m.id == **id);
                 Op::RemoveMembers {
@@ -410,11 +418,11 @@ impl GroupCoordinator {
         };
         let its = local.barrier.as_ref().and_then(|b| b.proposing);
         if its != Some(round) {
-            // A proposal before it was lost, and the joins that it ends have been refused.
+            // An earlier proposal failed, and this round's joins have already been refused.
             return;
         }
         if result == Err(GroupError::Superseded) {
-            // Somebody was removed meanwhile: once more on what is left.
+            // A member was removed in the meantime. Retry with the remaining members.
             if let Some(barrier) = &mut local.barrier {
                 barrier.proposing = None;
                 let classic = view.state.group(group).and_then(Group::classic);
@@ -443,7 +451,7 @@ impl GroupCoordinator {
             self.replies.push((ticket, Response::Joined(answer)));
         }
         if let (Ok(()), Some(group)) = (&result, found) {
-            // Nobody is a member without a session, static members that stayed away included.
+            // Every member needs a session, including static members that did not rejoin.
             let members = group.classic().into_iter().flat_map(ClassicGroup::members);
             members.for_each(|m| self.adopt_member(view, group, &m.id));
         }
@@ -455,7 +463,7 @@ impl GroupCoordinator {
         self.replay(view, group);
     }
 
-    /// Takes up the joins that came while the barrier's end was on its way.
+    /// Processes the joins that arrived while the round was being committed.
     fn replay(&mut self, view: View<'_>, group: &GroupId) {
         let waiting = std::mem::take(&mut self.local(group).waiting);
         for (ticket, request) in waiting {
@@ -474,7 +482,7 @@ impl GroupCoordinator {
     ) {
         let group = view.state.group(&request.group);
         let answer = match (result, group, group.and_then(Group::classic)) {
-            // The group has moved on; the join is taken up anew.
+            // The group has changed, so process the join again.
             (Err(GroupError::Superseded), ..) => {
                 self.join(view, ticket, request.clone());
                 return;
@@ -483,12 +491,13 @@ impl GroupCoordinator {
                 self.arm_session(view, group, id);
                 let barrier = &mut self.local(&request.group).barrier;
                 if let (Some(barrier), Some(member)) = (barrier, classic.member(id)) {
-                    // It began while the replacement was on its way.
+                    // The barrier opened while the replacement was being committed.
                     barrier.rename(old, member);
                 }
                 let mut joined = joined(group, classic, id, request.knows_skip_assignment);
                 if !request.knows_skip_assignment && joined.leader == id.as_str() {
-                    // Told so, it would assign anew, and nobody else would ask for it.
+                    // If this client learned that it leads, it would compute a new assignment that
+                    // no other member fetches.
                     joined.leader = old.to_string();
                     joined.members.clear();
                 }
@@ -506,8 +515,8 @@ impl GroupCoordinator {
     }
 }
 
-/// Refuses the one join with which a round would be too long for the log, and so fail for all. `before` is who the
-/// member was, if anybody.
+/// Rejects a join that would make the round too large for the log, which would fail it for all
+/// members. `before` is the member's previous id, if any.
 fn check_room(
     barrier: Option<&Barrier>,
     classic: Option<&ClassicGroup>,
@@ -531,8 +540,11 @@ fn check_room(
     Ok(())
 }
 
-/// Whether a static member that came back gets its assignment without a round: its subscription under the chosen
-/// assignor is the same. Of consumers the topics count: the rest of it is what they own, which is nothing after a restart.
+/// Returns whether a returning static member keeps its assignment without a rebalance, which
+/// requires an unchanged subscription for the chosen assignor.
+///
+/// For consumers, only the topics are compared. The rest of the subscription lists owned
+/// partitions, and is empty after a restart.
 fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &JoinRequest) -> bool {
     let of = |protocols: &[(String, bytes::Bytes)]| {
         let found = protocols.iter().find(|(name, _)| *name == classic.protocol);
@@ -543,7 +555,8 @@ fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &Join
     };
     let is_consumer = classic.protocol_type == CONSUMERS;
     if is_consumer && has_to_revoke(before.clone(), old.assignment.clone()) {
-        // Its former life owed the group a round, and this one has no reason to begin it.
+        // The previous process had to rejoin after a revocation. The new process does not know
+        // that, and would never start that round.
         return false;
     }
     let topics = |metadata: &bytes::Bytes| {
@@ -553,7 +566,7 @@ fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &Join
     before == now || topics(&before).is_some_and(|before| Some(before) == topics(&now))
 }
 
-/// The answer to a member of the current generation.
+/// Builds the join response for a member of the current generation.
 fn joined(group: &Group, classic: &ClassicGroup, id: &MemberId, stands: bool) -> Joined {
     let leads = classic.leader.as_ref() == Some(id);
     let members = classic.members().filter(|_| leads).map(|m| {

@@ -1,4 +1,4 @@
-//! Who leaves a group, and what the others do then.
+//! Handles LeaveGroup, and the rebalance that follows a removal.
 
 use super::flapping::Who;
 use super::requests::{LeaveRequest, Leaving, Response, Ticket};
@@ -9,7 +9,8 @@ use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::state::Group;
 
-/// Where more members go at once, that is not what their clients are like.
+/// A removal of more members than this does not count as flapping, since their clients are unlikely
+/// to be the cause.
 const MAX_FLAPPING: usize = 16;
 
 impl GroupCoordinator {
@@ -31,7 +32,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// The outcome, and the member if it is to be taken out of the state.
+    /// Returns the result for one leaving member, and its id if it must be removed from the
+    /// replicated state.
     fn leave_one(
         &mut self,
         group: Option<&Group>,
@@ -71,7 +73,7 @@ impl GroupCoordinator {
             .extend(joined.map(|ticket| (ticket, unknown())));
         let persisted = classic.is_some_and(|c| c.member(&id).is_some())
             || consumer.is_some_and(|c| c.member(&id).is_some());
-        // The round that is on its way into the log makes it a member.
+        // The round that is being committed will make it a member.
         if persisted || is_committing {
             (Ok(()), Some(id))
         } else if pending || had_joined {
@@ -81,7 +83,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Takes members out, if `epoch` is still the group's or none is given; the others are to join anew.
+    /// Removes members if `epoch` is `None` or still the group's epoch. The remaining members must
+    /// rejoin.
     pub(super) fn remove_classic(
         &mut self,
         view: View<'_>,
@@ -115,7 +118,7 @@ impl GroupCoordinator {
         let classic = view.state.group(group).and_then(Group::classic);
         let rest = classic.is_some_and(|c| c.rejoin);
         match &mut self.local(group).barrier {
-            // It may have begun while the removal was on its way.
+            // The barrier may have opened while the removal was being committed.
             Some(barrier) => {
                 barrier.retain(|id| classic.is_some_and(|c| c.member(id).is_some()));
             }

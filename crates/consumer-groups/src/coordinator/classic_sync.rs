@@ -39,7 +39,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// The assignment, or `None` while the leader has not assigned.
+    /// Validates a sync. Returns the assignment, or `None` if the leader has not sent it yet.
     fn check_sync(
         &self,
         view: View<'_>,
@@ -80,7 +80,8 @@ impl GroupCoordinator {
             local.sync_deadline = None;
         }
         for (member, ticket) in syncs {
-            // It waited for us; its session begins when it is answered.
+            // The member was waiting for the coordinator, so its session restarts with the
+            // response.
             self.touch(view, group, &member);
             let found = classic
                 .filter(|c| c.settled)
@@ -105,8 +106,8 @@ impl GroupCoordinator {
         self.timers.at(deadline, Timer::Group(group.id().clone()));
     }
 
-    /// Whoever has not asked for its assignment by now is out (KAFKA-12890: its heartbeats alone would
-    /// keep the group waiting for ever).
+    /// Removes the members that have not sent SyncGroup by the deadline. Otherwise their heartbeats
+    /// would keep the group waiting forever (KAFKA-12890).
     pub(super) fn sync_due(&mut self, view: View<'_>, group: &GroupId) {
         let Some(local) = self.groups.get_mut(group) else {
             return;
@@ -148,8 +149,8 @@ impl GroupCoordinator {
         self.replies.push((ticket, Response::Done(outcome)));
     }
 
-    /// Whether a round is due that nobody has come to: static members that were away keep their place, and the first
-    /// that comes back begins it anew.
+    /// Returns whether the group needs a rebalance that is not in progress. This happens when only
+    /// absent static members remain; the first one that returns starts the rebalance.
     pub(super) fn is_adrift(&self, view: View<'_>, group: &GroupId) -> bool {
         let classic = view.state.group(group).and_then(Group::classic);
         let is_awaited = |l: &Local| l.sync_deadline.is_some() || l.sync_in_flight;

@@ -1,35 +1,41 @@
-//! The coordinator's limits and times.
+//! The coordinator's timeouts and intervals.
 
 use std::time::Duration;
 
-/// How groups are coordinated.
+/// The timeouts and intervals of a group coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupConfig {
-    /// How long a member of the consumer protocol may be silent.
+    /// The session timeout of members of the consumer protocol. Default: 45 s.
     pub consumer_session_timeout: Duration,
-    /// How often members of a settled group send a heartbeat while the load is low.
+    /// The heartbeat interval in a stable group while the load is low. Default: 1 s.
     pub heartbeat_interval: Duration,
-    /// The same under the greatest load.
+    /// The upper limit of the heartbeat interval, which grows with the number of members. Default:
+    /// 10 s.
     pub max_heartbeat_interval: Duration,
-    /// How often they do while their group is not settled: the time in which they learn of changes.
+    /// The heartbeat interval during a rebalance, which determines how soon members learn of
+    /// changes. Default: 300 ms.
     pub unsettled_heartbeat_interval: Duration,
-    /// Least session time-out of a classic member.
+    /// The minimum session timeout that a classic member may request. Default: 6 s.
     pub min_session_timeout: Duration,
-    /// Greatest session time-out of a classic member.
+    /// The maximum session timeout that a classic member may request. Default: 30 minutes.
     pub max_session_timeout: Duration,
-    /// How long the first join of an empty classic group waits for others; each further one extends it.
+    /// How long the first join of an empty classic group waits for more members. Each further join
+    /// extends the wait. Default: 300 ms.
     pub initial_rebalance_delay: Duration,
-    /// How long all these waits together may be.
+    /// The upper limit of that extended wait. Default: 3 s.
     pub max_initial_rebalance_delay: Duration,
-    /// Changes of one group are planned for together while one comes within this time of another.
+    /// Changes to a group that follow each other within this time share one new target assignment.
+    /// Default: 100 ms.
     pub plan_window: Duration,
-    /// How long changes that keep coming may hold back the plan for the first of them.
+    /// How long a continuous series of changes may delay the new target assignment. Default: 1 s.
     pub max_plan_delay: Duration,
-    /// How long a member that comes and goes again and again may be kept waiting.
+    /// The maximum time that a client which repeatedly joins and leaves waits for partitions.
+    /// Default: 30 s.
     pub max_flap_delay: Duration,
-    /// How long offsets are kept after their group was left, or its topic unsubscribed (KIP-211).
+    /// How long offsets are kept after their group becomes empty or unsubscribes from their topic
+    /// (KIP-211). Default: 7 days.
     pub offsets_retention: Duration,
-    /// How often offsets are looked through for expired ones.
+    /// How often the coordinator checks for expired offsets. Default: 10 minutes.
     pub offsets_check_interval: Duration,
 }
 

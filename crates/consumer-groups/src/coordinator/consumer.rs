@@ -1,4 +1,4 @@
-//! The consumer protocol (KIP-848): heartbeats.
+//! Handles heartbeats of the consumer protocol (KIP-848).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,12 +17,13 @@ use crate::partitions::Partitions;
 use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, MemberState};
 
-/// Longest subscription pattern, in bytes.
+/// Maximum length of a subscription pattern, in bytes.
 const MAX_PATTERN_BYTES: usize = 1_024;
-/// Largest compiled pattern, in bytes. It is matched against every topic, in a time that grows with its
-/// size: a short pattern of nested repetitions must not stop the coordinator for seconds.
+/// Maximum size of a compiled pattern, in bytes. A pattern is matched against every topic, in a
+/// time that grows with this size. Without the limit, a short pattern of nested repetitions could
+/// block the coordinator for seconds.
 const MAX_COMPILED_PATTERN_BYTES: usize = 128 * 1024;
-/// Members for which the heartbeat interval stays the shortest one.
+/// The heartbeat interval grows by one multiple of its minimum for each this many members.
 const MEMBERS_AT_SHORTEST_INTERVAL: usize = 5_000;
 
 impl GroupCoordinator {
@@ -35,7 +36,7 @@ impl GroupCoordinator {
         let group = view.state.group(&beat.group).and_then(Group::consumer);
         let member = group.and_then(|group| group.member(&beat.member));
         if member.is_some_and(|member| member.missed_a_revocation(&beat)) {
-            // It will give them up once it is told so again.
+            // The member will release the partitions once the response repeats the revocation.
             beat.make_mut().owned = None;
         }
         let mut trial = self.trial(view, &beat);
@@ -43,9 +44,10 @@ impl GroupCoordinator {
             *changes &= !self.repeats_a_grant(member, &beat, *changes);
         }
         match trial {
-            // What the same client said before may be on its way still: the join of one that closes at once, the
-            // leave of the life before. Were it refused by what is applied, the first would be a member that
-            // reads nothing, and the second end for good.
+            // An earlier request of this client may still be in flight: the join of a client that
+            // closes immediately, or the leave of a static member's previous process. Rejecting
+            // this request based on the applied state would leave a member that consumes nothing in
+            // the first case, and stop the client permanently in the second.
             Err(GroupError::UnknownMember | GroupError::UnreleasedInstance)
                 if beat.epoch <= Epoch::JOIN && !self.is_full() =>
             {
@@ -70,9 +72,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Whether the member is told once more what it has before anything is taken from it. One that missed the
-    /// answer which gave it a partition has no reason to say that it gave that up, and the next reader would wait
-    /// until it is fenced.
+    /// Returns whether the response must repeat the member's assignment before any partition is
+    /// revoked. A member that missed the response that granted a partition never acknowledges its
+    /// revocation, so the next owner would wait until the member is fenced.
     fn repeats_a_grant(
         &mut self,
         member: &ConsumerMember,
@@ -90,16 +92,16 @@ impl GroupCoordinator {
         repeats
     }
 
-    /// Has a client say it again later: too much waits for the log.
+    /// Asks the client to retry later, because too many operations wait for the log.
     fn defer(&mut self, ticket: Ticket) {
         let refused = Response::Heartbeat(Err(GroupError::LoadInProgress));
         self.replies.push((ticket, refused));
     }
 
-    /// What is to be noted before a heartbeat is replicated.
+    /// Updates the session or the flapping record before a heartbeat is replicated.
     fn starts_change(&mut self, view: View<'_>, beat: &Heartbeat) {
         if beat.epoch != Epoch::JOIN {
-            // A sign of life, however long the log takes.
+            // The heartbeat extends the session now, however long replication takes.
             self.touch(view, &beat.group, &beat.member);
             return;
         }
@@ -109,8 +111,8 @@ impl GroupCoordinator {
         (local.flapping).joins(view.now, beat.into(), group, max_delay);
     }
 
-    /// Runs the heartbeat on a copy of the group: what it would change is for Raft to decide, and a
-    /// heartbeat that changes nothing never gets there.
+    /// Applies the heartbeat to a copy of the group, and returns whether it changes anything. Only
+    /// a heartbeat that does is proposed to Raft.
     fn trial(&self, view: View<'_>, beat: &Heartbeat) -> Result<bool, GroupError> {
         if let Some(name) = beat.assignor.as_deref().filter(|name| !name.is_empty())
             && AssignorKind::by_name(name).is_none()
@@ -129,7 +131,7 @@ impl GroupCoordinator {
             }
             let group = view.state.group_or_new(&beat.group)?;
             let before = group.consumer().and_then(|c| c.member(&beat.member));
-            // Two members would have the same one, and the assignors refuse such a group.
+            // Otherwise two members could have the same instance id, which the assignors reject.
             if before.is_some_and(|m| beat.instance.is_some() && m.instance != beat.instance) {
                 return Err(GroupError::InvalidRequest(
                     "a member keeps its group.instance.id".to_owned(),
@@ -160,7 +162,8 @@ impl GroupCoordinator {
             return;
         };
         if matches!(beat.epoch, Epoch::LEAVE | Epoch::LEAVE_STATIC) {
-            // A static member that will come back moves nothing.
+            // A static member's temporary leave moves no partitions, so it does not count as
+            // flapping.
             if beat.epoch == Epoch::LEAVE {
                 let members = group.consumer().into_iter().flat_map(|c| c.members());
                 let flapping = &mut self.local(&beat.group).flapping;
@@ -180,8 +183,9 @@ impl GroupCoordinator {
         if beat.epoch == Epoch::JOIN
             && let Some((earlier, _)) = local.parked.remove(&beat.member)
         {
-            // Only the last word of a member counts. Were an earlier join of it that lost its client repeated
-            // too, the two would take turns for ever, or the member be fenced since nobody hears the answer.
+            // Only a member's latest join counts. If an earlier, abandoned join were repeated too,
+            // the two would alternate forever, or the member would be fenced because that response
+            // is never delivered.
             let refused = Response::Heartbeat(Err(GroupError::LoadInProgress));
             self.replies.push((earlier, refused));
         }
@@ -195,7 +199,7 @@ impl GroupCoordinator {
                     .consumer()
                     .is_some_and(|c| c.target_epoch > Epoch::JOIN);
                 if planned && local.flapping.withholds(view.now, &beat.member) {
-                    // No plan with it is near: it is told that it has nothing.
+                    // The member will not be in a plan soon, so it gets an empty assignment now.
                     self.push(Op::Heartbeat(beat.clone()), Waiter::Heartbeat(ticket, beat));
                     return;
                 }
@@ -207,9 +211,11 @@ impl GroupCoordinator {
         self.replies.push((ticket, Response::Heartbeat(answer)));
     }
 
-    /// Nobody heard that a join succeeded: the client was gone before. Real clients that close before they
-    /// know that they have joined do not say that they leave, and their share would be read by nobody for as
-    /// long as a session lasts. One that lost its connection alone joins again.
+    /// Fences a member whose join succeeded but whose response could not be delivered.
+    ///
+    /// Clients that close before they learn that they have joined send no leave, so their
+    /// partitions would go unconsumed for a whole session. A client that only lost its connection
+    /// joins again.
     pub fn unheard(&mut self, group: GroupId, answer: &HeartbeatAnswer) {
         let again = self.groups.get(&group);
         if !self.leading || again.is_some_and(|local| local.parked.contains_key(&answer.member)) {
@@ -223,7 +229,7 @@ impl GroupCoordinator {
         self.push(op, Waiter::Nobody);
     }
 
-    /// The answer by the applied state.
+    /// Builds the response from the applied state.
     fn answer(
         &mut self,
         view: View<'_>,
@@ -240,7 +246,7 @@ impl GroupCoordinator {
         let session = self.local(&beat.group).sessions.get_mut(&beat.member);
         let mut tell = true;
         if let Some(session) = session {
-            // Told again until the client says that it has it: an answer may have been lost.
+            // A response may be lost, so the assignment is repeated until the client confirms it.
             session.confirmed = confirmed || (session.confirmed && !changed);
             tell = !session.confirmed
                 || beat.epoch != member.epoch
@@ -268,7 +274,8 @@ impl GroupCoordinator {
         u32::try_from(interval.as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// Watches that partitions are given up in time.
+    /// Starts the timer that fences the member if it does not release its revoked partitions in
+    /// time.
     pub(super) fn arm_revocation(
         &mut self,
         view: View<'_>,
@@ -302,14 +309,16 @@ impl GroupCoordinator {
         }
     }
 
-    /// Members that joined and wait for a plan: they join once more, which now gives them its share.
+    /// Proposes the joins that waited for a plan again. This time each member receives its
+    /// assignment.
     pub(super) fn release_parked(&mut self, view: View<'_>, group: &GroupId) {
         let parked = std::mem::take(&mut self.local(group).parked);
         let members = view.state.group(group).and_then(Group::consumer);
         let waits = |id: &MemberId| members?.member(id).filter(|m| m.epoch == Epoch::JOIN);
         for (ticket, mut beat) in parked.into_values() {
             if waits(&beat.member).is_none() {
-                // It has left meanwhile, be it for a while, or was removed: only it may say that it joins again.
+                // The member has left, perhaps temporarily, or was removed. Only a new request from
+                // the member may rejoin it.
                 let gone = Response::Heartbeat(Err(GroupError::UnknownMember));
                 self.replies.push((ticket, gone));
                 continue;
@@ -321,8 +330,8 @@ impl GroupCoordinator {
     }
 }
 
-/// The pattern with its quoted parts escaped: `\Q...\E` takes them literally in RE2/J, by which KIP-848 defines
-/// patterns, and is not known here.
+/// Replaces each `\Q...\E` section with its escaped text. KIP-848 defines patterns by RE2/J, which
+/// supports this quoting; `regex_lite` does not.
 fn without_quotes(pattern: &str) -> Cow<'_, str> {
     if !pattern.contains("\\Q") {
         return pattern.into();
@@ -337,7 +346,7 @@ fn without_quotes(pattern: &str) -> Cow<'_, str> {
             plain.push_str(&regex_lite::escape(literal));
             rest = after;
         } else {
-            // With what it escapes, which may be another backslash.
+            // Copy the backslash and the character that it escapes, which may be another backslash.
             let escaped = rest[1..].chars().next().map_or(0, char::len_utf8);
             plain.push_str(&rest[..=escaped]);
             rest = &rest[1 + escaped..];
@@ -347,7 +356,8 @@ fn without_quotes(pattern: &str) -> Cow<'_, str> {
     plain.into()
 }
 
-/// Compiles a subscription pattern, which must match a topic's whole name. An empty one is none.
+/// Compiles a subscription pattern, which must match a topic's whole name. Returns `None` for an
+/// empty pattern.
 pub(super) fn compile(pattern: &str) -> Result<Option<regex_lite::Regex>, GroupError> {
     if pattern.is_empty() {
         return Ok(None);
@@ -363,7 +373,8 @@ pub(super) fn compile(pattern: &str) -> Result<Option<regex_lite::Regex>, GroupE
             .map_err(|e| GroupError::InvalidRegex(e.to_string()))
     };
     let pattern = without_quotes(pattern);
-    // By itself first: `a)|(b` parses within the brackets, and escapes the anchors.
+    // Compile the bare pattern first: `a)|(b` is valid inside the parentheses and would escape the
+    // anchors.
     build(&pattern)?;
     build(&format!("^(?:{pattern})$")).map(Some)
 }

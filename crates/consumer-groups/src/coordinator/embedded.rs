@@ -1,18 +1,19 @@
-//! What consumers embed in the classic protocol: `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment`.
-//! Later versions only add to the end of both. The bytes are a client's, and may be anything.
+//! Parses what consumers embed in the classic protocol: `ConsumerProtocolSubscription` and
+//! `ConsumerProtocolAssignment`. Later versions of both only append fields. The bytes come from
+//! clients and may be malformed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 
-/// The topics of a subscription of any version.
+/// Returns the topics in a subscription of any version.
 pub(super) fn consumer_topics(mut subscription: Bytes) -> Option<Vec<String>> {
     let _version = subscription.try_get_i16().ok()?;
     array(&mut subscription, string)
 }
 
-/// Whether a cooperative consumer was told to give up some of what it owned when it subscribed. Nobody else gets
-/// that before it has joined once more (KIP-429).
+/// Returns whether a cooperative consumer's assignment lacks partitions that it owned when it
+/// subscribed. No other member gets those partitions until this consumer rejoins (KIP-429).
 pub(super) fn has_to_revoke(subscription: Bytes, assignment: Bytes) -> bool {
     let assigned = assigned(assignment).unwrap_or_default();
     let nothing = BTreeSet::new();
@@ -41,7 +42,8 @@ fn partitions(bytes: &mut Bytes) -> Option<Partitions> {
     array(bytes, |bytes| Some((string(bytes)?, array(bytes, index)?)))
 }
 
-/// Nothing is reserved by the count: it ends with the first item that is missing.
+/// Parses an array. The count is untrusted, so nothing is preallocated and parsing stops at the
+/// first missing item.
 fn array<T, C: FromIterator<T>>(
     bytes: &mut Bytes,
     item: impl Fn(&mut Bytes) -> Option<T>,

@@ -1,6 +1,8 @@
-//! Clients that come and go again and again: each time their partitions move, and move back. Such a
-//! client is kept waiting when it joins, and nobody else: plans for the others go on without it. In a classic
-//! group, where everybody has to take part in a round, it is told to try again instead.
+//! Damping for flapping clients, which join and leave repeatedly and move partitions each time.
+//!
+//! Such a client waits for partitions when it joins, while plans for the other members continue
+//! without it. In a classic group, every member takes part in each rebalance, so the client is told
+//! to retry its join instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,26 +16,27 @@ use crate::state::{ConsumerGroup, ConsumerMember};
 
 use super::requests::JoinRequest;
 
-/// Leaves within [`MEMORY`] after which a client counts as flapping.
+/// A client counts as flapping after this many leaves within [`MEMORY`].
 const FLAPS: u32 = 3;
-/// How long such a client waits at first after its last leave; twice as long after each further one.
+/// A flapping client's initial delay, measured from its last leave. It doubles with each further
+/// leave.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// How long a leave is remembered.
 const MEMORY: Duration = Duration::from_secs(300);
-/// Most clients of one group whose leaves are remembered.
+/// Maximum number of clients per group whose leaves are remembered.
 const MAX_CLIENTS: usize = 1_024;
 
-/// How often a client left, and when it did last.
+/// How often a client has left, and when it last did.
 #[derive(Debug, Clone, Copy)]
 struct Leaves {
     count: u32,
     last: MonoTime,
-    /// None of its members has joined since.
+    /// Whether none of the client's members has joined since.
     away: bool,
 }
 
 impl Leaves {
-    /// Until when the client waits, if it has left so often.
+    /// Returns the end of the client's delay, if it is flapping.
     fn wait_until(&self, now: MonoTime, max_delay: Duration) -> Option<MonoTime> {
         if self.count < FLAPS || now.since(self.last) >= MEMORY {
             return None;
@@ -44,18 +47,18 @@ impl Leaves {
     }
 }
 
-/// What is remembered of a group's flapping clients.
+/// The leave history of a group's clients.
 #[derive(Debug, Default)]
 pub(super) struct Flapping {
     leaves: BTreeMap<String, Leaves>,
-    /// Members that have joined and are not planned for yet, until when.
+    /// Members that have joined but are left out of plans, each with the end of its delay.
     withheld: BTreeMap<MemberId, MonoTime>,
 }
 
-/// Who comes or goes.
+/// The identity of a client that joins or leaves.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Who<'a> {
-    /// As whom, if it has been one before.
+    /// The client's member id, if it has one.
     member: Option<&'a MemberId>,
     instance: Option<&'a InstanceId>,
     client: &'a ClientInfo,
@@ -102,7 +105,7 @@ impl<'a> From<&'a JoinRequest> for Who<'a> {
 }
 
 impl Who<'_> {
-    /// A client is known by its static id, else by its client id and host.
+    /// Identifies a client by its instance id, or else by its client id and host.
     fn key(&self) -> String {
         self.instance.map_or_else(
             || format!("{}@{}", self.client.id, self.client.host),
@@ -110,23 +113,23 @@ impl Who<'_> {
         )
     }
 
-    /// Whether one of these members is the client's.
+    /// Returns whether one of `members` belongs to this client.
     pub(super) fn is_among<'m, M: Into<Who<'m>>>(&self, members: impl Iterator<Item = M>) -> bool {
-        // Compared part by part: a large group is walked through.
+        // Compare fields rather than keys, to avoid an allocation per member of a large group.
         members.map(Into::into).any(|m| {
             m.instance == self.instance && (self.instance.is_some() || m.client == self.client)
         })
     }
 }
 
-/// The topics that a member names, sorted, and its pattern.
+/// A member's sorted topic names and its pattern.
 type Subscription<'a> = (&'a [TopicName], &'a str);
 
 fn subscription(member: &ConsumerMember) -> Subscription<'_> {
     (&member.topics, &member.pattern)
 }
 
-/// Whether all that is wanted is also wanted by others.
+/// Returns whether `others` cover the whole subscription.
 fn is_read((topics, pattern): Subscription<'_>, others: &BTreeSet<Subscription<'_>>) -> bool {
     let named = |topic| others.iter().any(|(o, _)| o.binary_search(topic).is_ok());
     topics.iter().all(named) && (pattern.is_empty() || others.iter().any(|(_, o)| *o == pattern))
@@ -142,8 +145,10 @@ impl Flapping {
         self.withheld.retain(|_, until| *until > now);
     }
 
-    /// Remembers that a client left, or was silent for too long. One with several members leaves with the last
-    /// of them: the restart of a host counts once. `members` are those that are left.
+    /// Records that a member left or its session expired. `members` are the remaining members.
+    ///
+    /// A client with several members leaves only with the last of them, so the restart of a host
+    /// counts once.
     pub(super) fn left<'m, M: Into<Who<'m>>>(
         &mut self,
         now: MonoTime,
@@ -169,8 +174,8 @@ impl Flapping {
         (leaves.last, leaves.away) = (now, true);
     }
 
-    /// A client is about to join: decides whether it waits. Called before the join is replicated, so that
-    /// no plan can come between.
+    /// Decides whether a joining client must wait. This runs before the join is replicated, so that
+    /// no plan can include the member first.
     pub(super) fn joins(
         &mut self,
         now: MonoTime,
@@ -186,13 +191,14 @@ impl Flapping {
         let (Some(group), Some(member), Some(until)) = (group, who.member, until) else {
             return;
         };
-        // Several members that share a client id are restarted one after another: none of them flaps.
+        // If the client has other members in the group, this is a rolling restart rather than
+        // flapping.
         if group.member(member).is_none() && !who.is_among(group.members()) {
             self.withheld.insert(member.clone(), until);
         }
     }
 
-    /// Whether a client that wants to join the members of a classic group is to try again later.
+    /// Returns whether a client that joins a classic group must retry later.
     pub(super) fn refuses<'m>(
         &mut self,
         now: MonoTime,
@@ -204,7 +210,7 @@ impl Flapping {
             return false;
         };
         let mut members = members.by_ref().peekable();
-        // Where nobody else is, it disturbs nobody.
+        // A client that joins an empty group disturbs no other member.
         let waits = members.peek().is_some()
             && leaves.wait_until(now, max_delay).is_some()
             && !who.is_among(members);
@@ -212,13 +218,16 @@ impl Flapping {
         waits
     }
 
-    /// Whether the member has joined and waits.
+    /// Returns whether the member has joined and is still delayed.
     pub(super) fn withholds(&self, now: MonoTime, member: &MemberId) -> bool {
         self.withheld.get(member).is_some_and(|until| *until > now)
     }
 
-    /// The members of the group that are not to be planned for, sorted, and until when the first of them waits.
-    /// Whoever wants what nobody else reads is planned for: it disturbs nobody, and that would stand unread.
+    /// Returns the sorted members to leave out of the plan, and when the first of their delays
+    /// ends.
+    ///
+    /// A member whose subscription no other member covers is assigned at once: that moves no
+    /// partitions, and its topics would otherwise go unconsumed.
     pub(super) fn waiting(
         &mut self,
         now: MonoTime,

@@ -1,4 +1,4 @@
-//! What is due without anybody asking: changed topics, expired offsets (KIP-211).
+//! Periodic work: detecting topic changes, and expiring offsets (KIP-211).
 
 use std::collections::BTreeSet;
 
@@ -11,37 +11,38 @@ use crate::command::Op;
 use crate::digest::{Kind, record_hash};
 use crate::state::{Group, GroupPhase};
 
-/// How often the topics are compared with those of the last look.
+/// How often the coordinator checks for topic changes.
 const TOPICS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// How often it is looked at whether replicas have come into other racks. Nobody waits for that, and each look
-/// goes through all partitions.
+/// How often the coordinator checks whether replicas have moved to other racks. This is not urgent,
+/// and each check visits all partitions.
 const RACKS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// How often the groups that nobody is in any more are forgotten.
+/// How often the coordinator drops its local state for idle groups.
 const FORGET_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// How long after a change was lost another is proposed, which shows what became of it.
+/// How long after a failed proposal the coordinator sends a probe, which reveals whether that
+/// proposal was committed.
 const PROBE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// When to look next, and what was there last.
+/// The schedule of the periodic checks, and what the last ones found.
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
     topics_version: u64,
-    /// Of the topics at the last look; `None` before the first one, and to have all groups looked at.
+    /// The hash of the topics at the last check. `None` makes the next check examine all groups.
     shapes_hash: Option<u64>,
     topics: BTreeSet<TopicId>,
-    /// How many groups are being told of changed topics: of each, one command is queued or on its way.
+    /// The number of `TopicsChanged` operations that are queued or in flight, one per group.
     telling: usize,
     next_topics: MonoTime,
-    /// The version of the topics at the last look at the racks, and that of the racks.
+    /// The topics' version and the racks' version at the last check of the racks.
     racks_seen: (u64, u64),
     next_racks: MonoTime,
     next_offsets: MonoTime,
     next_forget: MonoTime,
     next_probe: Option<MonoTime>,
-    /// Topics with offsets that this node did not know at the last look at the offsets. It may have
-    /// been behind; whoever is missing once more a whole interval later was deleted.
+    /// Topics that have offsets but were not in the catalog at the last check. The catalog may have
+    /// been behind, so a topic counts as deleted only if it is still missing one interval later.
     missing: BTreeSet<TopicId>,
 }
 
@@ -56,13 +57,13 @@ impl Maintenance {
         };
     }
 
-    /// A group is told that its topics have changed.
+    /// Records that a `TopicsChanged` operation was queued.
     pub(super) const fn tells(&mut self) {
         self.telling = self.telling.saturating_add(1);
     }
 
-    /// A group has been told, or not, for the command was lost or refused: nobody waits for it, so that
-    /// nobody would say it again. The next look finds it.
+    /// Records the outcome of a `TopicsChanged` operation. No client retries a failed one, so the
+    /// next check must detect the change again.
     pub(super) const fn told(&mut self, heard: bool) {
         self.telling = self.telling.saturating_sub(1);
         if !heard {
@@ -70,7 +71,7 @@ impl Maintenance {
         }
     }
 
-    /// A change was lost, or came through without anybody hearing of it.
+    /// Schedules a probe after a proposal failed or had an unknown outcome.
     pub(super) fn lost(&mut self, now: MonoTime) {
         self.next_probe.get_or_insert(now + PROBE_DELAY);
     }
@@ -89,8 +90,8 @@ impl GroupCoordinator {
             let version = view.topics.version();
             let is_new = version != self.maintenance.topics_version
                 || self.maintenance.shapes_hash.is_none();
-            // A group that has not heard of the last change yet would be told once more with each look,
-            // and the queue grow as long as nothing is committed.
+            // Wait for pending notifications. Otherwise each check would notify the same groups
+            // again, and the queue would grow while nothing commits.
             if is_new && self.maintenance.telling == 0 {
                 self.maintenance.topics_version = version;
                 let shapes: Vec<(TopicId, u32)> = view
@@ -99,7 +100,7 @@ impl GroupCoordinator {
                     .iter()
                     .map(|topic| (topic.id, topic.partitions))
                     .collect();
-                // Most changes of the metadata concern no topic.
+                // Most metadata changes do not affect topics.
                 let shapes_hash = record_hash(Kind::Head, &shapes);
                 if self.maintenance.shapes_hash != Some(shapes_hash) {
                     self.maintenance.shapes_hash = Some(shapes_hash);
@@ -129,13 +130,15 @@ impl GroupCoordinator {
         if self.maintenance.next_probe.is_some_and(|at| at <= view.now) {
             self.maintenance.next_probe = None;
             if !self.unsure.is_empty() {
-                // A change of nothing: once it is applied, it is known what became of those before it.
+                // A no-op. Once it is applied, the state shows the outcome of all earlier
+                // proposals.
                 self.push(Op::DeleteTopics { topics: Vec::new() }, Waiter::Nobody);
             }
         }
     }
 
-    /// Whatever group a client names is kept track of, also if it is refused.
+    /// Drops idle local state. The coordinator creates it for every group that a request names,
+    /// even if the request fails.
     fn forget_idle(&mut self, now: MonoTime) {
         self.groups.retain(|_, local| {
             local.flapping.forget(now);
@@ -155,15 +158,16 @@ impl GroupCoordinator {
     fn expire_offsets(&mut self, view: View<'_>) {
         let retention = self.config.offsets_retention.as_millis();
         let retention = i64::try_from(retention).unwrap_or(i64::MAX);
-        // The state's own time never goes back, also where a coordinator's clock was wrong for a moment and days
-        // ahead: what is not old by this node's clock either stays.
+        // The state's clock never goes back, so a coordinator whose clock was briefly days ahead
+        // can leave it too high. An offset therefore expires only if it is also old by this node's
+        // clock.
         let now = view.state.clock().min(view.wall);
         let before = UnixMillis(now.0.saturating_sub(retention));
         let mut missing = BTreeSet::new();
         let mut ops = Vec::new();
         for group in view.state.groups() {
             if group.offset_count() == 0 && self.phase(group) == GroupPhase::Empty {
-                // Nothing of it is worth keeping, and there may be a new one with each run of a client.
+                // The group holds nothing, and some clients create a new group on every run.
                 ops.push(Op::Expire {
                     group: group.id().clone(),
                     epoch: group.epoch,
@@ -193,14 +197,14 @@ impl GroupCoordinator {
         let topics: Vec<TopicId> = deleted.copied().collect();
         self.maintenance.missing = missing;
         if view.state.group_count() > 0 {
-            // Also of no topic: the state's clock moves with what is committed, and where nothing else is
-            // committed for a retention, offsets expire all the same.
+            // Propose this even with no topics. The state's clock advances only with commits, and
+            // offsets must also expire on an idle cluster.
             ops.push(Op::DeleteTopics { topics });
         }
         ops.into_iter().for_each(|op| self.push(op, Waiter::Nobody));
     }
 
-    /// The offsets of a group that have expired; `None` when its state forbids any to expire.
+    /// Returns the group's expired offsets, or `None` if its state does not allow any to expire.
     fn expired(
         &self,
         topics: &dyn TopicCatalog,
@@ -211,10 +215,11 @@ impl GroupCoordinator {
             (o.committed_at <= before).then_some(*p)
         };
         match self.phase(group) {
-            // Nobody reads: kept for the whole retention after the last member left.
+            // An empty group keeps its offsets for the whole retention time after the last member
+            // left.
             GroupPhase::Empty if group.empty_since > before => Some(Vec::new()),
             GroupPhase::Empty => Some(group.offsets().filter_map(old).collect()),
-            // Somebody reads: only of topics that nobody subscribes to any more.
+            // In an active group, only the offsets of unsubscribed topics expire.
             GroupPhase::Stable => {
                 let wanted = SubscribedTopics::of(group)?;
                 let unwanted = |p: &PartitionId| {

@@ -1,7 +1,8 @@
-//! What only the leader of the Raft group knows and does: sessions, join barriers, plans.
+//! The state and logic that exist only on the Raft leader: sessions, join barriers and plans. A
+//! plan is a newly computed target assignment.
 //!
-//! A pure core: it is told the time, a request or the outcome of a proposal, and says what to propose
-//! and what to answer. It reads the applied state and never changes it.
+//! This core does no I/O. Its inputs are the time, requests and the outcomes of proposals. Its
+//! outputs are proposals and responses. It reads the applied state and never changes it.
 
 mod barrier;
 mod budget;
@@ -43,19 +44,19 @@ pub use requests::{
     Response, SyncRequest, Synced, Ticket,
 };
 
-/// Most operations that wait to be proposed.
+/// Maximum number of operations that wait to be proposed.
 pub const MAX_QUEUED_OPS: usize = 100_000;
 
-/// What the core may look at in one step.
+/// The inputs that a [`GroupCoordinator`] reads during one step.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// The time.
+    /// The monotonic time.
     pub now: MonoTime,
-    /// The time of day, which may be wrong.
+    /// The wall-clock time, which may be wrong.
     pub wall: UnixMillis,
-    /// The newest applied state.
+    /// The latest applied state.
     pub state: &'a GroupsState,
-    /// The topics of the cluster.
+    /// The cluster's topics.
     pub topics: &'a dyn TopicCatalog,
 }
 
@@ -67,36 +68,36 @@ impl std::fmt::Debug for View<'_> {
     }
 }
 
-/// What follows when an operation has been applied.
+/// What the coordinator does after an operation has been applied.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    /// Nobody waits.
+    /// Nothing.
     Nobody,
-    /// The answer is the outcome.
+    /// Responds with the operation's result.
     Done(Ticket),
-    /// A heartbeat of the consumer protocol.
+    /// Continues a heartbeat of the consumer protocol.
     Heartbeat(Ticket, Shared<Heartbeat>),
-    /// A plan.
+    /// Completes a plan.
     Target(GroupId),
-    /// A classic join barrier has ended, as the round of this number.
+    /// Completes the classic join round with this number.
     Round(GroupId, u64),
-    /// The assignment of a classic leader.
+    /// Distributes a classic leader's assignment.
     Sync(GroupId),
-    /// A static member of a classic group came back as the named one.
+    /// Responds to a classic static member that has returned. Holds its old and new member ids.
     Replace(Ticket, Box<JoinRequest>, MemberId, MemberId),
-    /// Members have been taken out of a classic group.
+    /// Rebalances a classic group after members were removed.
     Removed(GroupId, Option<(Ticket, Response)>),
-    /// The member of a consumer group that was silent for too long, or gave nothing up, is out.
+    /// Records that a member of the consumer protocol exceeded its session or rebalance timeout.
     Fenced(GroupId, Arc<ConsumerMember>),
 }
 
-/// An operation on its way into the log.
+/// An operation that waits to be committed.
 #[derive(Debug)]
 pub struct Proposal {
     /// The operation.
     pub op: Op,
     waiter: Waiter,
-    /// In which term of office it was made.
+    /// The leadership epoch in which the coordinator created the proposal.
     office: u64,
     _reservation: Reservation,
 }
@@ -105,55 +106,60 @@ pub struct Proposal {
 #[derive(Debug, Clone, Copy)]
 struct Session {
     deadline: MonoTime,
-    /// The consumer has confirmed the assignment that it was last told.
+    /// Whether the member has confirmed the last assignment that it was sent.
     confirmed: bool,
-    /// It may have been given partitions within its epoch, so that the epoch does not tell whether it has heard.
+    /// Whether the member may have been granted partitions without a new epoch. Its epoch then does
+    /// not show whether it received that response.
     may_lack_a_grant: bool,
 }
 
-/// What the coordinator keeps of a group besides the state.
+/// The coordinator's unreplicated state for one group.
 #[derive(Debug, Default)]
 struct Local {
     sessions: BTreeMap<MemberId, Session>,
-    /// In a box, since most groups have none.
+    /// Boxed, because most groups have no barrier.
     barrier: Option<Box<Barrier>>,
-    /// Joins that came while the end of a barrier was on its way into the log.
+    /// Joins that arrived while a completed barrier was being committed.
     waiting: VecDeque<(Ticket, JoinRequest)>,
-    /// Member ids handed out and not used yet (KIP-394), with their ends.
+    /// Member ids that were issued but not used yet (KIP-394), with their expiry times.
     pending_ids: BTreeMap<MemberId, MonoTime>,
-    /// Classic members that await their leader's assignment.
+    /// Classic members that wait for their leader's assignment.
     syncs: BTreeMap<MemberId, Ticket>,
     sync_deadline: Option<MonoTime>,
     sync_in_flight: bool,
-    /// Joins of the consumer protocol that await the first plan with them in it.
+    /// Joins of the consumer protocol that wait for the first plan that includes their member.
     parked: BTreeMap<MemberId, (Ticket, Shared<Heartbeat>)>,
     plan: plan::Plan,
     flapping: flapping::Flapping,
 }
 
-/// The group coordinator.
+/// The group coordinator's logic, without I/O or a runtime.
+///
+/// The caller supplies requests and the time, proposes the resulting operations to Raft, and
+/// reports their outcomes. With the `tokio` feature, `ConsumerCoordinator` does this for you.
 #[derive(Debug)]
 pub struct GroupCoordinator {
     config: GroupConfig,
     leading: bool,
-    /// Counts the terms of office: what was proposed in an earlier one is nobody's business now.
+    /// The leadership epoch: counts how often this coordinator has taken over. Proposals from an
+    /// earlier epoch trigger no further work.
     office: u64,
-    /// Counts the rounds of classic joins that were proposed.
+    /// Counts the classic join rounds that were proposed.
     rounds: u64,
     groups: BTreeMap<GroupId, Local>,
     timers: Timers,
     queue: VecDeque<Proposal>,
     replies: Vec<(Ticket, Response)>,
     maintenance: maintenance::Maintenance,
-    /// Groups of which a change was lost, or came through without anybody hearing of it.
+    /// Groups for which a proposal failed and may or may not have been committed.
     unsure: BTreeSet<GroupId>,
-    /// Members of all groups, for the heartbeat interval.
+    /// The number of members in all groups, which scales the heartbeat interval.
     members: usize,
     budget: Budget,
 }
 
 impl GroupCoordinator {
-    /// A coordinator that does not lead yet.
+    /// Creates a coordinator that does not lead yet.
     pub fn new(config: GroupConfig) -> Self {
         Self {
             config,
@@ -177,12 +183,12 @@ impl GroupCoordinator {
         self.budget.limit = bytes;
     }
 
-    /// Whether it answers requests.
+    /// Returns whether the coordinator serves requests.
     pub const fn is_leading(&self) -> bool {
         self.leading
     }
 
-    /// Takes over. Every member gets a full session, whoever led before; nobody is asked to rejoin.
+    /// Starts serving requests. Every member gets a full session, and no member has to rejoin.
     pub fn lead(&mut self, view: View<'_>) {
         self.resign();
         self.leading = true;
@@ -193,8 +199,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Takes note of what nobody keeps track of here: members without a session, what is to be planned or
-    /// given up, rounds that have not ended.
+    /// Starts tracking whatever the group's state requires and this coordinator does not track yet:
+    /// sessions, plans, revocations and unfinished rounds.
     fn adopt(&mut self, view: View<'_>, group: &Group) {
         if let Some(consumer) = group.consumer() {
             for member in consumer.members() {
@@ -222,13 +228,13 @@ impl GroupCoordinator {
         if !self.local(group.id()).sessions.contains_key(member) {
             self.arm_session(view, group, member);
             if let Some(session) = self.local(group.id()).sessions.get_mut(member) {
-                // Nothing is known of what it was answered before.
+                // The coordinator does not know which responses the member has received.
                 session.may_lack_a_grant = true;
             }
         }
     }
 
-    /// Steps down: whoever waits is sent to the new coordinator.
+    /// Stops serving requests. Waiting requests fail with [`GroupError::NotCoordinator`].
     pub fn resign(&mut self) {
         self.leading = false;
         let refused = GroupError::NotCoordinator;
@@ -243,7 +249,7 @@ impl GroupCoordinator {
         self.members = 0;
     }
 
-    /// The proposal was not committed, or nobody knows whether it was.
+    /// Fails the request behind a proposal that was not committed, or whose outcome is unknown.
     fn refuse(&mut self, proposal: Proposal, error: &GroupError) {
         let reply = match proposal.waiter {
             Waiter::Done(ticket) => (ticket, Response::Done(Err(error.clone()))),
@@ -260,14 +266,15 @@ impl GroupCoordinator {
         self.replies.push(reply);
     }
 
-    /// Takes a request up. Its answer comes out of [`GroupCoordinator::take_replies`], now or later.
+    /// Submits a request. [`GroupCoordinator::take_replies`] returns its response, now or after a
+    /// later step.
     pub fn request(&mut self, view: View<'_>, ticket: Ticket, request: Request) {
         if !self.leading {
             self.replies
                 .push((ticket, request.refusal(GroupError::NotCoordinator)));
             return;
         }
-        // Most heartbeats need no log.
+        // Most heartbeats write nothing to the log.
         let is_heartbeat = matches!(
             request,
             Request::ClassicHeartbeat(_) | Request::Heartbeat(_)
@@ -296,7 +303,7 @@ impl GroupCoordinator {
 
     fn propose_checked(&mut self, view: View<'_>, ticket: Ticket, op: Op) {
         if let Op::Commit { group, by, .. } = &op {
-            // Refused here already where the state says so: it saves the log.
+            // Rejecting here, based on the applied state, saves a log entry.
             let checked = match view.state.group(group) {
                 Some(found) => found.check_committer(by),
                 None if by.epoch.get() < 0 => Ok(()),
@@ -310,7 +317,8 @@ impl GroupCoordinator {
                 self.touch(view, group, member);
             }
         }
-        // Members that are joining ask for the offsets as soon as they have joined.
+        // Joining members are not in the state yet, but will fetch the offsets as soon as they have
+        // joined.
         let refusal = match &op {
             Op::DeleteGroup { group } if self.is_preparing(group) => {
                 Some(GroupError::NonEmptyGroup(group.clone()))
@@ -350,13 +358,16 @@ impl GroupCoordinator {
         self.groups.len()
     }
 
-    /// How many operations wait to be proposed.
+    /// Returns the number of operations that wait to be proposed.
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// The next operations to propose, in order: at most `max_ops` and about `max_bytes`, but one at
-    /// least. Hand the outcome to [`GroupCoordinator::applied`] or [`GroupCoordinator::failed`].
+    /// Removes and returns the next operations to propose, in order.
+    ///
+    /// The batch has at most `max_ops` operations and about `max_bytes` bytes, but always includes
+    /// the first waiting operation. Report its outcome to [`GroupCoordinator::applied`] or
+    /// [`GroupCoordinator::failed`].
     pub fn take_batch(&mut self, max_ops: usize, max_bytes: usize) -> Vec<Proposal> {
         let mut batch = Vec::new();
         let mut bytes = 0usize;
@@ -370,19 +381,21 @@ impl GroupCoordinator {
         batch
     }
 
-    /// The answers that are due.
+    /// Removes and returns the responses that are ready.
     pub fn take_replies(&mut self) -> Vec<(Ticket, Response)> {
         std::mem::take(&mut self.replies)
     }
 
-    /// When to call [`GroupCoordinator::tick`] next.
+    /// Returns when to call [`GroupCoordinator::tick`] next.
     pub fn next_tick(&self) -> Option<MonoTime> {
         let maintenance = self.leading.then(|| self.maintenance.next());
         self.timers.next().into_iter().chain(maintenance).min()
     }
 
-    /// The batch was not committed. If the outcome is not known the members will say again what they
-    /// want; each operation is checked when it is applied.
+    /// Reports that a batch was not committed, or that its outcome is unknown.
+    ///
+    /// Members then repeat their requests. That is safe, because each operation is validated when
+    /// it is applied.
     pub fn failed(&mut self, view: View<'_>, batch: Vec<Proposal>, error: &GroupError) {
         for proposal in batch {
             let group = match &proposal.waiter {
@@ -419,11 +432,12 @@ impl GroupCoordinator {
         gone.refuse_all(error, &mut self.replies);
     }
 
-    /// The batch has been applied, with these results. `view` shows a state that includes it.
+    /// Reports that a batch was applied with these results. The state in `view` must include the
+    /// batch.
     pub fn applied(&mut self, view: View<'_>, batch: Vec<Proposal>, results: Vec<OpResult>) {
         let mut results = results.into_iter();
         for proposal in batch {
-            // Fewer results than operations: the command was not understood by the state machine.
+            // A missing result means that the state machine did not understand the command.
             let result = results.next().unwrap_or(Err(GroupError::LoadInProgress));
             if !self.leading || proposal.office != self.office {
                 match proposal.waiter {
@@ -442,7 +456,8 @@ impl GroupCoordinator {
             }
         }
         if self.leading {
-            // The log keeps the order of the proposals: what was unsure is in the state now, or never will be.
+            // The log preserves the order of proposals. An earlier proposal with an unknown outcome
+            // is therefore in the state by now, or never will be.
             for group in std::mem::take(&mut self.unsure) {
                 if let Some(local) = self.groups.get_mut(&group) {
                     local.plan.settled();
@@ -480,7 +495,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Does what is due.
+    /// Fires the timers that are due, and runs periodic maintenance.
     pub fn tick(&mut self, view: View<'_>) {
         if !self.leading {
             return;
@@ -507,7 +522,7 @@ impl GroupCoordinator {
         self.plan_due(view, group);
     }
 
-    /// The state of a group as its members see it.
+    /// Returns the group's phase as its members see it.
     pub fn phase(&self, group: &Group) -> GroupPhase {
         if self.is_preparing(group.id()) {
             GroupPhase::PreparingRebalance
@@ -516,7 +531,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Whether classic members are joining.
+    /// Returns whether a classic join barrier is open.
     fn is_preparing(&self, group: &GroupId) -> bool {
         let local = self.groups.get(group);
         local.is_some_and(|local| local.barrier.is_some())

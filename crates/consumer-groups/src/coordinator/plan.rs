@@ -1,4 +1,4 @@
-//! Planning: who should own what, computed on the leader; the result is replicated.
+//! Computes target assignments ("plans") on the leader. Only the result is replicated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,29 +18,30 @@ use crate::ids::{GroupId, MemberId};
 use crate::shared::Shared;
 use crate::state::{ConsumerGroup, Group};
 
-/// When a group is planned for.
+/// The schedule of a group's next plan.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// A plan is on its way into the log.
+    /// Whether a plan is being committed.
     pub(super) in_flight: bool,
-    /// Nobody knows what became of it. It names only the members whose targets change, so that another one made on
-    /// the old targets would leave partitions to nobody if it comes through after all.
+    /// Whether the outcome of the plan in flight is unknown. A plan lists only the members whose
+    /// targets change. If it commits after all, a second plan based on the old targets would leave
+    /// partitions unassigned.
     is_lost: bool,
     due: Option<MonoTime>,
     last: Option<MonoTime>,
-    /// When the first change came that is not planned for yet.
+    /// The time of the first change that no plan covers yet.
     since: Option<MonoTime>,
-    /// The group epoch for which `due` stands, or that of the last plan.
+    /// The group epoch that `due` was set for, or that of the last plan.
     noted: Epoch,
 }
 
 impl Plan {
-    /// What was on its way is not answered for.
+    /// Records that the outcome of the plan in flight is unknown.
     pub(super) const fn lost(&mut self) {
         self.is_lost = self.in_flight;
     }
 
-    /// The state shows what became of all that was lost.
+    /// Records that the state now shows the outcome of every such plan.
     pub(super) const fn settled(&mut self) {
         self.in_flight &= !self.is_lost;
         self.is_lost = false;
@@ -48,7 +49,7 @@ impl Plan {
 }
 
 impl GroupCoordinator {
-    /// Plans for the group soon, if its members or topics have changed since the last plan.
+    /// Schedules a plan if the group's members or topics have changed since the last one.
     pub(super) fn want_plan(&mut self, view: View<'_>, group: &Group) {
         let Some(consumer) = group.consumer() else {
             return;
@@ -62,8 +63,9 @@ impl GroupCoordinator {
         if plan.in_flight || (plan.due.is_some() && group.epoch <= noted) {
             return;
         }
-        // A single change is planned for at once. Several are taken together: until none has come for a
-        // while, since each plan in between hands out what the next one takes back.
+        // A single change gets a plan immediately. A series of changes shares one plan after a
+        // quiet period, because intermediate plans would grant partitions that the next plan
+        // revokes.
         let several = plan.since.is_some() || group.epoch.get() - noted.get() > 1;
         let since = *plan.since.get_or_insert(view.now);
         let due = if several {
@@ -92,19 +94,21 @@ impl GroupCoordinator {
             return;
         };
         let Some(consumer) = found.consumer().filter(|c| c.member_count() > 0) else {
-            // All have left: no plan will ever answer those that wait for one.
+            // All members have left, so no plan will release the waiting joins.
             self.release_parked(view, group);
             return;
         };
-        // The first assignment of a group is large for what its members have sent: it waits for free space.
+        // A group's first assignment is much larger than the requests that cause it, so it waits
+        // for free space under the state limit.
         if self.budget.is_exhausted(view.state) && consumer.members().all(|m| m.target.is_empty()) {
             let due = view.now + self.config.max_plan_delay;
             local.plan.due = Some(due);
             self.timers.at(due, Timer::Group(group.clone()));
             return;
         }
-        // Whoever waits is not planned for, and the group stays an epoch behind for each until it is. So the
-        // epoch of this plan is that of the changes before, and where there was none there is nothing to plan.
+        // Flapping members are left out of the plan, and the target stays one epoch behind for each
+        // of them. The plan thus gets the epoch of the other changes. If there are none, no plan is
+        // needed.
         let waiting = local.flapping.waiting(view.now, consumer);
         let mut epoch = found.epoch;
         let mut left_out = Vec::new();
@@ -124,7 +128,7 @@ impl GroupCoordinator {
                 let op = Op::SetTarget(Box::new(target));
                 self.push(op, Waiter::Target(group.clone()));
             }
-            // Cannot happen with members that were admitted; the members are told to try again.
+            // This cannot happen with members that passed validation. If it does, they retry.
             Err(_) => {
                 let parked = std::mem::take(&mut local.parked);
                 let refused = |t| {
@@ -143,7 +147,7 @@ impl GroupCoordinator {
         self.local(group).plan.in_flight = false;
         match result {
             Ok(()) => self.release_parked(view, group),
-            // Planned for again below, on what is there now, unless nobody is.
+            // A new plan for the current state is scheduled below, unless the group is empty.
             Err(GroupError::Superseded) => {
                 let consumer = view.state.group(group).and_then(Group::consumer);
                 if consumer.is_none_or(|c| c.member_count() == 0) {
@@ -161,12 +165,12 @@ impl GroupCoordinator {
         if let Some(found) = view.state.group(group) {
             self.want_plan(view, found);
         }
-        // A wait may have ended while the plan was on its way.
+        // A flapping member's delay may have ended while the plan was in flight.
         self.plan_due(view, group);
     }
 
-    /// The topics of the cluster or, if `racks`, only where their replicas are may have changed: groups whose
-    /// subscriptions that concerns are planned for.
+    /// Triggers a new plan for each group whose subscribed topics have changed. If `racks` is true,
+    /// only the racks of replicas may have changed.
     pub(super) fn topics_changed(&mut self, view: View<'_>, racks: bool) {
         for group in view.state.groups() {
             let Some(consumer) = group.consumer().filter(|c| c.member_count() > 0) else {
@@ -175,8 +179,9 @@ impl GroupCoordinator {
             if racks && !has_racks(consumer) {
                 continue;
             }
-            // Also of a group that is to be planned for: a plan on its way knows the old topics, and one that
-            // is held back for a client that flaps would hold the new partitions back too.
+            // This includes groups that already need a plan. A plan in flight is based on the old
+            // topics, and a plan that is delayed for a flapping client would delay the new
+            // partitions too.
             let fingerprint = Wanted::of(consumer, view.topics).fingerprint();
             if fingerprint != consumer.fingerprint {
                 let op = Op::TopicsChanged {
@@ -191,13 +196,14 @@ impl GroupCoordinator {
     }
 }
 
-/// What the members of a group want, resolved.
+/// A group's subscriptions, resolved against the catalog.
 struct Wanted {
-    /// The topics that exist and somebody wants, by id.
+    /// The existing topics that any member subscribes to, by id.
     topics: BTreeMap<TopicId, TopicShape>,
-    /// Per distinct subscription its topics.
+    /// The topics of each distinct subscription.
     subscriptions: BTreeMap<(Vec<TopicName>, String), Vec<TopicId>>,
-    /// The racks of each topic's partitions, in the order of `topics`; only if members have racks.
+    /// The racks of each topic's partitions, in the order of `topics`. `None` if no member has a
+    /// rack.
     racks: Option<Vec<Vec<Vec<RackId>>>>,
 }
 
@@ -214,7 +220,7 @@ impl Wanted {
         };
         let mut last: Option<Subscription<'_>> = None;
         for member in consumer.members() {
-            // Most members of a group want the same, and share it.
+            // Most members share the same subscription.
             let subscription = (&member.topics, member.pattern.as_str());
             if last == Some(subscription) {
                 continue;
@@ -229,7 +235,7 @@ impl Wanted {
                 .iter()
                 .filter_map(|name| catalog.by_name(name))
                 .collect();
-            // It was checked when the member sent it.
+            // The pattern was validated when the member sent it.
             if let Ok(Some(pattern)) = compile(&member.pattern) {
                 let matching = |topic: &TopicShape| pattern.is_match(topic.name.as_str());
                 found.extend(catalog.all().into_iter().filter(matching));
@@ -247,8 +253,8 @@ impl Wanted {
         wanted
     }
 
-    /// Changes when the topics or their partitions do, and for members with racks also when replicas come
-    /// into other racks (KIP-1101).
+    /// Returns a hash of the topics and their partition counts. If members have racks, it also
+    /// covers the racks of the replicas (KIP-1101).
     fn fingerprint(&self) -> u64 {
         let shapes: Vec<(TopicId, u32)> =
             self.topics.values().map(|t| (t.id, t.partitions)).collect();
@@ -259,7 +265,7 @@ impl Wanted {
     }
 }
 
-/// Computes the targets that differ from the present ones. `left_out` is sorted.
+/// Computes the targets that differ from the current ones. `left_out` must be sorted.
 fn target(
     group: &Group,
     epoch: Epoch,
@@ -297,7 +303,7 @@ fn target(
     })
 }
 
-/// The assignor that most members want.
+/// Returns the assignor that most members prefer.
 #[doc(hidden)]
 pub fn chosen_assignor(consumer: &ConsumerGroup) -> AssignorKind {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
@@ -310,7 +316,7 @@ pub fn chosen_assignor(consumer: &ConsumerGroup) -> AssignorKind {
         .unwrap_or_default()
 }
 
-/// Topics and pattern.
+/// A member's topic names and pattern.
 type Subscription<'a> = (&'a Shared<Vec<TopicName>>, &'a str);
 
 fn spec(

@@ -1,4 +1,4 @@
-//! What members ask of the coordinator, and what it answers.
+//! The coordinator's requests and responses.
 
 use bytes::Bytes;
 
@@ -8,68 +8,68 @@ use crate::error::GroupError;
 use crate::ids::{GroupId, InstanceId, MemberId};
 use crate::partitions::Partitions;
 
-/// Names a request until it is answered.
+/// Identifies a request until its response is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A request.
+/// A request to the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Request {
-    /// JoinGroup.
+    /// Kafka's JoinGroup.
     Join(JoinRequest),
-    /// SyncGroup.
+    /// Kafka's SyncGroup.
     Sync(SyncRequest),
-    /// Heartbeat.
+    /// Kafka's Heartbeat, of the classic protocol.
     ClassicHeartbeat(ClassicHeartbeat),
-    /// LeaveGroup.
+    /// Kafka's LeaveGroup.
     Leave(LeaveRequest),
-    /// ConsumerGroupHeartbeat.
+    /// Kafka's ConsumerGroupHeartbeat (KIP-848).
     Heartbeat(Box<Heartbeat>),
-    /// A change that needs no conversation: committing or deleting offsets, deleting groups.
+    /// A standalone operation: committing offsets, deleting offsets, or deleting a group.
     Propose(Op),
 }
 
-/// An answer, of the kind of its request.
+/// The response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Response {
-    /// To a join.
+    /// The response to [`Request::Join`].
     Joined(Result<Joined, GroupError>),
-    /// To a sync.
+    /// The response to [`Request::Sync`].
     Synced(Result<Synced, GroupError>),
-    /// To a leave: one outcome per member.
+    /// The response to [`Request::Leave`], with one result per member.
     Left(Result<Vec<Result<(), GroupError>>, GroupError>),
-    /// To a heartbeat of the consumer protocol.
+    /// The response to [`Request::Heartbeat`].
     Heartbeat(Result<HeartbeatAnswer, GroupError>),
-    /// To a classic heartbeat and to a change.
+    /// The response to [`Request::ClassicHeartbeat`] or [`Request::Propose`].
     Done(Result<(), GroupError>),
 }
 
-/// A member joins a classic group.
+/// A request to join a classic group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinRequest {
     /// The group.
     pub group: GroupId,
-    /// Its id; `None` when it has none yet.
+    /// The member's id; `None` if it has none yet.
     pub member: Option<MemberId>,
-    /// The id that it gets then: unique, made by the caller.
+    /// The id to assign if the member has none. The caller must make it unique.
     pub fresh_id: MemberId,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// Who it is.
+    /// The client's id and host.
     pub client: ClientInfo,
-    /// How long it may be silent, in milliseconds.
+    /// The session timeout, in milliseconds.
     pub session_timeout_ms: u32,
-    /// How long it may take to rejoin, in milliseconds.
+    /// How long the member may take to rejoin during a rebalance, in milliseconds.
     pub rebalance_timeout_ms: u32,
-    /// What the group is for.
+    /// The group's protocol type, such as `consumer`.
     pub protocol_type: String,
-    /// The assignors that it knows, the preferred first, with its subscription.
+    /// The assignors that the member supports, in order of preference, each with its subscription.
     pub protocols: Vec<(String, Bytes)>,
-    /// The client joins twice, the second time with the id that it is given (KIP-394).
+    /// Whether the client can repeat its join with the id that it is given (KIP-394).
     pub knows_member_id_required: bool,
-    /// The client understands that it leads but shall not assign (KIP-814).
+    /// Whether the client, as group leader, can be told to skip the assignment (KIP-814).
     pub knows_skip_assignment: bool,
 }
 
@@ -87,102 +87,103 @@ impl JoinRequest {
     }
 }
 
-/// A member has joined.
+/// The response to a successful classic join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// The generation.
+    /// The group's generation.
     pub generation: Epoch,
-    /// What the group is for.
+    /// The group's protocol type.
     pub protocol_type: String,
     /// The chosen assignor.
     pub protocol: String,
-    /// Who assigns.
+    /// The id of the group leader, which computes the assignment.
     pub leader: String,
     /// The member's id.
     pub member: MemberId,
-    /// For the leader alone: the members, with their static ids and subscriptions.
+    /// Each member's id, instance id and subscription. Empty unless the recipient is the leader.
     pub members: Vec<(MemberId, Option<InstanceId>, Bytes)>,
-    /// The leader shall not assign: the assignment stands (KIP-814).
+    /// Whether the leader must skip the assignment because the current one stays valid (KIP-814).
     pub skip_assignment: bool,
 }
 
-/// A member asks for its assignment; the leader brings all of them.
+/// A classic member's request for its assignment. The leader's request carries all assignments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncRequest {
     /// The group.
     pub group: GroupId,
     /// The member.
     pub member: MemberId,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// The generation.
+    /// The member's generation.
     pub generation: Epoch,
-    /// What it believes the group is for; `None` when it does not say.
+    /// The protocol type that the member expects; `None` skips the check.
     pub protocol_type: Option<String>,
-    /// The assignor that it believes was chosen; `None` when it does not say.
+    /// The assignor that the member expects; `None` skips the check.
     pub protocol: Option<String>,
-    /// From the leader: who gets what.
+    /// Each member's assignment. Only the leader sends this.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
 /// A classic member's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Synced {
-    /// What the group is for.
+    /// The group's protocol type.
     pub protocol_type: String,
     /// The chosen assignor.
     pub protocol: String,
-    /// As the leader wrote it.
+    /// The assignment as the leader encoded it.
     pub assignment: Bytes,
 }
 
-/// A classic member's sign of life.
+/// A heartbeat of the classic protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicHeartbeat {
     /// The group.
     pub group: GroupId,
     /// The member.
     pub member: MemberId,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// Its generation.
+    /// The member's generation.
     pub generation: Epoch,
 }
 
-/// Members leave a group, of either protocol when an operator takes them out.
+/// A request to remove members from a group. Classic members send it to leave; an operator can use
+/// it for either protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaveRequest {
     /// The group.
     pub group: GroupId,
-    /// Who.
+    /// The members to remove.
     pub members: Vec<Leaving>,
 }
 
-/// Who leaves.
+/// Identifies a member in a [`LeaveRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaving {
-    /// Its id; `None` when only the static id is known.
+    /// The member's id; `None` if only the instance id is known.
     pub member: Option<MemberId>,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
 }
 
-/// The answer to a heartbeat of the consumer protocol.
+/// The response to a heartbeat of the consumer protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeartbeatAnswer {
     /// The member.
     pub member: MemberId,
-    /// Its epoch.
+    /// The member epoch.
     pub epoch: Epoch,
-    /// When it should send the next one, in milliseconds.
+    /// The time until the next heartbeat, in milliseconds.
     pub interval_ms: u32,
-    /// What it may own; `None` when unchanged.
+    /// The partitions that the member may own; `None` if unchanged.
     pub assignment: Option<Partitions>,
 }
 
 impl Request {
-    /// The group that a consumer joins by the consumer protocol, and as whom. None of a static member:
-    /// its share is kept for it until its session ends.
+    /// Returns the group and member if this is a join of the consumer protocol. Returns `None` for
+    /// a static member, whose partitions are kept until its session expires.
     #[cfg(any(test, feature = "tokio"))]
     pub(crate) fn joins(&self) -> Option<(GroupId, MemberId)> {
         match self {
@@ -193,7 +194,7 @@ impl Request {
         }
     }
 
-    /// The member that says this, if it is one.
+    /// Returns the group and member that sent the request, if a member sent it.
     pub(super) fn sender(&self) -> Option<(&GroupId, &MemberId)> {
         match self {
             Self::Join(join) => Some((&join.group, join.member.as_ref()?)),
@@ -205,7 +206,7 @@ impl Request {
         }
     }
 
-    /// The refusal of this request.
+    /// Builds the response that fails this request with `error`.
     pub fn refusal(&self, error: GroupError) -> Response {
         match self {
             Self::Join(_) => Response::Joined(Err(error)),

@@ -1,4 +1,4 @@
-//! Member sessions: a member that stays silent for its session time-out is removed.
+//! Member sessions. The coordinator removes a member that sends nothing for its session timeout.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// A sign of life.
+    /// Extends the member's session.
     pub(super) fn touch(&mut self, view: View<'_>, group: &GroupId, member: &MemberId) {
         if let Some(found) = view.state.group(group) {
             self.arm_session(view, found, member);
@@ -52,7 +52,7 @@ impl GroupCoordinator {
         let Some(session) = local.sessions.get(member).copied() else {
             return;
         };
-        // It waits for us, not we for it.
+        // A member that waits for the coordinator's response does not time out.
         let waits = local.barrier.as_ref().is_some_and(|b| b.has(member))
             || local.syncs.contains_key(member);
         let found = view.state.group(group);
@@ -73,7 +73,7 @@ impl GroupCoordinator {
             self.timers.at(session.deadline, timer);
             return;
         }
-        // The timer goes on: should the removal be superseded, the member has one more session.
+        // Restart the timer. If the removal is superseded, the member gets one more session.
         self.arm_session(view, found, member);
         let next = self.groups.get(group).and_then(|l| l.sessions.get(member));
         let next = next.map_or(view.now, |session| session.deadline);

@@ -1,5 +1,5 @@
-//! The coordinator's timers. A session's timer is set once and looks, when it fires, whether the
-//! session has been renewed meanwhile: a heartbeat touches no timer.
+//! The coordinator's timers. A heartbeat does not reset the session's timer; when the timer fires,
+//! it checks whether the session was extended.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +8,18 @@ use rivven_core_types::MonoTime;
 use crate::epoch::Epoch;
 use crate::ids::{GroupId, MemberId};
 
-/// What is due.
+/// The event that a timer triggers.
 #[derive(Debug, Clone)]
 pub(super) enum Timer {
-    /// A member may have been silent for too long.
+    /// A member's session may have expired.
     Session(GroupId, MemberId),
-    /// A member should have given its partitions up, if it still is at this epoch.
+    /// A member's revocation has timed out, if the member still has this epoch.
     Revocation(GroupId, MemberId, Epoch),
-    /// A barrier, a plan or a sync may be due.
+    /// A join barrier, a plan or a sync deadline may be due.
     Group(GroupId),
 }
 
-/// Timers by time, then in the order in which they were set.
+/// A queue of timers, ordered by time and then by insertion.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     queue: BTreeMap<(MonoTime, u64), Timer>,
@@ -36,7 +36,7 @@ impl Timers {
         self.queue.first_key_value().map(|((time, _), _)| *time)
     }
 
-    /// The next timer that is due by `now`.
+    /// Removes and returns the next timer that is due at `now`.
     pub(super) fn pop(&mut self, now: MonoTime) -> Option<Timer> {
         let entry = self.queue.first_entry()?;
         (entry.key().0 <= now).then(|| entry.remove())

@@ -1,4 +1,4 @@
-//! Applies operations. Each builds a changed group and puts it in whole, or changes nothing.
+//! Applies operations. Each one edits a copy of its group and stores the copy only on success.
 
 use rivven_core_types::UnixMillis;
 
@@ -9,7 +9,7 @@ use crate::error::GroupError;
 use crate::ids::GroupId;
 
 impl GroupsState {
-    /// Applies a batch; one result per operation, in order.
+    /// Applies a batch, and returns one result per operation, in order.
     pub(crate) fn apply(&mut self, batch: Batch) -> Vec<OpResult> {
         self.clock = self.clock.max(batch.at);
         batch.ops.into_iter().map(|op| self.apply_op(op)).collect()
@@ -124,7 +124,7 @@ impl GroupsState {
     ) -> Result<(), GroupError> {
         let mut group = match self.group(id) {
             Some(group) => group.clone(),
-            // A group that nobody joins: created by its first commit.
+            // A commit from a non-member creates the group.
             None if by.epoch.get() < 0 => self.group_or_new(id)?,
             None => return Err(GroupError::GroupNotFound(id.clone())),
         };
@@ -195,8 +195,8 @@ impl GroupsState {
 }
 
 impl Group {
-    /// Checks in whose name offsets are committed: in apply, so that what counts is the owner at the
-    /// commit's place in the log.
+    /// Checks that the sender may commit offsets. This runs during apply, so it uses the membership
+    /// at the commit's position in the log.
     pub(crate) fn check_committer(&self, by: &Committer) -> Result<(), GroupError> {
         let none = by.epoch.get() < 0;
         if none && self.member_count() == 0 {
@@ -217,8 +217,8 @@ impl Group {
             }
             Kind::Consumer(consumer) => {
                 let member = consumer.member(member).ok_or(GroupError::UnknownMember)?;
-                // Epoch 0 is what every joining client says, and -2 that of a static member that is away:
-                // neither owns anything.
+                // Every joining client sends epoch 0, and an absent static member has epoch -2.
+                // Neither may commit.
                 if by.epoch != member.epoch || by.epoch <= crate::epoch::Epoch::JOIN {
                     return Err(GroupError::StaleMemberEpoch);
                 }

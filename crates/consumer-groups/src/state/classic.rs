@@ -1,8 +1,8 @@
-//! The replicated part of a group of the classic protocol: the members of the current generation.
+//! The replicated state of a classic group: the members of the current generation.
 //!
-//! The join barrier itself is the coordinator's own affair until it ends. Its end is replicated, and
-//! so a generation that a client has been told is never given to another round, which a coordinator
-//! that keeps it in memory cannot promise.
+//! An open join barrier exists only on the coordinator. Its completion is replicated, so a
+//! generation that a client has received is never reused for another round. A coordinator that kept
+//! generations only in memory could not guarantee that.
 
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
@@ -16,15 +16,15 @@ use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::{GroupId, InstanceId, MemberId};
 
-/// The members of a generation.
+/// The members of a classic group's current generation.
 #[derive(Debug, Clone)]
 pub struct ClassicGroup {
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
     pub(crate) leader: Option<MemberId>,
-    /// The leader has assigned.
+    /// Whether the leader's assignment has been stored.
     pub(crate) settled: bool,
-    /// A member went: the others are to join anew.
+    /// Whether a member was removed, so that the others must rejoin.
     pub(crate) rejoin: bool,
     members: RedBlackTreeMapSync<MemberId, ClassicMember>,
     instances: RedBlackTreeMapSync<InstanceId, MemberId>,
@@ -48,43 +48,43 @@ impl ClassicGroup {
         }
     }
 
-    /// What the group is for; `consumer` for consumers.
+    /// Returns the group's protocol type, which is `consumer` for consumers.
     pub fn protocol_type(&self) -> &str {
         &self.protocol_type
     }
 
-    /// The chosen assignor.
+    /// Returns the chosen assignor.
     pub fn protocol(&self) -> &str {
         &self.protocol
     }
 
-    /// Who assigns.
+    /// Returns the group leader, which computes the assignment.
     pub const fn leader(&self) -> Option<&MemberId> {
         self.leader.as_ref()
     }
 
-    /// The members, by id.
+    /// Iterates over the members, sorted by id.
     pub fn members(&self) -> impl Iterator<Item = &ClassicMember> {
         self.members.values()
     }
 
-    /// A member.
+    /// Looks up a member by id.
     pub fn member(&self, id: &MemberId) -> Option<&ClassicMember> {
         self.members.get(id)
     }
 
-    /// The member with a static id.
+    /// Looks up a static member by instance id.
     pub fn member_of(&self, instance: &InstanceId) -> Option<&ClassicMember> {
         self.instances.get(instance).and_then(|id| self.member(id))
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     pub fn member_count(&self) -> usize {
         self.members.size()
     }
 
-    /// Whether a member with these protocols would have one in common with all others. `before` is who it was,
-    /// if anybody.
+    /// Returns whether a member with these protocols shares one with all other members. `before` is
+    /// its previous id, if any.
     pub(crate) fn accepts(&self, before: Option<&MemberId>, protocols: &[(String, Bytes)]) -> bool {
         let knows = |m: &ClassicMember, name: &str| m.protocols.iter().any(|(n, _)| n == name);
         protocols.iter().any(|(name, _)| {
@@ -93,7 +93,7 @@ impl ClassicGroup {
         })
     }
 
-    /// Checks who speaks; Kafka's order of errors.
+    /// Validates a request's member and instance ids, with Kafka's order of errors.
     pub(crate) fn check(
         &self,
         member: &MemberId,
@@ -120,7 +120,7 @@ impl ClassicGroup {
         added.minus(removed)
     }
 
-    /// Removes a member; returns its tally, which is to be subtracted.
+    /// Removes a member. Returns its tally for the caller to subtract.
     fn take(&mut self, group: &GroupId, id: &MemberId) -> Tally {
         let Some(old) = self.members.get(id) else {
             return Tally::default();
@@ -138,7 +138,7 @@ impl ClassicGroup {
 }
 
 impl Group {
-    /// Puts a member back from an image.
+    /// Restores a member from a snapshot.
     pub(crate) fn restore_classic(&mut self, member: ClassicMember) -> bool {
         let Kind::Classic(classic) = &mut self.kind else {
             return false;
@@ -239,8 +239,8 @@ impl Group {
         Ok(())
     }
 
-    /// Takes members out. The rest keep their generation until they have joined anew; the last one
-    /// leaves an empty group of the next generation behind.
+    /// Removes members. The others keep their generation until they rejoin. Removing the last
+    /// member starts a new, empty generation.
     pub(crate) fn classic_remove(
         &mut self,
         members: &[MemberId],

@@ -1,9 +1,12 @@
-//! A group of the consumer protocol (KIP-848): members, their targets, and who owns what.
+//! A group of the consumer protocol (KIP-848): its members, their targets, and the owner of each
+//! partition.
 //!
-//! Three epochs: the group epoch moves with every change of members, subscriptions or topics; the
-//! target epoch is the group epoch for which the planner has assigned; a member's epoch is the target
-//! epoch that it has reached. A partition is given to a member only when nobody owns it, and nobody
-//! ceases to own one before saying so, leaving or being fenced.
+//! The group epoch increases with every change of members, subscriptions or topics. The target
+//! epoch is the group epoch for which the target assignment was computed. A member epoch is the
+//! target epoch that the member has reached.
+//!
+//! A member receives a partition only when the partition has no owner. A member owns a partition
+//! until it acknowledges the revocation, leaves, or is fenced.
 
 use std::sync::Arc;
 
@@ -23,78 +26,78 @@ use crate::ids::{GroupId, InstanceId, MAX_GROUP_MEMBERS, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
 
-/// How far a member is on its way to its target.
+/// A member's progress towards its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
-    /// It has all that its epoch's target gives it.
+    /// The member has all partitions of its epoch's target.
     Stable,
-    /// It has been told to give partitions up and has not said yet that it did.
+    /// The member must release partitions, and has not acknowledged that yet.
     Unrevoked,
-    /// It waits for partitions that others have not given up yet.
+    /// The member waits for partitions that other members have not released yet.
     Unreleased,
 }
 
-/// A member.
+/// A member of the consumer protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerMember {
-    /// Its id, which it chose itself.
+    /// The member's id, which the client chose.
     pub id: MemberId,
-    /// Its number within the group, from 1; never given twice.
+    /// The member's number in the group. Numbers start at 1 and are never reused.
     pub(crate) slot: u32,
-    /// Its static id.
+    /// The instance id of a static member.
     pub instance: Option<InstanceId>,
-    /// Its rack.
+    /// The member's rack.
     pub rack: Option<RackId>,
-    /// Who it is.
+    /// The client's id and host.
     pub client: Shared<ClientInfo>,
-    /// How long it may take to give partitions up, in milliseconds.
+    /// How long the member may take to release revoked partitions, in milliseconds.
     pub rebalance_timeout_ms: u32,
-    /// The topics that it names, sorted.
+    /// The subscribed topic names, sorted.
     pub topics: Shared<Vec<TopicName>>,
-    /// The pattern of further topics; empty for none.
+    /// The subscription pattern for further topics; empty if there is none.
     pub pattern: String,
-    /// The assignor that it wants; empty for any.
+    /// The preferred assignor; empty if the member has no preference.
     pub assignor: String,
-    /// The target epoch that it has reached; [`Epoch::LEAVE_STATIC`] while a static member is away.
+    /// The member epoch; [`Epoch::LEAVE_STATIC`] while a static member is away.
     pub epoch: Epoch,
-    /// The epoch before the last change: a client whose answer was lost still says this one.
+    /// The previous member epoch, which the client still sends if a response was lost.
     pub previous_epoch: Epoch,
-    /// How far it is.
+    /// The member's progress towards its target.
     pub state: MemberState,
-    /// What it may own now.
+    /// The partitions that the member may own now.
     pub assigned: Partitions,
-    /// What it must give up and still owns.
+    /// The partitions that the member still owns and must release.
     pub revoking: Partitions,
-    /// What the planner wants it to own.
+    /// The member's target assignment.
     pub target: Partitions,
 }
 
 impl ConsumerMember {
     fn tally(&self, group: &GroupId) -> Tally {
         let mut tally = Tally::of(digest::Kind::ConsumerMember, &(group, self));
-        // Partitions are encoded in runs, but held one by one.
+        // Partitions are encoded compactly by topic, but stored individually in memory.
         let partitions = self.assigned.len() + self.revoking.len() + self.target.len();
         tally.bytes += partitions * size_of::<PartitionId>();
         tally
     }
 
-    /// Whether a static member has left and may come back.
+    /// Returns whether this is a static member that has left temporarily.
     pub fn is_away(&self) -> bool {
         self.epoch == Epoch::LEAVE_STATIC
     }
 }
 
-/// The members of a group and their targets.
+/// The members of a group of the consumer protocol, and their target assignments.
 #[derive(Debug, Clone)]
 pub struct ConsumerGroup {
     pub(crate) target_epoch: Epoch,
     pub(crate) fingerprint: u64,
     pub(crate) next_slot: u32,
-    /// How many members have reached their target.
+    /// The number of members that have reached their target.
     settled: usize,
     members: RedBlackTreeMapSync<MemberId, Arc<ConsumerMember>>,
     instances: RedBlackTreeMapSync<InstanceId, MemberId>,
-    /// Per topic the slot of each partition's owner; 0 for none.
+    /// For each topic, the slot of each partition's owner; 0 if it has none.
     owners: RedBlackTreeMapSync<TopicId, Arc<Vec<u32>>>,
     subscriptions: Subscriptions,
 }
@@ -113,34 +116,34 @@ impl ConsumerGroup {
         }
     }
 
-    /// The group epoch for which the planner has assigned.
+    /// Returns the group epoch for which the target assignment was computed.
     pub const fn target_epoch(&self) -> Epoch {
         self.target_epoch
     }
 
-    /// The fingerprint of the topics for which the planner has assigned.
+    /// Returns the fingerprint of the topics for which the target assignment was computed.
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// The members, by id.
+    /// Iterates over the members, sorted by id.
     pub fn members(&self) -> impl Iterator<Item = &Arc<ConsumerMember>> {
         self.members.values()
     }
 
-    /// A member.
+    /// Looks up a member by id.
     pub fn member(&self, id: &MemberId) -> Option<&Arc<ConsumerMember>> {
         self.members.get(id)
     }
 
-    /// The member with a static id.
+    /// Looks up a static member by instance id.
     pub fn member_of(&self, instance: &InstanceId) -> Option<&Arc<ConsumerMember>> {
         self.instances
             .get(instance)
             .and_then(|id| self.members.get(id))
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     pub fn member_count(&self) -> usize {
         self.members.size()
     }
@@ -181,7 +184,7 @@ impl ConsumerGroup {
             };
             let slots = Arc::make_mut(slots);
             let index = |p: &PartitionId| usize::try_from(p.index.get()).unwrap_or(usize::MAX);
-            // Targets hold no index beyond the partitions that a topic may have.
+            // Targets contain no index above the partition limit, which bounds this allocation.
             if slots.len() <= index(last) && slot != 0 && in_range(last) {
                 slots.resize(index(last) + 1, 0);
             }
@@ -212,7 +215,7 @@ impl ConsumerGroup {
         added.minus(removed)
     }
 
-    /// Removes a member and what it owns; returns its tally, which is to be subtracted.
+    /// Removes a member and frees its partitions. Returns its tally for the caller to subtract.
     fn take(&mut self, group: &GroupId, id: &MemberId) -> Option<Tally> {
         let old = Arc::clone(self.members.get(id)?);
         self.set_owner(old.assigned.as_slice(), 0);
@@ -227,8 +230,8 @@ impl ConsumerGroup {
         Some(old.tally(group))
     }
 
-    /// The next step of a member towards its target (KIP-848, "Member epoch and reconciliation").
-    /// `owned` is what the client says it owns, if it says so.
+    /// Moves a member one step towards its target (KIP-848, "Member epoch and reconciliation").
+    /// `owned` holds the partitions that the client reported, if it reported any.
     fn reconcile(&mut self, member: &mut ConsumerMember, owned: Option<&Partitions>) {
         match member.state {
             MemberState::Stable if member.epoch == self.target_epoch => {}
@@ -240,7 +243,7 @@ impl ConsumerGroup {
                 }
                 let revoked = std::mem::take(&mut member.revoking);
                 self.set_owner(revoked.as_slice(), 0);
-                // It has done what its epoch asked of it; it is below the target epoch here.
+                // The revocation is complete. The member's epoch is below the target epoch here.
                 let next = member.epoch.next().unwrap_or(member.epoch);
                 member.state = MemberState::Stable;
                 self.advance(member, next.min(self.target_epoch), owned);
@@ -286,10 +289,11 @@ impl ConsumerGroup {
 }
 
 impl ConsumerMember {
-    /// Whether the client still says its former epoch, and has what it shall give up by the newer one: it did not
-    /// hear the answer that told it so. Java's consumer says all that it owns again after a failure.
+    /// Returns whether the client missed the response that revoked partitions: it still sends its
+    /// previous epoch and reports those partitions as owned. The Java consumer reports all its
+    /// partitions again after a failure.
     pub(crate) fn missed_a_revocation(&self, beat: &Heartbeat) -> bool {
-        // Whoever joins or leaves says no epoch that it was told.
+        // A join or leave carries no real member epoch.
         beat.epoch > Epoch::JOIN
             && self.was_at(beat.epoch)
             && beat.owned.as_ref().is_some_and(|owned| {
@@ -301,7 +305,8 @@ impl ConsumerMember {
             })
     }
 
-    /// Whether the client may still say this epoch: its last word, or one since of which it may have heard.
+    /// Returns whether the client may still send this older epoch: the last one that it sent, or a
+    /// later one that it may have received.
     fn was_at(&self, epoch: Epoch) -> bool {
         let since = self.previous_epoch > Epoch::JOIN && epoch > self.previous_epoch;
         epoch != self.epoch && (epoch == self.previous_epoch || since && epoch < self.epoch)
@@ -314,11 +319,12 @@ impl ConsumerMember {
         }
     }
 
-    /// Takes the subscription over; says whether it changed.
+    /// Copies the subscription and settings from the heartbeat. Returns whether the change needs a
+    /// new target assignment.
     fn update(&mut self, heartbeat: &Heartbeat, subscriptions: &mut Subscriptions) -> bool {
         let mut changed = false;
         if let Some(topics) = &heartbeat.topics {
-            // Clients say it in any order; most say the same each time.
+            // Clients send topics in any order, and usually the same ones each time.
             let mut sorted = topics.clone();
             sorted.sort_unstable();
             sorted.dedup();
@@ -346,13 +352,13 @@ impl ConsumerMember {
     }
 }
 
-/// Checks the epoch that a client says it has (KIP-848, "Fencing").
+/// Validates the epoch in a heartbeat (KIP-848, "Fencing").
 fn check_epoch(member: &ConsumerMember, heartbeat: &Heartbeat) -> Result<(), GroupError> {
     if heartbeat.epoch == member.epoch {
         return Ok(());
     }
-    // The answer that carried the newer epoch was lost, or came after the client's patience: librdkafka then
-    // beats again without saying what it owns, which means that this has not changed.
+    // The response with the newer epoch was lost, or arrived after the client's timeout. librdkafka
+    // then sends a heartbeat without its owned partitions, which means that they are unchanged.
     let lost_answer = !member.is_away()
         && member.was_at(heartbeat.epoch)
         && heartbeat
@@ -366,7 +372,7 @@ fn check_epoch(member: &ConsumerMember, heartbeat: &Heartbeat) -> Result<(), Gro
     }
 }
 
-/// A group of the consumer protocol, taken apart.
+/// Separate mutable borrows of the fields of a consumer-protocol group.
 struct Parts<'a> {
     id: &'a GroupId,
     epoch: &'a mut Epoch,
@@ -379,7 +385,7 @@ impl Parts<'_> {
         *self.tally = self.tally.plus(self.consumer.put(self.id, member));
     }
 
-    /// Takes a member out; says whether it was there.
+    /// Removes a member. Returns whether it existed.
     fn take(&mut self, member: &MemberId) -> bool {
         match self.consumer.take(self.id, member) {
             Some(tally) => {
@@ -409,7 +415,7 @@ impl Group {
         }
     }
 
-    /// Puts a member back from an image.
+    /// Restores a member from a snapshot.
     pub(crate) fn restore_consumer(&mut self, mut member: ConsumerMember) -> bool {
         let Ok(mut parts) = self.consumer_mut() else {
             return false;
@@ -423,7 +429,7 @@ impl Group {
         true
     }
 
-    /// A heartbeat of the consumer protocol. Says whether it changed anything.
+    /// Applies a heartbeat of the consumer protocol. Returns whether anything changed.
     pub(crate) fn heartbeat(
         &mut self,
         heartbeat: &Heartbeat,
@@ -434,7 +440,8 @@ impl Group {
         }
         let mut parts = self.consumer_mut()?;
         if let Some(instance) = &heartbeat.instance {
-            // The instance first: the member that had it before another took over must not join again.
+            // Check the instance id first, so that a replaced static member is fenced and does not
+            // rejoin.
             let current = parts.consumer.member_of(instance);
             let current = current.ok_or(GroupError::UnknownMember)?;
             if current.id != heartbeat.member {
@@ -454,7 +461,8 @@ impl Group {
                 ));
             }
             next.set_epoch(Epoch::LEAVE_STATIC);
-            // What it was giving up it does not read any more, and the next reader need not wait for its return.
+            // The member has stopped consuming its revoked partitions, so their next owner need not
+            // wait for its return.
             let revoked = std::mem::take(&mut next.revoking);
             parts.consumer.set_owner(revoked.as_slice(), 0);
             if next.state == MemberState::Unrevoked {
@@ -465,15 +473,15 @@ impl Group {
             if next.update(heartbeat, &mut parts.consumer.subscriptions) {
                 parts.bump_epoch()?;
             }
-            // Whoever repeats its former epoch without a word on what it owns has not seen the newer partitions:
-            // it is told of them again. To take them back from it would leave them waiting for a word that
-            // it has no reason to say.
+            // A client that repeats its previous epoch without reporting its partitions has not
+            // seen its newer assignment, so the response repeats that assignment. Revoking those
+            // partitions now would wait for an acknowledgement that the client never sends.
             let owned = heartbeat.owned.as_ref();
             if owned.is_some() || heartbeat.epoch == member.epoch {
                 parts.consumer.reconcile(&mut next, owned);
             }
             if next.epoch != member.epoch {
-                // What the client says until it hears of the new one, however often it has to say it.
+                // The client keeps sending this epoch until it receives the new one.
                 next.previous_epoch = heartbeat.epoch;
             }
         }
@@ -519,13 +527,14 @@ impl Group {
         };
         let mut next = fresh_member(heartbeat, slot);
         let is_new = before.is_none();
-        // A plan that is on its way names the old id, and would give its partitions to nobody.
+        // A plan in flight refers to the old member id, so its partitions would go to no member.
         let is_unplanned = before
             .as_ref()
             .is_some_and(|old| old.id != heartbeat.member)
             && *parts.epoch > parts.consumer.target_epoch;
         if let Some(old) = &before {
-            // It comes with nothing in its hands. What the old life had is free until given again.
+            // A joining client owns nothing. The partitions of its previous membership are free
+            // until they are granted again.
             next.topics = old.topics.clone();
             next.pattern.clone_from(&old.pattern);
             next.assignor.clone_from(&old.assignor);
@@ -537,7 +546,7 @@ impl Group {
         if is_new || changed || is_unplanned {
             parts.bump_epoch()?;
         } else if parts.consumer.target_epoch > Epoch::JOIN {
-            // Its target stands: back to it without a rebalance.
+            // The member's target is still valid, so it resumes without a rebalance.
             let nothing = Partitions::default();
             parts.consumer.reconcile(&mut next, Some(&nothing));
         }
@@ -545,7 +554,7 @@ impl Group {
         Ok(true)
     }
 
-    /// Takes members out. Says whether any was there.
+    /// Removes members. Returns whether any of them existed.
     pub(crate) fn remove_consumers(
         &mut self,
         members: &[MemberId],
@@ -570,7 +579,8 @@ impl Group {
 
     pub(crate) fn set_target(&mut self, target: SetTarget) -> Result<(), GroupError> {
         let mut parts = self.consumer_mut()?;
-        // The group may have moved on; what was computed serves until the next one.
+        // The group epoch may have advanced since. This target then applies until the next one
+        // arrives.
         let epoch = target.epoch;
         if epoch > *parts.epoch || epoch <= parts.consumer.target_epoch {
             return Err(GroupError::Superseded);
@@ -628,7 +638,8 @@ impl Group {
     }
 }
 
-/// Whether a topic may have the partition: bounds what the table of owners may take.
+/// Returns whether the partition's index is within the limit, which bounds the size of the owner
+/// table.
 fn in_range(partition: &PartitionId) -> bool {
     partition.index.get() < MAX_PARTITIONS_PER_TOPIC
 }

@@ -1,4 +1,4 @@
-//! One group: what all kinds have in common, and its committed offsets.
+//! The state that groups of both protocols share, including committed offsets.
 
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
@@ -17,39 +17,39 @@ use crate::ids::GroupId;
 pub struct CommittedOffset {
     /// The next offset to read.
     pub offset: i64,
-    /// The leader epoch of the last record read, or -1: lets the consumer notice a truncation
+    /// The leader epoch of the last record read, or -1. It lets the consumer detect log truncation
     /// (KIP-320).
     pub leader_epoch: i32,
-    /// When it was committed.
+    /// The time of the commit.
     pub committed_at: UnixMillis,
-    /// The consumer's own text.
+    /// Arbitrary text from the consumer.
     pub metadata: Box<str>,
 }
 
-/// What a group is.
+/// The protocol that a group uses.
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
-    /// Offsets alone: nobody has joined.
+    /// The group only stores offsets; no member has ever joined.
     Simple,
-    /// Members of the classic protocol, or none since the last of them left.
+    /// The classic protocol. The group may be empty.
     Classic(ClassicGroup),
-    /// Members of the consumer protocol, or none since the last of them left.
+    /// The consumer protocol. The group may be empty.
     Consumer(ConsumerGroup),
 }
 
-/// The state of a group, as Kafka names it.
+/// A group's state, with Kafka's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum GroupPhase {
-    /// No members.
+    /// The group has no members.
     Empty,
-    /// Members of the consumer protocol without a target assignment for the group epoch yet.
+    /// Consumer protocol: the current group epoch has no target assignment yet.
     Assigning,
-    /// Members of the consumer protocol on their way to the target assignment.
+    /// Consumer protocol: members are moving to the target assignment.
     Reconciling,
-    /// Members of the classic protocol are to join again.
+    /// Classic protocol: members must rejoin.
     PreparingRebalance,
-    /// Members of the classic protocol await the leader's assignment.
+    /// Classic protocol: members wait for the leader's assignment.
     CompletingRebalance,
     /// Every member has its assignment.
     Stable,
@@ -66,7 +66,7 @@ impl GroupPhase {
         Self::Stable,
     ];
 
-    /// Kafka's name.
+    /// Returns Kafka's name for the phase.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -79,12 +79,12 @@ impl GroupPhase {
     }
 }
 
-/// A group.
+/// A group with its members and committed offsets.
 #[derive(Debug, Clone)]
 pub struct Group {
     pub(crate) id: GroupId,
     pub(crate) epoch: Epoch,
-    /// When the last member left; when the group was made if it never had one.
+    /// When the last member left, or when the group was created if it never had a member.
     pub(crate) empty_since: UnixMillis,
     pub(crate) kind: Kind,
     offsets: RedBlackTreeMapSync<PartitionId, CommittedOffset>,
@@ -109,7 +109,7 @@ pub(crate) enum HeadKind {
     },
 }
 
-/// What a group has besides its members and offsets, as it is hashed and saved.
+/// A group's fields other than members and offsets, in the form that is hashed and stored.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) id: GroupId,
@@ -183,32 +183,33 @@ impl Group {
         }
     }
 
-    /// The group's part of the state's hash and size.
+    /// Returns the group's contribution to the state's hash and size.
     pub(crate) fn digest(&self) -> Tally {
         Tally::of(digest::Kind::Head, &self.head()).plus(self.tally)
     }
 
-    /// The group's part of [`crate::GroupsState::size_bytes`], without its own fixed fields.
+    /// Returns the group's contribution to [`crate::GroupsState::size_bytes`], excluding its own
+    /// fixed fields.
     pub const fn size_bytes(&self) -> usize {
         self.tally.bytes
     }
 
-    /// Its id.
+    /// Returns the group's id.
     pub const fn id(&self) -> &GroupId {
         &self.id
     }
 
-    /// The group epoch, or generation.
+    /// Returns the group epoch, which is the generation of a classic group.
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// When its last member left, or when it was made.
+    /// Returns when the last member left, or when the group was created.
     pub const fn empty_since(&self) -> UnixMillis {
         self.empty_since
     }
 
-    /// The classic protocol's part.
+    /// Returns the membership, if the group uses the classic protocol.
     pub const fn classic(&self) -> Option<&ClassicGroup> {
         match &self.kind {
             Kind::Classic(classic) => Some(classic),
@@ -216,7 +217,7 @@ impl Group {
         }
     }
 
-    /// The consumer protocol's part.
+    /// Returns the membership, if the group uses the consumer protocol.
     pub const fn consumer(&self) -> Option<&ConsumerGroup> {
         match &self.kind {
             Kind::Consumer(consumer) => Some(consumer),
@@ -224,7 +225,7 @@ impl Group {
         }
     }
 
-    /// How many members it has.
+    /// Returns the number of members.
     pub fn member_count(&self) -> usize {
         match &self.kind {
             Kind::Simple => 0,
@@ -233,8 +234,8 @@ impl Group {
         }
     }
 
-    /// Its state as far as it is replicated. The coordinator alone knows of a classic group that is
-    /// about to be joined anew.
+    /// Returns the phase according to the replicated state. This is never
+    /// [`GroupPhase::PreparingRebalance`], which only the coordinator knows about.
     pub fn phase(&self) -> GroupPhase {
         match &self.kind {
             Kind::Simple => GroupPhase::Empty,
@@ -248,17 +249,17 @@ impl Group {
         }
     }
 
-    /// The committed offsets, by partition.
+    /// Iterates over the committed offsets, sorted by partition.
     pub fn offsets(&self) -> impl Iterator<Item = (&PartitionId, &CommittedOffset)> {
         self.offsets.iter()
     }
 
-    /// The committed offset of a partition.
+    /// Returns a partition's committed offset.
     pub fn offset(&self, partition: &PartitionId) -> Option<&CommittedOffset> {
         self.offsets.get(partition)
     }
 
-    /// How many partitions have a committed offset.
+    /// Returns the number of partitions that have a committed offset.
     pub fn offset_count(&self) -> usize {
         self.offsets.size()
     }

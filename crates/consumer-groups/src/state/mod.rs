@@ -1,4 +1,4 @@
-//! All groups at one log index, and what the operations do to them.
+//! The replicated state of all groups, and the operations that change it.
 
 mod apply;
 mod classic;
@@ -20,19 +20,19 @@ pub use consumer::{ConsumerGroup, ConsumerMember, MemberState};
 pub use group::{CommittedOffset, Group, GroupPhase};
 pub(crate) use group::{Head, Kind};
 
-/// Most groups of a cluster.
+/// Maximum number of groups in a cluster.
 pub const MAX_GROUPS: usize = 1_000_000;
-/// Longest metadata text of a committed offset, in bytes (Kafka's default).
+/// Maximum length of a committed offset's metadata, in bytes (Kafka's default).
 pub const MAX_OFFSET_METADATA_BYTES: usize = 4_096;
 
 /// All groups at one log index. Cloning is O(1): the maps share their nodes.
 #[derive(Debug, Clone)]
 pub struct GroupsState {
     pub(crate) applied: LogIndex,
-    /// The greatest time that a command carried.
+    /// The latest timestamp of any applied command.
     pub(crate) clock: UnixMillis,
-    /// Where a new group's epoch begins: no lower than that of any group that was deleted, so that a
-    /// member of an earlier life of its group is always fenced.
+    /// The initial epoch of a new group. It is at least the epoch of every deleted group, so a
+    /// member of a deleted group is always fenced by a new group of the same name.
     pub(crate) epoch_floor: Epoch,
     groups: RedBlackTreeMapSync<GroupId, Group>,
     tally: Tally,
@@ -51,43 +51,43 @@ impl Default for GroupsState {
 }
 
 impl GroupsState {
-    /// The log index of the last command applied.
+    /// Returns the log index of the last applied command.
     pub const fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// The greatest time that a command carried: the time by which offsets expire.
+    /// Returns the latest timestamp of any applied command. Offsets expire by this clock.
     pub const fn clock(&self) -> UnixMillis {
         self.clock
     }
 
-    /// The groups, by id.
+    /// Iterates over the groups, sorted by id.
     pub fn groups(&self) -> impl Iterator<Item = &Group> {
         self.groups.values()
     }
 
-    /// A group.
+    /// Looks up a group.
     pub fn group(&self, id: &GroupId) -> Option<&Group> {
         self.groups.get(id)
     }
 
-    /// How many groups there are.
+    /// Returns the number of groups.
     pub fn group_count(&self) -> usize {
         self.groups.size()
     }
 
-    /// The hash of everything but [`GroupsState::applied`] and the clock: equal states have equal
-    /// hashes, on every node.
+    /// Returns a hash of everything except [`GroupsState::applied`] and the clock. Equal states
+    /// have equal hashes on every node.
     pub const fn hash(&self) -> u64 {
         self.tally.hash
     }
 
-    /// An estimate of the memory that the groups, their members and their offsets take.
+    /// Estimates the memory that the groups, members and offsets use, in bytes.
     pub const fn size_bytes(&self) -> usize {
         self.tally.bytes
     }
 
-    /// A group to work on: the one that exists, or a new one.
+    /// Returns a copy of the group, or a new empty group if it does not exist.
     pub(crate) fn group_or_new(&self, id: &GroupId) -> Result<Group, GroupError> {
         match self.groups.get(id) {
             Some(group) => Ok(group.clone()),
@@ -96,7 +96,7 @@ impl GroupsState {
         }
     }
 
-    /// An empty state that begins as an image's header says.
+    /// Creates an empty state from the fields of a snapshot header.
     pub(crate) fn begin(applied: LogIndex, clock: UnixMillis, epoch_floor: Epoch) -> Self {
         Self {
             applied,

@@ -1,11 +1,11 @@
-//! What members of a group name, kept once.
+//! Deduplicates the topic lists of a group's members.
 
 use rivven_core_types::TopicName;
 
 use crate::shared::Shared;
 
-/// The lists of topics that members name: most members of a group name the same, which is kept once. Only
-/// saves memory and comparing; what it holds is no part of the state.
+/// A cache that lets members with the same subscription share one topic list. It saves memory and
+/// comparisons, and is not part of the replicated state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Subscriptions {
     latest: Shared<Vec<TopicName>>,
