@@ -1,4 +1,4 @@
-//! Applies one command to the state: validates it whole, then changes.
+//! Applies one command. Each command is fully validated before it changes the state.
 
 mod brokers;
 mod levels;
@@ -128,7 +128,7 @@ fn form_cluster(
     }
 }
 
-/// The broker's record, if `node_epoch` is its current life (KIP-841, KIP-903).
+/// Returns the broker's record if `node_epoch` is its current node epoch (KIP-841, KIP-903).
 fn current_life(
     state: &ClusterState,
     broker: BrokerId,
@@ -147,7 +147,7 @@ fn current_life(
     Ok(record)
 }
 
-/// A length as the 32 bits of a rejection.
+/// Converts a length to the `u32` that a rejection carries, saturating.
 fn clamp(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }

@@ -9,7 +9,7 @@ use crate::partition_table::PartitionTable;
 #[derive(Debug, Clone)]
 struct Held {
     partitions: PartitionTable<()>,
-    /// How many of them name the broker as their preferred leader.
+    /// The number of these partitions whose preferred leader is the broker.
     preferred: usize,
 }
 

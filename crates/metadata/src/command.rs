@@ -13,30 +13,30 @@ use rivven_core_types::{
     TopicId, TopicName, limits,
 };
 
-/// Version of the encoding of [`Command`]. Variants are only ever added at the end; any other change
-/// raises it. 2: [`Command::CreateTopic`] says how the topic was placed.
+/// Version of the encoding of [`Command`]. Appending a variant keeps the version; any other change
+/// raises it. Version 2 added the placement strategy to [`Command::CreateTopic`].
 const COMMAND_VERSION: u8 = 2;
 
-/// What a replica reports about its log when a partition has nobody electable left (KIP-966's
+/// A replica's report about its log, for a partition that has no electable replica (KIP-966's
 /// unclean recovery).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaClaim {
-    /// The replica.
+    /// The broker that holds the replica.
     pub broker: BrokerId,
-    /// The life of the broker that reports. A claim of another life is refused.
+    /// The broker's node epoch. A claim with any but the current one is rejected.
     pub node_epoch: NodeEpoch,
-    /// The last entry of its epoch table; `None` for an empty log.
+    /// The last leader epoch in the log; `None` if the log is empty.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Its log end offset.
+    /// The log end offset.
     pub log_end: Offset,
 }
 
-/// New settings of a topic; what is `None` stays as it is.
+/// A change of a topic's settings. A field that is `None` leaves its setting unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TopicChange {
     /// `min.insync.replicas`, from 1 to the replication factor.
     pub min_isr: Option<u32>,
-    /// When a record counts as stored.
+    /// When a record counts as stored: after an fsync, or after replication alone.
     pub durability: Option<Durability>,
     /// [`LogConfig::retention_ms`].
     pub retention_ms: Option<Option<u64>>,
@@ -49,7 +49,7 @@ pub struct TopicChange {
 }
 
 impl TopicChange {
-    /// `config` with the change made.
+    /// Returns `config` with this change applied.
     #[must_use]
     pub fn apply_to(&self, config: LogConfig) -> LogConfig {
         LogConfig {
@@ -61,39 +61,40 @@ impl TopicChange {
     }
 }
 
-/// What is to happen to one topic.
+/// The action of a [`Command::Topic`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TopicAction {
-    /// It is deleted, with all its records.
+    /// Deletes the topic with all its records.
     Delete,
-    /// Its settings change.
+    /// Changes the topic's settings.
     Alter(TopicChange),
-    /// Its settings and options change together.
+    /// Changes the topic's settings and options atomically.
     Configure(TopicChange, Vec<TopicOption>),
 }
 
 /// A topic to create: the fields of [`Command::CreateTopic`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSpec {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Its id, drawn by the proposer (KIP-516).
+    /// The topic's id, which the proposer generates (KIP-516).
     pub id: TopicId,
-    /// The replicas of each partition; the first of each is the preferred leader.
+    /// The replicas of each partition, with the preferred leader first.
     pub replicas: Vec<Vec<BrokerId>>,
     /// `min.insync.replicas`, from 1 to the replication factor.
     pub min_isr: u32,
-    /// When a record counts as stored.
+    /// When a record counts as stored: after an fsync, or after replication alone.
     pub durability: Durability,
-    /// How long records are kept.
+    /// The retention and segment settings.
     pub log: LogConfig,
-    /// The strategy that chose the replicas; `None` if the creator named them.
+    /// The strategy that chose the replicas; `None` if they were assigned manually.
     pub placement: Option<TopicPlacement>,
 }
 
 impl TopicSpec {
-    /// The command that creates the topic. Without options it needs only the first metadata level.
+    /// Returns the command that creates the topic. Without options, it needs only the first
+    /// metadata level.
     pub fn into_command(self, options: Vec<TopicOption>) -> Command {
         if !options.is_empty() {
             return Command::CreateTopicWithOptions(self, options);
@@ -110,164 +111,172 @@ impl TopicSpec {
     }
 }
 
-/// A change of the cluster metadata.
+/// A change to the cluster metadata.
 ///
-/// A command carries the epochs on which it builds and is checked against them when it is applied;
-/// one that comes too late is answered with [`crate::CommandResult::Rejected`], and nothing changes.
+/// A command carries the epochs that it is based on, which are checked when it is applied. An
+/// outdated command changes nothing, and its result is [`crate::CommandResult::Rejected`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
-    /// Names the cluster: the first command of all. Again with the same id it changes nothing; with
-    /// another id it is refused.
+    /// Sets the cluster's id. This must be the first command. Repeating it with the same id changes
+    /// nothing; a different id is rejected.
     FormCluster {
         /// The cluster's id.
         cluster_id: ClusterId,
     },
-    /// A broker process announces itself. It starts fenced.
+    /// Registers a broker process, which starts out fenced.
     ///
-    /// An earlier life under the same name is fenced in the same step, its leaderships moved
-    /// (KAFKA-18106). If the incarnation or the log directory is another, every replica it holds
-    /// counts as lossy. A lossy replica leaves ISR and ELR.
+    /// An earlier registration of the same name is fenced in the same step, and its leaderships
+    /// move (KAFKA-18106). A replica that has lost records leaves the ISR and the ELR. If the
+    /// incarnation or the log directory has changed, all of the broker's replicas count as having
+    /// lost records.
     RegisterBroker {
-        /// Name and addresses.
+        /// The broker's name and addresses.
         info: NodeInfo,
-        /// The life of its data directory.
+        /// The identity of the broker's data directory.
         incarnation: Incarnation,
-        /// Its id within Raft.
+        /// The broker's Raft id.
         raft_id: RaftNodeId,
-        /// Its log directory.
+        /// The identity of the broker's log directory.
         log_dir: LogDirId,
-        /// The partitions whose logs lost records since the last life.
+        /// The partitions whose logs have lost records since the previous registration.
         lossy: Vec<PartitionId>,
     },
-    /// The broker has caught up with the metadata and may lead. Leaderless partitions that it may
-    /// lead elect it.
+    /// Activates a broker that has caught up with the metadata. Each leaderless partition for which
+    /// it is eligible elects it.
     UnfenceBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its current life.
+        /// The broker's current node epoch.
         node_epoch: NodeEpoch,
     },
-    /// The broker's session is lost: it leaves every ISR, its leaderships move (KIP-841).
+    /// Fences a broker whose session has expired. It leaves every ISR, and its leaderships move
+    /// (KIP-841).
     FenceBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its current life.
+        /// The broker's current node epoch.
         node_epoch: NodeEpoch,
     },
-    /// The broker is about to stop: as fencing, but in an orderly way. It is never active again in
-    /// this life.
+    /// Starts a broker's orderly shutdown, which affects partitions as fencing does. The broker
+    /// must register again before it can become active.
     BeginControlledShutdown {
         /// The broker.
         broker: BrokerId,
-        /// Its current life.
+        /// The broker's current node epoch.
         node_epoch: NodeEpoch,
     },
-    /// Creates a topic with a given placement.
+    /// Creates a topic with the given replicas.
     CreateTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// Its id, drawn by the proposer (KIP-516).
+        /// The topic's id, which the proposer generates (KIP-516).
         id: TopicId,
-        /// The replicas of each partition; the first of each is the preferred leader.
+        /// The replicas of each partition, with the preferred leader first.
         replicas: Vec<Vec<BrokerId>>,
         /// `min.insync.replicas`, from 1 to the replication factor.
         min_isr: u32,
-        /// When a record counts as stored.
+        /// When a record counts as stored: after an fsync, or after replication alone.
         durability: Durability,
-        /// How long records are kept.
+        /// The retention and segment settings.
         log: LogConfig,
-        /// By what the replicas were chosen; `None` if the creator named them.
+        /// The strategy that chose the replicas; `None` if they were assigned manually.
         placement: Option<TopicPlacement>,
     },
-    /// Deletes whatever topic has the name: of the first level, where [`Command::Topic`] is not known yet.
+    /// Deletes a topic by name alone. Use it at the first metadata level, where [`Command::Topic`]
+    /// is not available.
     DeleteTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
     },
-    /// A partition leader proposes new ISRs (KIP-497).
+    /// Applies the ISR changes that a partition leader proposes (KIP-497).
     AlterPartitions {
         /// The sender.
         broker: BrokerId,
-        /// Its current life.
+        /// The sender's current node epoch.
         node_epoch: NodeEpoch,
-        /// At most [`limits::MAX_PARTITIONS_PER_REQUEST`].
+        /// The changes; at most [`limits::MAX_PARTITIONS_PER_REQUEST`].
         proposals: Vec<AlterPartitionProposal>,
     },
-    /// A broker asks for a block of producer ids (KIP-730).
+    /// Allocates a block of producer ids to a broker (KIP-730).
     AllocateProducerIds {
         /// The sender.
         broker: BrokerId,
-        /// Its current life.
+        /// The sender's current node epoch.
         node_epoch: NodeEpoch,
     },
-    /// Elects the longest valid log among the claims, when ISR and ELR are empty. The claims must
-    /// cover every member of `last_known_isr`, all of them active.
+    /// Elects the replica with the longest valid log, when the ISR and the ELR are empty. Every
+    /// member of `last_known_isr` must be active and have a claim.
     RecoverPartition {
         /// The partition.
         partition: PartitionId,
-        /// The partition's record on which the claims build.
+        /// The partition epoch at which the claims were collected.
         partition_epoch: PartitionEpoch,
-        /// One claim for each replica asked.
+        /// One claim for each replica that was asked.
         claims: Vec<ReplicaClaim>,
     },
-    /// An operator accepts the loss of records and has any active replica elected. The partition is
+    /// Elects any active replica, for an operator who accepts the loss of records. The partition is
     /// marked as recovering.
     ElectUnclean {
         /// The partition.
         partition: PartitionId,
     },
-    /// An operator removes a broker for good: its disk is lost, or the node is to leave. It leaves
-    /// every ISR and ELR; it stays among the replicas until they are reassigned or a new life of the
-    /// same name registers, which takes them over and copies them from their leaders.
+    /// Removes a broker permanently, because its disk is lost or the node is decommissioned.
     ///
-    /// Refused while the broker is active and holds replicas (stop it, or move them first), and,
-    /// unless `accept_loss`, while a partition has no other electable replica.
+    /// The broker leaves every ISR and ELR. It stays in the replica lists until they are
+    /// reassigned. If a new incarnation registers under the same name, it takes over those replicas
+    /// and copies them from their leaders.
+    ///
+    /// The command is rejected while the broker is active and holds replicas: stop it or move them
+    /// first. Without `accept_loss`, it is also rejected while a partition has no other electable
+    /// replica.
     RemoveBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its current life.
+        /// The broker's current node epoch.
         node_epoch: NodeEpoch,
-        /// The operator knows that records will be lost, or that they are lost already.
+        /// Whether the operator accepts that records will be lost, or already are.
         accept_loss: bool,
     },
-    /// Changes settings of whatever topic has the name: as [`Command::DeleteTopic`].
+    /// Changes a topic's settings by name alone. Like [`Command::DeleteTopic`], it is meant for the
+    /// first metadata level.
     AlterTopic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// What changes.
+        /// The settings to change.
         change: TopicChange,
     },
-    /// Replicas and leaderships change their places.
+    /// Moves replicas or leaderships, or adds partitions.
     Place(PlacementCommand),
-    /// Which commands the cluster may use.
+    /// Registers a broker's supported metadata levels, or raises the active level.
     Level(LevelCommand),
-    /// Does something to a topic, and nothing to another one that has got its name since: a command may be
-    /// proposed once more long after it was made.
+    /// Deletes or changes a topic, identified by both name and id. A command that is retried much
+    /// later therefore cannot affect a new topic of the same name.
     Topic {
-        /// Its name.
+        /// The topic's name.
         name: TopicName,
-        /// Its id.
+        /// The topic's id.
         id: TopicId,
-        /// What is to happen.
+        /// What to do.
         action: TopicAction,
     },
-    /// As [`Command::ElectUnclean`], but the longest log among the claims leads (KIP-966, unclean recovery):
-    /// never a damaged one, and as few records are lost as can be.
+    /// Like [`Command::ElectUnclean`], but elects the longest log among the claims (KIP-966's
+    /// unclean recovery). This never elects a corrupt log, and loses as few records as possible.
     ElectLongest {
         /// The partition.
         partition: PartitionId,
-        /// The partition's record on which the claims build.
+        /// The partition epoch at which the claims were collected.
         partition_epoch: PartitionEpoch,
-        /// One claim for each active replica whose log is sound.
+        /// One claim for each active replica whose log is intact.
         claims: Vec<ReplicaClaim>,
     },
-    /// As [`Command::CreateTopic`], for a topic with options.
+    /// Like [`Command::CreateTopic`], for a topic with options.
     CreateTopicWithOptions(TopicSpec, Vec<TopicOption>),
 }
 
 impl Command {
-    /// What has `action` done to a topic at the active `level`.
+    /// Returns the command that performs `action` on a topic when `level` is the active metadata
+    /// level.
     pub fn for_topic(
         level: MetadataLevel,
         name: TopicName,
@@ -282,8 +291,10 @@ impl Command {
         }
     }
 
-    /// The least active level at which the command may be proposed and is applied. Exhaustive on purpose,
-    /// down to the enums within: a new command, or a new variant in one, is of a new level.
+    /// Returns the lowest metadata level at which the command may be proposed and applied.
+    ///
+    /// The match is deliberately exhaustive, including nested enums, so that each new command or
+    /// variant must be given a new level.
     pub fn level(&self) -> MetadataLevel {
         match self {
             Self::FormCluster { .. }
@@ -318,12 +329,12 @@ impl Command {
         }
     }
 
-    /// Encodes the command; fails beyond [`limits::MAX_COMMAND_BYTES`].
+    /// Encodes the command. Fails above [`limits::MAX_COMMAND_BYTES`].
     pub fn encode(&self) -> Result<Bytes, WireError> {
         wire::encode(COMMAND_VERSION, self, limits::MAX_COMMAND_BYTES)
     }
 
-    /// Decodes a command. Never panics, whatever the bytes.
+    /// Decodes a command. Never panics.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         wire::decode(COMMAND_VERSION, bytes, limits::MAX_COMMAND_BYTES)
     }

@@ -1,11 +1,11 @@
-//! The incremental hash of the state: the sum (mod 2^64) of one hash per record, so that a change
-//! costs the hash of what changed. A sum does not depend on the order of insertion.
+//! The incremental hash of the state: the sum (mod 2^64) of one hash per record. An update hashes
+//! only the changed records, and insertion order does not matter.
 
 use serde::Serialize;
 
 use rivven_core_types::wire;
 
-/// Separates records of different kinds with equal bytes, and versions the hash.
+/// Distinguishes records of different kinds that have the same bytes, and versions the hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     Cluster = 1,
@@ -32,11 +32,12 @@ impl Extend<u8> for Fnv {
     }
 }
 
-/// The hash of one record: FNV-1a over its encoding, finished as in SplitMix64 since the sum needs
-/// well-mixed summands. Against accidents, not against an adversary.
+/// Returns the hash of one record: FNV-1a over its encoding, followed by the SplitMix64 finalizer
+/// because a sum needs well-mixed terms. It detects accidents, not attacks.
 pub(crate) fn record_hash<T: Serialize>(kind: Kind, record: &T) -> u64 {
     let fnv = Fnv(0xcbf2_9ce4_8422_2325);
-    // No record holds what postcard cannot write; were one to, every node would still agree on this.
+    // postcard can encode every record. If it could not, every node would still compute the same
+    // value.
     let hash = wire::encode_into(kind as u8, record, fnv).map_or(0, |fnv| fnv.0);
     let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,24 +1,27 @@
-//! The controller's rules for one partition, as pure functions: who is in the ISR, who is eligible
-//! to lead (KIP-966), who leads, and which epochs grow.
+//! The controller's rules for one partition, as pure functions. They determine the ISR, the
+//! eligible leader replicas (ELR, KIP-966), the leader and the epochs.
 
 use rivven_core_types::{BrokerId, Durability, PartitionState, RecoveryState, planted};
 
 /// A change of one partition's ISR.
 pub(crate) struct IsrChange<'a> {
-    /// The members it is to have, before any election.
+    /// The new ISR, before any election.
     pub(crate) isr: &'a [BrokerId],
-    /// A replica that lost records: it may be in neither ISR nor ELR.
+    /// A replica that has lost records. It must leave both the ISR and the ELR.
     pub(crate) lost: Option<BrokerId>,
-    /// The state of recovery.
+    /// The new recovery state.
     pub(crate) recovery: RecoveryState,
 }
 
-/// The partition after the change and the election it makes necessary; `None` if it is the same.
+/// Applies the change and any election that it requires. Returns `None` if the partition is
+/// unchanged.
 ///
-/// The members that leave a too small ISR become eligible leaders, for nothing commits while it is
-/// too small; once it is large enough again they are forgotten (KIP-966). A leader stays as long as
-/// it is in the ISR and active. Otherwise the first active ISR member in replica order leads, else
-/// the first active eligible leader, which then is the ISR; else nobody.
+/// Nothing commits while the ISR is below min ISR, so replicas that leave it then join the ELR. The
+/// ELR is cleared once the ISR is large enough again (KIP-966).
+///
+/// The leader stays while it is active and in the ISR. Otherwise the first active ISR member in
+/// replica order leads. If there is none, the first active ELR member leads and becomes the whole
+/// ISR. Failing that, the partition has no leader.
 pub(crate) fn change_isr(
     old: &PartitionState,
     change: &IsrChange<'_>,
@@ -39,8 +42,8 @@ pub(crate) fn change_isr(
     finish(old, new)
 }
 
-/// The partition with `leader` as the only member of its ISR, though that one may lack committed
-/// records. Everyone else has to catch up with it.
+/// Makes `leader` the only ISR member, even though it may lack committed records. All other
+/// replicas must catch up with it.
 pub(crate) fn install_leader(
     old: &PartitionState,
     leader: BrokerId,
@@ -52,8 +55,8 @@ pub(crate) fn install_leader(
     new.leader = Some(leader);
     new.recovery = recovery;
     if recovery == RecoveryState::Recovering {
-        // From here on the committed records are by definition those that this leader has: nobody
-        // else needs to report should it fail.
+        // From now on, this leader's log defines what is committed. If it fails, no other replica
+        // needs to report.
         new.last_known_isr = vec![leader];
     } else {
         settle(old, &mut new);
@@ -61,9 +64,11 @@ pub(crate) fn install_leader(
     finish(old, new).unwrap_or_else(|| old.clone())
 }
 
-/// The partition after a change of its topic's settings. Once it is not under min ISR any more the
-/// leader commits without the eligible leaders, so that they are eligible no longer (KIP-966). Its
-/// epoch grows in any case, so that the change feed brings every replica the topic's new settings.
+/// Applies new topic settings to a partition.
+///
+/// If the partition is no longer below min ISR, the leader commits without the ELR, so the ELR is
+/// cleared (KIP-966). The partition epoch always increases, so that the change feed delivers the
+/// new settings to every replica.
 pub(crate) fn change_settings(
     old: &PartitionState,
     min_isr: u32,
@@ -77,18 +82,22 @@ pub(crate) fn change_settings(
     new
 }
 
-/// Where records count from now on before they are on stable storage, the leader must not count what a follower
-/// has that does not know so: after a power loss that one would take its log for whole. So its fetches end with
-/// the leader epoch, and those of the next one tell that it has the new setting.
+/// Starts a new leader epoch when durability is relaxed from fsync to replication.
+///
+/// The leader must not count unflushed records on a follower that does not know the new setting:
+/// after a power loss, that follower would assume that its log is complete. Fetches with the old
+/// leader epoch are fenced, and a fetch with the new one proves that the follower has the setting.
 pub(crate) fn begin_laxer(old: &PartitionState, new: &mut PartitionState) {
     if (old.durability, new.durability) == (Durability::Fsync, Durability::Replicated) {
         new.leader_epoch = old.leader_epoch.next().unwrap_or(old.leader_epoch);
     }
 }
 
-/// The partition with other replicas and min ISR. Whoever is in sync and stays, stays in sync; a leader that
-/// goes is replaced by the first member of the ISR. The caller has made sure that enough members stay, and
-/// that the ISR is no more or less too small than it was, or all of the replicas.
+/// Replaces the partition's replicas and min ISR.
+///
+/// Remaining ISR members stay in sync. If the leader is removed, the first ISR member replaces it.
+/// The caller must ensure that enough members remain, and that the ISR either stays on the same
+/// side of min ISR or includes all replicas.
 pub(crate) fn replace_replicas(
     old: &PartitionState,
     replicas: &[BrokerId],
@@ -110,7 +119,7 @@ pub(crate) fn replace_replicas(
     finish(old, new).unwrap_or_else(|| old.clone())
 }
 
-/// The partition with the first of its replicas as leader, if that one is in sync and active.
+/// Makes the preferred replica the leader, if it is in sync and active.
 pub(crate) fn prefer(
     old: &PartitionState,
     is_active: impl Fn(BrokerId) -> bool,
@@ -124,7 +133,7 @@ pub(crate) fn prefer(
     finish(old, new)
 }
 
-/// The replicas that `keep` picks, in replica order, so that equal sets are equal lists.
+/// Returns the replicas that `keep` selects, in replica order, so that equal sets are equal lists.
 fn members(state: &PartitionState, keep: impl Fn(&BrokerId) -> bool) -> Vec<BrokerId> {
     state.replicas.iter().copied().filter(keep).collect()
 }
@@ -141,7 +150,7 @@ fn elect(new: &mut PartitionState, is_active: &impl Fn(BrokerId) -> bool) {
     }
 }
 
-/// Brings ELR and last known ISR in line with the ISR.
+/// Updates the ELR and the last known ISR to match the ISR.
 fn settle(old: &PartitionState, new: &mut PartitionState) {
     if new.is_under_min_isr() {
         let isr = &new.isr;
@@ -160,13 +169,13 @@ fn settle(old: &PartitionState, new: &mut PartitionState) {
     }
 }
 
-/// Raises the epochs; `None` if nothing changed.
+/// Increases the epochs. Returns `None` if nothing changed.
 ///
-/// A replica that goes ends the leader's epoch as a new leader does: should it come back, a fetch that it
-/// sent before must not speak for the empty log that it then has (Kafka's rule since KIP-455).
+/// Removing a replica starts a new leader epoch, as a new leader does. If that replica is added
+/// back, one of its old fetches must not count for its new, empty log (Kafka's rule since KIP-455).
 ///
-/// An epoch at the end of its range stays there: that takes 2^31 changes of one partition, and a
-/// fenced leader has to go whatever the epoch. Proposals are refused before (see `apply`).
+/// An epoch saturates at its maximum, because a fenced leader must be replaced regardless. That
+/// takes 2^31 changes of one partition. ISR proposals are rejected before then (see `apply`).
 fn finish(old: &PartitionState, mut new: PartitionState) -> Option<PartitionState> {
     if new == *old {
         return None;

@@ -1,11 +1,11 @@
-//! Which partitions changed lately, by log index. It is no part of the replicated state: what it has
-//! forgotten is found in the partitions themselves, which say when they changed last.
+//! The recently changed partitions, by log index. This is a cache, not replicated state: each
+//! partition also records the index of its last change.
 
 use rivven_core_types::{LogIndex, PartitionId};
 use rpds::RedBlackTreeMapSync;
 
-/// Changes that are remembered. Whoever follows the state is a few commands behind; whoever is further
-/// behind goes through all partitions.
+/// The number of changes to retain. A reader is normally a few commands behind. One that is further
+/// behind scans all partitions.
 const MAX_REMEMBERED: usize = 65_536;
 
 /// The latest changes. Cloning is O(1).
@@ -13,7 +13,7 @@ const MAX_REMEMBERED: usize = 65_536;
 pub(crate) struct ChangeFeed {
     by_index: RedBlackTreeMapSync<LogIndex, Vec<PartitionId>>,
     remembered: usize,
-    /// Whatever changed at a later index is here.
+    /// The feed has every change after this index.
     complete_after: LogIndex,
 }
 
@@ -24,7 +24,7 @@ impl Default for ChangeFeed {
 }
 
 impl ChangeFeed {
-    /// A feed that knows of no change up to `index`.
+    /// Creates an empty feed that covers changes after `index`.
     pub(crate) fn complete_after(index: LogIndex) -> Self {
         Self {
             by_index: RedBlackTreeMapSync::new_sync(),
@@ -33,7 +33,7 @@ impl ChangeFeed {
         }
     }
 
-    /// Notes the first change of a partition at `index`, the newest there is.
+    /// Records a partition's first change at `index`, which must be the latest index.
     pub(crate) fn note(&mut self, index: LogIndex, id: PartitionId) {
         match self.by_index.get_mut(&index) {
             Some(ids) => ids.push(id),
@@ -43,7 +43,8 @@ impl ChangeFeed {
         self.forget_oldest();
     }
 
-    /// The changes of one index are never parted.
+    /// Drops the oldest changes above the limit. The changes of one index are kept or dropped
+    /// together.
     fn forget_oldest(&mut self) {
         while self.remembered > MAX_REMEMBERED && self.by_index.size() > 1 {
             let Some((index, ids)) = self.by_index.first() else {
@@ -56,8 +57,9 @@ impl ChangeFeed {
         }
     }
 
-    /// What changed after `index`, by index and then by id, along with when: a partition may have
-    /// changed again since, or be gone. `None` if that is not remembered any more.
+    /// Returns the changes after `index`, sorted by index and then by partition. A listed partition
+    /// may have changed again or been deleted since. Returns `None` if the feed no longer reaches
+    /// back to `index`.
     pub(crate) fn after(&self, index: LogIndex) -> Option<Vec<(LogIndex, PartitionId)>> {
         if index < self.complete_after {
             return None;

@@ -1,6 +1,6 @@
-//! The snapshot image: a sequence of records, each a `u32` length (little endian) and a wire
-//! envelope. The first is the header, the last the end with counts and hash, so that a cut or
-//! foreign image is never taken for a whole one.
+//! The snapshot format: a sequence of records, each a little-endian `u32` length followed by a wire
+//! envelope. The first record is the header. The last holds counts and the hash, so a truncated or
+//! foreign snapshot is never accepted.
 
 use std::io::{self, Read, Write};
 
@@ -17,9 +17,11 @@ use crate::records::{BrokerRecord, TopicRecord};
 use crate::state::{ClusterState, PartitionEntry};
 use crate::topic_options::{TopicOption, TopicOptions};
 
-/// Version of the image format. 2: a topic says how it was placed. 3: a partition says who lost its disk.
+/// Version of the snapshot format. Version 2 added a topic's placement strategy. Version 3 added a
+/// partition's list of replicas that lost their disks.
 const IMAGE_VERSION: u8 = 3;
-/// Longest record of an image, in bytes: a broker with the longest names fits many times over.
+/// Maximum size of a snapshot record, in bytes. It is many times the size of a broker with the
+/// longest names.
 const MAX_IMAGE_RECORD_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,7 +48,7 @@ enum ImageRecord {
     TopicOptions(TopicId, Vec<TopicOption>),
 }
 
-/// An immutable image of the metadata.
+/// An immutable snapshot of the metadata.
 #[derive(Debug)]
 pub(crate) struct FrozenMetadata {
     state: ClusterState,
@@ -71,7 +73,7 @@ impl FrozenState for FrozenMetadata {
             next_producer_id: state.next_producer_id(),
         };
         write_record(sink, &header)?;
-        // In front of every record that only builds of this level know.
+        // The level precedes every record that only builds of this level can decode.
         if state.level() != MetadataLevel::FIRST {
             write_record(sink, &ImageRecord::Level(state.level()))?;
         }
@@ -138,9 +140,9 @@ const fn malformed(what: String) -> RestoreError {
     RestoreError::Malformed(what)
 }
 
-/// Reads an image. Whatever the bytes, the result is a state that satisfies the references between
-/// its records and has the hash that was written, or an error. One of a level that is not among those
-/// `supported` is [`RestoreError::Unsupported`].
+/// Reads a snapshot. For any input, returns either an error or a state that has consistent
+/// references and matches the stored hash. A level above `supported` fails with
+/// [`RestoreError::Unsupported`].
 pub(crate) fn read(
     image: &mut dyn Read,
     supported: LevelRange,

@@ -1,9 +1,9 @@
-//! The metadata level: which commands a cluster may use while its nodes run different builds
-//! (KIP-584, KIP-778; etcd's cluster version).
+//! The metadata level determines which commands a cluster may use while its nodes run different
+//! builds (KIP-584, KIP-778; etcd's cluster version).
 //!
-//! Each node registers the range of levels that its build understands. The active level rises by a
-//! command, and only to what every registered broker understands, so that no node ever meets a command
-//! that it does not know. It never falls.
+//! Each node registers the range of levels that its build supports. A command raises the active
+//! level, but only to one that every registered broker supports, so no node ever meets an unknown
+//! command. The level never decreases.
 
 use std::fmt;
 
@@ -13,27 +13,32 @@ use serde::{Deserialize, Serialize};
 use crate::command::Command;
 use crate::rejection::Rejection;
 
-/// A metadata level. A build that adds a command or a record raises the greatest level that it
-/// understands, and [`crate::Command::level`] keeps the command back until that level is active.
+/// A version of the metadata's command set, like Kafka's `metadata.version`.
+///
+/// A build that adds a command or a record raises its highest supported level.
+/// [`crate::Command::level`] blocks the command until that level is active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MetadataLevel(u16);
 
 impl MetadataLevel {
-    /// The level that every cluster begins with.
+    /// The level at which every cluster starts.
     pub const FIRST: Self = Self(1);
-    /// Topics are deleted and changed by their id ([`crate::Command::Topic`]), a topic that becomes
-    /// `durability=replicated` begins a new leader epoch, removed brokers do not count against the most
-    /// that there may be, and an unclean election looks at the logs ([`crate::Command::ElectLongest`]).
+    /// The second level, which makes these changes:
+    ///
+    /// - Topics are deleted and changed by id ([`crate::Command::Topic`]).
+    /// - Changing a topic to `durability=replicated` starts a new leader epoch.
+    /// - Removed brokers do not count against the broker limit.
+    /// - An unclean election can compare the logs ([`crate::Command::ElectLongest`]).
     pub const SECOND: Self = Self(2);
-    /// Topics have [`crate::TopicOptions`].
+    /// The third level, which adds [`crate::TopicOptions`].
     pub const THIRD: Self = Self(3);
 
-    /// The level of this number.
+    /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
         Self(level)
     }
 
-    /// Its number.
+    /// Returns the level's number.
     pub const fn get(self) -> u16 {
         self.0
     }
@@ -45,36 +50,38 @@ impl fmt::Display for MetadataLevel {
     }
 }
 
-/// The levels that a build understands, both ends included.
+/// The inclusive range of metadata levels that a build supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LevelRange {
-    /// The least.
+    /// The lowest supported level.
     pub min: MetadataLevel,
-    /// The greatest.
+    /// The highest supported level.
     pub max: MetadataLevel,
 }
 
 impl LevelRange {
-    /// What a broker understands that has not said: [`crate::Command::RegisterBroker`] does not.
+    /// The range that is assumed for a broker that did not state one, as with
+    /// [`crate::Command::RegisterBroker`].
     pub const UNSAID: Self = Self {
         min: MetadataLevel::FIRST,
         max: MetadataLevel::FIRST,
     };
 
-    /// What this build understands.
+    /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
         max: MetadataLevel::THIRD,
     };
 
-    /// Whether the level is in the range.
+    /// Returns whether the level is in the range.
     pub fn contains(&self, level: MetadataLevel) -> bool {
         (self.min..=self.max).contains(&level)
     }
 
-    /// What the cluster does from here on is not for this build, if the level is above the greatest. One
-    /// below the least is no reason to stop: every log begins at the first level, and its node goes
-    /// through what was raised since.
+    /// Fails if the level is above the range, because this build cannot apply what follows.
+    ///
+    /// A level below the range is allowed: every log starts at the first level, and a node replays
+    /// the later raises.
     pub(crate) fn check_not_above(&self, level: MetadataLevel) -> Result<(), String> {
         if level <= self.max {
             return Ok(());
@@ -84,7 +91,7 @@ impl LevelRange {
         ))
     }
 
-    /// Whether it is a range of levels at all.
+    /// Returns whether the range is non-empty and contains only real levels.
     pub(crate) fn is_valid(&self) -> bool {
         MetadataLevel::FIRST <= self.min && self.min <= self.max
     }
@@ -96,26 +103,28 @@ impl fmt::Display for LevelRange {
     }
 }
 
-/// What a broker process says about itself when it announces itself.
+/// The data with which a broker process registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// Name and addresses.
+    /// The broker's name and addresses.
     pub info: NodeInfo,
-    /// The life of its data directory.
+    /// The identity of the broker's data directory.
     pub incarnation: Incarnation,
-    /// Its id within Raft.
+    /// The broker's Raft id.
     pub raft_id: RaftNodeId,
-    /// Its log directory.
+    /// The identity of the broker's log directory.
     pub log_dir: LogDirId,
-    /// The partitions whose logs lost records since the last life.
+    /// The partitions whose logs have lost records since the previous registration.
     pub lossy: Vec<PartitionId>,
-    /// The levels that its build understands.
+    /// The metadata levels that the broker's build supports.
     pub levels: LevelRange,
 }
 
 impl Registration {
-    /// The command that announces it. A build that has no more to say than [`LevelRange::UNSAID`] says
-    /// nothing, so that builds which do not know [`LevelCommand`] go on.
+    /// Returns the command that registers the broker.
+    ///
+    /// If `levels` is [`LevelRange::UNSAID`], this is [`Command::RegisterBroker`], which builds
+    /// that do not know [`LevelCommand`] can still apply.
     pub fn into_command(self) -> Command {
         if self.levels != LevelRange::UNSAID {
             return Command::Level(LevelCommand::Register(self));
@@ -138,24 +147,24 @@ impl Registration {
     }
 }
 
-/// A command about levels.
+/// A command that concerns metadata levels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LevelCommand {
-    /// As [`crate::Command::RegisterBroker`], by a build that says which levels it understands. Refused
-    /// if the active one is not among them; then nothing changes, an earlier life of the broker stays.
+    /// Like [`crate::Command::RegisterBroker`], with the levels that the broker supports. If they
+    /// do not include the active level, the command is rejected and any earlier registration stays.
     Register(Registration),
-    /// Raises the active level, if every broker that is not removed understands the new one.
+    /// Raises the active level, if all brokers except removed ones support the new level.
     Raise {
-        /// The active level on which this builds.
+        /// The level that must currently be active.
         from: MetadataLevel,
-        /// The level from here on.
+        /// The new level.
         to: MetadataLevel,
     },
 }
 
 impl LevelCommand {
-    /// As [`Command::level`].
+    /// See [`Command::level`].
     pub(crate) const fn level(&self) -> MetadataLevel {
         match self {
             Self::Register(_) | Self::Raise { .. } => MetadataLevel::FIRST,
@@ -163,7 +172,7 @@ impl LevelCommand {
     }
 }
 
-/// Refuses what needs a level that is not active yet.
+/// Rejects a command that needs a level above the active one.
 pub(crate) fn check(needed: MetadataLevel, active: MetadataLevel) -> Result<(), Rejection> {
     if needed <= active {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The state machine that Raft drives.
+//! The replicated state machine of the metadata.
 
 use std::fmt;
 use std::io;
@@ -17,14 +17,15 @@ use crate::levels::LevelRange;
 use crate::result::CommandResult;
 use crate::state::ClusterState;
 
-/// Takes the state after every applied batch and after a snapshot was installed. Called on the
-/// thread that applies: it must not block.
+/// A callback that receives the state after each applied batch and each installed snapshot. It runs
+/// on the thread that applies entries, and must not block.
 pub type Publisher = Arc<dyn Fn(Arc<ClusterState>) + Send + Sync>;
 
-/// The metadata state machine of Raft group 0.
+/// The replicated state machine of the cluster metadata. In a Rivven cluster, it runs in Raft group
+/// 0.
 ///
-/// Equal entries give equal states, results and hashes on every node; whatever the bytes of an
-/// entry, it never panics. One that it does not understand stops it.
+/// The same entries produce the same states, results and hashes on every node. No entry can make it
+/// panic. It stops with an error at an entry that it cannot decode.
 #[derive(Clone)]
 pub struct MetadataStateMachine {
     state: ClusterState,
@@ -42,7 +43,7 @@ impl fmt::Debug for MetadataStateMachine {
 }
 
 impl MetadataStateMachine {
-    /// An empty state machine that hands its states to `publisher`.
+    /// Creates an empty state machine that passes each new state to `publisher`.
     pub fn new(publisher: Publisher) -> Self {
         Self {
             state: ClusterState::default(),
@@ -51,14 +52,14 @@ impl MetadataStateMachine {
         }
     }
 
-    /// The state machine of a build that understands other levels.
+    /// Makes the state machine behave like a build that supports other metadata levels.
     #[cfg(any(test, feature = "test-util"))]
     #[must_use]
     pub fn supporting(self, supported: LevelRange) -> Self {
         Self { supported, ..self }
     }
 
-    /// The current state.
+    /// Returns the current state.
     pub const fn state(&self) -> &ClusterState {
         &self.state
     }
@@ -86,8 +87,8 @@ impl StateMachine for MetadataStateMachine {
                     index: entry.index,
                     reason,
                 })?;
-            // Every list in a result is bounded well below the limit of an encoded one. Were it not
-            // to fit, the proposer would find an empty result, which is a decoding error.
+            // Every list in a result is bounded well below the size limit. If a result did not fit,
+            // the proposer would get empty bytes, which fail to decode.
             results.push(result.encode().unwrap_or_default());
         }
         if !batch.is_empty() {

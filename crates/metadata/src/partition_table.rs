@@ -1,12 +1,12 @@
-//! Values by partition, in a persistent tree whose nodes hold groups of neighbours.
+//! A map from partition to value, stored as a persistent tree of groups of adjacent partitions.
 
 use rivven_core_types::{PartitionGroup, PartitionId, TopicId};
 use rpds::RedBlackTreeMapSync;
 
-/// Cloning is O(1); the first change of a group after it copies that group.
+/// Cloning is O(1). The first change to a group after a clone copies that group.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionTable<V> {
-    /// None is empty.
+    /// No group is empty.
     groups: RedBlackTreeMapSync<PartitionId, PartitionGroup<V>>,
     len: usize,
 }

@@ -1,76 +1,76 @@
-//! Where replicas and leaderships are to go: the commands and records of reassignment (KIP-455).
+//! The commands and records that move replicas and leaderships (KIP-455).
 
 use rivven_core_types::{BrokerId, PartitionEpoch, PartitionId, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::levels::MetadataLevel;
 
-/// Longest name of a strategy in a [`TopicPlacement`], in bytes.
+/// Maximum length of the strategy name in a [`TopicPlacement`], in bytes.
 pub const MAX_STRATEGY_BYTES: usize = 64;
 
-/// By what the cluster chose the replicas of a topic. It is kept so that partitions added later are
-/// placed likewise.
+/// The strategy that chose a topic's replicas. Partitions that are added later use the same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicPlacement {
-    /// Name of the strategy, at most [`MAX_STRATEGY_BYTES`].
+    /// The strategy's name; at most [`MAX_STRATEGY_BYTES`] long.
     pub strategy: String,
-    /// Version of the algorithms.
+    /// The version of the placement algorithms.
     pub algorithm_version: u16,
 }
 
-/// A partition on its way to other replicas.
+/// A partition reassignment in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reassignment {
-    /// The replicas that it is to have, the preferred leader first.
+    /// The target replicas, with the preferred leader first.
     pub target: Vec<BrokerId>,
-    /// The replicas that it had: those to return to.
+    /// The original replicas, which a cancellation restores.
     pub original: Vec<BrokerId>,
 }
 
-/// What a partition's replicas are to be.
+/// The requested replicas of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaTarget {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The record on which this builds.
+    /// The partition epoch that the request is based on.
     pub partition_epoch: PartitionEpoch,
-    /// At least one, the preferred leader first, and as many as are wanted: the partition may have more
-    /// or fewer than before. `None`: those that it had before the reassignment under way.
+    /// The target replicas, with the preferred leader first. The list must not be empty, but may
+    /// change the replication factor. `None` cancels the reassignment in progress.
     pub target: Option<Vec<BrokerId>>,
 }
 
-/// A change of where replicas and leaderships are.
+/// A command that moves replicas or leaderships, or adds partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PlacementCommand {
-    /// Begins, redirects or cancels reassignments; all or none. A target of the replicas that a
-    /// partition has changes their order, and so the preferred leader, at once.
+    /// Starts, redirects or cancels reassignments atomically. A target that only reorders the
+    /// current replicas takes effect immediately, and changes the preferred leader.
     Reassign {
-        /// At most [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`].
+        /// The changes; at most [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`].
         changes: Vec<ReplicaTarget>,
     },
-    /// Makes the preferred replicas the leaders of their partitions, where they are in sync and active.
+    /// Makes each partition's preferred replica its leader, if that replica is in sync and active.
     ElectPreferred {
-        /// At most [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`].
+        /// The partitions; at most [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`].
         partitions: Vec<PartitionId>,
     },
-    /// Says whether a broker is to be emptied. It is given nothing new as long as it is.
+    /// Marks a broker for draining, or clears the mark. The controller places no new replicas on a
+    /// draining broker.
     SetDraining {
         /// The broker.
         broker: BrokerId,
-        /// Whether it is to be emptied.
+        /// Whether to drain the broker.
         draining: bool,
     },
-    /// Says whether replicas are to be evened out.
+    /// Requests a rebalance of replicas, or ends it.
     SetRebalancing {
-        /// Whether they are.
+        /// Whether to rebalance.
         rebalancing: bool,
     },
     /// Adds partitions to a topic.
     AddPartitions {
         /// The topic.
         topic: TopicName,
-        /// How many it has now: a second execution is refused.
+        /// The current number of partitions. It ensures that a repeated command is rejected.
         partitions_now: u32,
         /// The replicas of each new partition.
         replicas: Vec<Vec<BrokerId>>,
@@ -78,7 +78,7 @@ pub enum PlacementCommand {
 }
 
 impl PlacementCommand {
-    /// As [`crate::Command::level`].
+    /// See [`crate::Command::level`].
     pub(crate) const fn level(&self) -> MetadataLevel {
         match self {
             Self::Reassign { .. }

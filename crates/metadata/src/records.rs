@@ -11,27 +11,27 @@ use rivven_core_types::{
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerRecord {
-    /// Its number, stable for its name.
+    /// The broker's id, which never changes for its name.
     pub id: BrokerId,
-    /// Name and addresses.
+    /// The broker's name and addresses.
     pub info: NodeInfo,
-    /// The life of its data directory.
+    /// The identity of the broker's data directory.
     pub incarnation: Incarnation,
-    /// Its id within Raft.
+    /// The broker's Raft id.
     pub raft_id: RaftNodeId,
-    /// Its log directory.
+    /// The identity of the broker's log directory.
     pub log_dir: LogDirId,
-    /// The epoch of its current life.
+    /// The epoch of the current registration (Kafka's broker epoch).
     pub node_epoch: NodeEpoch,
-    /// Whether it may lead.
+    /// Whether the broker is active, fenced, shutting down or removed.
     pub state: FencedState,
-    /// It has begun a controlled shutdown in this life; it may be fenced since, but never be active
-    /// again before it registers anew.
+    /// Whether the broker has started a controlled shutdown. It may have been fenced since, but
+    /// cannot become active until it registers again.
     pub leaving: bool,
 }
 
 impl BrokerRecord {
-    /// Whether it may lead and be in an ISR.
+    /// Returns whether the broker may lead and be in an ISR.
     pub fn is_active(&self) -> bool {
         self.state == FencedState::Active
     }
@@ -40,27 +40,27 @@ impl BrokerRecord {
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicRecord {
-    /// Its id.
+    /// The topic's id.
     pub id: TopicId,
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// How many partitions it has; their indexes are `0..partitions`.
+    /// The number of partitions. Their indexes are `0..partitions`.
     pub partitions: u32,
-    /// How many replicas each partition was made with; [`crate::ClusterState::replication_factor`] says how
-    /// many new ones are given.
+    /// The replication factor at creation. New partitions use
+    /// [`crate::ClusterState::replication_factor`].
     pub replication_factor: u32,
     /// `min.insync.replicas`.
     pub min_isr: u32,
-    /// When a record counts as stored.
+    /// When a record counts as stored: after an fsync, or after replication alone.
     pub durability: Durability,
-    /// How long records are kept.
+    /// The retention and segment settings.
     pub log: LogConfig,
-    /// By what the replicas were chosen; `None` if the creator named them.
+    /// The strategy that chose the replicas; `None` if they were assigned manually.
     pub placement: Option<TopicPlacement>,
 }
 
 impl TopicRecord {
-    /// The ids of its partitions, in order.
+    /// Iterates over the ids of the topic's partitions, in order.
     pub fn partition_ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
         let id = self.id;
         (0..self.partitions).map(move |index| PartitionId::new(id, index))

@@ -1,4 +1,4 @@
-//! Why a command was refused.
+//! The reasons for rejecting a command.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,29 +8,33 @@ use rivven_core_types::{
     BrokerId, ClusterId, NodeEpoch, PartitionEpoch, PartitionId, RaftNodeId, TopicName,
 };
 
-/// Why a command was refused. The state is as it was before; [`Rejection::is_retriable`] says
-/// whether the same request may succeed later. The docs name the Kafka error it maps to.
+/// The reason that a command was rejected. The state is unchanged.
+///
+/// [`Rejection::is_retriable`] says whether the same request may succeed later. Each variant names
+/// the Kafka error that it maps to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Rejection {
     /// The cluster has no id yet. Retriable. (COORDINATOR_NOT_AVAILABLE)
     #[error("the cluster is not formed yet")]
     NotFormed,
-    /// The cluster bears another id. (INCONSISTENT_CLUSTER_ID)
+    /// The cluster has a different id. (INCONSISTENT_CLUSTER_ID)
     #[error("this cluster is {ours}, not {theirs}")]
     ForeignCluster {
-        /// The id this cluster bears.
+        /// This cluster's id.
         ours: ClusterId,
-        /// The id asked for.
+        /// The id in the command.
         theirs: ClusterId,
     },
-    /// No such broker. (BROKER_ID_NOT_REGISTERED; INVALID_REPLICA_ASSIGNMENT in CreateTopics)
+    /// The broker does not exist. (BROKER_ID_NOT_REGISTERED; INVALID_REPLICA_ASSIGNMENT in
+    /// CreateTopics)
     #[error("unknown broker {broker}")]
     UnknownBroker {
-        /// The broker asked for.
+        /// The broker in the command.
         broker: BrokerId,
     },
-    /// The request is from another life of the broker. It must register again. (STALE_BROKER_EPOCH)
+    /// The node epoch is not that of the broker's current registration. The sender must register
+    /// again. (STALE_BROKER_EPOCH)
     #[error("node epoch {found} of broker {broker} is not its current one, {current}")]
     StaleNodeEpoch {
         /// The broker.
@@ -40,22 +44,23 @@ pub enum Rejection {
         /// The broker's current epoch.
         current: NodeEpoch,
     },
-    /// The broker has asked to stop and cannot come back in this life: it must register again.
+    /// The broker has started a controlled shutdown, and must register again to become active.
     /// (STALE_BROKER_EPOCH)
     #[error("broker {broker} is shutting down; it must register again")]
     BrokerShuttingDown {
         /// The broker.
         broker: BrokerId,
     },
-    /// Another broker, or another life of this one, has this Raft id. (DUPLICATE_BROKER_REGISTRATION)
+    /// Another broker, or another incarnation of this one, has this Raft id.
+    /// (DUPLICATE_BROKER_REGISTRATION)
     #[error("raft id {raft_id} belongs to broker {owner} in another life")]
     RaftIdInUse {
-        /// The id.
+        /// The Raft id.
         raft_id: RaftNodeId,
-        /// Who has it.
+        /// The broker that has it.
         owner: BrokerId,
     },
-    /// No more brokers fit. (POLICY_VIOLATION)
+    /// The cluster has reached its maximum number of brokers. (POLICY_VIOLATION)
     #[error("the cluster has had {max} brokers already, which is the limit")]
     TooManyBrokers {
         /// The limit.
@@ -67,30 +72,30 @@ pub enum Rejection {
         /// The name.
         name: TopicName,
     },
-    /// The topic id was used already: draw another. (TOPIC_ALREADY_EXISTS)
+    /// The topic id is in use; generate another. (TOPIC_ALREADY_EXISTS)
     #[error("the topic id is in use by topic {name}")]
     TopicIdExists {
         /// The topic that has the id.
         name: TopicName,
     },
-    /// No such topic. (UNKNOWN_TOPIC_OR_PARTITION)
+    /// The topic does not exist. (UNKNOWN_TOPIC_OR_PARTITION)
     #[error("unknown topic {name}")]
     UnknownTopic {
-        /// The name asked for.
+        /// The name in the command.
         name: TopicName,
     },
-    /// No such partition. (UNKNOWN_TOPIC_OR_PARTITION)
+    /// The partition does not exist. (UNKNOWN_TOPIC_OR_PARTITION)
     #[error("unknown partition {partition}")]
     UnknownPartition {
-        /// The partition asked for.
+        /// The partition in the command.
         partition: PartitionId,
     },
     /// Too few or too many partitions. (INVALID_PARTITIONS)
     #[error("{found} partitions are out of range 1..={max}")]
     InvalidPartitionCount {
-        /// How many were asked for.
+        /// The requested number of partitions.
         found: u32,
-        /// How many more fit.
+        /// The number of partitions that can still be added.
         max: u32,
     },
     /// Too few or too many replicas, or not the same number in every partition.
@@ -101,14 +106,14 @@ pub enum Rejection {
     InvalidReplicationFactor {
         /// The partition's index.
         index: u32,
-        /// Its number of replicas.
+        /// The partition's number of replicas.
         found: u32,
         /// The number of replicas of partition 0.
         expected: u32,
         /// The limit.
         max: u32,
     },
-    /// A broker is named twice in one partition. (INVALID_REPLICA_ASSIGNMENT)
+    /// A partition lists a broker twice. (INVALID_REPLICA_ASSIGNMENT)
     #[error("partition {index} names broker {broker} twice")]
     DuplicateReplica {
         /// The partition's index.
@@ -123,10 +128,10 @@ pub enum Rejection {
         /// The partition's index.
         index: u32,
     },
-    /// `min.insync.replicas` lies outside 1 to the replication factor. (INVALID_CONFIG)
+    /// `min.insync.replicas` is not between 1 and the replication factor. (INVALID_CONFIG)
     #[error("min.insync.replicas {found} is out of range 1..={replication_factor}")]
     InvalidMinIsr {
-        /// The number asked for.
+        /// The requested value.
         found: u32,
         /// The replication factor.
         replication_factor: u32,
@@ -134,7 +139,7 @@ pub enum Rejection {
     /// Too many items in one request. (INVALID_REQUEST)
     #[error("{found} items in one request; at most {max} are allowed")]
     TooManyItems {
-        /// How many were sent.
+        /// The number of items in the request.
         found: u32,
         /// The limit.
         max: u32,
@@ -151,27 +156,28 @@ pub enum Rejection {
         /// The current epoch.
         current: PartitionEpoch,
     },
-    /// The partition has a leader. (ELECTION_NOT_NEEDED)
+    /// The partition already has a leader. (ELECTION_NOT_NEEDED)
     #[error("the partition is led by broker {leader}")]
     ElectionNotNeeded {
-        /// Its leader.
+        /// The leader.
         leader: BrokerId,
     },
-    /// A replica that holds all committed records may still come back: wait for it, or ask for an
+    /// A replica that holds all committed records may still return. Wait for it, or request an
     /// unclean election. Retriable. (ELIGIBLE_LEADERS_NOT_AVAILABLE)
     #[error("broker {broker} holds every committed record and is awaited")]
     AwaitingEligibleReplica {
         /// The first such replica.
         broker: BrokerId,
     },
-    /// A replica that must report has not, or is not active. Retriable.
+    /// A replica whose claim is required has no valid claim, or is not active. Retriable.
     /// (ELIGIBLE_LEADERS_NOT_AVAILABLE)
     #[error("no valid claim of broker {broker}, which must report")]
     MissingClaim {
         /// The replica.
         broker: BrokerId,
     },
-    /// A claim is of a broker that is no replica, or there are two of one broker. (INVALID_REQUEST)
+    /// A claim is from a broker that is not a replica, is a duplicate, or has a future leader
+    /// epoch. (INVALID_REQUEST)
     #[error("invalid claim of broker {broker}")]
     InvalidClaim {
         /// The broker.
@@ -180,23 +186,24 @@ pub enum Rejection {
     /// An epoch or the log index has reached the end of its range. (UNKNOWN_SERVER_ERROR)
     #[error("an epoch has reached the end of its range")]
     EpochsExhausted,
-    /// An operator has removed this life of the broker. It never comes back. (STALE_BROKER_EPOCH)
+    /// An operator has permanently removed this incarnation of the broker. (STALE_BROKER_EPOCH)
     #[error("broker {broker} was removed from the cluster with this data directory")]
     BrokerRemoved {
         /// The broker.
         broker: BrokerId,
     },
-    /// The broker serves and holds replicas, so that it cannot be removed. (INVALID_REQUEST)
+    /// The broker cannot be removed, because it is active and holds replicas. (INVALID_REQUEST)
     #[error(
         "broker {broker} is active and holds {replicas} replicas: stop it, or move them away first"
     )]
     BrokerInUse {
         /// The broker.
         broker: BrokerId,
-        /// How many.
+        /// The number of replicas on the broker.
         replicas: u32,
     },
-    /// No other electable replica holds the records of a partition. (INVALID_REQUEST)
+    /// The broker cannot be removed, because it is a partition's only electable replica.
+    /// (INVALID_REQUEST)
     #[error(
         "without broker {broker} partition {partition} has no electable replica: records would be lost"
     )]
@@ -206,16 +213,16 @@ pub enum Rejection {
         /// The first such partition.
         partition: PartitionId,
     },
-    /// A setting of a topic is out of range. (INVALID_CONFIG)
+    /// A topic setting is out of range. (INVALID_CONFIG)
     #[error("{key} is out of range {range}")]
     InvalidTopicConfig {
-        /// Its Kafka name.
+        /// The setting's Kafka name.
         key: String,
-        /// What is allowed.
+        /// The allowed range.
         range: String,
     },
-    /// The target of a reassignment is empty or no set of known brokers, or too many replicas would exist
-    /// at once. (INVALID_REPLICA_ASSIGNMENT)
+    /// A reassignment's target is empty, has duplicate or unknown brokers, or would need too many
+    /// replicas at once. (INVALID_REPLICA_ASSIGNMENT)
     #[error("the target of partition {partition} is no valid set of replicas")]
     InvalidTarget {
         /// The partition.
@@ -227,15 +234,15 @@ pub enum Rejection {
         /// The partition.
         partition: PartitionId,
     },
-    /// Replicas that hold committed records would be dropped though too few others are in sync.
-    /// Retriable. (INVALID_REPLICA_ASSIGNMENT)
+    /// The reassignment would drop replicas that hold committed records while too few others are in
+    /// sync. Retriable. (INVALID_REPLICA_ASSIGNMENT)
     #[error("too few other replicas of partition {partition} are in sync")]
     UnsafeReassignment {
         /// The partition.
         partition: PartitionId,
     },
-    /// The command belongs to a metadata level that is not active yet, since not every broker runs a
-    /// build that understands it. Retriable. (UNSUPPORTED_VERSION)
+    /// The command needs a metadata level that is not active yet, because not every broker supports
+    /// it. Retriable. (UNSUPPORTED_VERSION)
     #[error("metadata level {needed} is needed; {active} is active until all nodes are upgraded")]
     LevelTooLow {
         /// The level of the command.
@@ -243,21 +250,22 @@ pub enum Rejection {
         /// The active level.
         active: MetadataLevel,
     },
-    /// A build does not understand the metadata level: run one there that does, or remove the broker.
+    /// A broker's build does not support the metadata level. Run a build that does, or remove the
+    /// broker.
     #[error("metadata level {level} is not among those that {}'s build understands, {levels}",
         broker.map_or_else(|| "the node".to_owned(), |b| format!("broker {b}")))]
     LevelUnsupported {
         /// The broker; `None` if it has never been registered.
         broker: Option<BrokerId>,
-        /// The level that is active, or is to be.
+        /// The active or requested level.
         level: MetadataLevel,
-        /// What the build understands.
+        /// The levels that the build supports.
         levels: LevelRange,
     },
-    /// The metadata level is another one by now, or would fall.
+    /// The active metadata level has changed, or the command would lower it.
     #[error("metadata level {active} is active, not {found}; it never falls")]
     StaleLevel {
-        /// The level on which the command builds.
+        /// The level that the command expected to be active.
         found: MetadataLevel,
         /// The active level.
         active: MetadataLevel,
@@ -265,8 +273,7 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Whether the same request may succeed later, without the sender changing it (but for fresh
-    /// epochs).
+    /// Returns whether the same request may succeed later, with no change other than fresh epochs.
     pub const fn is_retriable(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! What a command answers.
+//! The results of commands.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,79 +15,79 @@ use crate::rejection::Rejection;
 /// Version of the encoding of [`CommandResult`].
 const RESULT_VERSION: u8 = 1;
 
-/// Longest encoded result, in bytes: room for
-/// [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`] partition records with the greatest
+/// Maximum size of an encoded result, in bytes. It fits
+/// [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`] partition records at the maximum
 /// replication factor.
 pub const MAX_RESULT_BYTES: usize = 8 * 1024 * 1024;
 
-/// How many producer ids one [`crate::Command::AllocateProducerIds`] hands out.
+/// The number of producer ids that one [`crate::Command::AllocateProducerIds`] allocates.
 pub const PRODUCER_ID_BLOCK: u32 = 1000;
 
 /// The outcome of one command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CommandResult {
-    /// The cluster bears this id.
+    /// The cluster has this id.
     ClusterFormed {
         /// The cluster's id.
         cluster_id: ClusterId,
     },
     /// The broker is registered and fenced.
     Registered {
-        /// Its number, stable for its name.
+        /// The broker's id, which never changes for its name.
         broker: BrokerId,
-        /// The epoch of this life: the log index of the registration.
+        /// The new node epoch (Kafka's broker epoch): the log index of the registration.
         node_epoch: NodeEpoch,
     },
-    /// A broker is now in this state (or was already).
+    /// The broker is now in this state, or already was.
     BrokerChanged {
         /// The broker.
         broker: BrokerId,
-        /// Its state.
+        /// The broker's state.
         state: FencedState,
-        /// How many partition records changed with it.
+        /// The number of partitions that changed as a result.
         partitions_changed: u32,
     },
-    /// The topic exists now.
+    /// The topic was created.
     TopicCreated {
-        /// Its id.
+        /// The topic's id.
         id: TopicId,
     },
-    /// The topic is gone.
+    /// The topic was deleted.
     TopicDeleted {
-        /// The id it had.
+        /// The topic's id.
         id: TopicId,
     },
-    /// One outcome for each proposal, in their order.
+    /// The ISR proposals were processed.
     PartitionsAltered {
-        /// The outcomes, with the partitions' new records.
+        /// One outcome per proposal, in order, with the partition's new record.
         outcomes: Vec<AlterPartitionOutcome>,
     },
-    /// The ids `first .. first + len` belong to the asking broker.
+    /// The ids `first .. first + len` belong to the requesting broker.
     ProducerIdBlock {
         /// The first id.
         first: ProducerId,
-        /// How many.
+        /// The number of ids.
         len: u32,
     },
-    /// A partition elected a leader from claims or by the operator's will.
+    /// A recovery or an unclean election chose a leader.
     PartitionElected {
-        /// Its new record.
+        /// The partition's new record.
         partition: PartitionState,
     },
-    /// Refused; the state is as it was.
+    /// The command was rejected, and the state is unchanged.
     Rejected(Rejection),
-    /// The topic has these settings now (or had them already).
+    /// The topic now has the requested settings, or already had them.
     TopicAltered {
-        /// Its id.
+        /// The topic's id.
         id: TopicId,
     },
-    /// Replicas, leaderships or what is to become of them have changed.
+    /// A [`crate::PlacementCommand`] was applied.
     Placed {
-        /// How many partition records changed with it.
+        /// The number of partitions that changed as a result.
         partitions_changed: u32,
     },
-    /// This metadata level is active now (or was already).
+    /// This metadata level is now active, or already was.
     LevelActive {
         /// The level.
         level: MetadataLevel,
@@ -105,7 +105,7 @@ impl CommandResult {
         wire::decode(RESULT_VERSION, bytes, MAX_RESULT_BYTES)
     }
 
-    /// Turns a rejection into an error, leaving every other result as it is.
+    /// Converts a rejection to `Err`, and any other result to `Ok`.
     pub fn into_result(self) -> Result<Self, Rejection> {
         if let Self::Rejected(rejection) = self {
             return Err(rejection);

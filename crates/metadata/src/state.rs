@@ -21,7 +21,7 @@ use crate::records::{BrokerRecord, TopicRecord};
 use crate::rejection::Rejection;
 use crate::topic_options::TopicOptions;
 
-/// Most partitions of a cluster.
+/// Maximum number of partitions in a cluster.
 pub const MAX_PARTITIONS: u32 = 1_000_000;
 
 /// A partition's record and the log index of its last change.
@@ -29,9 +29,9 @@ pub const MAX_PARTITIONS: u32 = 1_000_000;
 pub(crate) struct PartitionEntry {
     pub(crate) state: Arc<PartitionState>,
     pub(crate) changed: LogIndex,
-    /// Members of the last known ISR whose disk was exchanged after they held its records, until they
-    /// are in sync again or the partition goes on without them. Their logs, whatever those hold by now,
-    /// do not tell what was committed.
+    /// Members of the last known ISR whose disks were replaced after they held the partition's
+    /// records. Their logs say nothing about what was committed, whatever they contain now. A
+    /// broker leaves this list when it is in sync again or the partition continues without it.
     pub(crate) lost: Vec<BrokerId>,
 }
 
@@ -49,21 +49,21 @@ pub struct ClusterState {
     /// The options of the topics that override a default.
     topic_options: RedBlackTreeMapSync<TopicId, TopicOptions>,
     partitions: PartitionTable<PartitionEntry>,
-    /// Which partitions a broker holds a replica of.
+    /// The partitions of which each broker holds a replica.
     assignments: Assignments,
-    /// The partitions that changed lately.
+    /// The recently changed partitions.
     changes: ChangeFeed,
     /// The partitions without a leader.
     leaderless: RedBlackTreeSetSync<PartitionId>,
-    /// The partitions whose replicas are on their way elsewhere.
+    /// The reassignments in progress.
     reassignments: RedBlackTreeMapSync<PartitionId, Reassignment>,
-    /// The brokers that are to hold nothing.
+    /// The brokers that are being drained of replicas.
     draining: RedBlackTreeSetSync<BrokerId>,
-    /// Whether replicas are to be evened out.
+    /// Whether a rebalance of replicas is requested.
     rebalancing: bool,
     /// The active metadata level.
     level: MetadataLevel,
-    /// What the brokers' builds understand, where they have said more than [`LevelRange::UNSAID`].
+    /// The levels that each broker supports, if they differ from [`LevelRange::UNSAID`].
     levels: RedBlackTreeMapSync<BrokerId, LevelRange>,
     hash: u64,
 }
@@ -95,157 +95,163 @@ impl Default for ClusterState {
 }
 
 impl ClusterState {
-    /// The cluster's id; `None` before [`crate::Command::FormCluster`].
+    /// Returns the cluster's id, or `None` before [`crate::Command::FormCluster`].
     pub const fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster_id
     }
 
-    /// The log index of the last command applied, rejected ones included.
+    /// Returns the log index of the last applied command, even if it was rejected.
     pub const fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// All brokers, by number.
+    /// Iterates over all brokers, sorted by id.
     pub fn brokers(&self) -> impl Iterator<Item = &BrokerRecord> {
         self.brokers.values()
     }
 
-    /// A broker by its number.
+    /// Looks up a broker by id.
     pub fn broker(&self, id: BrokerId) -> Option<&BrokerRecord> {
         self.brokers.get(&id)
     }
 
-    /// A broker by its node's name.
+    /// Looks up a broker by node name.
     pub fn broker_by_name(&self, name: &NodeName) -> Option<&BrokerRecord> {
         self.names.get(name).and_then(|id| self.brokers.get(id))
     }
 
-    /// A broker by the Raft id of its current life.
+    /// Looks up a broker by the Raft id of its current incarnation.
     pub fn broker_by_raft_id(&self, id: RaftNodeId) -> Option<&BrokerRecord> {
         self.raft_ids.get(&id).and_then(|id| self.brokers.get(id))
     }
 
-    /// How many brokers there are, fenced ones included.
+    /// Returns the number of brokers, including fenced and removed ones.
     pub fn broker_count(&self) -> usize {
         self.brokers.size()
     }
 
-    /// Whether the broker may lead and be in an ISR.
+    /// Returns whether the broker may lead and be in an ISR.
     pub fn is_active(&self, broker: BrokerId) -> bool {
         self.broker(broker).is_some_and(BrokerRecord::is_active)
     }
 
-    /// All topics, by name.
+    /// Iterates over all topics, sorted by name.
     pub fn topics(&self) -> impl Iterator<Item = &TopicRecord> {
         self.topic_names
             .values()
             .filter_map(|id| self.topics.get(id))
     }
 
-    /// A topic by its name.
+    /// Looks up a topic by name.
     pub fn topic(&self, name: &TopicName) -> Option<&TopicRecord> {
         self.topic_names
             .get(name)
             .and_then(|id| self.topics.get(id))
     }
 
-    /// A topic by its id.
+    /// Looks up a topic by id.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<&TopicRecord> {
         self.topics.get(id)
     }
 
-    /// A topic's options; the defaults if there is no such topic.
+    /// Returns a topic's options, or the defaults if the topic does not exist.
     pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
         self.topic_options.get(id).copied().unwrap_or_default()
     }
 
-    /// How many topics there are.
+    /// Returns the number of topics.
     pub fn topic_count(&self) -> usize {
         self.topics.size()
     }
 
-    /// A partition's record.
+    /// Looks up a partition's record.
     pub fn partition(&self, id: &PartitionId) -> Option<&PartitionState> {
         self.partitions.get(id).map(|entry| &*entry.state)
     }
 
-    /// The same for whoever keeps it: no copy is made.
+    /// Returns a shared reference to a partition's record, for callers that keep it without a copy.
     pub fn shared_partition(&self, id: &PartitionId) -> Option<Arc<PartitionState>> {
         self.partitions
             .get(id)
             .map(|entry| Arc::clone(&entry.state))
     }
 
-    /// The log index at which the partition's record last changed.
+    /// Returns the log index at which the partition's record last changed.
     pub fn partition_changed_at(&self, id: &PartitionId) -> Option<LogIndex> {
         self.partitions.get(id).map(|entry| entry.changed)
     }
 
-    /// All partitions, by id.
+    /// Iterates over all partitions, sorted by id.
     pub fn partitions(&self) -> impl Iterator<Item = &PartitionState> {
         self.partitions.values().map(|entry| &*entry.state)
     }
 
-    /// The partitions of a topic, by index.
+    /// Iterates over a topic's partitions, sorted by index.
     pub fn partitions_of_topic(&self, topic: TopicId) -> impl Iterator<Item = &PartitionState> {
         self.partitions.values_of(topic).map(|entry| &*entry.state)
     }
 
-    /// How many partitions there are.
+    /// Returns the number of partitions.
     pub fn partition_count(&self) -> usize {
         self.partitions.len()
     }
 
-    /// The partitions of which the broker has a replica, by id. Costs as much as there are.
+    /// Iterates over the partitions of which the broker holds a replica, sorted by id. The cost is
+    /// proportional to their number.
     pub fn partitions_of(&self, broker: BrokerId) -> impl Iterator<Item = &PartitionState> {
         self.assignments
             .of(broker)
             .filter_map(|id| self.partition(&id))
     }
 
-    /// How many replicas the broker holds, without visiting them.
+    /// Returns the number of replicas on the broker, without visiting them.
     pub fn replica_count(&self, broker: BrokerId) -> usize {
         self.assignments.replica_count(broker)
     }
 
-    /// How many partitions have the broker as their first replica, without visiting them.
+    /// Returns the number of partitions whose preferred leader is the broker, without visiting
+    /// them.
     pub fn preferred_leader_count(&self, broker: BrokerId) -> usize {
         self.assignments.preferred_count(broker)
     }
 
-    /// How many partitions the broker leads.
+    /// Counts the partitions that the broker leads.
     pub fn leaderships_of(&self, broker: BrokerId) -> usize {
         self.partitions_of(broker)
             .filter(|partition| partition.leader == Some(broker))
             .count()
     }
 
-    /// The partitions without a leader, by id.
+    /// Iterates over the partitions without a leader, sorted by id.
     pub fn leaderless(&self) -> impl Iterator<Item = &PartitionState> {
         self.leaderless.iter().filter_map(|id| self.partition(id))
     }
 
-    /// The leaderless partitions for which nobody is left whose return would elect a leader: they
-    /// need [`crate::Command::RecoverPartition`]. Without those of which a member of the last ISR came
-    /// back with another disk: no claims recover them, only an unclean election.
+    /// Iterates over the leaderless partitions that need [`crate::Command::RecoverPartition`],
+    /// because no returning broker would be elected.
+    ///
+    /// This excludes partitions for which a member of the last known ISR came back with a different
+    /// disk. Only an unclean election can recover those.
     pub fn needing_recovery(&self) -> impl Iterator<Item = &PartitionState> {
         self.leaderless()
             .filter(|partition| partition.elr.is_empty())
             .filter(|partition| self.lost_members(&partition.id).is_empty())
     }
 
-    /// The members of the partition's last known ISR that came back with another disk and have not been
-    /// in sync since.
+    /// Returns the members of the partition's last known ISR that came back with a different disk
+    /// and have not been in sync since.
     pub fn lost_members(&self, id: &PartitionId) -> &[BrokerId] {
         self.partitions
             .get(id)
             .map_or(&[], |entry| entry.lost.as_slice())
     }
 
-    /// The change feed: the partitions that changed after `earlier`, by log index, then those of
-    /// `earlier` that were deleted, by id. The cost is proportional to the changes, or to all partitions if
-    /// `earlier` is older than the remembered changes. If `earlier` is in fact later, only partitions that
-    /// this state lacks are returned. It relies on topic ids never being reused (KIP-516).
+    /// Returns the partitions that changed since the state `earlier`, sorted by log index, followed
+    /// by the deleted partitions, sorted by id.
+    ///
+    /// The cost is proportional to the number of changes, or to the number of partitions if
+    /// `earlier` is older than the retained changes. If `earlier` is in fact newer, the result has
+    /// only the partitions that this state lacks. Topic ids must never be reused (KIP-516).
     pub fn changed_since(&self, earlier: &Self) -> Vec<PartitionId> {
         let remembered = self.changes.after(earlier.applied);
         let remembered = remembered.filter(|_| earlier.applied <= self.applied);
@@ -276,30 +282,32 @@ impl ClusterState {
             .collect()
     }
 
-    /// The hash of everything but [`ClusterState::applied`]: equal states have equal hashes, on
-    /// every node.
+    /// Returns a hash of everything except [`ClusterState::applied`]. Equal states have equal
+    /// hashes on every node.
     pub const fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// The partitions whose replicas are on their way elsewhere, by id.
+    /// Iterates over the reassignments in progress, sorted by partition.
     pub fn reassignments(&self) -> impl Iterator<Item = (&PartitionId, &Reassignment)> {
         self.reassignments.iter()
     }
 
-    /// Where the replicas of a partition are on their way to.
+    /// Returns the partition's reassignment, if one is in progress.
     pub fn reassignment(&self, id: &PartitionId) -> Option<&Reassignment> {
         self.reassignments.get(id)
     }
 
-    /// The replicas that a partition has, or is to have once its reassignment is done.
+    /// Returns the target replicas of the partition's reassignment, or its current replicas if
+    /// there is none.
     pub fn settled_replicas<'a>(&'a self, partition: &'a PartitionState) -> &'a [BrokerId] {
         let under_way = self.reassignment(&partition.id);
         under_way.map_or(&partition.replicas, |r| &r.target)
     }
 
-    /// How many replicas the topic's next partitions are given: as many as its first one is to have, as in
-    /// Kafka. Reassignments may give its partitions different numbers of them (KIP-455).
+    /// Returns the replication factor for the topic's new partitions. As in Kafka, this is the
+    /// number of target replicas of partition 0. Reassignments can give partitions different
+    /// numbers of replicas (KIP-455).
     pub fn replication_factor(&self, topic: &TopicRecord) -> u32 {
         let first = self.partition(&PartitionId::new(topic.id, 0));
         first.map_or(topic.replication_factor, |first| {
@@ -307,34 +315,34 @@ impl ClusterState {
         })
     }
 
-    /// The brokers that are to hold nothing, by number.
+    /// Iterates over the brokers that are being drained of replicas, sorted by id.
     pub fn draining(&self) -> impl Iterator<Item = &BrokerId> {
         self.draining.iter()
     }
 
-    /// Whether the broker is to hold nothing.
+    /// Returns whether the broker is being drained of replicas.
     pub fn is_draining(&self, broker: BrokerId) -> bool {
         self.draining.contains(&broker)
     }
 
-    /// Whether replicas are to be evened out until they are even.
+    /// Returns whether a rebalance of replicas is requested and not finished.
     pub const fn is_rebalancing(&self) -> bool {
         self.rebalancing
     }
 
-    /// The active metadata level: commands of later ones are refused.
+    /// Returns the active metadata level. Commands of higher levels are rejected.
     pub const fn level(&self) -> MetadataLevel {
         self.level
     }
 
-    /// The metadata levels that the broker's build understands.
+    /// Returns the metadata levels that the broker's build supports.
     pub fn levels_of(&self, broker: BrokerId) -> LevelRange {
         let said = self.levels.get(&broker).copied();
         said.unwrap_or(LevelRange::UNSAID)
     }
 
-    /// The greatest level that all brokers understand that are not removed, if it is above the active
-    /// one.
+    /// Returns the highest level that all brokers except removed ones support, if it is above the
+    /// active level.
     pub fn next_level(&self) -> Option<MetadataLevel> {
         let registered = self.brokers().filter(|b| b.state != FencedState::Removed);
         let ranges: Vec<LevelRange> = registered.map(|b| self.levels_of(b.id)).collect();
@@ -343,7 +351,7 @@ impl ClusterState {
         (to > self.level && understood).then_some(to)
     }
 
-    /// Whether the command may be used at the active level.
+    /// Checks that the active level allows the command.
     ///
     /// # Errors
     /// [`Rejection::LevelTooLow`].
@@ -351,7 +359,7 @@ impl ClusterState {
         levels::check(command.level(), self.level)
     }
 
-    /// Whether a broker whose build understands `levels` may be registered at the active level.
+    /// Checks that a broker whose build supports `levels` may register at the active level.
     ///
     /// # Errors
     /// [`Rejection::LevelUnsupported`].
@@ -384,7 +392,7 @@ impl ClusterState {
         }
     }
 
-    /// What brokers have said about levels, by number.
+    /// Iterates over the level ranges that brokers have registered, sorted by broker.
     pub(crate) fn levels(&self) -> impl Iterator<Item = (&BrokerId, &LevelRange)> {
         self.levels.iter()
     }
@@ -423,7 +431,7 @@ impl ClusterState {
         self.brokers.last().map(|(id, _)| *id)
     }
 
-    /// Begins at `applied`, as a state that was read from an image does.
+    /// Sets the log index of a state that is being restored from a snapshot.
     pub(crate) fn begin_at(&mut self, applied: LogIndex) {
         self.applied = applied;
         self.changes = ChangeFeed::complete_after(applied);
@@ -463,7 +471,7 @@ impl ClusterState {
         self.topics.insert_mut(record.id, record);
     }
 
-    /// Replaces the settings of a topic; id and name stay.
+    /// Replaces a topic's record. Its id and name must not change.
     pub(crate) fn replace_topic(&mut self, old: &TopicRecord, new: TopicRecord) {
         self.rehash(Kind::Topic, Some(old), Some(&new));
         self.topics.insert_mut(new.id, new);
@@ -485,8 +493,8 @@ impl ClusterState {
         self.put(Arc::new(state), changed, None);
     }
 
-    /// Marks a member of the last known ISR as one that lost its disk. Not a change of the partition for
-    /// those that follow it: only a recovery asks.
+    /// Records that a member of the last known ISR lost its disk. Only recovery uses this, so it
+    /// does not enter the change feed.
     pub(crate) fn mark_lost(&mut self, id: PartitionId, broker: BrokerId) {
         let Some(old) = self.partitions.get(&id).cloned() else {
             return;
@@ -500,14 +508,17 @@ impl ClusterState {
         self.partitions.insert(id, new);
     }
 
-    /// Inserts or replaces all that is known of a partition, its last change among it, which is not
-    /// news.
+    /// Inserts or replaces a whole partition entry, including its last change index, without adding
+    /// to the change feed.
     pub(crate) fn put_entry(&mut self, entry: PartitionEntry) {
         self.put(entry.state, entry.changed, Some(entry.lost));
     }
 
-    /// Those who lost their disk are `lost`, or else follow from what was known. A fence does this for each
-    /// replica that the broker holds: nothing is copied, and no index is touched that stays as it is.
+    /// Stores a partition. If `lost` is `None`, the brokers that lost their disks are derived from
+    /// the old entry.
+    ///
+    /// Fencing calls this for each of the broker's replicas, so it copies nothing and leaves
+    /// unchanged indexes alone.
     fn put(&mut self, state: Arc<PartitionState>, changed: LogIndex, lost: Option<Vec<BrokerId>>) {
         let id = state.id;
         let old = self.partitions.get(&id);
@@ -564,7 +575,7 @@ impl ClusterState {
     }
 }
 
-/// The sum of hashes after one record has taken another's place.
+/// Returns the hash after replacing the record `old` with `new`.
 fn rehashed<T: Serialize>(hash: u64, kind: Kind, old: Option<&T>, new: Option<&T>) -> u64 {
     let of = |record: Option<&T>| record.map_or(0, |record| record_hash(kind, record));
     hash.wrapping_sub(of(old)).wrapping_add(of(new))

@@ -15,7 +15,7 @@ pub enum TopicOption {
 }
 
 impl TopicOption {
-    /// The metadata level that introduced the option.
+    /// Returns the metadata level that introduced the option.
     pub const fn level(self) -> MetadataLevel {
         match self {
             Self::TimestampBeforeMaxMs(_) | Self::TimestampAfterMaxMs(_) => MetadataLevel::THIRD,
@@ -36,7 +36,7 @@ pub struct TopicOptions {
 }
 
 impl TopicOptions {
-    /// These options with `changes` applied in order.
+    /// Returns these options with `changes` applied in order.
     #[must_use]
     pub fn with(mut self, changes: &[TopicOption]) -> Self {
         for change in changes {

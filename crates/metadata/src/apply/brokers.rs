@@ -52,7 +52,7 @@ pub(super) fn register(
         Some(earlier) => earlier.id,
         None => next_broker_id(state)?,
     };
-    // Another disk holds nothing of what this broker once had (KIP-858, KIP-903).
+    // A different disk holds none of the broker's earlier records (KIP-858, KIP-903).
     let all_lost = earlier.is_some_and(|e| e.incarnation != incarnation || e.log_dir != log_dir);
     state.put_broker(BrokerRecord {
         id,
@@ -78,7 +78,7 @@ pub(super) fn register(
     })
 }
 
-/// The first level counts the brokers that were removed too.
+/// Checks the broker limit. At the first metadata level, removed brokers count too.
 fn check_room(state: &ClusterState) -> Result<(), Rejection> {
     let removed = if state.level() >= MetadataLevel::SECOND {
         state.brokers().filter(|record| is_removed(record)).count()
@@ -93,7 +93,8 @@ fn check_room(state: &ClusterState) -> Result<(), Rejection> {
     })
 }
 
-/// Numbers go up from 1, and no broker is ever forgotten.
+/// Returns the next broker id. Ids increase from 1 and are never reused, because broker records are
+/// never deleted.
 fn next_broker_id(state: &ClusterState) -> Result<BrokerId, Rejection> {
     check_room(state)?;
     let last = state.last_broker_id().map_or(0, BrokerId::get);
@@ -172,7 +173,7 @@ pub(super) fn begin_shutdown(
     Ok(changed(broker, now, count))
 }
 
-/// Removes a broker for good. Done again it changes nothing.
+/// Removes a broker permanently. Idempotent.
 pub(super) fn remove(
     state: &mut ClusterState,
     index: LogIndex,
@@ -188,7 +189,8 @@ pub(super) fn remove(
         let replicas = clamp(replicas);
         return Err(Rejection::BrokerInUse { broker, replicas });
     }
-    // With nobody electable the partition waits for the claims of its last ISR, this one's too.
+    // A partition with no electable replica waits for claims from its last known ISR, which may
+    // include this broker.
     let held_here_only = |p: &&PartitionState| {
         let mut electable = p.isr.iter().chain(&p.elr);
         let awaited = electable.clone().next().is_some() || p.last_known_isr.contains(&broker);
@@ -217,9 +219,10 @@ const fn changed(broker: BrokerId, state: FencedState, partitions_changed: u32) 
     }
 }
 
-/// Where the broker was in the last known ISR, it cannot report any more what it held then: not with a
-/// blank log, nor with what it fetches from now on. This holds as well where an earlier registration
-/// has taken it out of the ISR.
+/// Marks the broker as having lost its disk in every partition whose last known ISR includes it.
+///
+/// Neither its empty log nor the records that it fetches later show what it held before. This also
+/// applies if an earlier registration already removed it from the ISR.
 fn mark_lost(state: &mut ClusterState, broker: BrokerId) {
     let affected: Vec<PartitionId> = state
         .partitions_of(broker)
@@ -231,9 +234,11 @@ fn mark_lost(state: &mut ClusterState, broker: BrokerId) {
     }
 }
 
-/// Takes a broker that is not active any more out of every ISR, and out of every ELR where it lost
-/// records. One broker per command, on the state that the last one left (KAFKA-13173); no partition's change
-/// depends on another's.
+/// Removes an inactive broker from every ISR, and from the ELR of each partition for which it lost
+/// records.
+///
+/// Each command handles one broker and sees the state after the previous command (KAFKA-13173). The
+/// changes to different partitions are independent.
 fn retire(
     state: &mut ClusterState,
     index: LogIndex,
@@ -262,7 +267,7 @@ fn retire(
     count
 }
 
-/// Holds an election in each of the partitions, on the ISR and ELR they have.
+/// Runs an election in each partition, with its current ISR and ELR.
 fn elect_each(state: &mut ClusterState, index: LogIndex, partitions: &[PartitionId]) -> u32 {
     let mut count = 0u32;
     for id in partitions {

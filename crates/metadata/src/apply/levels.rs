@@ -1,4 +1,4 @@
-//! The metadata level.
+//! Applies the commands that concern metadata levels.
 
 use rivven_core_types::{FencedState, LogIndex};
 
@@ -19,7 +19,7 @@ pub(super) fn apply(
     }
 }
 
-/// Done again it changes nothing.
+/// Raises the active level. Idempotent.
 fn raise(
     state: &mut ClusterState,
     from: MetadataLevel,

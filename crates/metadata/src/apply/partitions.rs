@@ -1,4 +1,5 @@
-//! Partitions: ISR changes by their leaders, and elections when nobody is electable.
+//! Applies ISR changes from partition leaders, and elections for partitions without an electable
+//! replica.
 
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BrokerId, LogIndex,
@@ -53,8 +54,8 @@ fn alter_one(
         recovery: proposal.recovery,
     };
     let new = change_isr(old, &change, |b| state.is_active(b)).unwrap_or_else(|| {
-        // The same set again. The partition epoch moves all the same: it is how a leader withdraws a
-        // proposal of which a copy may still be under way.
+        // The ISR is unchanged, but the partition epoch still increases. A leader uses this to
+        // invalidate an earlier proposal that may still be in flight.
         let mut new = old.clone();
         new.partition_epoch = old.partition_epoch.next().unwrap_or(old.partition_epoch);
         new
@@ -63,8 +64,8 @@ fn alter_one(
     Ok(complete(state, index, &proposal.partition).unwrap_or(new))
 }
 
-/// The checks of KIP-497, KIP-841 and KIP-903, in the order of Kafka's controller: what the sender
-/// has to do next depends on which of them fails first (KAFKA-14154).
+/// Runs the checks of KIP-497, KIP-841 and KIP-903 in the same order as Kafka's controller. The
+/// sender's next step depends on which check fails first (KAFKA-14154).
 fn validate(
     state: &ClusterState,
     old: &PartitionState,
@@ -113,7 +114,7 @@ fn validate(
     Ok(())
 }
 
-/// The partition, if it has no leader.
+/// Returns the partition if it has no leader.
 fn leaderless(state: &ClusterState, id: PartitionId) -> Result<&PartitionState, Rejection> {
     let partition = state
         .partition(&id)
@@ -156,7 +157,7 @@ pub(super) fn elect_longest(
     Ok(CommandResult::PartitionElected { partition: new })
 }
 
-/// The partition, if it is still without a leader as it was when its replicas made their claims.
+/// Returns the partition if it has no leader and is unchanged since the claims were collected.
 fn leaderless_at(
     state: &ClusterState,
     id: PartitionId,
@@ -172,9 +173,11 @@ fn leaderless_at(
     Ok(partition)
 }
 
-/// The replica with the greatest (last epoch, end offset), as in Raft's vote; among equals the first
-/// in replica order. Whoever proposes it answers for the claims of more replicas than must report: a greater last
-/// epoch of one that was not in sync may never have committed anything.
+/// Returns the replica with the greatest (last epoch, end offset), as in a Raft election. Ties go
+/// to the first in replica order.
+///
+/// The proposer is responsible for any claims beyond those in `must_report`. A replica that was not
+/// in sync may have a higher last epoch in which nothing was committed.
 fn longest_log(
     state: &ClusterState,
     partition: &PartitionState,
@@ -199,7 +202,7 @@ fn longest_log(
         }
     }
     let claim_of = |broker: &BrokerId| claims.iter().find(|claim| claim.broker == *broker);
-    // One whose disk was exchanged has a log, but not the one that is asked for.
+    // A broker whose disk was replaced has a log, but not the one that held the committed records.
     let lost = state.lost_members(&partition.id);
     let silent = must_report
         .iter()
@@ -230,7 +233,7 @@ pub(super) fn elect_unclean(
     id: PartitionId,
 ) -> Result<CommandResult, Rejection> {
     let old = leaderless(state, id)?;
-    // Whoever was in the ISR last lacks least, unless it came back with another disk.
+    // Members of the last known ISR lack the fewest records, unless their disks were replaced.
     let active = |broker: &&BrokerId| state.is_active(**broker);
     let lost = state.lost_members(&id);
     let kept = |broker: &&BrokerId| active(broker) && !lost.contains(broker);

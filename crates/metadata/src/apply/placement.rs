@@ -1,4 +1,4 @@
-//! Reassignment, preferred leaders, draining, more partitions.
+//! Applies reassignments, preferred leader elections, draining, and the addition of partitions.
 
 use rivven_core_types::{
     BrokerId, LogIndex, PartitionId, PartitionState, RecoveryState, TopicName, limits,
@@ -51,7 +51,7 @@ fn check_length(length: usize) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// A change that has been checked.
+/// A validated reassignment of one partition.
 struct Change {
     partition: PartitionState,
     reassignment: Option<Reassignment>,
@@ -80,7 +80,7 @@ fn reassign(
         if differs {
             state.put_partition(change.partition, index);
         }
-        // All of the target may be in sync already.
+        // All target replicas may already be in sync.
         let completed = complete(state, index, &id).is_some();
         count = count.saturating_add(u32::from(differs || completed));
     }
@@ -113,7 +113,8 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
     if target.is_empty() || !distinct || !known {
         return Err(invalid);
     }
-    // Those it had first, so that nothing else changes until all of the target is in sync.
+    // The original replicas come first, so that nothing else changes until all target replicas are
+    // in sync.
     let adding = target.iter().filter(|broker| !original.contains(broker));
     let mut replicas: Vec<BrokerId> = original.iter().chain(adding).copied().collect();
     let reorders = target.len() == original.len() && replicas.len() == original.len();
@@ -124,7 +125,7 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
         return Err(invalid);
     }
     check_safety(old, &replicas)?;
-    // Those that are added are awaited, also where nobody goes.
+    // Any other reassignment waits for the added replicas, even if it removes none.
     let done = cancels || reorders;
     let reassignment = (!done).then_some(Reassignment { target, original });
     let min_isr = state
@@ -138,20 +139,23 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
     })
 }
 
-/// Min ISR of a partition of a topic with the given one: while a reassignment is under way at most as many as
-/// the partition had replicas before, so that what it needs is the same from its first step to its last.
+/// Returns a partition's min ISR, given its topic's. During a reassignment, the result is capped at
+/// the original number of replicas, so the requirement stays constant throughout.
 ///
-/// Kafka counts the replicas that are being added (`effectiveMinIsr`): a partition with one replica under a
-/// greater min ISR then refuses acks=all from the moment in which it is to move until the copy is made. Not
-/// counting them puts no acknowledged record at risk: each is in every member of the ISR, of which no fewer
-/// are needed than before the reassignment; nobody leads who was not in it; and the target takes over only
-/// once all of it is in sync. For that reason a smaller target does not lower what is needed either.
+/// Kafka also counts the replicas being added (`effectiveMinIsr`). There, a single-replica
+/// partition with a higher min ISR rejects acks=all from the start of a move until the copy is
+/// complete.
+///
+/// Not counting them risks no acknowledged record. Every ISR member has each such record, the
+/// required ISR size never drops below its value before the reassignment, only a replica from the
+/// ISR can lead, and the target takes over only when all of it is in sync. For the same reason, a
+/// smaller target does not lower the requirement.
 pub(super) fn min_isr_during(min_isr: u32, under_way: Option<&Reassignment>) -> u32 {
     under_way.map_or(min_isr, |r| min_isr.min(clamp(r.original.len())))
 }
 
-/// Whoever holds committed records may go only if enough others in sync stay: nothing could be
-/// recovered from a replica that is no replica any more.
+/// Allows removing a replica that holds committed records only if enough in-sync replicas remain.
+/// Nothing can be recovered from a removed replica.
 fn check_safety(old: &PartitionState, replicas: &[BrokerId]) -> Result<(), Rejection> {
     let holders = old.isr.iter().chain(&old.elr).chain(&old.last_known_isr);
     let drops_one = holders.into_iter().any(|b| !replicas.contains(b));
@@ -163,9 +167,11 @@ fn check_safety(old: &PartitionState, replicas: &[BrokerId]) -> Result<(), Rejec
     Ok(())
 }
 
-/// Ends a reassignment in the step in which all of the target is in sync (KIP-455), whatever brought the
-/// last of it there: its leader's proposal, or an election. Returns the partition if that changed it. One
-/// that recovers from an unclean election waits until that is over, as its in-sync set says nothing yet.
+/// Completes a reassignment in the step in which all target replicas are in sync (KIP-455), whether
+/// an ISR proposal or an election added the last one. Returns the partition if it changed.
+///
+/// A partition that is recovering from an unclean election waits, because its ISR is not meaningful
+/// yet.
 pub(super) fn complete(
     state: &mut ClusterState,
     index: LogIndex,
@@ -181,7 +187,7 @@ pub(super) fn complete(
     let min_isr = topic.map_or(partition.min_isr, |topic| topic.min_isr);
     let target = &under_way.target;
     let mut new = replace_replicas(partition, target, min_isr, |b| state.is_active(b));
-    // The change that brought the last one into sync and this one are one change of the record.
+    // The ISR change and the completion count as one change of the record.
     if state.partition_changed_at(id) == Some(index) {
         new.partition_epoch = partition.partition_epoch;
     }

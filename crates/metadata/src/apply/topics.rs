@@ -1,4 +1,4 @@
-//! Topics: creation with a given placement, deletion.
+//! Creates, alters and deletes topics.
 
 use rivven_core_types::{
     BrokerId, LeaderEpoch, LogIndex, PartitionEpoch, PartitionId, PartitionState, RecoveryState,
@@ -34,7 +34,7 @@ pub(super) fn create(
     Ok(CommandResult::TopicCreated { id })
 }
 
-/// How many more partitions the cluster may have.
+/// Returns how many partitions can still be added to the cluster.
 pub(super) fn room(state: &ClusterState) -> u32 {
     MAX_PARTITIONS.saturating_sub(clamp(state.partition_count()))
 }
@@ -103,7 +103,7 @@ fn validate_settings(topic: &TopicRecord) -> Result<(), Rejection> {
     }
 }
 
-/// Does something to the topic with this name and id.
+/// Applies `action` to the topic with this name and id.
 pub(super) fn act(
     state: &mut ClusterState,
     index: LogIndex,
@@ -121,7 +121,7 @@ pub(super) fn act(
     }
 }
 
-/// Changes settings of the topic, and with it every partition.
+/// Changes the settings of a topic and all its partitions.
 pub(super) fn alter(
     state: &mut ClusterState,
     index: LogIndex,
@@ -139,8 +139,9 @@ pub(super) fn alter(
         log: change.apply_to(old.log),
         ..old.clone()
     };
-    // One that was set before partitions got fewer replicas stays, and counts as their number. It may be said
-    // again with the other settings, as tools do that state the whole configuration.
+    // Only a changed min ISR is validated. The existing value may exceed a replication factor that
+    // was lowered later, and then counts as that factor. Tools that send the whole configuration
+    // must be able to repeat it.
     if let Some(min_isr) = change.min_isr.filter(|min_isr| *min_isr != old.min_isr) {
         validate_min_isr(min_isr, state.replication_factor(&old))?;
     }
@@ -197,7 +198,7 @@ pub(super) fn validate_replicas(
     Ok(())
 }
 
-/// A partition as it begins: the replicas that are active are in sync, for there is nothing to have.
+/// Builds a new partition's record. Its log is empty, so all active replicas are in sync.
 pub(super) fn first_record(
     state: &ClusterState,
     topic: &TopicRecord,
