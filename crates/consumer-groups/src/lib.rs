@@ -1,44 +1,8 @@
-//! Consumer groups: who is a member, who reads which partition, and how far it has read.
-//!
-//! A pure core in three layers, and a thin driver behind the feature `tokio`:
-//! - [`GroupsStateMachine`] is what Raft replicates: members, targets, assignments, epochs, offsets.
-//! - [`GroupCoordinator`] runs on the leader alone: it checks requests against that state, keeps the
-//!   sessions and the join barriers, and decides what to propose. A heartbeat that changes nothing
-//!   proposes nothing.
-//! - [`AssignorKind`] and [`assign_cooperatively`] say who reads what. Only their result is
-//!   replicated, so that nodes of different versions cannot disagree.
-//!
-//! Both the consumer protocol (KIP-848) and the classic one run on this state; offsets are committed
-//! in one way for both.
-//!
-//! ```
-//! use rivven_consumer_groups::{
-//!     AssignorKind, GroupSpec, MemberId, MemberSpec, Partitions, TopicSpec,
-//! };
-//! use rivven_core_types::TopicId;
-//!
-//! let orders = TopicSpec { id: TopicId::from_bytes([1; 16]), partitions: 3, racks: Vec::new() };
-//! let member = |id| MemberId::new(id).map(|id| MemberSpec {
-//!     id, instance: None, rack: None, topics: [0].into(), owned: Partitions::default(), generation: 0,
-//! });
-//! let spec = GroupSpec::new(vec![member("a")?, member("b")?], vec![orders])?;
-//! let shares: Vec<usize> = AssignorKind::Uniform.assign(&spec).lists().iter().map(Vec::len).collect();
-//! assert_eq!(shares, [2, 1]);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! # Invariants
-//! - A partition has one owner at most; nobody is given one that another member has not given up.
-//! - Epochs and generations never fall and never restart, not even when a group is deleted.
-//! - A member's epoch is at most its group's target epoch, and that at most the group epoch.
-//! - Every command is checked when it is applied; a loser changes nothing.
-//! - A committed offset was committed by whoever was entitled to at its place in the log.
-//! - A change of coordinator removes no member and moves no epoch.
-//!
-//! # Sources
-//! KIP-848 (the consumer protocol), KIP-62, KIP-134, KIP-345 (static members), KIP-394 (member ids),
-//! KIP-429 (cooperative rebalancing), KIP-792 (generations of claims), KIP-814, KIP-211 (expiry of
-//! offsets), KIP-320 (leader epochs), KAFKA-12890, KAFKA-18688.
+#![cfg_attr(feature = "tokio", doc = include_str!("../README.md"))]
+#![cfg_attr(
+    not(feature = "tokio"),
+    doc = "Kafka-style consumer groups as state machines without I/O: see [`GroupCoordinator`]."
+)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 

@@ -54,6 +54,21 @@ impl MemberSpec {
 }
 
 /// The validated and sorted input of an assignor.
+///
+/// ```
+/// use rivven_consumer_groups::{
+///     AssignorKind, GroupSpec, MemberId, MemberSpec, Partitions, TopicId, TopicSpec,
+/// };
+///
+/// let orders = TopicSpec { id: TopicId::from_bytes([1; 16]), partitions: 3, racks: Vec::new() };
+/// let member = |id| MemberId::new(id).map(|id| MemberSpec {
+///     id, instance: None, rack: None, topics: [0].into(), owned: Partitions::default(), generation: 0,
+/// });
+/// let spec = GroupSpec::new(vec![member("a")?, member("b")?], vec![orders])?;
+/// let shares: Vec<usize> = AssignorKind::Uniform.assign(&spec).lists().iter().map(Vec::len).collect();
+/// assert_eq!(shares, [2, 1]);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone)]
 pub struct GroupSpec {
     pub(super) members: Vec<MemberSpec>,

@@ -264,3 +264,17 @@ fn static_topic_ids_and_member_messages_keep_their_encoding() {
     let refused = MemberResponse::refused(GroupError::LoadInProgress);
     assert_eq!(*refused.encode().unwrap(), [1, 1, 1, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_can_run_in_a_spawned_task() {
+    let coordinator = coordinator();
+    let task = tokio::spawn(async move {
+        let member = coordinator.join("g", ["orders"]).await?;
+        let assignment = member.wait_for(WAIT, |owned| !owned.is_empty()).await?;
+        let offsets = assignment.iter().cloned().zip(1..);
+        member.commit_all(offsets).await?;
+        let committed = member.committed(&assignment[5]).await?;
+        member.leave().await.map(|()| committed)
+    });
+    assert_eq!(task.await.unwrap(), Ok(Some(6)));
+}
