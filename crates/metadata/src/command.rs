@@ -9,8 +9,8 @@ use crate::topic_options::TopicOption;
 use rivven_core_types::wire::{self, WireError};
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, ClusterId, Durability, Incarnation, LeaderEpoch, LogConfig,
-    LogDirId, NodeEpoch, NodeInfo, Offset, PartitionEpoch, PartitionId, RaftNodeId, RecoveryState,
-    TopicId, TopicName, limits,
+    LogDirId, NodeEpoch, NodeInfo, Offset, OsEntropy, PartitionEpoch, PartitionId, RaftNodeId,
+    RecoveryState, TopicId, TopicName, limits,
 };
 
 /// Version of the encoding of [`Command`]. Appending a variant keeps the version; any other change
@@ -93,6 +93,22 @@ pub struct TopicSpec {
 }
 
 impl TopicSpec {
+    /// Describes a topic with one replica list per partition, a random id and default settings.
+    ///
+    /// `min_isr` is 2, or 1 if the partitions have a single replica.
+    pub fn new(name: TopicName, replicas: Vec<Vec<BrokerId>>) -> Self {
+        let is_replicated = replicas.first().is_some_and(|first| first.len() > 1);
+        Self {
+            name,
+            id: TopicId::random(&OsEntropy),
+            replicas,
+            min_isr: if is_replicated { 2 } else { 1 },
+            durability: Durability::default(),
+            log: LogConfig::default(),
+            placement: None,
+        }
+    }
+
     /// Returns the command that creates the topic. Without options, it needs only the first
     /// metadata level.
     pub fn into_command(self, options: Vec<TopicOption>) -> Command {

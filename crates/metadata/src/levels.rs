@@ -121,6 +121,21 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// Describes a broker that runs this build and has lost no records.
+    ///
+    /// Pass the same `incarnation` and `log_dir` at every start. New values mean that the broker has
+    /// lost its disk. The Raft id is derived from the name and the incarnation.
+    pub fn new(info: NodeInfo, incarnation: Incarnation, log_dir: LogDirId) -> Self {
+        Self {
+            raft_id: RaftNodeId::derive(&info.name, &incarnation),
+            info,
+            incarnation,
+            log_dir,
+            lossy: Vec::new(),
+            levels: LevelRange::SUPPORTED,
+        }
+    }
+
     /// Returns the command that registers the broker.
     ///
     /// If `levels` is [`LevelRange::UNSAID`], this is [`Command::RegisterBroker`], which builds

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use rivven_core_types::{
-    Admission, ApplyStop, CommittedEntry, FrozenState, RestoreError, StateMachine,
+    Admission, ApplyStop, CommittedEntry, FrozenState, LogIndex, RestoreError, StateMachine,
 };
 
 use crate::apply;
 use crate::command::Command;
 use crate::image;
-use crate::levels::LevelRange;
+use crate::levels::{LevelCommand, LevelRange};
+use crate::rejection::Rejection;
 use crate::result::CommandResult;
 use crate::state::ClusterState;
 
@@ -42,6 +43,13 @@ impl fmt::Debug for MetadataStateMachine {
     }
 }
 
+impl Default for MetadataStateMachine {
+    /// Creates an empty state machine without a publisher.
+    fn default() -> Self {
+        Self::new(Arc::new(drop))
+    }
+}
+
 impl MetadataStateMachine {
     /// Creates an empty state machine that passes each new state to `publisher`.
     pub fn new(publisher: Publisher) -> Self {
@@ -62,6 +70,29 @@ impl MetadataStateMachine {
     /// Returns the current state.
     pub const fn state(&self) -> &ClusterState {
         &self.state
+    }
+
+    /// Applies a command at the next log index, for use without Raft.
+    ///
+    /// # Errors
+    /// The [`Rejection`], if the command changed nothing.
+    pub fn execute(&mut self, command: Command) -> Result<CommandResult, Rejection> {
+        let index = self.state.applied().get().checked_add(1);
+        let index = LogIndex::new(index.ok_or(Rejection::EpochsExhausted)?);
+        let result = match command {
+            // As a committed entry, this command would stop the node.
+            Command::Level(LevelCommand::Raise { to, .. }) if to > self.supported.max => {
+                Err(Rejection::LevelUnsupported {
+                    broker: None,
+                    level: to,
+                    levels: self.supported,
+                })
+            }
+            command => apply::apply(&mut self.state, index, command),
+        };
+        self.state.applied = index;
+        self.publish();
+        result
     }
 
     fn publish(&self) {

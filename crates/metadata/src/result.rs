@@ -18,6 +18,7 @@ const RESULT_VERSION: u8 = 1;
 /// Maximum size of an encoded result, in bytes. It fits
 /// [`rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST`] partition records at the maximum
 /// replication factor.
+#[doc(hidden)]
 pub const MAX_RESULT_BYTES: usize = 8 * 1024 * 1024;
 
 /// The number of producer ids that one [`crate::Command::AllocateProducerIds`] allocates.

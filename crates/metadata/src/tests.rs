@@ -3,6 +3,7 @@
 mod brokers;
 mod bytes;
 mod elr;
+mod execute;
 mod golden;
 mod isr_changes;
 mod levels;
