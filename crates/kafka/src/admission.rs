@@ -1,4 +1,4 @@
-//! The limits that all connections share, and how often a refusal is logged.
+//! The limits that all connections share, and rate limiting for rejection log messages.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use crate::config::KafkaConfig;
 use crate::memory::MemoryPool;
 use crate::metrics::OpenConnection;
 
-/// Why a connection was not taken.
+/// Why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
     Total,
@@ -29,21 +29,21 @@ impl Refused {
     }
 }
 
-/// The pool for responses is this many times the pool for requests.
+/// The response memory pool is this many times as large as the request pool.
 const RESPONSE_MEMORY_FACTOR: usize = 4;
-/// Least bytes of records that a client may be sent at a time.
+/// Lower bound on a client's share of record bytes per fetch.
 const LEAST_FETCHED_BYTES: usize = 64 * 1024;
 
-/// Counts connections, in all and per source address. The map holds sources with a connection only,
-/// so it is bounded by the number of connections.
+/// Counts connections, in total and per source address. The map holds only addresses with an open
+/// connection, so its size is bounded by the number of connections.
 #[derive(Debug)]
 pub(crate) struct Admission {
     max: usize,
     max_per_source: usize,
     open: Mutex<Open>,
-    /// One for each processor.
+    /// One permit per CPU.
     decompressors: Arc<Semaphore>,
-    /// Lets one large response be built at a time.
+    /// Allows one large response to be built at a time.
     builder: Arc<Semaphore>,
     pub(crate) requests: Arc<MemoryPool>,
     pub(crate) responses: Arc<MemoryPool>,
@@ -73,29 +73,31 @@ impl Admission {
         }
     }
 
-    /// Most bytes of records in one Fetch answer. Clients that are behind take them slowly, all at the same time after
-    /// an outage; each has one answer in memory, and a batch that is longer is sent whole.
+    /// Maximum number of record bytes in one Fetch response: an equal share of the response pool.
+    /// After an outage, all lagging consumers fetch at once and read slowly, each holding one
+    /// response in memory. A single larger batch is still sent in full.
     pub(crate) fn fetch_share(&self, max_fetch_bytes: usize) -> usize {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let share = self.responses.capacity() / open.total.max(1);
         share.clamp(LEAST_FETCHED_BYTES, max_fetch_bytes)
     }
 
-    /// Waits for the turn to decompress a long batch, which takes a thread and the memory of its plain form.
+    /// Waits for a permit to decompress a large batch, which occupies a thread and memory for the
+    /// output.
     pub(crate) async fn decompressor(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.decompressors).acquire_owned().await.ok()
     }
 
-    /// Waits for the turn to build a large response, and for memory to hold it.
+    /// Waits for the permit to build a large response, and for memory to hold it.
     pub(crate) async fn builder(&self) -> Option<OwnedSemaphorePermit> {
         let turn = Arc::clone(&self.builder).acquire_owned().await.ok();
         self.responses.wait_for_space().await;
         turn
     }
 
-    /// Takes a connection in, until the ticket is dropped.
+    /// Admits a connection. It counts until the ticket is dropped.
     pub(crate) fn admit(self: &Arc<Self>, source: IpAddr) -> Result<Ticket, Refused> {
-        // An IPv4 client of a dual-stack listener is one source, however it is written.
+        // On a dual-stack listener, an IPv4 address and its IPv6-mapped form are the same source.
         let source = source.to_canonical();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.total >= self.max {
@@ -116,7 +118,7 @@ impl Admission {
     }
 }
 
-/// One connection's place.
+/// One admitted connection.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     admission: Arc<Admission>,
@@ -141,18 +143,19 @@ impl Drop for Ticket {
     }
 }
 
-/// Lets one message through per interval and counts the others: clients that are refused come back
-/// without a pause, tens of times a second.
+/// Allows one log message per interval and counts the others. Rejected clients reconnect
+/// immediately, tens of times per second.
 #[derive(Debug, Default)]
 pub(crate) struct LogGate {
     state: Mutex<(Option<Instant>, u64)>,
 }
 
-/// Least time between two messages.
+/// Minimum time between two messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LogGate {
-    /// `Some(suppressed)` if a message may be logged now, with how many were not since the last.
+    /// If a message may be logged now, returns the number of messages suppressed since the last
+    /// one.
     pub(crate) fn pass(&self) -> Option<u64> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

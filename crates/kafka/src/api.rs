@@ -1,4 +1,4 @@
-//! The APIs that are served, with the version ranges that are advertised, and the request header.
+//! The supported APIs, their advertised version ranges, and the request header.
 
 use std::ops::RangeInclusive;
 
@@ -6,11 +6,11 @@ use bytes::{Buf, Bytes};
 
 use crate::wire::{DecodeError, Reader};
 
-/// Length of the part of a request header that all versions share: key, version, correlation id.
+/// Size of the header fields that all versions share: API key, version and correlation id.
 pub(crate) const FIXED_HEADER_BYTES: usize = 8;
 
-/// One API that is served. A range's lower end is that of Kafka 4, its upper end the highest version
-/// that the tests encode and decode; nothing else is ever advertised.
+/// A supported API. Each version range starts at the lowest version that Kafka 4 supports, and ends
+/// at the highest version that the tests encode and decode. Nothing else is advertised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ApiKey {
     Produce,
@@ -180,8 +180,8 @@ impl ApiKey {
         version >= from
     }
 
-    /// Whether the response header has tagged fields. An ApiVersions response never has: its reader
-    /// does not know yet what the broker speaks (KIP-511).
+    /// Whether the response header has tagged fields. An ApiVersions response never does, because
+    /// the client does not yet know which versions the broker supports (KIP-511).
     pub(crate) const fn has_flexible_response_header(self, version: i16) -> bool {
         !matches!(self, Self::ApiVersions) && self.is_flexible(version)
     }
@@ -222,7 +222,7 @@ impl ApiKey {
     }
 }
 
-/// The part of the header that is read before anything is known about the request.
+/// The header fields that can be read without knowing the API or its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FixedHeader {
     pub(crate) key: i16,
@@ -231,7 +231,7 @@ pub(crate) struct FixedHeader {
 }
 
 impl FixedHeader {
-    /// Takes the header off the front of `frame`.
+    /// Removes the header from the front of `frame`.
     pub(crate) fn split_from(frame: &mut Bytes) -> Result<Self, DecodeError> {
         if frame.len() < FIXED_HEADER_BYTES {
             return Err(DecodeError::Truncated {
@@ -248,7 +248,7 @@ impl FixedHeader {
     }
 }
 
-/// Which request is being answered.
+/// Identifies the request that is being handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Call {
     pub(crate) api: ApiKey,
@@ -257,8 +257,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Reads the rest of the header (client id, and from header version 2 tagged fields) and leaves
-    /// a reader at the body.
+    /// Reads the rest of the header: the client id and, from header version 2, tagged fields.
+    /// Returns a reader positioned at the body.
     pub(crate) fn open(self, rest: Bytes) -> Result<Reader, DecodeError> {
         // The client id keeps its two-byte length in header version 2, so that old brokers can read it.
         let mut reader = Reader::new(rest, false);

@@ -1,4 +1,4 @@
-//! What the Kafka port needs of the node behind it.
+//! The interface between the server and the node that it serves.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -16,34 +16,37 @@ use crate::error::BrokerError;
 use crate::group_broker::GroupBroker;
 use crate::snapshot::ClusterSnapshot;
 
-/// The node as the Kafka port sees it.
+/// The backend of a [`crate::KafkaServer`]. [`crate::CoordinatorBroker`] implements it for a Rivven
+/// cluster node.
 ///
-/// Rules for an implementation:
-/// - No method blocks: what takes time happens in the returned future or behind it.
-/// - Each future ends within the time its request names; the port waits a few seconds longer and then
-///   answers for it.
-/// - Dropping a future gives up the answer, never a change that has begun.
+/// An implementation must follow these rules:
+/// - No method blocks. Slow work happens in the returned future or in a background task.
+/// - Each future completes within the timeout of its request. The server waits five seconds longer,
+///   and then responds with an error itself.
+/// - Dropping a future abandons the response, but never a change that has started.
 pub trait Broker: Send + Sync + 'static {
-    /// The metadata, as they are or were a moment ago: in a cluster another broker may always know more.
-    /// Called once or more per request, so it must be cheap (an `Arc` clone).
+    /// The cluster metadata. It may be slightly stale, as any broker's can be. The server calls
+    /// this at least once per request, so it must be cheap (an `Arc` clone).
     fn cluster(&self) -> Arc<ClusterSnapshot>;
 
-    /// All that this node knows, for answers that must not take a topic for unknown: a consumer that is told
-    /// of no committed offset begins anywhere.
+    /// The newest metadata that this node has. The server uses it where an existing topic must not
+    /// be reported as unknown. For example, a consumer that is given no committed offset resets its
+    /// position.
     fn latest_cluster(&self) -> Arc<ClusterSnapshot> {
         self.cluster()
     }
 
-    /// Appends one batch, whose CRC and records have been checked.
+    /// Appends one batch, whose CRC and records have been validated.
     ///
-    /// The append must be *queued when this method returns*, before the future is first polled: the
-    /// port calls it in the order of a connection's requests, and that is the order of the records in
-    /// the log. The future answers when `acks` is met or `timeout` has passed.
+    /// The append must be *queued when this method returns*, before the future is first polled. The
+    /// server calls this method in the order of a connection's requests, and the records must be
+    /// logged in that order. The future completes when `acks` is satisfied or `timeout` has passed.
     ///
-    /// [`BrokerError::NotEnoughReplicas`] is answered at once and not waited out, as Kafka does: a
-    /// batch that is tried again later would overtake, or be overtaken by, the batches behind it.
+    /// Return [`BrokerError::NotEnoughReplicas`] immediately, as Kafka does, instead of waiting for
+    /// the ISR to grow. A deferred batch could be reordered with the batches after it.
     ///
-    /// A batch that repeats an idempotent producer's earlier one answers as the first time did.
+    /// A duplicate of an idempotent producer's earlier batch gets the same response as the
+    /// original.
     fn produce(
         &self,
         partition: PartitionId,
@@ -52,8 +55,9 @@ pub trait Broker: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>>;
 
-    /// Called after [`Broker::produce`]. If it returns a future, the port reads no further request from the connection
-    /// until the future completes, which it must within `timeout`. This slows a producer to the pace of replication.
+    /// Called after [`Broker::produce`]. If it returns a future, the server reads no further
+    /// request from the connection until that future completes, which it must do within `timeout`.
+    /// This slows a producer to the pace of replication.
     fn produce_backpressure(
         &self,
         _partition: PartitionId,
@@ -62,15 +66,16 @@ pub trait Broker: Send + Sync + 'static {
         None
     }
 
-    /// Reads from partitions; one answer per partition, in the order asked.
+    /// Reads from partitions, and returns one result per partition in request order.
     ///
-    /// Waits until [`FetchRequest::min_bytes`] are there, a partition fails or is to be read elsewhere, or
-    /// [`FetchRequest::max_wait`] has passed. The first partition that has records gives one whole batch
-    /// at least, whatever the byte limits (KIP-74); the answer is whole batches and otherwise no longer
-    /// than [`FetchRequest::max_bytes`].
+    /// The future waits until [`FetchRequest::min_bytes`] are available, a partition fails or
+    /// should be read from another replica, or [`FetchRequest::max_wait`] has passed. The first
+    /// partition with records returns at least one batch, regardless of the byte limits (KIP-74).
+    /// Apart from that, the response holds at most [`FetchRequest::max_bytes`]. It contains only
+    /// complete batches.
     fn fetch(&self, request: FetchRequest) -> BoxFuture<'static, Vec<Fetched>>;
 
-    /// Finds an offset. `None` when no record matches.
+    /// Looks up an offset. Returns `None` if no record matches.
     fn list_offset(
         &self,
         partition: PartitionId,
@@ -78,8 +83,9 @@ pub trait Broker: Send + Sync + 'static {
         query: OffsetQuery,
     ) -> BoxFuture<'static, Result<Option<ListedOffset>, BrokerError>>;
 
-    /// Where a leader epoch ends in the leader's log (KIP-320): the greatest epoch not above `asked` with
-    /// its exclusive end; `None` if `asked` is above all that the log has.
+    /// Finds where a leader epoch ends in the leader's log (KIP-320). Returns the greatest epoch
+    /// that is not above `asked`, with its exclusive end offset, or `None` if `asked` is above all
+    /// of the log's epochs.
     fn epoch_end(
         &self,
         partition: PartitionId,
@@ -92,14 +98,14 @@ pub trait Broker: Send + Sync + 'static {
         &self,
     ) -> BoxFuture<'static, Result<(ProducerId, ProducerEpoch), BrokerError>>;
 
-    /// Creates topics; one answer per topic, in the order asked.
+    /// Creates topics, and returns one result per topic in request order.
     fn create_topics(
         &self,
         request: CreateTopics,
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>>;
 
-    /// As [`Broker::create_topics`], with the options of each topic in the same order. By default the request
-    /// is refused if any topic has options.
+    /// Like [`Broker::create_topics`], with each topic's options in the same order. The default
+    /// implementation rejects the request if any topic has options.
     fn create_topics_with_options(
         &self,
         request: CreateTopics,
@@ -117,7 +123,8 @@ pub trait Broker: Send + Sync + 'static {
         ]))
     }
 
-    /// As [`Broker::alter_topic`], and sets options in the same step. By default any option is refused.
+    /// Like [`Broker::alter_topic`], and sets options in the same step. The default implementation
+    /// rejects any option.
     fn configure_topic(
         &self,
         name: TopicName,
@@ -131,8 +138,9 @@ pub trait Broker: Send + Sync + 'static {
         Box::pin(ready(Err(TopicFailure::no_options())))
     }
 
-    /// Whether this broker leads `partition` by its own metadata, but has lost the controller and cannot
-    /// commit. The port then closes the connections of the partition's clients, so that they ask another broker.
+    /// Whether this broker leads `partition` according to its own metadata, but has lost contact
+    /// with the controller and cannot commit. The server then closes the connections of the
+    /// partition's clients, so that they ask another broker for metadata.
     fn is_isolated_leader(&self, _partition: PartitionId) -> bool {
         false
     }
@@ -152,86 +160,91 @@ pub trait Broker: Send + Sync + 'static {
         change: TopicChange,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>>;
-    /// Deletes the records below `before` (`None`: below the high watermark); answers with the new log
-    /// start once every in-sync replica has done so (KIP-107).
+    /// Deletes the records below `before`, or below the high watermark if it is `None`. Returns the
+    /// new log start offset once every in-sync replica has deleted them (KIP-107).
     fn delete_records(
         &self,
         partition: PartitionId,
         before: Option<Offset>,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Offset, BrokerError>>;
-    /// Adds partitions to topics (KIP-195), or only checks; one answer for each, in the order asked. The
-    /// topics differ; each is placed with the partitions of those before it.
+    /// Adds partitions to topics (KIP-195), or only validates the request. Returns one result per
+    /// topic in request order. The topics are distinct, and the placement of each takes the
+    /// preceding ones into account.
     fn create_partitions(
         &self,
         topics: Vec<MorePartitions>,
         validate_only: bool,
         timeout: Duration,
     ) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>>;
-    /// Begins, redirects and cancels reassignments (KIP-455); one answer for each, in the order asked. The
-    /// partitions differ. The answer says that the change has begun, not that replicas have caught up.
+    /// Starts, changes or cancels reassignments (KIP-455), and returns one result per change in
+    /// request order. The partitions are distinct. Success means that the change has started, not
+    /// that the new replicas have caught up.
     fn reassign(
         &self,
         changes: Vec<ReplicaChange>,
         timeout: Duration,
     ) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>>;
-    /// The reassignments under way, by partition.
+    /// The reassignments in progress, by partition.
     fn reassignments(&self) -> BTreeMap<PartitionId, Reassigning>;
-    /// Makes the first replica of each partition its leader (KIP-460); one answer for each, in the order
-    /// asked. [`BrokerError::ElectionNotNeeded`] where it is, [`BrokerError::PreferredLeaderNotAvailable`]
-    /// where it is not in sync or not active.
+    /// Makes each partition's first replica its leader (KIP-460), and returns one result per
+    /// partition in request order.
+    ///
+    /// The error is [`BrokerError::ElectionNotNeeded`] if that replica already leads, and
+    /// [`BrokerError::PreferredLeaderNotAvailable`] if it is not in sync or not active.
     fn elect_preferred(
         &self,
         partitions: Vec<PartitionId>,
         timeout: Duration,
     ) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>>;
-    /// Has any active replica lead a partition without leader, whatever it lacks (KIP-460).
+    /// Elects any active replica as the leader of a leaderless partition, even if it lacks
+    /// committed records (KIP-460).
     fn elect_unclean(
         &self,
         partition: PartitionId,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<(), TopicFailure>>;
-    /// `min.insync.replicas` of a topic whose creator did not say, if it has enough replicas.
+    /// The default `min.insync.replicas`, for topics with at least that many replicas.
     fn default_min_isr(&self) -> u32;
-    /// The consumer groups.
+    /// The consumer group backend.
     fn groups(&self) -> Arc<dyn GroupBroker>;
 
-    /// Whether a Metadata request that allows it may create topics that it names.
+    /// Whether a Metadata request may create the topics that it names, if the client allows that.
     fn auto_create_topics(&self) -> bool;
 }
 
-/// When a produce request is answered.
+/// When a produce request is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
-    /// Not at all (`acks=0`): the future only tells whether the batch was refused.
+    /// Never (`acks=0`). The future only reports whether the batch was rejected.
     None,
-    /// When the leader has it (`acks=1`).
+    /// When the leader has the batch (`acks=1`).
     Leader,
-    /// When it is committed (`acks=all`).
+    /// When the batch is committed (`acks=all`).
     All,
 }
 
-/// Where a batch went.
+/// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Produced {
     /// Offset of the batch's first record.
     pub base_offset: Offset,
-    /// Unix milliseconds, if the topic stamps records when they are appended.
+    /// The append time in Unix milliseconds, if the topic uses `LogAppendTime`.
     pub log_append_time: Option<i64>,
-    /// The log's start.
+    /// The log start offset.
     pub log_start: Offset,
 }
 
 /// A read from one or more partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// What to read.
+    /// The partitions to read.
     pub partitions: Vec<FetchPartition>,
     /// How long to wait for `min_bytes`.
     pub max_wait: Duration,
-    /// Answer as soon as so many bytes are there; 0 and 1 differ: 0 never waits.
+    /// Respond as soon as this many bytes are available. With 0, the fetch never waits.
     pub min_bytes: usize,
-    /// Most bytes in the answer.
+    /// Maximum number of bytes in the response.
     pub max_bytes: usize,
     /// The brokers in the client's rack, if it has named one (KIP-392).
     pub rack_brokers: Arc<[BrokerId]>,
@@ -240,46 +253,46 @@ pub struct FetchRequest {
 /// A read from one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchPartition {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The first offset wanted.
+    /// The first offset to read.
     pub offset: Offset,
-    /// The leader epoch that the client knows, to be compared with the current one (KIP-320).
+    /// The leader epoch that the client knows, to be checked against the current one (KIP-320).
     pub current_leader_epoch: Option<LeaderEpoch>,
-    /// Most bytes from this partition.
+    /// Maximum number of bytes from this partition.
     pub max_bytes: usize,
 }
 
-/// The answer for one partition.
+/// The fetch result for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
-    /// What was read, or why nothing was.
+    /// The records, or why the read failed.
     pub result: Result<FetchedRecords, BrokerError>,
 }
 
-/// Records of one partition.
+/// The records read from one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedRecords {
-    /// The high watermark: clients see nothing beyond.
+    /// The high watermark. Clients see only records below it.
     pub high_watermark: Offset,
-    /// The log's start.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The follower from which the client should read instead; there are no records then.
+    /// The follower that the client should read from instead. If it is set, `records` is empty.
     pub preferred_read_replica: Option<BrokerId>,
-    /// Whole batches, all below the high watermark; empty when there is nothing.
+    /// Complete batches, all below the high watermark. May be empty.
     pub records: Bytes,
 }
 
-/// Which offset is asked for.
+/// The offset to look up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetQuery {
-    /// The log's start.
+    /// The log start offset.
     Earliest,
     /// The high watermark.
     Latest,
     /// The record with the greatest timestamp (KIP-734).
     MaxTimestamp,
-    /// The first record at or after this time, Unix milliseconds.
+    /// The first record at or after this time, in Unix milliseconds.
     AtOrAfter(i64),
 }
 
@@ -288,93 +301,94 @@ pub enum OffsetQuery {
 pub struct ListedOffset {
     /// The offset.
     pub offset: Offset,
-    /// The record's timestamp, Unix milliseconds, if a record was looked for.
+    /// The record's timestamp in Unix milliseconds, if the query was by timestamp.
     pub timestamp: Option<i64>,
     /// The leader epoch at the offset, if known.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-/// Topics to be created.
+/// A request to create topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateTopics {
-    /// The topics; names differ.
+    /// The topics. Their names are distinct.
     pub topics: Vec<NewTopic>,
-    /// Only check; create nothing.
+    /// Whether to only validate the request, without creating anything.
     pub validate_only: bool,
-    /// How long to wait until brokers have learnt of them.
+    /// How long to wait for the brokers to learn of the topics.
     pub timeout: Duration,
 }
 
 /// A topic to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Number of partitions; `None` for the cluster's default.
+    /// The number of partitions, or `None` for the cluster's default.
     pub partitions: Option<u32>,
-    /// Replicas per partition; `None` for the cluster's default.
+    /// The number of replicas per partition, or `None` for the cluster's default.
     pub replication_factor: Option<u16>,
-    /// The replicas of partition 0, 1, ... when the client chose them; then the two numbers above are
-    /// `None`. Empty when the cluster is to choose.
+    /// The replicas of each partition in index order, if the client chose them. `partitions` and
+    /// `replication_factor` are then `None`. Empty if the cluster should choose.
     pub assignments: Vec<Vec<BrokerId>>,
-    /// `min.insync.replicas`; `None` for the cluster's default.
+    /// `min.insync.replicas`, or `None` for the cluster's default.
     pub min_isr: Option<u32>,
-    /// `durability`, a config of ours: `fsync` or `replicated`; `None` for the cluster's default.
+    /// The Rivven-specific `durability` config (`fsync` or `replicated`), or `None` for the
+    /// cluster's default.
     pub durability: Option<Durability>,
-    /// How long records are kept.
+    /// The retention and segment settings.
     pub log: LogConfig,
 }
 
-/// A topic that was created, or would have been.
+/// A topic that was created, or that passed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CreatedTopic {
-    /// Its id.
+    /// The topic's id.
     pub id: TopicId,
-    /// Its number of partitions.
+    /// The number of partitions.
     pub partitions: u32,
-    /// Its replicas per partition.
+    /// The number of replicas per partition.
     pub replication_factor: u16,
 }
 
-/// Partitions to be added to a topic.
+/// A request to add partitions to a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MorePartitions {
     /// The topic.
     pub topic: TopicName,
-    /// How many partitions it is to have in all.
+    /// The new total number of partitions.
     pub total: u32,
-    /// The replicas of each new partition when the client chose them.
+    /// The replicas of each new partition, if the client chose them.
     pub assignments: Option<Vec<Vec<BrokerId>>>,
 }
 
-/// What a partition's replicas are to be.
+/// A request to reassign one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaChange {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The preferred leader first; `None`: those that it had before the reassignment under way.
+    /// The new replicas, preferred leader first. `None` cancels the reassignment in progress.
     pub target: Option<Vec<BrokerId>>,
-    /// Whether it may have more or fewer replicas then (KIP-860).
+    /// Whether the reassignment may change the replication factor (KIP-860).
     pub may_change_count: bool,
 }
 
-/// A partition on its way to other replicas.
+/// A reassignment in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reassigning {
-    /// All replicas that it has now.
+    /// All current replicas.
     pub replicas: Vec<BrokerId>,
-    /// Those of them that are to be in sync before it is done.
+    /// The replicas being added. They must be in sync before the reassignment completes.
     pub adding: Vec<BrokerId>,
-    /// Those of them that go then.
+    /// The replicas that are removed when the reassignment completes.
     pub removing: Vec<BrokerId>,
 }
 
 /// Why a topic was not created, changed or deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicFailure {
-    /// The kind.
+    /// The kind of error.
     pub error: BrokerError,
-    /// For people: what is wrong with it.
+    /// A human-readable explanation.
     pub message: String,
 }
 

@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use crate::admission::Admission;
 use crate::memory::Account;
 
-/// A younger connection is not closed to redirect its client. This bounds the rate of reconnections when no
-/// other broker is reachable either.
+/// A connection younger than this is not closed to redirect its client. This limits the
+/// reconnection rate when no other broker is reachable either.
 const MIN_AGE_FOR_REDIRECT: Duration = Duration::from_secs(1);
 
-/// One connection.
+/// The shared state of one connection.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// The client's address, if the socket reported one.
@@ -24,7 +24,7 @@ pub(crate) struct Client {
     pub(crate) responses: Arc<Account>,
     opened: Instant,
     redirect: Notify,
-    /// Whether its last fetch returned few bytes.
+    /// Whether the client's last fetch returned only a few bytes.
     is_caught_up: AtomicBool,
 }
 
@@ -40,13 +40,14 @@ impl Client {
         })
     }
 
-    /// Whether other connections wait for memory that this one holds.
+    /// Whether other connections are waiting for memory that this one holds.
     pub(crate) fn blocks_others(&self) -> bool {
         self.requests.blocks_others() || self.responses.blocks_others()
     }
 
-    /// Closes the connection once the requests in flight are answered. An error code is not enough to send a
-    /// client elsewhere: it would ask for metadata on this connection, and get this node's outdated view.
+    /// Closes the connection after responding to the requests in flight. An error code is not
+    /// enough to send a client to another broker: it would request metadata on this connection, and
+    /// get this node's stale view.
     pub(crate) fn redirect(&self) {
         if self.opened.elapsed() >= MIN_AGE_FOR_REDIRECT {
             self.redirect.notify_one();

@@ -1,41 +1,43 @@
-//! Compressed record batches: stored and served as they came, and looked into once, when a client
-//! writes them, so that no lie about their records reaches a log.
+//! Compressed record batches. They are stored and served unchanged. The server decompresses each
+//! batch once, when it is produced, so that no batch with invalid records reaches a log.
 //!
-//! What is decompressed is bounded, by batch and by request, whatever a batch says of itself.
+//! The decompressed size is limited per batch and per request, regardless of the sizes that a batch
+//! declares.
 
 use std::io::Read as _;
 
 use rivven_core_types::{Compression, RecordBatch};
 
-/// Longest plain form of a batch, in bytes: 32 times the longest batch. Producers bound the plain form
-/// too, by a request's length, which is 1 MiB unless it was raised.
+/// Maximum decompressed size of a batch, in bytes: 32 times the maximum batch size. Producers also
+/// limit the uncompressed size, to their maximum request size, which is 1 MiB by default.
 pub(crate) const MAX_PLAIN_BYTES: usize = 32 * 1024 * 1024;
-/// Most that is decompressed for one request, in bytes: its batches are looked into one after the other.
+/// Maximum total decompressed size of one request, in bytes. Its batches are decompressed one at a
+/// time.
 pub(crate) const MAX_PLAIN_REQUEST_BYTES: usize = 8 * MAX_PLAIN_BYTES;
 
-/// What xerial's stream begins with: the Java clients write Snappy in blocks behind it, librdkafka
-/// as one block without it.
+/// The magic bytes of xerial's Snappy framing. Java clients write this header and then several
+/// blocks. librdkafka writes a single block without it.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
-/// The magic, a version and the least version that reads it.
+/// Size of the xerial header: the magic bytes, a version and the minimum compatible version.
 const XERIAL_HEADER_BYTES: usize = 16;
-/// Snappy's best: a copy of 3 bytes stands for 64.
+/// Snappy's maximum compression ratio: a 3-byte copy instruction expands to 64 bytes.
 const MAX_SNAPPY_RATIO: usize = 22;
 
-/// Why the records of a batch cannot be read. Nothing changed; trying again cannot help.
+/// Why a batch cannot be decompressed. Nothing changed, and a retry will fail again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CompressionError {
-    /// A codec that no Kafka version has.
+    /// A codec number that no Kafka version defines.
     #[error("compression codec {0} is unknown; there are gzip, snappy, lz4 and zstd")]
     UnknownCodec(u8),
-    /// The bytes are not what the codec writes.
+    /// The bytes are not valid for the codec.
     #[error("the records are not valid {0}")]
     Broken(&'static str),
-    /// More than this port decompresses.
+    /// The decompressed size exceeds the limit.
     #[error("decompressed, the records are longer than the {0} bytes that there is room for")]
     TooLong(usize),
 }
 
-/// The plain records of a compressed batch, of at most `most` bytes.
+/// Decompresses a batch's records, up to `most` bytes.
 pub(crate) fn decompress(batch: &RecordBatch, most: usize) -> Result<Vec<u8>, CompressionError> {
     let compressed = batch.payload();
     match batch.header().compression() {
@@ -74,8 +76,9 @@ fn read(
     Ok(plain)
 }
 
-/// The decoder takes the end of the input for the end of a frame, which other decoders do not: behind the
-/// frame stands the length of a block that cannot be, and a whole frame leaves it unread.
+/// Decompresses an LZ4 frame and rejects a truncated one. Unlike other decoders, `lz4_flex` accepts
+/// the end of input as the end of a frame. An impossible block length is therefore appended to the
+/// input. The decoder reaches it only if the frame is incomplete.
 fn lz4(compressed: &[u8], most: usize) -> Result<Vec<u8>, CompressionError> {
     let mut input = compressed.chain(&[0xff; 4][..]);
     let plain = read(lz4_flex::frame::FrameDecoder::new(&mut input), "lz4", most)?;
@@ -103,8 +106,8 @@ fn snappy(compressed: &[u8], most: usize) -> Result<Vec<u8>, CompressionError> {
     Ok(plain)
 }
 
-/// Decompresses one block behind what is in `plain`. The length that the block claims is reserved only
-/// if so few bytes can stand for it.
+/// Decompresses one block and appends it to `plain`. The block's declared length is allocated only
+/// if a block of this size can expand to it.
 fn snappy_block(block: &[u8], plain: &mut Vec<u8>, most: usize) -> Result<(), CompressionError> {
     const BROKEN: CompressionError = CompressionError::Broken("snappy");
     let length = snap::raw::decompress_len(block).map_err(|_| BROKEN)?;

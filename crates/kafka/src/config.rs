@@ -1,4 +1,4 @@
-//! Configuration of the Kafka port.
+//! The server's configuration.
 
 use std::time::Duration;
 
@@ -6,37 +6,44 @@ use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 
 use crate::error::KafkaError;
 
-/// Room that a frame needs besides one batch of greatest length.
+/// The space that a frame needs in addition to one batch of the maximum size.
 const FRAME_OVERHEAD_BYTES: usize = 64 * 1024;
-/// Longest frame that Kafka's signed 32-bit length can announce.
+/// The largest frame that Kafka's signed 32-bit length prefix can describe.
 const MAX_FRAME_BYTES: usize = 0x7fff_ffff;
 
-/// Limits and time-outs of the Kafka port.
+/// The server's limits and timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaConfig {
-    /// Most connections at a time. One above it is closed at once.
+    /// Maximum number of open connections. Further connections are closed immediately. Default
+    /// 100,000.
     pub max_connections: usize,
-    /// Most connections at a time from one IP address.
+    /// Maximum number of open connections from one IP address. Default 100,000.
     pub max_connections_per_source: usize,
-    /// Longest request frame, in bytes. Must hold a batch of greatest length.
+    /// Maximum size of a request frame, in bytes. It must hold a batch of the maximum size. Default
+    /// 16 MiB.
     pub max_frame_bytes: usize,
-    /// Most bytes of records in one Fetch response, whatever the client allows.
+    /// Maximum number of record bytes in one Fetch response, regardless of the client's limit.
+    /// Default 16 MiB.
     pub max_fetch_bytes: usize,
-    /// Bytes that all requests being received or handled may hold together. A connection that has used its
-    /// share is not read. Responses that wait for their clients may hold four times as much.
+    /// Memory budget for all requests that are being received or handled, in bytes. The server
+    /// stops reading from a connection that has used its share. Unsent responses have a separate
+    /// budget, four times as large. Default 256 MiB.
     pub request_memory_bytes: usize,
-    /// Requests of one connection that are handled or wait for their turn to be answered. A connection
-    /// that has so many is not read. A request counts once more for each 128 KiB that it has.
+    /// Maximum number of requests per connection that are being handled or are waiting to be
+    /// responded to. At the limit, the server stops reading from the connection. A request counts
+    /// once more for every 128 KiB of its size. Default 512.
     pub max_in_flight: usize,
-    /// A connection without a request, and without one in flight, is closed after this time.
+    /// A connection is closed after this time without a request, unless one is in flight. Default
+    /// 10 minutes.
     pub idle_timeout: Duration,
-    /// A frame must be whole this long after its length has been read.
+    /// The time in which a request frame must arrive completely, from its first byte. Default 30 s.
     pub frame_timeout: Duration,
-    /// A client that takes no byte of a response for this long is closed.
+    /// A connection is closed if its client accepts no bytes of a response for this long. Default
+    /// 30 s.
     pub write_timeout: Duration,
-    /// Longest wait of a Fetch long poll, whatever the client asks for.
+    /// Maximum wait of a Fetch long poll, regardless of the client's request. Default 30 s.
     pub max_fetch_wait: Duration,
-    /// How long a shutdown waits for requests in flight to be answered.
+    /// How long a shutdown waits for the responses to requests in flight. Default 2 s.
     pub shutdown_grace: Duration,
 }
 
@@ -61,7 +68,7 @@ impl Default for KafkaConfig {
 }
 
 impl KafkaConfig {
-    /// Checks that every value makes sense, alone and with the others.
+    /// Checks that every value is in range and consistent with the others.
     pub fn validate(&self) -> Result<(), KafkaError> {
         let check = |ok: bool, field, reason| {
             if ok {

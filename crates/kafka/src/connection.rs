@@ -1,9 +1,9 @@
-//! One client's connection: requests are started in order and answered in order.
+//! One client connection. Requests are started in order, and responses are written in order.
 //!
-//! A reader half decodes frames and starts handlers; a writer half awaits the answers one after the
-//! other. Between them is a queue whose length is the connection's bound of requests in flight. A
-//! response that waits (a long poll, `acks=all`) holds back those behind it, as with Kafka, but not
-//! the appends behind it, which are queued when their request is started.
+//! The reader decodes frames and starts handlers. The writer awaits their responses one at a time.
+//! The queue between them is bounded by the connection's limit of requests in flight. As in Kafka,
+//! a slow response (a long poll, `acks=all`) delays the responses after it. It does not delay later
+//! appends, which are queued when their request starts.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,10 +28,10 @@ use crate::memory::{Grant, Progress};
 use crate::metrics::{self, Moved, Requests};
 use crate::wire::DecodeError;
 
-/// Up to so many bytes of answers are held back while the next one is already there.
+/// Up to this many bytes of responses are buffered while the next response is already available.
 const HELD_BYTES: usize = 16 * 1024;
-/// A request takes one more of its connection's places for each so many bytes: a deep pipeline is for short
-/// requests, and of long ones it would take the memory that all connections share.
+/// A request takes one extra in-flight permit per this many bytes, so that one connection cannot
+/// exhaust the shared memory budget by pipelining large requests.
 const PLACE_BYTES: usize = 128 * 1024;
 /// Estimated memory of one decoded array item, charged in addition to the bytes of its request.
 const ITEM_BYTES: usize = 128;
@@ -70,7 +70,7 @@ pub(crate) enum Close {
 }
 
 impl Close {
-    /// The reason as a metric label, if it is a refusal.
+    /// The reason as a metric label, if it counts as a rejection.
     const fn rejection(&self) -> Option<&'static str> {
         match self {
             Self::Read(ReadError::Length { .. }) => Some("frame_length"),
@@ -90,13 +90,14 @@ impl Close {
         }
     }
 
-    /// Whether what came before is still answered. A client that is gone hears no answer.
+    /// Whether earlier requests still get their responses. They do not if the client has
+    /// disconnected.
     const fn drains(&self) -> bool {
         !matches!(self, Self::Read(ReadError::Closed | ReadError::Io(_)))
     }
 }
 
-/// What all connections of a server share.
+/// The state shared by all connections of a server.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) broker: Arc<dyn Broker>,
@@ -105,7 +106,7 @@ pub(crate) struct Shared {
     pub(crate) gate: Arc<LogGate>,
 }
 
-/// A request whose answer is awaited, with what it holds until then.
+/// A request in flight, with the memory and the permit that it holds until its response is sent.
 struct Started {
     api: ApiKey,
     at: Instant,
@@ -114,14 +115,14 @@ struct Started {
     _place: OwnedSemaphorePermit,
 }
 
-/// Waits until the server is told to stop, or is gone.
+/// Waits until the server is shut down or dropped.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     if stop.wait_for(|stop| *stop).await.is_err() {
         tracing::trace!("the Kafka server was dropped");
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it closes.
 pub(crate) async fn serve(shared: Shared, stream: TcpStream, stop: watch::Receiver<bool>) {
     let peer = stream.peer_addr().ok();
     let context = Context {
@@ -130,7 +131,7 @@ pub(crate) async fn serve(shared: Shared, stream: TcpStream, stop: watch::Receiv
         config: shared.config,
         admission: shared.admission,
     };
-    // Without it a small response may wait 40 ms for the client's delayed ACK.
+    // Without `TCP_NODELAY`, a small response may wait 40 ms for the client's delayed ACK.
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(?peer, %error, "cannot set TCP_NODELAY");
     }
@@ -164,7 +165,7 @@ async fn run(context: &Context, stream: TcpStream, stop: watch::Receiver<bool>) 
     close
 }
 
-/// Reads and starts requests until there are no more.
+/// Reads and starts requests until the connection has to close.
 async fn read(
     context: &Context,
     input: OwnedReadHalf,
@@ -182,7 +183,7 @@ async fn read(
     let mut redirected = pin!(context.client.redirected());
     loop {
         let next = async {
-            // With all places taken the socket is not read: the client feels it as back-pressure.
+            // The socket is not read while all permits are taken, which applies backpressure.
             let place = Arc::clone(&places).acquire_owned().await;
             let mut place = place.map_err(|_| Close::Shutdown)?;
             let busy = || places.available_permits() + 1 < config.max_in_flight;
@@ -202,7 +203,8 @@ async fn read(
         };
         match started {
             Ok(started) => {
-                // There is room, since every item has a place. An error means the writer has ended.
+                // The queue has space, because every item holds a permit. An error means that the
+                // writer has ended.
                 if queue.send(started).await.is_err() {
                     return Close::Drained;
                 }
@@ -258,8 +260,9 @@ async fn start(
     })
 }
 
-/// Awaits and writes the answers in order until no more come or one cannot be written. Short answers
-/// that are there together go out together: a pipeline of small requests costs one call for many.
+/// Awaits and writes the responses in order, until the queue closes or a write fails. Small
+/// responses that are ready at the same time are written together, so a pipeline of small requests
+/// needs few system calls.
 async fn write<W: AsyncWrite + Unpin>(
     context: &Context,
     output: W,
@@ -289,14 +292,15 @@ async fn write<W: AsyncWrite + Unpin>(
             return close;
         }
     }
-    // The client reads the last answers to their end before it sees the connection close.
+    // Shut down the write side, so that the client reads the last responses before it sees the
+    // close.
     match timeout(output.timeout, output.io.shutdown()).await {
         Ok(Err(error)) => Close::Write(error),
         Ok(Ok(())) | Err(_) => Close::Drained,
     }
 }
 
-/// Awaits one answer and sends it.
+/// Awaits one response and sends it.
 async fn answer<W: AsyncWrite + Unpin>(
     mut started: Started,
     output: &mut Output<'_, W>,
@@ -312,7 +316,8 @@ async fn answer<W: AsyncWrite + Unpin>(
         answer
     } else {
         output.flush().await?;
-        // A produce waits for the cluster. A long poll or a join waits because its client asked for that.
+        // A produce is never evicted here, because it waits for the cluster. A long poll or a join
+        // waits at its client's request, so it can be evicted.
         let (progress, requests) = (Progress::new(), &output.client.requests);
         tokio::select! {
             biased;
@@ -347,10 +352,10 @@ async fn answer<W: AsyncWrite + Unpin>(
 /// The sending half of a connection.
 struct Output<'a, W> {
     io: W,
-    /// Short responses that are not written yet.
+    /// Small responses that have not been written yet.
     held: BytesMut,
     moved: Moved,
-    /// How long the client may take nothing.
+    /// How long the client may go without accepting any bytes.
     timeout: Duration,
     client: &'a Client,
 }

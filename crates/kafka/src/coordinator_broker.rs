@@ -1,4 +1,4 @@
-//! The cluster node behind the Kafka port: [`Broker`] on a [`ClusterCoordinator`].
+//! The [`Broker`] implementation for a [`ClusterCoordinator`].
 
 mod errors;
 mod snapshots;
@@ -31,12 +31,12 @@ use crate::snapshot::ClusterSnapshot;
 use errors::{admin_failure, broker_error, partitions_failure, topic_error};
 use snapshots::Snapshots;
 
-/// How long a producer id may take to be allocated.
+/// The deadline for allocating a producer id.
 const PRODUCER_ID_DEADLINE: Duration = Duration::from_secs(5);
-/// Shortest time that a topic creation is given, whatever the client asks.
+/// Minimum timeout of an admin operation, regardless of the client's request.
 const MIN_CREATE_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A coordinator as the Kafka port's broker.
+/// The [`Broker`] that serves Kafka clients from a [`ClusterCoordinator`].
 #[derive(Debug)]
 pub struct CoordinatorBroker {
     coordinator: ClusterCoordinator,
@@ -84,7 +84,7 @@ impl Broker for CoordinatorBroker {
             tokio::select! {
                 biased;
                 () = pause => {}
-                // Its followers will not catch up, and the client has to get its refusal.
+                // The followers will not catch up, and the client must receive its error.
                 () = coordinator.wait_until_isolated_leader(partition) => {}
             }
         }))
@@ -109,7 +109,7 @@ impl Broker for CoordinatorBroker {
             Acks::Leader => replication::Acks::Leader,
             Acks::All => replication::Acks::All,
         };
-        // The manager queues the write before its future is polled, as the port requires.
+        // The manager queues the write before its future is polled, as `Broker` requires.
         let written = manager.produce(Produce {
             partition,
             batch,
@@ -247,7 +247,8 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            // One deadline for all: the port waits little longer than the client does.
+            // All topics share one deadline, because the server waits only slightly longer than the
+            // client.
             let deadline = coordinator.now() + request.timeout.max(MIN_CREATE_DEADLINE);
             let left = || deadline.since(coordinator.now());
             let topics = request.topics.into_iter().zip(options).collect();
@@ -439,7 +440,8 @@ async fn within<T>(
     done.unwrap_or(Err(CoordinatorError::NotYet))
 }
 
-/// Does one after the other, each in the time that is left; those that no time is left for are not begun.
+/// Processes `items` in sequence, giving each the remaining time. Items are not started once the
+/// time has run out.
 async fn in_turn<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
     items: Vec<T>,
     left: impl Fn() -> Duration,
@@ -453,7 +455,8 @@ async fn in_turn<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
             continue;
         }
         results.push(one(item, left).await);
-        // One that has nothing to wait for would keep the thread, and whoever is to end this, for all.
+        // Yield, because items that never wait would monopolize the thread and keep this future
+        // from being canceled.
         tokio::task::yield_now().await;
     }
     results

@@ -1,4 +1,4 @@
-//! Errors: those of the broker, which become Kafka's error codes, and those of the server itself.
+//! The broker's errors, which map to Kafka error codes, and the server's own errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,14 +11,14 @@ use rivven_core_types::{BrokerId, LeaderEpoch};
 pub struct CurrentLeader {
     /// The leader.
     pub broker: BrokerId,
-    /// Its leader epoch.
+    /// The leader's epoch.
     pub epoch: LeaderEpoch,
 }
 
-/// Why the broker did not do what was asked.
+/// Why a [`Broker`](crate::Broker) operation failed.
 ///
-/// [`BrokerError::code`] is the code in general. Each API answers only with codes that its clients take
-/// well there, so a few are exchanged per API; see the functions below.
+/// [`BrokerError::code`] gives the general Kafka error code. Some APIs respond with a different
+/// code, because clients handle only certain codes well in each API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BrokerError {
@@ -28,13 +28,13 @@ pub enum BrokerError {
     /// This broker does not lead the partition. Nothing changed; retriable elsewhere.
     #[error("not the leader of the partition")]
     NotLeader {
-        /// Who does, if this broker knows.
+        /// The current leader, if this broker knows it.
         leader: Option<CurrentLeader>,
     },
     /// The client's leader epoch is older than this broker's. Nothing changed; retriable.
     #[error("the leader epoch is older than the current one")]
     FencedLeaderEpoch {
-        /// The current leader, if this broker knows.
+        /// The current leader, if this broker knows it.
         leader: Option<CurrentLeader>,
     },
     /// The client's leader epoch is newer than this broker's. Nothing changed; retriable.
@@ -43,7 +43,7 @@ pub enum BrokerError {
     /// The partition has no leader. Nothing changed; retriable.
     #[error("the partition has no leader")]
     LeaderNotAvailable,
-    /// The offset is truly outside the log: never for a follower that only lags.
+    /// The offset is outside the log. Never return this from a follower that is merely lagging.
     #[error("the offset is outside the log")]
     OffsetOutOfRange,
     /// A new leader's high watermark is not known yet (KIP-207). Retriable.
@@ -52,36 +52,38 @@ pub enum BrokerError {
     /// The ISR is smaller than `min.insync.replicas`. Nothing changed; retriable.
     #[error("fewer in-sync replicas than required")]
     NotEnoughReplicas,
-    /// As before, but the batch has been appended. Retriable; the batch may be there twice then, unless
-    /// the producer is idempotent.
+    /// The batch was appended, but the ISR is smaller than `min.insync.replicas`. Retriable; a
+    /// retry may duplicate the batch unless the producer is idempotent.
     #[error("appended, but fewer in-sync replicas than required")]
     NotEnoughReplicasAfterAppend,
-    /// Not done in the time given; it may still happen. Retriable.
+    /// The operation did not complete in time, and may still complete. Retriable.
     #[error("timed out")]
     TimedOut,
-    /// The partition's disk failed. Retriable, once another broker leads.
+    /// The partition's disk failed. Retriable once another broker leads the partition.
     #[error("storage error")]
     Storage,
-    /// The broker cannot do it now: starting, no controller, a queue is full. Nothing changed;
-    /// retriable.
+    /// The broker is temporarily unavailable: it is starting, has no controller, or has a full
+    /// queue. Nothing changed; retriable.
     #[error("temporarily unavailable")]
     Unavailable,
-    /// The batch is longer than allowed. Nothing changed.
+    /// The batch exceeds the size limit. Nothing changed.
     #[error("the batch is too large")]
     MessageTooLarge,
-    /// The batch breaks a rule. Nothing changed.
+    /// The batch is invalid. Nothing changed.
     #[error("invalid record")]
     InvalidRecord,
-    /// The idempotent producer left a gap. Nothing changed.
+    /// The idempotent producer skipped a sequence number. Nothing changed.
     #[error("out of order sequence number")]
     OutOfOrderSequence,
-    /// The batch is an old duplicate whose offset is not known any more. Nothing changed; it is stored.
+    /// The batch duplicates an old one that is stored, but whose offset is no longer known. Nothing
+    /// changed.
     #[error("duplicate sequence number")]
     DuplicateSequence,
-    /// A newer producer with this id exists. Nothing changed.
+    /// A producer with this id and a newer epoch exists. Nothing changed.
     #[error("invalid producer epoch")]
     InvalidProducerEpoch,
-    /// No state of this producer is left. Nothing changed; it starts again with a new id.
+    /// The broker has no state for this producer, which must restart with a new id. Nothing
+    /// changed.
     #[error("unknown producer id")]
     UnknownProducerId,
     /// The topic exists already. Nothing changed.
@@ -102,16 +104,17 @@ pub enum BrokerError {
     /// A configuration entry is unknown or not allowed. Nothing changed.
     #[error("invalid configuration")]
     InvalidConfig,
-    /// The request contradicts itself. Nothing changed.
+    /// The request is invalid or inconsistent. Nothing changed.
     #[error("invalid request")]
     InvalidRequest,
-    /// Not every broker runs a build that understands the request. Nothing changed.
+    /// Not every broker runs a version that supports the request. Nothing changed.
     #[error("not before all brokers are upgraded")]
     UnsupportedVersion,
     /// This broker is not the controller and could not reach it. Nothing changed; retriable.
     #[error("not the controller")]
     NotController,
-    /// The partition has a leader. Nothing changed.
+    /// The partition needs no election: it has a leader, or the preferred replica already leads.
+    /// Nothing changed.
     #[error("the partition has a leader")]
     ElectionNotNeeded,
     /// The preferred replica is not in sync, or not active. Nothing changed; retriable.
@@ -123,13 +126,13 @@ pub enum BrokerError {
     /// No replica that could lead is active. Nothing changed; retriable.
     #[error("no eligible replica is active")]
     EligibleLeadersNotAvailable,
-    /// A limit of the cluster forbids it. Nothing changed.
+    /// The request would exceed a limit of the cluster. Nothing changed.
     #[error("forbidden by policy")]
     PolicyViolation,
 }
 
 impl BrokerError {
-    /// All errors, for tests that walk every response shape.
+    /// All variants, for tests that cover every response.
     #[cfg(test)]
     pub(crate) fn all(leader: Option<CurrentLeader>) -> Vec<Self> {
         vec![
@@ -204,7 +207,7 @@ impl BrokerError {
         }
     }
 
-    /// Kafka's code for the error in general.
+    /// The general Kafka error code.
     pub const fn code(self) -> i16 {
         self.kafka().code()
     }
@@ -230,7 +233,7 @@ impl BrokerError {
         )
     }
 
-    /// The leader to name to the client, if the error carries one.
+    /// The leader hint for the client, if the error carries one.
     pub const fn current_leader(self) -> Option<CurrentLeader> {
         if let Self::NotLeader { leader } | Self::FencedLeaderEpoch { leader } = self {
             leader
@@ -239,8 +242,9 @@ impl BrokerError {
         }
     }
 
-    /// In a Produce response every "not the leader" is code 6: librdkafka fails the delivery on 74, and
-    /// an idempotent producer dies of it.
+    /// The code for a Produce response. Every leadership error becomes `NOT_LEADER_OR_FOLLOWER`
+    /// (6). librdkafka fails the delivery on `FENCED_LEADER_EPOCH` (74), which is fatal to an
+    /// idempotent producer.
     pub(crate) const fn produce_code(self) -> i16 {
         if matches!(
             self,
@@ -256,8 +260,9 @@ impl BrokerError {
         self.code()
     }
 
-    /// In a Fetch response whatever else is temporary is code 56: clients retry it silently, whereas 7
-    /// and 76 reach the application. An unknown partition asked for by topic id is code 100.
+    /// The code for a Fetch response. Temporary errors without a Fetch code of their own become
+    /// `KAFKA_STORAGE_ERROR` (56), which clients retry silently, whereas codes 7 and 76 reach the
+    /// application. An unknown partition requested by topic id becomes `UNKNOWN_TOPIC_ID` (100).
     pub(crate) const fn fetch_code(self, by_id: bool) -> i16 {
         if by_id && matches!(self, Self::UnknownPartition) {
             return Kafka::UnknownTopicId.code();
@@ -281,8 +286,9 @@ impl BrokerError {
         Kafka::KafkaStorageError.code()
     }
 
-    /// In a ListOffsets response before version 5 code 78 is not known (KIP-207), before 4 the epoch
-    /// codes are not; whatever is temporary without being a matter of storage is code 5.
+    /// The code for a ListOffsets response. `OFFSET_NOT_AVAILABLE` (78) exists only from version 5
+    /// (KIP-207), and the leader epoch codes only from version 4. Temporary errors other than
+    /// storage errors become `LEADER_NOT_AVAILABLE` (5).
     pub(crate) const fn list_offsets_code(self, version: i16) -> i16 {
         let epoch = matches!(
             self,
@@ -303,8 +309,9 @@ impl BrokerError {
         self.code()
     }
 
-    /// InitProducerId without a transactional id may go to any broker, so it never answers 15 or 16
-    /// (kafka-python hangs on them): whatever fails is "loading", which every client retries.
+    /// The code for every InitProducerId failure: `COORDINATOR_LOAD_IN_PROGRESS`, which all clients
+    /// retry. A request without a transactional id may go to any broker, so the coordinator codes
+    /// 15 and 16 are never used. kafka-python hangs on them.
     pub(crate) const INIT_PRODUCER_ID_CODE: i16 = Kafka::CoordinatorLoadInProgress.code();
 }
 
@@ -312,28 +319,28 @@ impl BrokerError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KafkaError {
-    /// Another process listens there. Retrying helps once it has gone.
+    /// Another socket is listening on the address. A retry succeeds once it has closed.
     #[error(
         "the Kafka address {addr} is already in use; choose another client_addr or stop its owner"
     )]
     AddressInUse {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// The address cannot be listened on.
+    /// The server cannot listen on the address.
     #[error("cannot listen on the Kafka address {addr}: {source}")]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// The system's reason.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A configuration value is not allowed.
+    /// A configuration value is invalid.
     #[error("kafka.{field}: {reason}")]
     Config {
-        /// Which value.
+        /// The name of the field.
         field: &'static str,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         reason: &'static str,
     },
 }

@@ -1,7 +1,7 @@
-//! The Fetch response, written without copying records.
+//! Encodes the Fetch response without copying records.
 //!
-//! The generated encoder copies every record into its buffer; this is the one message where that
-//! matters, so its bytes are laid out here and compared with the generated ones in the tests.
+//! The generated encoder copies every record into its buffer. Fetch is the only response where that
+//! matters, so it has this separate encoder. The tests compare the two outputs.
 
 use std::collections::VecDeque;
 
@@ -14,12 +14,12 @@ use crate::error::CurrentLeader;
 use crate::frame::{EncodeError, Frame, put_header};
 use crate::snapshot::BrokerInfo;
 
-/// What stands for "unknown" in a partition's offsets.
+/// The value of an unknown offset.
 const NO_OFFSET: i64 = -1;
-/// What stands for "none" where a broker's id is due.
+/// The broker id that means "none".
 const NO_BROKER: i32 = -1;
 
-/// One partition's answer.
+/// The response for one partition.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionAnswer {
     pub(crate) index: i32,
@@ -27,13 +27,13 @@ pub(crate) struct PartitionAnswer {
     pub(crate) high_watermark: i64,
     pub(crate) log_start: i64,
     pub(crate) leader: Option<CurrentLeader>,
-    /// Where to read instead (KIP-392).
+    /// The replica to read from instead (KIP-392).
     pub(crate) preferred_read_replica: Option<BrokerId>,
     pub(crate) records: Bytes,
 }
 
 impl PartitionAnswer {
-    /// A partition that could not be read.
+    /// The response for a partition that could not be read.
     pub(crate) const fn failed(index: i32, error: i16, leader: Option<CurrentLeader>) -> Self {
         Self {
             index,
@@ -47,7 +47,7 @@ impl PartitionAnswer {
     }
 }
 
-/// One topic's answers; by name up to version 12, by id from 13.
+/// The response for one topic, identified by name up to version 12 and by id from version 13.
 #[derive(Debug, Clone)]
 pub(crate) struct TopicAnswer {
     pub(crate) name: StrBytes,
@@ -55,18 +55,19 @@ pub(crate) struct TopicAnswer {
     pub(crate) partitions: Vec<PartitionAnswer>,
 }
 
-/// A Fetch response. Its session id is always 0: no sessions are kept (KIP-227 allows that).
+/// A Fetch response. The session id is always 0, because the server keeps no fetch sessions.
+/// KIP-227 allows that.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FetchResponse {
     pub(crate) error: i16,
     pub(crate) read_committed: bool,
     pub(crate) topics: Vec<TopicAnswer>,
-    /// Where the leaders named in `topics` are (KIP-951).
+    /// The addresses of the leaders named in `topics` (KIP-951).
     pub(crate) endpoints: Vec<BrokerInfo>,
 }
 
 impl FetchResponse {
-    /// Lays the response out. Records become slices of their own between the bytes around them.
+    /// Encodes the response. Each partition's records become a separate slice of the frame.
     pub(crate) fn write(self, call: Call) -> Result<Frame, EncodeError> {
         let mut writer = Writer {
             parts: VecDeque::new(),
@@ -134,7 +135,7 @@ impl Writer {
         if self.version >= 5 {
             self.head.put_i64(answer.log_start);
         }
-        // Aborted transactions: none for a reader of committed records, null for the others.
+        // Aborted transactions: an empty array for `read_committed`, and null otherwise.
         match (committed, self.flexible) {
             (true, true) => self.head.put_u8(1),
             (true, false) => self.head.put_i32(0),
@@ -202,7 +203,7 @@ impl Writer {
         }
     }
 
-    /// The length of an array or of bytes.
+    /// Writes the length of an array or a byte string.
     fn array_length(&mut self, length: usize) -> Result<(), EncodeError> {
         let wide = i32::try_from(length).map_err(|_| EncodeError::TooLong(length))?;
         if self.flexible {

@@ -1,4 +1,4 @@
-//! Response frames: what is written to a socket, as a list of byte slices.
+//! Response frames, held as lists of byte slices for vectored writes.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -8,10 +8,10 @@ use kafka_protocol::protocol::Encodable;
 
 use crate::api::Call;
 
-/// Bytes of the length in front of a frame.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// Why a response could not be written. It is a fault of ours: the connection is closed.
+/// Why a response could not be encoded. This is a server bug, and the connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EncodeError {
     #[error("{0}")]
@@ -20,14 +20,14 @@ pub(crate) enum EncodeError {
     TooLong(usize),
 }
 
-/// One response, ready to be written: slices that are never joined, so that records are not copied.
+/// An encoded response. Its slices are never concatenated, so records are not copied.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Frame {
     parts: VecDeque<Bytes>,
 }
 
 impl Frame {
-    /// Encodes `message` as the answer to `call`, with its header and length.
+    /// Encodes `message` as the response to `call`, with its header and length prefix.
     pub(crate) fn encode<M: Encodable>(call: Call, message: &M) -> Result<Self, EncodeError> {
         let size = message
             .compute_size(call.version)
@@ -47,7 +47,7 @@ impl Frame {
         })
     }
 
-    /// Puts the length in front of `parts`, which begin with the response header.
+    /// Adds the length prefix to `parts`, which start with the response header.
     pub(crate) fn seal(mut parts: VecDeque<Bytes>) -> Result<Self, EncodeError> {
         let length: usize = parts.iter().map(Bytes::len).sum();
         parts.push_front(Bytes::copy_from_slice(&announced(length)?));
@@ -61,7 +61,7 @@ fn announced(length: usize) -> Result<[u8; LENGTH_BYTES], EncodeError> {
         .map_err(|_| EncodeError::TooLong(length))
 }
 
-/// Writes the response header: the correlation id, and empty tagged fields where they belong.
+/// Writes the response header: the correlation id, and empty tagged fields if the version has them.
 pub(crate) fn put_header(bytes: &mut BytesMut, call: Call) {
     bytes.put_i32(call.correlation);
     if call.api.has_flexible_response_header(call.version) {

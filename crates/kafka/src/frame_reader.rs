@@ -1,4 +1,4 @@
-//! Reads request frames off a socket.
+//! Reads request frames from a socket.
 
 use std::io;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::config::KafkaConfig;
 use crate::memory::{Account, Grant, Progress};
 use crate::metrics::Moved;
 
-/// Bytes of the length in front of a frame.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// How far the buffer grows at first, and how far it reads beyond a frame: small pipelined requests
-/// then come with one call.
+/// The buffer's initial growth step, and the maximum read-ahead beyond a frame. Small pipelined
+/// requests then arrive in one read.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Why no further request comes from a connection.
+/// Why no further request can be read from a connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("the client closed the connection")]
@@ -38,7 +38,7 @@ pub(crate) enum ReadError {
     Io(#[from] io::Error),
 }
 
-/// A request frame without its length, and the memory that it was granted.
+/// A request frame without its length prefix, and the memory granted to it.
 #[derive(Debug)]
 pub(crate) struct RequestFrame {
     pub(crate) bytes: Bytes,
@@ -53,7 +53,7 @@ pub(crate) struct FrameReader<R> {
     config: Arc<KafkaConfig>,
     memory: Arc<Account>,
     waits_for_memory: bool,
-    /// Length of the frame before: its bytes have really come.
+    /// Length of the previous frame, whose bytes were actually received.
     last_frame: usize,
     moved: Moved,
 }
@@ -71,7 +71,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame. `busy` tells whether requests are in flight: such a connection is not idle.
+    /// Reads the next frame. `busy` reports whether requests are in flight, in which case the
+    /// connection is not idle.
     pub(crate) async fn next(
         &mut self,
         busy: impl Fn() -> bool,
@@ -85,15 +86,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
         }
         self.memory.wait_for_share().await;
-        // From its first byte on a frame has a deadline, which bounds how long a client that sends
-        // one byte at a time holds memory.
+        // A frame's deadline starts at its first byte. This limits how long a client can hold
+        // memory by sending one byte at a time.
         let limit = self.config.frame_timeout;
         timeout_at(Instant::now() + limit, self.rest_of_frame())
             .await
             .unwrap_or_else(|_| Err(self.late(limit)))
     }
 
-    /// A frame that is late because no memory came is not its client's fault.
+    /// Returns the error for a frame that missed its deadline. A wait for memory is not the
+    /// client's fault.
     const fn late(&self, limit: Duration) -> ReadError {
         if self.waits_for_memory {
             ReadError::Memory
@@ -123,7 +125,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         memory.add(size - memory.bytes());
         let bytes = self.buffer.split_to(size).freeze();
         if size > CHUNK_BYTES {
-            // The rest shares the frame's allocation, and would keep it alive on an idle connection.
+            // Copy the remainder. It shares the frame's allocation, and would keep that alive on an
+            // idle connection.
             self.buffer = BytesMut::from(self.buffer.as_ref());
         }
         self.last_frame = size;
@@ -131,9 +134,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(RequestFrame { bytes, memory })
     }
 
-    /// Reads until the buffer holds `size` bytes. Grant and buffer grow by no more than has arrived of this
-    /// frame or of the previous one: a false length costs no memory, and a stream of long frames is not copied
-    /// from buffer to buffer.
+    /// Reads until the buffer holds `size` bytes. The grant and the buffer grow in steps no larger
+    /// than what has arrived of this frame or the previous one. A forged length therefore costs no
+    /// memory, while a stream of large frames is not copied between buffers.
     async fn receive(&mut self, size: usize, memory: &mut Grant) -> Result<(), ReadError> {
         let account = Arc::clone(&self.memory);
         let mut progress = Progress::new();
@@ -161,8 +164,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(())
     }
 
-    /// Reads once, with space for at least `missing` bytes, and returns how many came. It reads at most
-    /// `missing` bytes or a chunk, since no more is granted.
+    /// Reads once, with space for at least `missing` bytes, and returns the number of bytes read.
+    /// It reads at most `missing` bytes or one chunk, because no more memory has been granted.
     async fn read_some(&mut self, missing: usize) -> Result<usize, ReadError> {
         let limit = missing.max(CHUNK_BYTES);
         if self.buffer.capacity() - self.buffer.len() < missing {

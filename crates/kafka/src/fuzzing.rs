@@ -1,4 +1,4 @@
-//! The request decoders, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
+//! Exposes the request decoders to the fuzzer. Requires the `fuzzing` feature.
 
 use bytes::Bytes;
 
@@ -14,7 +14,8 @@ use crate::requests::{
 };
 use crate::wire::DecodeError;
 
-/// Whether a request frame, without its length, is of an advertised version and can be decoded.
+/// Whether a request frame, without its length prefix, has an advertised version and can be
+/// decoded.
 pub fn decodes(mut frame: Bytes) -> bool {
     let Ok(header) = FixedHeader::split_from(&mut frame) else {
         return false;

@@ -1,4 +1,4 @@
-//! What the Kafka port needs of the node's consumer groups.
+//! The interface between the server and the node's consumer groups.
 
 use std::sync::Arc;
 
@@ -7,19 +7,20 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_core_types::{BoxFuture, BrokerId};
 
-/// The consumer groups as the Kafka port sees them. As with [`crate::Broker`] no method blocks.
+/// The consumer group backend of a [`crate::Broker`]. No method may block.
 pub trait GroupBroker: Send + Sync + 'static {
-    /// The broker that coordinates the groups; `None` when none is known within a moment.
+    /// The broker that coordinates the groups, or `None` if none is known after a short wait.
     fn coordinator(&self) -> BoxFuture<'static, Option<BrokerId>>;
 
-    /// Answers a request of a member. It is taken up before this returns, so that the requests of a
-    /// connection are taken up in order. A join may wait as long as its members may take to rejoin.
+    /// Handles a group member's request. The request must be queued before this returns, so that a
+    /// connection's requests are handled in order. A join may wait for the group's whole rebalance
+    /// timeout.
     fn call(&self, request: Request) -> BoxFuture<'static, Response>;
 
-    /// All that was committed before this call.
+    /// Returns a state that includes everything committed before this call.
     fn read(&self) -> BoxFuture<'static, Result<Arc<GroupsState>, GroupError>>;
 
-    /// The state of a group as its members see it.
+    /// The group's phase, as its members see it.
     fn phase(&self, group: &Group) -> GroupPhase;
 
     /// Random bytes for a new member's id.

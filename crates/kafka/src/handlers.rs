@@ -1,7 +1,8 @@
-//! One handler per API: from a decoded request to a response frame.
+//! The request handlers, one per API. Each turns a request into a response frame.
 //!
-//! A handler is started in the order of a connection's requests and answers with a future. What must
-//! happen in that order (appends) happens before it returns; the rest when its turn to answer comes.
+//! Handlers are started in the order of a connection's requests, and return a future. Work that
+//! must keep that order, such as an append, happens before the handler returns. The remaining work
+//! happens when the connection's writer polls the future.
 
 mod api_versions;
 mod configs;
@@ -37,11 +38,12 @@ use crate::wire::{DecodeError, Reader};
 
 pub(crate) use api_versions::unsupported_version;
 
-/// Longest time-out of a request, whatever the client asks for.
+/// Maximum timeout of a request, regardless of the client's value.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time-out of requests that name none.
+/// The timeout of requests that do not specify one.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much longer than its time-out a request waits for the broker before the port answers for it.
+/// How long after a request's timeout the server still waits for the broker, before it responds
+/// with an error itself.
 const BROKER_GRACE: Duration = Duration::from_secs(5);
 /// A response up to this size is built without waiting for memory.
 const SMALL_RESPONSE_BYTES: usize = 64 * 1024;
@@ -49,9 +51,9 @@ const SMALL_RESPONSE_BYTES: usize = 64 * 1024;
 /// How a request ended, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// No error code in the response.
+    /// The response has no error code.
     Ok,
-    /// Some error code in the response.
+    /// The response has at least one error code.
     Error,
 }
 
@@ -68,14 +70,14 @@ impl Outcome {
     }
 }
 
-/// What follows from a request.
+/// The result of handling a request.
 #[derive(Debug)]
 pub(crate) struct Answer {
-    /// What to write; `None` for `acks=0`.
+    /// The response to write, or `None` for `acks=0`.
     pub(crate) frame: Option<Frame>,
     pub(crate) outcome: Outcome,
-    /// Close the connection: the only way to tell of a failed `acks=0`, as Kafka does, and of a coordinator that
-    /// is another node now.
+    /// Whether to close the connection. That is the only way to report a failed `acks=0` produce,
+    /// as in Kafka, and to make every client look up a group coordinator that has moved.
     pub(crate) close: bool,
 }
 
@@ -88,7 +90,7 @@ impl Answer {
         }
     }
 
-    /// No answer but the end of the connection.
+    /// Closes the connection without a response.
     pub(crate) const fn hang_up() -> Self {
         Self {
             frame: None,
@@ -98,10 +100,10 @@ impl Answer {
     }
 }
 
-/// A request's answer, in time.
+/// The future result of a request.
 pub(crate) type Pending = BoxFuture<'static, Result<Answer, EncodeError>>;
 
-/// What a handler works with.
+/// The state that handlers use.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) broker: Arc<dyn Broker>,
@@ -111,8 +113,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Runs `build`, which makes a response of about `bytes`. A large one waits for memory and is built on
-    /// another thread, one at a time, so that it does not delay the other connections.
+    /// Runs `build`, which produces a response of about `bytes` bytes. A large response waits for
+    /// memory and is built on another thread, one at a time, so that it does not delay other
+    /// connections.
     async fn respond(
         &self,
         bytes: usize,
@@ -122,7 +125,8 @@ impl Context {
             return build();
         }
         let turn = self.admission.builder().await;
-        // The turn comes back with the response, so that the next builder sees its memory charged.
+        // Return the permit with the response, so that the next builder sees this response's memory
+        // charged.
         let built = tokio::task::spawn_blocking(move || (build(), turn)).await;
         built
             .map_err(|error| EncodeError::Message(error.to_string()))?
@@ -137,7 +141,7 @@ impl Context {
     }
 }
 
-/// Decodes the request in `reader` and starts its handler. Only a Produce may wait here.
+/// Decodes the request in `reader` and starts its handler. Only Produce may wait here.
 pub(crate) async fn start(
     context: &Context,
     call: Call,
@@ -176,20 +180,20 @@ pub(crate) async fn start(
     }
 }
 
-/// A client's time-out in milliseconds, kept within bounds.
+/// Converts a client's timeout in milliseconds, clamped to the allowed range.
 fn bounded_timeout(millis: i32) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0)).min(MAX_REQUEST_TIMEOUT)
 }
 
-/// Waits for the broker, but no longer than `limit` and a grace; `None` when it is late.
+/// Waits for the broker for up to `limit` plus [`BROKER_GRACE`]. Returns `None` on timeout.
 async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(limit + BROKER_GRACE, future)
         .await
         .ok()
 }
 
-/// Waits for all of `futures` at once; the results are in their order. One that is not ready when
-/// `limit` and a grace have passed gives `late`.
+/// Waits for all `futures` concurrently, and returns their results in order. A future that is not
+/// ready after `limit` plus [`BROKER_GRACE`] yields `late`.
 async fn all_within<T: Clone + Send + 'static>(
     limit: Duration,
     futures: Vec<BoxFuture<'static, T>>,
@@ -212,7 +216,7 @@ async fn all_within<T: Clone + Send + 'static>(
             Poll::Ready(())
         }
     });
-    // When it is late the slots that are still futures tell so below.
+    // After a timeout, the slots that still hold futures become `late` below.
     if within(limit, all).await.is_none() {
         tracing::warn!(?limit, "the broker did not answer in time");
     }

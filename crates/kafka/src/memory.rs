@@ -1,10 +1,12 @@
-//! The memory that all connections share for requests and for responses.
+//! The memory budgets that all connections share, for requests and for responses.
 //!
-//! - A request is granted memory as its bytes arrive, not when its length is announced.
-//! - A connection reads ahead only while it holds less than remains free, so `n` busy connections settle at
-//!   `1 / (n + 1)` of the pool each and a newcomer finds space.
-//! - A small request on an otherwise idle connection, and a small response, never wait.
-//! - While others wait for memory, a connection that holds some and makes no progress is closed.
+//! - A request is granted memory as its bytes arrive, not when its length prefix is read.
+//! - A connection reads ahead only while it holds less than the free amount. `n` busy connections
+//!   therefore settle at `1 / (n + 1)` of the pool each, and a new connection finds space.
+//! - A small request on an otherwise idle connection never waits, and neither does a small
+//!   response.
+//! - While other connections wait for memory, a connection that holds some and makes no progress is
+//!   closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,27 +15,28 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// While a pool is exhausted, a connection that holds its memory must move [`MIN_PROGRESS_BYTES`] in this time.
+/// While a pool is exhausted, a connection that holds its memory must transfer
+/// [`MIN_PROGRESS_BYTES`] within this time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_PROGRESS_BYTES: usize = 128 * 1024;
-/// Closing a connection that holds less than this would not help anyone.
+/// A connection that holds less than this is not evicted, because that would free too little.
 const MIN_EVICTED_BYTES: usize = 64 * 1024;
 /// How often a stalled connection checks whether others need its memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A byte budget. Callers wait until it is not exhausted and then take what they need, so usage can exceed the
-/// capacity by one step of each caller that runs at that moment.
+/// A byte budget. Callers wait until it is not exhausted and then take what they need. Usage can
+/// therefore exceed the capacity by one allocation per concurrent caller.
 #[derive(Debug)]
 pub(crate) struct MemoryPool {
     capacity: usize,
     used: AtomicUsize,
-    /// Callers in [`Self::wait_for_space`].
+    /// The number of callers in [`Self::wait_for_space`].
     waiting: AtomicUsize,
-    /// Serves them in order.
+    /// Serves the waiting callers in order.
     queue: Mutex<()>,
     freed: Notify,
-    /// Lets one request complete beyond the capacity. Without it, partly received requests could fill the pool
-    /// and wait for each other.
+    /// Lets one request exceed the capacity so that it can complete. Without it, partly received
+    /// requests could fill the pool and deadlock.
     overdraft: Arc<Semaphore>,
 }
 
@@ -71,7 +74,7 @@ impl MemoryPool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
 
-    /// Waits until `condition` holds; it is checked whenever memory is freed.
+    /// Waits until `condition` holds. It is checked whenever memory is freed.
     async fn wait_until(&self, condition: impl Fn() -> bool) {
         while !condition() {
             let freed = self.freed.notified();
@@ -125,14 +128,15 @@ impl Account {
         grant
     }
 
-    /// Waits until the connection may read another request: it holds nothing, or less than is free.
+    /// Waits until the connection may read another request, which is when it holds no more than the
+    /// free amount.
     pub(crate) async fn wait_for_share(&self) {
         self.pool
             .wait_until(|| self.held() <= self.pool.free())
             .await;
     }
 
-    /// Whether other connections wait for memory that this one holds.
+    /// Whether other connections are waiting for memory that this one holds.
     pub(crate) fn blocks_others(&self) -> bool {
         self.held() >= MIN_EVICTED_BYTES && self.pool.has_waiters() && self.pool.free() == 0
     }
@@ -158,7 +162,7 @@ impl Grant {
         self.account.pool.used.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    /// Adds `bytes` once the pool has space or this grant has got the overdraft.
+    /// Adds `bytes` once the pool has space or this grant holds the overdraft permit.
     pub(crate) async fn grow(&mut self, bytes: usize) {
         if self.overdraft.is_none() {
             let pool = &self.account.pool;
@@ -183,7 +187,7 @@ impl Drop for Grant {
     }
 }
 
-/// Tracks whether a transfer moves fast enough to keep its memory while others wait for some.
+/// Tracks whether a transfer is fast enough to keep its memory while other connections wait.
 #[derive(Debug)]
 pub(crate) struct Progress {
     since: Instant,
@@ -203,7 +207,7 @@ impl Progress {
         }
     }
 
-    /// Excuses time in which the transfer waited for the server.
+    /// Discounts time that the transfer spent waiting for the server.
     pub(crate) fn pause(&mut self, time: Duration) {
         self.since += time;
     }

@@ -1,4 +1,4 @@
-//! The port's metrics, by name in one place.
+//! All of the server's metrics.
 
 use std::time::Duration;
 
@@ -6,15 +6,16 @@ use metrics::{Counter, Histogram, counter, gauge, histogram};
 
 use crate::api::ApiKey;
 
-/// Counts the requests of one connection. To find a metric by its labels costs more than to count, and most
-/// requests are like the one before.
+/// Counts the requests of one connection. It caches the last metric handles, because a lookup by
+/// labels costs more than counting, and most requests have the same labels as the previous one.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     last: Option<(ApiKey, &'static str, Counter, Histogram)>,
 }
 
 impl Requests {
-    /// Counts one request and its time from the end of its frame until its answer was ready.
+    /// Counts one request, and records the time from the end of its frame until its response was
+    /// ready.
     pub(crate) fn done(&mut self, api: ApiKey, outcome: &'static str, time: Duration) {
         if let Some((last_api, last_outcome, requests, seconds)) = &self.last
             && (*last_api, *last_outcome) == (api, outcome)
@@ -47,12 +48,12 @@ impl Moved {
     }
 }
 
-/// Counts a connection or request that was refused.
+/// Counts a rejected connection or request.
 pub(crate) fn rejected(reason: &'static str) {
     counter!("rivven_kafka_rejected_total", "reason" => reason).increment(1);
 }
 
-/// Counts a connection as open while it lives.
+/// Counts a connection as open until this is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenConnection(());
 

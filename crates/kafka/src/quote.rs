@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Most bytes of input that a message quotes.
+/// Maximum number of input bytes that a message quotes.
 const MAX_QUOTED_BYTES: usize = 200;
 
 /// Displays the text in quotes, shortened if it is long.

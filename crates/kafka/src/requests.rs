@@ -40,9 +40,9 @@ pub(crate) use reassignments::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
 };
 
-/// Most topics in one request.
+/// Maximum number of topics in one request.
 pub(crate) const MAX_TOPICS: usize = 10_000;
-/// Most partitions of one topic in one request.
+/// Maximum number of partitions of one topic in one request.
 pub(crate) const MAX_PARTITIONS: usize = 100_000;
-/// Most configuration entries of one resource.
+/// Maximum number of config entries of one resource.
 pub(crate) const MAX_CONFIGS: usize = 256;

@@ -1,4 +1,4 @@
-//! The listener.
+//! The server's listener and lifecycle.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,15 +16,16 @@ use crate::connection::{self, Shared};
 use crate::error::KafkaError;
 use crate::metrics;
 
-/// Connections that the kernel holds until they are accepted.
+/// Length of the kernel's queue of connections that have not been accepted yet.
 const BACKLOG: u32 = 1024;
-/// The pause after a failed accept: when file descriptors have run out it fails at once, again and
-/// again.
+/// The pause after a failed accept. When file descriptors have run out, accept fails immediately
+/// and would otherwise spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How much longer than the grace the connections may take to end before they are cut off.
+/// How long connections may outlive the shutdown grace period before they are aborted.
 const STOP_MARGIN: Duration = Duration::from_secs(1);
 
-/// A running Kafka port. Dropping it stops the server without waiting for its connections.
+/// A running Kafka protocol server. Dropping it stops the server without waiting for its
+/// connections.
 #[derive(Debug)]
 pub struct KafkaServer {
     local_addr: SocketAddr,
@@ -32,7 +33,7 @@ pub struct KafkaServer {
     listener: JoinHandle<()>,
 }
 
-/// An address that is taken, but not listened on yet.
+/// An address that is bound but does not accept connections yet. See [`KafkaServer::reserve`].
 #[derive(Debug)]
 pub struct ReservedAddress {
     socket: TcpSocket,
@@ -40,11 +41,11 @@ pub struct ReservedAddress {
 }
 
 impl KafkaServer {
-    /// Listens on `addr` (port 0 chooses one) and serves `broker` on the tokio runtime that this is
-    /// called from.
+    /// Listens on `addr` and serves `broker` on the current tokio runtime. Port 0 picks a free
+    /// port.
     ///
     /// # Errors
-    /// As [`KafkaServer::reserve`] and [`KafkaServer::serve`]; nothing is left running.
+    /// Those of [`KafkaServer::reserve`] and [`KafkaServer::serve`]. Nothing is left running.
     pub fn bind(
         addr: SocketAddr,
         config: KafkaConfig,
@@ -53,8 +54,8 @@ impl KafkaServer {
         Self::serve(Self::reserve(addr)?, config, broker)
     }
 
-    /// Takes the address (port 0 chooses one) without listening: until [`KafkaServer::serve`] clients are
-    /// refused, and ask another broker.
+    /// Binds `addr` without listening. Port 0 picks a free port. Until the server starts,
+    /// connections are refused, so clients try another broker.
     ///
     /// # Errors
     /// [`KafkaError::AddressInUse`] and [`KafkaError::Bind`].
@@ -65,7 +66,7 @@ impl KafkaServer {
             } else {
                 TcpSocket::new_v6()?
             };
-            // Connections of a server that has just stopped do not keep the next one out.
+            // Allow a restart while connections of the previous server are in TIME_WAIT.
             socket.set_reuseaddr(true)?;
             socket.bind(addr)?;
             let local_addr = socket.local_addr()?;
@@ -74,11 +75,11 @@ impl KafkaServer {
         bound().map_err(|source| cannot_bind(addr, source))
     }
 
-    /// Listens on a reserved address and serves `broker` on the tokio runtime that this is called from.
+    /// Listens on a reserved address and serves `broker` on the current tokio runtime.
     ///
     /// # Errors
-    /// [`KafkaError::Config`], and [`KafkaError::AddressInUse`] if another server has begun to listen there
-    /// meanwhile; nothing is left running.
+    /// [`KafkaError::Config`] for an invalid `config`. [`KafkaError::AddressInUse`] if another
+    /// server has started listening on the address since it was reserved. Nothing is left running.
     pub fn serve(
         address: ReservedAddress,
         config: KafkaConfig,
@@ -104,13 +105,13 @@ impl KafkaServer {
         })
     }
 
-    /// The address that it listens on.
+    /// The address that the server listens on.
     pub const fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Stops accepting and reading, answers the requests in flight for as long as
-    /// [`KafkaConfig::shutdown_grace`] allows, and closes all connections.
+    /// Stops accepting connections and reading requests, responds to the requests in flight for up
+    /// to [`KafkaConfig::shutdown_grace`], and closes all connections.
     pub async fn shutdown(self) {
         self.stop.send_replace(true);
         if let Err(error) = self.listener.await {
@@ -135,7 +136,7 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
         tokio::select! {
             () = connection::stopped(&mut stop) => break,
             Some(ended) = connections.join_next() => {
-                // A panic ends its own connection and no other.
+                // A panic ends only its own connection.
                 if let Err(error) = ended {
                     tracing::error!(%error, "a Kafka connection failed");
                 }

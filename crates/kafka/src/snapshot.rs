@@ -1,4 +1,4 @@
-//! The cluster as clients are told of it.
+//! The cluster metadata that clients are given.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,26 +11,26 @@ use rpds::RedBlackTreeMapSync;
 /// A broker that clients may connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerInfo {
-    /// Its id.
+    /// The broker's id.
     pub id: BrokerId,
-    /// The host that it advertises to clients.
+    /// The host advertised to clients.
     pub host: String,
-    /// The port that it advertises to clients.
+    /// The port advertised to clients.
     pub port: u16,
-    /// Its rack.
+    /// The broker's rack.
     pub rack: Option<RackId>,
 }
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicInfo {
-    /// Its name.
+    /// The topic's name.
     pub name: TopicName,
-    /// Its id.
+    /// The topic's id.
     pub id: TopicId,
-    /// Its partitions, by index. Those that are alike may be one.
+    /// The partitions, by index. Partitions with equal state may share one `Arc`.
     pub partitions: Vec<Arc<PartitionInfo>>,
-    /// Its configuration.
+    /// The topic's configuration.
     pub settings: TopicSettings,
 }
 
@@ -49,25 +49,25 @@ pub struct PartitionInfo {
     pub offline_replicas: Vec<BrokerId>,
 }
 
-/// An immutable picture of the cluster with indexes by name and id.
+/// A snapshot of the cluster metadata, with topics indexed by name and by id.
 ///
-/// A fenced broker should stay among the brokers until its last leadership has moved: clients wait up
-/// to 1.5 s longer when a leader vanishes from the list first. The port itself never names a leader
-/// that is not in the list.
+/// A fenced broker should stay in the broker list until all its leaderships have moved. Clients
+/// take up to 1.5 s longer to fail over if a leader disappears from the list first. The server
+/// never names a leader that is not in the list.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSnapshot {
     cluster_id: String,
     controller: Option<BrokerId>,
     brokers: BTreeMap<BrokerId, BrokerInfo>,
-    // Persistent maps: the next snapshot costs as much as the topics that changed.
+    // These maps are persistent, so the next snapshot's cost is proportional to the changed topics.
     topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
     ids: RedBlackTreeMapSync<TopicId, Arc<TopicInfo>>,
     options: RedBlackTreeMapSync<TopicId, TopicOptions>,
 }
 
 impl ClusterSnapshot {
-    /// Builds the indexes. Topics are shared, so that a newer snapshot can reuse those that did not
-    /// change.
+    /// Creates a snapshot. Topics are passed as `Arc`s, so that a newer snapshot can reuse the
+    /// unchanged ones.
     pub fn new(
         cluster_id: impl Into<String>,
         controller: Option<BrokerId>,
@@ -93,7 +93,7 @@ impl ClusterSnapshot {
         self.brokers = brokers.into_iter().map(|b| (b.id, b)).collect();
     }
 
-    /// Adds a topic, or replaces the one with its id or name.
+    /// Adds a topic, replacing any topic with the same id or name.
     pub fn put_topic(&mut self, topic: Arc<TopicInfo>, options: TopicOptions) {
         let namesake = self.topic(topic.name.as_str()).map(|old| old.id);
         for id in namesake.into_iter().chain([topic.id]) {

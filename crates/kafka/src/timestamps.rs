@@ -1,4 +1,4 @@
-//! The timestamps of a batch's records, checked against the topic's limits (KIP-937).
+//! Checks the timestamps of a batch's records against the topic's limits (KIP-937).
 
 use rivven_coordinator::metadata::TopicOptions;
 use rivven_core_types::{BatchError, Clock as _, RecordIter, SystemClock};
@@ -11,7 +11,7 @@ const NO_TIMESTAMP: i64 = -1;
 /// The range of a batch's timestamps, in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timestamps {
-    /// Without [`NO_TIMESTAMP`]; `i64::MAX` if no record has a timestamp.
+    /// The minimum, ignoring [`NO_TIMESTAMP`]. It is `i64::MAX` if no record has a timestamp.
     min: i64,
     max: i64,
 }

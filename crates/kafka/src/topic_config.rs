@@ -1,4 +1,4 @@
-//! The configurations of a topic under their Kafka names: reading them from text, showing them.
+//! Topic configs under their Kafka names: parsing and describing them.
 
 use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
@@ -18,10 +18,11 @@ pub(crate) const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms"
 /// Kafka's value for "no limit" in the two timestamp limits.
 const NO_TIMESTAMP_LIMIT: u64 = i64::MAX.unsigned_abs();
 
-/// What `-1` means in a retention.
+/// The value that disables a retention limit.
 const UNLIMITED: &str = "-1";
 
-/// Configurations of Kafka with one supported value, which may be set and never changes anything.
+/// Kafka configs that have only one supported value. Setting that value is accepted and has no
+/// effect.
 const FIXED: [(&str, &str); 4] = [
     ("cleanup.policy", "delete"),
     ("compression.type", "producer"),
@@ -36,11 +37,11 @@ pub struct TopicSettings {
     pub min_isr: u32,
     /// `durability`.
     pub durability: Durability,
-    /// How long records are kept.
+    /// The retention and segment settings.
     pub log: LogConfig,
 }
 
-/// The type of a value, as DescribeConfigs numbers it.
+/// A config value's type, with the numbering of DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueType {
     String = 2,
@@ -48,20 +49,20 @@ pub(crate) enum ValueType {
     Long = 5,
 }
 
-/// One configuration as it is shown.
+/// One config, as DescribeConfigs reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shown {
     pub(crate) name: &'static str,
     pub(crate) value: String,
     pub(crate) read_only: bool,
-    /// It has the default value.
+    /// Whether the config has its default value.
     pub(crate) is_default: bool,
     pub(crate) value_type: ValueType,
     pub(crate) documentation: &'static str,
 }
 
-/// Reads one configuration into `change`; no value stands for the default. The error says what is
-/// wrong.
+/// Parses one config into `change` or `options`. A `value` of `None` selects the default. The error
+/// describes the problem.
 pub(crate) fn set(
     (change, options): &mut (TopicChange, Vec<TopicOption>),
     key: &str,
@@ -151,7 +152,7 @@ fn number(key: &str, value: Option<&str>) -> Result<Option<u64>, String> {
     })
 }
 
-/// A retention; unlimited is the default.
+/// Parses a retention limit. The default is unlimited.
 fn limit(key: &str, value: Option<&str>) -> Result<Option<u64>, String> {
     number(key, value.filter(|text| *text != UNLIMITED))
 }
@@ -165,7 +166,7 @@ fn timestamp_limit(key: &str, value: Option<&str>) -> Result<Option<u64>, String
     }
 }
 
-/// The configurations that are stored as [`TopicOptions`].
+/// Describes the configs that are stored as [`TopicOptions`].
 pub(crate) fn show_options(options: &TopicOptions) -> [Shown; 2] {
     let shown = |name, limit: Option<u64>, documentation| Shown {
         name,
@@ -189,7 +190,7 @@ pub(crate) fn show_options(options: &TopicOptions) -> [Shown; 2] {
     ]
 }
 
-/// The configurations that are stored as [`TopicSettings`], and the fixed ones.
+/// Describes the configs that are stored as [`TopicSettings`], and the fixed ones.
 pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown> {
     let shown = |name, value: String, default: String, value_type, documentation| Shown {
         name,

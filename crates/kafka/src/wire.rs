@@ -1,18 +1,18 @@
-//! A bounded reader of Kafka's primitive types, for requests.
+//! A bounded reader of Kafka's primitive types, used to decode requests.
 //!
-//! Nothing is allocated for a count before the bytes that it promises are seen to be there: an array
-//! must fit into the rest of its frame, its own maximum, and the item budget of the whole request.
+//! Memory for an array is allocated only after its count has been validated. The array must fit in
+//! the rest of the frame, within its own maximum, and within the item budget of the whole request.
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::StrBytes;
 
-/// Most array items in one request, all its arrays together: bounds the memory that decoding a
-/// frame can take, whatever its counts say.
+/// Maximum total number of array items in one request. It bounds the memory for decoding a frame,
+/// regardless of the counts in it.
 pub(crate) const MAX_ITEMS_PER_REQUEST: usize = 200_000;
-/// Most tagged fields in one structure. Clients send none or one.
+/// Maximum number of tagged fields in one structure. Clients send at most one.
 pub(crate) const MAX_TAGGED_FIELDS: usize = 64;
 
-/// Why a request cannot be read. The connection is closed; nothing else changed.
+/// Why a request cannot be decoded. The connection is closed, and nothing else changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     #[error("{what} needs {needed} bytes, but {remaining} are left in the frame")]
@@ -47,7 +47,7 @@ pub(crate) enum DecodeError {
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
-/// Reads one request's bytes from front to back. Strings and records are slices of the frame.
+/// Reads one request sequentially. Strings and records are slices of the frame.
 #[derive(Debug)]
 pub(crate) struct Reader {
     bytes: Bytes,
@@ -57,7 +57,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Over `bytes`; `flexible` chooses compact lengths and tagged fields (KIP-482).
+    /// Creates a reader. `flexible` selects compact lengths and tagged fields (KIP-482).
     pub(crate) const fn new(bytes: Bytes, flexible: bool) -> Self {
         Self {
             bytes,
@@ -149,8 +149,8 @@ impl Reader {
         Err(DecodeError::BadVarint { what })
     }
 
-    /// A length by the encoding in force: `None` is null. `wide` is the old encoding of arrays and
-    /// bytes (four bytes), otherwise that of strings (two bytes).
+    /// Reads a length in the current encoding. `None` means null. In non-flexible versions, `wide`
+    /// selects the four-byte length of arrays and bytes instead of the two-byte length of strings.
     fn length(&mut self, what: &'static str, wide: bool) -> Result<Option<usize>> {
         let length = if self.flexible {
             i64::from(self.varint(what)?) - 1
@@ -164,7 +164,7 @@ impl Reader {
         }
         let length =
             usize::try_from(length).map_err(|_| DecodeError::BadLength { what, length })?;
-        // Every item takes one byte at least, so this holds for arrays as well.
+        // Every item takes at least one byte, so this check is valid for arrays too.
         self.need(what, length)?;
         Ok(Some(length))
     }
@@ -191,7 +191,7 @@ impl Reader {
         self.take(what, length).map(Some)
     }
 
-    /// An array whose items take `item_bytes` at least, with `max` items at most.
+    /// Reads an array of at most `max` items, each of which takes at least `item_bytes` bytes.
     pub(crate) fn nullable_array<T>(
         &mut self,
         what: &'static str,
@@ -215,7 +215,7 @@ impl Reader {
         Ok(Some(items))
     }
 
-    /// As [`Reader::nullable_array`]; null is an error.
+    /// Like [`Reader::nullable_array`], but null is an error.
     pub(crate) fn array<T>(
         &mut self,
         what: &'static str,
@@ -227,13 +227,13 @@ impl Reader {
             .ok_or(DecodeError::Null { what })
     }
 
-    /// Reads past a structure's tagged fields; in versions that have none it reads nothing.
+    /// Skips a structure's tagged fields. Reads nothing in versions without them.
     pub(crate) fn skip_tags(&mut self) -> Result<()> {
         self.tags(|_, _| Ok(false))
     }
 
-    /// Reads a structure's tagged fields. `field` is given each tag with a reader over its bytes,
-    /// and answers whether it knows the tag; it must then read all of them.
+    /// Reads a structure's tagged fields. `field` receives each tag and a reader over its bytes,
+    /// and returns whether it knows the tag. It must consume all bytes of a known tag.
     pub(crate) fn tags(
         &mut self,
         mut field: impl FnMut(u32, &mut Self) -> Result<bool>,
@@ -268,7 +268,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Refuses trailing bytes: a request that is longer than we understand was misread.
+    /// Rejects trailing bytes, which show that the request was misread.
     pub(crate) fn finish(&self) -> Result<()> {
         if self.bytes.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What goes wrong behind the port, as clients are told of it.
+//! Converts the coordinator's errors into the errors that clients receive.
 
 use rivven_coordinator::metadata::Rejection;
 use rivven_coordinator::placement::PlacementError;
@@ -21,7 +21,7 @@ fn current_leader(
     })
 }
 
-/// A replication error as clients are told of it.
+/// Converts a replication error.
 pub(super) fn broker_error(
     error: ReplicationError,
     partition: PartitionId,
@@ -30,7 +30,7 @@ pub(super) fn broker_error(
     use ReplicationError as E;
     let leader = || current_leader(partition, coordinator);
     match error {
-        // The metadata may know the partition before its replica has been opened here.
+        // The metadata may list the partition before its replica has been opened on this node.
         E::UnknownPartition { .. }
             if coordinator.cluster_state().partition(&partition).is_some() =>
         {
@@ -61,7 +61,7 @@ pub(super) fn broker_error(
     }
 }
 
-/// What became of an operator's wish about something that exists.
+/// Converts the error of an admin operation on an existing topic or partition.
 pub(super) fn admin_failure(error: &CoordinatorError) -> TopicFailure {
     let kind = match error {
         CoordinatorError::Rejected(
@@ -121,7 +121,8 @@ pub(super) fn topic_error(error: &CoordinatorError) -> BrokerError {
     }
 }
 
-/// What became of more partitions: as with a new topic, but for the topic itself.
+/// Converts a CreatePartitions error. It maps like a CreateTopics error, except for an unknown
+/// topic.
 pub(super) fn partitions_failure(error: &CoordinatorError) -> TopicFailure {
     let kind = match error {
         CoordinatorError::Rejected(Rejection::UnknownTopic { .. }) => BrokerError::UnknownPartition,

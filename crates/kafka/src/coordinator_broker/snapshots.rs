@@ -1,4 +1,4 @@
-//! Turns the coordinator's metadata into the snapshots that clients are served from.
+//! Converts the coordinator's metadata into the snapshots that clients are served from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -11,9 +11,9 @@ use rivven_core_types::{BrokerId, FencedState, MonoTime, PartitionState, TopicId
 use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::topic_config::TopicSettings;
 
-/// How long clients are still told of a broker that has been fenced: one `metadata.max.age.ms` of the
-/// common clients. A leader that vanishes from the list at once costs librdkafka up to a second more
-/// of failover, and hangs kafka-python.
+/// How long a fenced broker stays in the broker list: the default `metadata.max.age.ms` of common
+/// clients. If a leader disappears from the list immediately, librdkafka takes up to a second
+/// longer to fail over, and kafka-python hangs.
 const FENCED_STAYS_LISTED: Duration = Duration::from_secs(300);
 
 /// Keeps a snapshot up to date with a coordinator.
@@ -21,30 +21,31 @@ const FENCED_STAYS_LISTED: Duration = Duration::from_secs(300);
 pub(super) struct Snapshots {
     coordinator: ClusterCoordinator,
     published: Mutex<Published>,
-    /// Never held for long.
+    /// This lock is only held briefly.
     snapshot: Mutex<Seen>,
 }
 
-/// The snapshot of [`Published`], for those who come while it is made anew.
+/// A copy of the snapshot in [`Published`], for callers that arrive while it is being rebuilt.
 #[derive(Debug, Default)]
 struct Seen {
     cluster: Arc<ClusterSnapshot>,
-    /// When there was nothing newer.
+    /// When the snapshot was last known to be current.
     seen_at: MonoTime,
 }
 
-/// Of the time no more than one part in so many goes into new snapshots: with tens of thousands of topics one
-/// takes tens of milliseconds, and a broker that comes or goes changes the metadata hundreds of times a second.
+/// At most `1 / SNAPSHOT_SHARE` of the time is spent building snapshots. With tens of thousands of
+/// topics a snapshot takes tens of milliseconds, and a broker that joins or leaves changes the
+/// metadata hundreds of times per second.
 const SNAPSHOT_SHARE: u32 = 10;
-/// Nobody is given a snapshot that was the latest longer ago than this.
+/// Maximum staleness of a snapshot given to a caller.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_millis(500);
 
-/// The last snapshot, and what it was made from.
+/// The last snapshot, and the state that it was built from.
 #[derive(Debug, Default)]
 struct Published {
     state: Option<Arc<ClusterState>>,
     made_at: MonoTime,
-    /// How long it took.
+    /// How long the snapshot took to build.
     took: Duration,
     controller: Option<BrokerId>,
     fenced_since: BTreeMap<BrokerId, MonoTime>,
@@ -70,14 +71,14 @@ impl Snapshots {
         Arc::clone(&self.snapshot().cluster)
     }
 
-    /// A snapshot of all that this node has applied.
+    /// A snapshot of everything that this node has applied.
     pub(super) fn latest(&self) -> Arc<ClusterSnapshot> {
         self.refresh(true);
         Arc::clone(&self.snapshot().cluster)
     }
 
-    /// Makes a new snapshot if the metadata has changed. If it need not be the `latest`, not while somebody is
-    /// at it, nor too soon after the last.
+    /// Builds a new snapshot if the metadata has changed. Unless `latest` is set, it does nothing
+    /// while another caller is building one, or too soon after the last build.
     fn refresh(&self, latest: bool) {
         let asked = self.coordinator.now();
         let mut published = if latest {
@@ -92,7 +93,7 @@ impl Snapshots {
             }
         };
         if latest && self.snapshot().seen_at > asked {
-            // Whoever held the lock has made one that is new enough for all who waited.
+            // The previous lock holder built a snapshot after this call started.
             return;
         }
         let now = self.coordinator.now();
@@ -116,7 +117,7 @@ impl Snapshots {
 }
 
 impl Published {
-    /// Returns whether there was anything new.
+    /// Rebuilds the snapshot if needed, and returns whether it did.
     fn refresh(
         &mut self,
         state: &Arc<ClusterState>,
@@ -127,7 +128,7 @@ impl Published {
             .state
             .as_ref()
             .is_some_and(|before| Arc::ptr_eq(before, state));
-        // A fenced broker's time on the list may run out without any change of the metadata.
+        // A fenced broker's time in the list can expire without any metadata change.
         let aged = now.since(self.made_at) > FENCED_STAYS_LISTED / 10;
         if same_state && self.controller == controller && !aged {
             return false;
@@ -183,7 +184,8 @@ impl Published {
             self.fenced_since.remove(&broker.id);
             return true;
         }
-        // Clients may know it from the brokers that answered them before this node did.
+        // The first snapshot lists fenced brokers too, because clients may know them from other
+        // brokers.
         let was_listed = match self.state {
             None => broker.state != FencedState::Removed,
             Some(_) => self.snapshot.broker(broker.id).is_some(),
@@ -215,7 +217,7 @@ fn topic_info(topic: &TopicRecord, state: &ClusterState) -> TopicInfo {
             .filter(|id| !state.is_active(*id))
             .collect(),
     };
-    // Thousands of partitions on a few brokers differ in few ways.
+    // Share equal states. Thousands of partitions on a few brokers have few distinct ones.
     let mut alike = BTreeMap::new();
     let partitions = state.partitions_of_topic(topic.id).map(|p| {
         let known = alike.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));

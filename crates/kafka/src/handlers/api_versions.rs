@@ -23,8 +23,9 @@ pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeEr
     }))
 }
 
-/// The answer to an ApiVersions request of a version that is not served: code 35 in the shape of
-/// version 0, with all ranges, so that the client can choose another (KIP-511).
+/// The response to an ApiVersions request with an unsupported version. It has `UNSUPPORTED_VERSION`
+/// (35) and all version ranges, in the version 0 format, so that the client can choose another
+/// version (KIP-511).
 pub(crate) fn unsupported_version(correlation: i32) -> Result<Answer, EncodeError> {
     let call = Call {
         api: ApiKey::ApiVersions,

@@ -1,4 +1,4 @@
-//! IncrementalAlterConfigs, and what the two APIs of configurations share.
+//! IncrementalAlterConfigs, and the definitions that it shares with DescribeConfigs.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ use crate::snapshot::ClusterSnapshot;
 use crate::topic_config;
 use crate::wire::{DecodeError, Reader};
 
-/// The type of a topic as a resource.
+/// The resource type of a topic.
 pub(super) const TOPIC: i8 = 2;
-/// The type of a broker as a resource.
+/// The resource type of a broker.
 pub(super) const BROKER: i8 = 4;
 
 /// New settings and options of a topic.
@@ -42,7 +42,7 @@ pub(super) fn start(
         for resource in &request.resources {
             *repeats.entry((resource.kind, &resource.name)).or_default() += 1;
         }
-        // A topic that has just been made anew has another id.
+        // Use the latest metadata, because a topic that was just recreated has a new id.
         let cluster = context.broker.latest_cluster();
         let under_way = context.broker.reassignments();
         let mut changes: Vec<BoxFuture<'static, Result<(), TopicFailure>>> = Vec::new();
@@ -85,7 +85,7 @@ pub(super) fn start(
     }))
 }
 
-/// Checks what can be checked here, and reads the change.
+/// Validates and parses the changes to one resource.
 fn read(
     (cluster, under_way): (&ClusterSnapshot, &BTreeMap<PartitionId, Reassigning>),
     resource: &AlterResource,
@@ -127,7 +127,7 @@ fn read(
         topic_config::set(&mut change, key, value, default_min_isr.min(replicas))
             .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
     }
-    // What it is already may be said again, as tools do that state the whole configuration.
+    // Accept values that are already set, because some tools always send the whole configuration.
     let current = cluster.topic_options(&topic.id);
     if current.with(&change.1) == current {
         // Restating an option must work before metadata level 3 too.
@@ -144,7 +144,7 @@ fn read(
     Ok(((topic.name.clone(), topic.id), change))
 }
 
-/// How many replicas a partition has, or is to have once its reassignment is done.
+/// A partition's number of replicas, after any reassignment in progress has completed.
 fn settled_count(
     cluster: &ClusterSnapshot,
     under_way: &BTreeMap<PartitionId, Reassigning>,

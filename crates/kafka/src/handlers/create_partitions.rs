@@ -69,7 +69,7 @@ pub(super) fn start(
     }))
 }
 
-/// Checks what can be checked without the metadata behind the port.
+/// Runs the checks that need only the snapshot. The broker does the others.
 fn check(
     cluster: &ClusterSnapshot,
     topic: &PartitionsRequest,
@@ -85,7 +85,7 @@ fn check(
         let message = format!("there is no topic {}", Quoted(topic.name.as_str()));
         TopicFailure::new(BrokerError::UnknownPartition, message)
     })?;
-    // The cluster knows how many there are; here only what is no number of partitions is refused.
+    // Reject only a negative count. The cluster compares it with the current number of partitions.
     let total = u32::try_from(topic.count).map_err(|_| {
         let message = format!("{} is no number of partitions", topic.count);
         TopicFailure::new(BrokerError::InvalidPartitions, message)

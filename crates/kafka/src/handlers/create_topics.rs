@@ -18,7 +18,7 @@ use crate::requests::{CreateTopicsRequest, TopicRequest};
 use crate::topic_config;
 use crate::wire::{DecodeError, Reader};
 
-/// What a client sends for "the cluster's default" (KIP-464).
+/// The value that selects the cluster's default (KIP-464).
 const DEFAULT: i32 = -1;
 
 pub(super) fn start(
@@ -90,7 +90,7 @@ fn respond(name: StrBytes, result: Result<CreatedTopic, TopicFailure>) -> Creata
     }
 }
 
-/// Checks what can be checked without the cluster.
+/// Runs the checks that do not need the cluster's state.
 fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions), TopicFailure> {
     if repeated {
         return Err(TopicFailure::new(
@@ -132,7 +132,7 @@ fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions
     };
     let mut settings = Default::default();
     for (key, value) in topic.configs.iter().filter(|(_, value)| value.is_some()) {
-        // Without a value it is the default, which the cluster fills in.
+        // A config without a value is skipped, so the cluster applies its default.
         topic_config::set(&mut settings, key, value.as_deref(), 1)
             .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
     }
@@ -177,7 +177,8 @@ fn replication_factor(topic: &TopicRequest) -> Result<Option<u16>, TopicFailure>
         })
 }
 
-/// The replicas of partition 0, 1, ...: no gap, no broker twice, all lists of one length.
+/// Returns the replicas of each partition in index order. The indexes must have no gaps, no list
+/// may repeat a broker, and all lists must have the same length.
 fn assignments(topic: &TopicRequest) -> Result<Vec<Vec<BrokerId>>, TopicFailure> {
     let invalid = |message: &str| TopicFailure::new(BrokerError::InvalidReplicaAssignment, message);
     let mut by_index = BTreeMap::new();

@@ -12,9 +12,9 @@ use crate::frame::Frame;
 use crate::requests::DeleteRecordsRequest;
 use crate::wire::{DecodeError, Reader};
 
-/// Stands for the high watermark.
+/// The offset value that means "the high watermark".
 const HIGH_WATERMARK: i64 = -1;
-/// The low watermark of a partition that failed.
+/// The low watermark reported for a failed partition.
 const UNKNOWN: i64 = -1;
 
 pub(super) fn start(

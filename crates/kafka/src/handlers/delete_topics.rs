@@ -15,7 +15,7 @@ use crate::requests::{DeleteTopic, DeleteTopicsRequest};
 use crate::snapshot::ClusterSnapshot;
 use crate::wire::{DecodeError, Reader};
 
-/// What cannot be deleted: a Kafka code and what is wrong.
+/// Why a topic cannot be deleted: a Kafka error code and a message.
 type Refused = (i16, String);
 
 pub(super) fn start(
@@ -27,7 +27,7 @@ pub(super) fn start(
     let context = context.clone();
     Ok(Box::pin(async move {
         let timeout = bounded_timeout(request.timeout_ms);
-        // A topic that has just been made anew has another id.
+        // Use the latest metadata, because a topic that was just recreated has a new id.
         let cluster = context.broker.latest_cluster();
         let mut deletions: Vec<BoxFuture<'static, Result<(), Refused>>> = Vec::new();
         let mut named = Vec::with_capacity(request.topics.len());
@@ -76,7 +76,7 @@ fn refused(failure: TopicFailure) -> Refused {
     (failure.error.code(), failure.message)
 }
 
-/// The topic meant. An unknown id has a code of its own (KIP-516).
+/// Finds the requested topic. An unknown id has its own error code (KIP-516).
 fn find(cluster: &ClusterSnapshot, topic: &DeleteTopic) -> Result<(TopicName, TopicId), Refused> {
     if let Some(name) = &topic.name {
         if topic.id != [0; 16] {

@@ -14,10 +14,10 @@ use crate::requests::{DescribeConfigsRequest, DescribeResource};
 use crate::topic_config::{self, Shown};
 use crate::wire::{DecodeError, Reader};
 
-/// Where a value comes from, as DescribeConfigs numbers it.
+/// The config sources, with the numbering of DescribeConfigs.
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const DEFAULT_CONFIG: i8 = 5;
-/// About the bytes of a topic's configs in a response.
+/// Approximate size of one topic's configs in a response, in bytes.
 const RESOURCE_BYTES: usize = 2_048;
 
 pub(super) fn start(
@@ -57,7 +57,7 @@ fn describe(
             .with_error_message(Some(StrBytes::from_string(message)))
     };
     if resource.kind == BROKER {
-        // A broker is configured by its file alone.
+        // A broker is configured only by its file, so it reports no configs.
         return result.with_error_message(None);
     }
     if resource.kind != TOPIC {

@@ -18,7 +18,8 @@ use crate::requests::ElectLeadersRequest;
 use crate::snapshot::{ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::wire::{DecodeError, Reader};
 
-/// What an election is for. An unclean one is the operator's word that committed records may go.
+/// The election type. By requesting an unclean election, the operator accepts that committed
+/// records may be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Election {
     Preferred,
@@ -34,7 +35,7 @@ impl Election {
         }
     }
 
-    /// Whether a request that names no partition means this one.
+    /// Whether a request for all partitions applies to this partition.
     fn concerns(self, partition: &PartitionInfo) -> bool {
         match self {
             Self::Unclean => partition.leader.is_none(),
@@ -68,7 +69,8 @@ pub(super) fn start(
             .flat_map(|(name, indexes)| indexes.iter().map(|i| partition_id(&cluster, name, *i)))
             .collect();
         drop(cluster);
-        // Nothing is known of what lies beyond; a request that names all is simply sent again.
+        // Reject a request that names too many partitions. A request for all partitions is capped
+        // instead, and can be repeated.
         if named && ids.len() > MAX_PARTITIONS_PER_REQUEST {
             return refuse(call);
         }
@@ -98,7 +100,8 @@ pub(super) fn start(
     }))
 }
 
-/// An election that is neither, or of too many partitions. Version 0 has no code for the whole.
+/// The response for an unknown election type or too many partitions. Version 0 has no top-level
+/// error code.
 fn refuse(call: Call) -> Result<Answer, crate::frame::EncodeError> {
     let mut response = ElectLeadersResponse::default();
     if call.version >= 1 {
@@ -110,7 +113,7 @@ fn refuse(call: Call) -> Result<Answer, crate::frame::EncodeError> {
     ))
 }
 
-/// The results in the order asked.
+/// Runs the elections, and returns the results in request order.
 async fn elect(
     context: &Context,
     election: Election,
@@ -145,7 +148,7 @@ async fn elect(
         .collect()
 }
 
-/// Every partition that a request without names means, but no more than are elected at a time.
+/// The partitions that a request for all partitions applies to, up to the limit per request.
 fn all(cluster: &ClusterSnapshot, election: Election) -> Vec<(StrBytes, Vec<i32>)> {
     let mut left = MAX_PARTITIONS_PER_REQUEST;
     let of_topic = |topic: &Arc<TopicInfo>| {

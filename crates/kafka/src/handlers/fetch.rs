@@ -18,10 +18,11 @@ use crate::wire::{DecodeError, Reader};
 
 /// The first version that names topics by id (KIP-516).
 const FIRST_WITH_IDS: i16 = 13;
-/// The isolation level of a reader of committed records.
+/// The isolation level `read_committed`.
 const READ_COMMITTED: i8 = 1;
 
-/// One partition: refused at once, or the next of those that the broker was asked for.
+/// One requested partition. `Err` is an immediate error code, and `Ok` stands for the broker's next
+/// result.
 type Slot = Result<(), i16>;
 
 pub(super) fn start(
@@ -39,8 +40,8 @@ pub(super) fn start(
     let context = context.clone();
     Ok(Box::pin(async move {
         if request.session_epoch > 0 {
-            // We never hand out a session, so this one is not ours (KIP-227); the client then sends
-            // a full request.
+            // This server never creates fetch sessions, so the session is unknown (KIP-227). The
+            // client then sends a full request.
             let response = FetchResponse {
                 error: Kafka::FetchSessionIdNotFound.code(),
                 ..FetchResponse::default()
@@ -65,8 +66,11 @@ fn record_bytes(fetched: &Fetched) -> usize {
     fetched.result.as_ref().map_or(0, |read| read.records.len())
 }
 
-/// Reads without waiting for records, with memory reserved for the response: records are charged only when they
-/// are written, and many consumers that are behind could all read before that. `None` if the fetch must wait.
+/// Reads without waiting for records, with memory reserved for the response. Returns `None` if the
+/// fetch has to wait.
+///
+/// Records are otherwise charged only when they are written, so many lagging consumers could all
+/// read before any of them is charged.
 async fn read_backlog(context: &Context, ask: &BrokerFetch) -> Option<Vec<Fetched>> {
     let memory = &context.client.responses;
     memory.pool().wait_for_space().await;
@@ -90,7 +94,7 @@ async fn read(context: &Context, ask: BrokerFetch) -> Vec<Fetched> {
     if !context.client.is_caught_up() {
         fetched = read_backlog(context, &ask).await;
     }
-    // A long poll reserves nothing: it returns as soon as there are a few records.
+    // A long poll reserves no memory, because it returns as soon as a few records are available.
     if fetched.is_none() {
         fetched = within(ask.max_wait, context.broker.fetch(ask)).await;
     }
@@ -101,7 +105,8 @@ async fn read(context: &Context, ask: BrokerFetch) -> Vec<Fetched> {
     }
     let bytes: usize = fetched.iter().map(record_bytes).sum();
     context.client.set_caught_up(bytes <= SMALL_RESPONSE_BYTES);
-    // An isolated leader serves the committed records that it has. New ones can only be elsewhere.
+    // An isolated leader serves the committed records that it has. Newer records can only be on
+    // another broker.
     let at_end = partitions
         .into_iter()
         .zip(&fetched)
@@ -110,8 +115,8 @@ async fn read(context: &Context, ask: BrokerFetch) -> Vec<Fetched> {
     fetched
 }
 
-/// Resolves the partitions. Those that cannot be asked for make the broker answer at once: an error is
-/// news for the client.
+/// Resolves the requested partitions. If any of them is invalid, the fetch does not wait, so that
+/// the client gets the error immediately.
 fn plan(
     cluster: &ClusterSnapshot,
     config: &KafkaConfig,
@@ -159,7 +164,7 @@ fn plan(
     (slots, fetch)
 }
 
-/// The brokers in a client's rack; none if it has not named one.
+/// The brokers in a client's rack. Empty if the client has not named a rack.
 fn rack_brokers(cluster: &ClusterSnapshot, rack: &str) -> Arc<[BrokerId]> {
     let is_there = |broker: &&BrokerInfo| broker.rack.as_ref().is_some_and(|r| r.as_str() == rack);
     cluster.brokers().filter(is_there).map(|b| b.id).collect()
@@ -247,7 +252,7 @@ fn answer(
         },
         Err(error) => {
             let code = error.fetch_code(version >= FIRST_WITH_IDS);
-            // A leader whose address the client cannot learn is no hint.
+            // Omit the leader hint if the response cannot include the leader's address.
             let leader = error
                 .current_leader()
                 .filter(|leader| cluster.broker(leader.broker).is_some());

@@ -8,7 +8,7 @@ use crate::frame::Frame;
 use crate::requests::InitProducerIdRequest;
 use crate::wire::{DecodeError, Reader};
 
-/// What the response says when there is no id.
+/// The producer id in an error response.
 const NO_ID: i64 = -1;
 
 pub(super) fn start(
@@ -19,13 +19,13 @@ pub(super) fn start(
     let request = InitProducerIdRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
-        // Transactions are not served. 53 is the code that clients take as final; most others would
-        // be tried for ever.
+        // Transactions are not supported. Clients treat code 53 as fatal, and would retry most
+        // other codes forever.
         let result = if request.transactional_id.is_some() {
             Err(ResponseError::TransactionalIdAuthorizationFailed.code())
         } else {
-            // An id that the client had before is not reused: a fresh one bumps its epoch as well
-            // (KIP-360 leaves that to the broker).
+            // Never reuse the client's previous id. A new id has the same effect as an epoch bump,
+            // and KIP-360 leaves the choice to the broker.
             within(DEFAULT_TIMEOUT, context.broker.init_producer_id())
                 .await
                 .and_then(Result::ok)

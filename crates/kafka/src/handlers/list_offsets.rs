@@ -108,8 +108,9 @@ enum Query {
     Unsupported,
 }
 
-/// What a timestamp asks for. The specials came with KIP-79, KIP-734, KIP-405 and KIP-1005; without
-/// tiered storage the earliest local offset is the earliest, and there is no latest tiered one.
+/// Interprets a request's timestamp. The negative special values are from KIP-79, KIP-734, KIP-405
+/// and KIP-1005. Without tiered storage, the earliest local offset is the earliest offset, and
+/// there is no latest tiered offset.
 const fn query(version: i16, timestamp: i64) -> Query {
     match timestamp {
         0.. => Query::Ask(OffsetQuery::AtOrAfter(timestamp)),
@@ -128,7 +129,7 @@ fn response(version: i16, index: i32, answer: Listed) -> ListOffsetsPartitionRes
         Err(code) => response.with_error_code(code),
         Ok(None) => response,
         Ok(Some(found)) => {
-            // Before version 4 the field does not exist, and setting it is an error of the encoder.
+            // The field does not exist before version 4, and the encoder fails if it is set.
             let epoch = found.leader_epoch.filter(|_| version >= 4);
             response
                 .with_offset(found.offset.get())

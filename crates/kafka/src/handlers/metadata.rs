@@ -19,12 +19,13 @@ use crate::requests::{MetadataRequest, MetadataTopicRequest};
 use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::wire::{DecodeError, Reader};
 
-/// Most topics that one Metadata request creates; those above it stay unknown until asked for again.
+/// Maximum number of topics that one Metadata request creates. Further topics stay unknown until
+/// they are requested again.
 const MAX_AUTO_CREATED: usize = 100;
-/// About the bytes of a topic and of a partition in a response.
+/// Approximate size of a topic and of a partition in a response, in bytes.
 const TOPIC_BYTES: usize = 64;
 const PARTITION_BYTES: usize = 48;
-/// Stands for "no broker".
+/// The broker id that means "none".
 const NO_BROKER: i32 = -1;
 
 pub(super) fn start(
@@ -39,7 +40,7 @@ pub(super) fn start(
         let cluster = context.broker.latest_cluster();
         let size = |topic: &Arc<TopicInfo>| TOPIC_BYTES + topic.partitions.len() * PARTITION_BYTES;
         let bytes = match &request.topics {
-            // Counting stops early: only the comparison with a small response matters.
+            // Stop counting early. It only matters whether the response is small.
             None => cluster
                 .topics()
                 .take(SMALL_RESPONSE_BYTES / TOPIC_BYTES)
@@ -52,7 +53,7 @@ pub(super) fn start(
                 found.map(|topic| topic.map_or(TOPIC_BYTES, size)).sum()
             }
         };
-        // A large response may wait for its turn: it is built from the metadata of that moment.
+        // A large response may have to wait, so it uses the metadata as of when it is built.
         let broker = Arc::clone(&context.broker);
         let cluster = (bytes <= SMALL_RESPONSE_BYTES).then_some(cluster);
         let build = move || {
@@ -84,8 +85,8 @@ fn respond(
     Ok(Answer::write(frame, Outcome::of(failed)))
 }
 
-/// Creates the topics that are named, unknown and may be created; gives the code for each that was
-/// tried: 5 means "ask again".
+/// Creates the requested topics that are unknown, if auto-creation is allowed. Returns an error
+/// code for each attempt. `LEADER_NOT_AVAILABLE` (5) makes the client retry.
 async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBytes, i16)> {
     if !(request.allow_auto_topic_creation && context.broker.auto_create_topics()) {
         return Vec::new();
@@ -155,7 +156,7 @@ fn lookup(
     asked: &[MetadataTopicRequest],
     failures: &[(StrBytes, i16)],
 ) -> Vec<MetadataResponseTopic> {
-    // Each topic is described once: a request that repeats a large one would otherwise take minutes.
+    // Describe each topic once. A request that repeats a large topic could otherwise take minutes.
     let (mut described, mut unknown) = (BTreeSet::new(), BTreeSet::new());
     let mut topics = Vec::with_capacity(asked.len());
     for topic in asked {
@@ -166,7 +167,7 @@ fn lookup(
         let answer = match &topic.name {
             _ if is_by_id(version, topic) => unknown_id(topic.id),
             Some(name) => unknown_name(name, failures),
-            // Before version 12 a null name cannot be answered with one.
+            // Before version 12, the response cannot have a null name.
             None => MetadataResponseTopic::default()
                 .with_error_code(ResponseError::InvalidRequest.code()),
         };
@@ -207,8 +208,9 @@ fn describe(cluster: &ClusterSnapshot, topic: &TopicInfo) -> MetadataResponseTop
         .with_partitions(partitions.map(|(i, p)| partition(cluster, i, p)).collect())
 }
 
-/// A leader that is not among the brokers named in the same response is no leader: clients raise an
-/// error to the application for one. Without a leader the partition has code 5.
+/// Describes a partition. A leader that is missing from the response's broker list is reported as
+/// no leader, because clients would raise an error to the application. A partition without a leader
+/// has `LEADER_NOT_AVAILABLE` (5).
 fn partition(
     cluster: &ClusterSnapshot,
     index: i32,

@@ -16,8 +16,8 @@ use crate::wire::{DecodeError, Reader};
 
 type Found = Result<Option<EpochEnd>, BrokerError>;
 
-/// Answers where leader epochs end, so that a consumer finds out whether what it has read was cut off
-/// by a change of leader (KIP-320).
+/// Reports where leader epochs end, so that a consumer can detect whether records that it has read
+/// were truncated after a leader change (KIP-320).
 pub(super) fn start(
     context: &Context,
     call: Call,
@@ -66,7 +66,7 @@ fn ask(
     let Some(id) = partition_id(cluster, name, partition.index) else {
         return Box::pin(async { Err(BrokerError::UnknownPartition) });
     };
-    // No epoch: nothing is known of it.
+    // A negative value means "no epoch", which has no end offset.
     if partition.asked < 0 {
         return Box::pin(async { Ok(None) });
     }
@@ -78,7 +78,7 @@ fn ask(
 fn result(index: i32, answer: Found) -> EpochEndOffset {
     let result = EpochEndOffset::default().with_partition(index);
     match answer {
-        // The codes that consumers take well are those of Fetch.
+        // Consumers handle the same codes here as in Fetch.
         Err(error) => result.with_error_code(error.fetch_code(false)),
         Ok(None) => result,
         Ok(Some(found)) => result

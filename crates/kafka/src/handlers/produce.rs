@@ -24,18 +24,20 @@ use crate::wire::{DecodeError, Reader};
 
 /// The first version that carries leader hints (KIP-951).
 const FIRST_WITH_LEADER: i16 = 10;
-/// The first version whose clients know zstd (KIP-110).
+/// The first version that supports zstd (KIP-110).
 const FIRST_WITH_ZSTD: i16 = 7;
-/// Where the magic byte of a batch, and of the message sets before it, is.
+/// Position of the magic byte, in a batch and in the older message sets.
 const MAGIC_AT: usize = 16;
-/// The attribute bit that says that the broker stamps the records.
+/// The attribute bit for the timestamp type `LogAppendTime`.
 const LOG_APPEND_TIME: u16 = 0x08;
-/// Most that is decompressed at a time where the partitions and the other connections are served, in bytes.
+/// Maximum number of bytes decompressed inline, on the threads that also serve the partitions and
+/// the other connections.
 const INLINE_PLAIN_BYTES: usize = 1024 * 1024;
-/// So many plain bytes count as one of the 128 operations after which tokio has a task give way.
+/// Decompressing this many bytes consumes one of the 128 units of tokio's cooperative scheduling
+/// budget.
 const PLAIN_BYTES_PER_OPERATION: usize = INLINE_PLAIN_BYTES / 128;
 
-/// Why one partition's records were not taken.
+/// Why one partition's records were rejected.
 #[derive(Debug, Clone)]
 struct Refusal {
     code: i16,
@@ -97,7 +99,7 @@ impl From<CompressionError> for Refusal {
         let kind = match error {
             CompressionError::UnknownCodec(_) => Kafka::UnsupportedCompressionType,
             CompressionError::Broken(_) => Kafka::InvalidRecord,
-            // Producers answer it by splitting the batch (KIP-126).
+            // Producers react to this code by splitting the batch (KIP-126).
             CompressionError::TooLong(_) => Kafka::MessageTooLarge,
         };
         Self {
@@ -110,7 +112,8 @@ impl From<CompressionError> for Refusal {
 
 type Taken = Result<Produced, Refusal>;
 
-/// Queues the appends before it returns: that is what keeps a connection's records in order.
+/// Starts a Produce request. The appends are queued before this returns, which keeps a connection's
+/// records in order.
 pub(super) async fn start(
     context: &Context,
     call: Call,
@@ -138,7 +141,8 @@ pub(super) async fn start(
                 timestamps
                     .check(&cluster.topic_options(&id.topic))
                     .map_err(Refusal::invalid_timestamp)?;
-                // Retention and lookups by time read the header, which some clients do not fill in.
+                // Retention and timestamp lookups use the header's maximum timestamp, which some
+                // clients omit.
                 Ok((id, batch.with_max_timestamp(timestamps.max()), acks))
             };
             queued.push(match checked.await {
@@ -172,7 +176,7 @@ pub(super) async fn start(
                 close: outcome == Outcome::Error,
             });
         }
-        // Where the leader is now matters to those who have missed it.
+        // After an error, use fresh metadata for the leader hints.
         let cluster = match outcome {
             Outcome::Ok => cluster,
             Outcome::Error => context.broker.cluster(),
@@ -182,7 +186,7 @@ pub(super) async fn start(
     }))
 }
 
-/// What holds for all partitions of a request.
+/// Validates the fields that apply to all partitions of a request.
 fn check_request(request: &ProduceRequest) -> Result<Acks, Refusal> {
     if request.transactional_id.is_some() {
         return Err(Refusal::new(
@@ -201,14 +205,15 @@ fn check_request(request: &ProduceRequest) -> Result<Acks, Refusal> {
     }
 }
 
-/// From version 3 a partition's records are exactly one batch of magic 2. What the batch says of
-/// itself is checked here, so that no lie reaches a log.
+/// Validates a partition's batch and its header, so that no invalid batch reaches a log. From
+/// version 3, a partition's records must be exactly one batch with magic 2.
 fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal> {
     let invalid = |message| Refusal::new(Kafka::InvalidRecord, message);
     if records.is_empty() {
         return Err(invalid("no record batch"));
     }
-    // Before the header, since a message set may be shorter than the header of a batch.
+    // Check this before parsing the header, because a message set may be shorter than a batch
+    // header.
     if records.get(MAGIC_AT).is_some_and(|magic| *magic != 2) {
         return Err(Refusal::new(
             Kafka::UnsupportedForMessageFormat,
@@ -277,7 +282,7 @@ async fn check_records(
     Ok(verdict?)
 }
 
-/// The length of the plain records, and their timestamps if they are valid.
+/// Returns the decompressed size of the records, and their timestamps if they are valid.
 fn check_plain(
     batch: &RecordBatch,
     most: usize,

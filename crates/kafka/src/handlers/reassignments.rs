@@ -98,7 +98,7 @@ pub(super) fn alter(
     }))
 }
 
-/// The partitions that a request names more than once: which of the targets is meant nobody can tell.
+/// The partitions that a request names more than once. Their target is ambiguous.
 fn repeated(request: &AlterPartitionReassignmentsRequest) -> BTreeSet<(&str, i32)> {
     let mut seen = BTreeSet::new();
     let named = request.topics.iter().flat_map(|(name, partitions)| {
@@ -108,7 +108,7 @@ fn repeated(request: &AlterPartitionReassignmentsRequest) -> BTreeSet<(&str, i32
     named.filter(|partition| !seen.insert(*partition)).collect()
 }
 
-/// Checks what can be checked without the metadata's epochs.
+/// Runs the checks that do not depend on the partition's current state.
 fn check(
     found: Option<PartitionId>,
     target: Option<&[i32]>,
@@ -154,7 +154,7 @@ pub(super) fn list(
     Ok(Box::pin(async move {
         let cluster = context.broker.cluster();
         let under_way = context.broker.reassignments();
-        // What is not under way, or does not exist, is left out, as in Kafka.
+        // As in Kafka, omit partitions that do not exist or are not being reassigned.
         let wanted: Option<BTreeSet<PartitionId>> = request.topics.map(|topics| {
             let ids = topics.iter().flat_map(|(name, indexes)| {
                 let id = |index: &i32| partition_id(&cluster, name, *index);

@@ -5,7 +5,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_CONFIGS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// Whose configurations are asked for; no keys means all.
+/// A resource whose configs are requested. Without keys, all of them are.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DescribeResource {
     pub(crate) kind: i8,
@@ -44,10 +44,10 @@ impl DescribeConfigsRequest {
     }
 }
 
-/// A change of one configuration: name, operation, value.
+/// A change to one config: name, operation and value.
 pub(crate) type ConfigChange = (StrBytes, i8, Option<StrBytes>);
 
-/// Whose configurations change.
+/// A resource and its config changes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AlterResource {
     pub(crate) kind: i8,

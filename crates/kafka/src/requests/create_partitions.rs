@@ -4,13 +4,13 @@ use rivven_core_types::limits::MAX_BROKERS;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// One topic that is to have more partitions.
+/// One topic to add partitions to.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PartitionsRequest {
     pub(crate) name: StrBytes,
-    /// How many partitions it is to have in all.
+    /// The new total number of partitions.
     pub(crate) count: i32,
-    /// The replicas of each new partition; `None` when the cluster is to choose.
+    /// The replicas of each new partition, or `None` if the cluster should choose.
     pub(crate) assignments: Option<Vec<Vec<i32>>>,
 }
 

@@ -3,7 +3,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// One topic's partitions, each with the first offset that stays (-1: the high watermark).
+/// One topic's partitions, each with the first offset to keep. `-1` means the high watermark.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DeleteRecordsTopic {
     pub(crate) name: StrBytes,

@@ -3,7 +3,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// One partition asked for.
+/// One requested partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FetchPartitionRequest {
     pub(crate) index: i32,

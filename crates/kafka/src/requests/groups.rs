@@ -1,4 +1,4 @@
-//! Requests of consumer group members and of the tools that look after groups.
+//! The requests of consumer group members and of group administration tools.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,18 +8,18 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// Most groups in one request.
+/// Maximum number of groups in one request.
 const MAX_GROUPS: usize = 10_000;
-/// Most members in one request.
+/// Maximum number of members in one request.
 const MAX_MEMBERS: usize = 10_000;
-/// Most assignors in one JoinGroup.
+/// Maximum number of assignors in one JoinGroup request.
 const MAX_PROTOCOLS: usize = 64;
-/// Most states or types to filter by.
+/// Maximum number of states or types to filter by.
 const MAX_FILTERS: usize = 32;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// An optional text of versions from `since` on.
+/// Reads a nullable string if `is` says that this version has the field.
 fn since(reader: &mut Reader, is: bool, what: &'static str) -> Decoded<Option<StrBytes>> {
     if is {
         reader.nullable_string(what)
@@ -255,7 +255,7 @@ fn named_partitions(reader: &mut Reader) -> Decoded<Option<NamedPartitions>> {
     })
 }
 
-/// OffsetFetch: groups with the partitions asked for, `None` for all.
+/// OffsetFetch: the groups, each with its requested partitions, or `None` for all.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct OffsetFetchRequest {
     pub(crate) groups: Vec<(StrBytes, Option<NamedPartitions>)>,
@@ -282,8 +282,8 @@ impl OffsetFetchRequest {
             reader.bool("require stable")?;
         }
         end(reader)?;
-        // Each offset is answered once, however often it is asked for: a few bytes of a request stand for
-        // kilobytes of metadata, or for all offsets of a group.
+        // Deduplicate the request. A few of its bytes can expand to kilobytes of metadata, or to
+        // all offsets of a group.
         let (mut whole, mut single) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<_>>::new());
         groups.retain(|(group, topics)| topics.is_some() || whole.insert(group.clone()));
         for (group, topics) in &mut groups {
@@ -342,10 +342,11 @@ pub(crate) struct GroupIdsRequest {
 }
 
 impl GroupIdsRequest {
-    /// `authorized`: whether the version asks for authorized operations too.
+    /// Decodes the request. `authorized` says whether this version has the authorized operations
+    /// flag.
     pub(crate) fn decode(reader: &mut Reader, authorized: bool) -> Decoded<Self> {
         let mut groups = reader.array("groups", MAX_GROUPS, 1, |r| r.string("group id"))?;
-        // Each is answered once: the description of one may have megabytes.
+        // Deduplicate the groups, because one group's description may take megabytes.
         let mut named = BTreeSet::new();
         groups.retain(|group| named.insert(group.clone()));
         if authorized {

@@ -3,12 +3,12 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// One partition asked about.
+/// One requested partition.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ListOffsetsPartitionRequest {
     pub(crate) index: i32,
     pub(crate) current_leader_epoch: i32,
-    /// Unix milliseconds, or one of the negative specials.
+    /// A time in Unix milliseconds, or one of the negative special values.
     pub(crate) timestamp: i64,
 }
 

@@ -3,7 +3,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::MAX_TOPICS;
 use crate::wire::{DecodeError, Reader};
 
-/// One topic asked for: by name, or from version 12 by id.
+/// One requested topic, identified by name or, from version 12, by id.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MetadataTopicRequest {
     pub(crate) id: [u8; 16],
@@ -48,8 +48,9 @@ impl MetadataRequest {
         let include_topic_authorized_operations =
             version >= 8 && reader.bool("include_topic_authorized_operations")?;
         reader.skip_tags()?;
-        // Trailing bytes are let pass, as by Kafka, and here alone: librdkafka 2.16 asks for all topics
-        // with an old count of four bytes at versions whose counts have one, which leaves three over.
+        // Only this request tolerates trailing bytes, as Kafka does. librdkafka 2.16 requests all
+        // topics with a four-byte count in versions that use a one-byte count, which leaves three
+        // extra bytes.
         Ok(Self {
             topics,
             allow_auto_topic_creation,

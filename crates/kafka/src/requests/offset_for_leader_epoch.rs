@@ -3,13 +3,13 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// One partition that is asked about.
+/// One requested partition.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct EpochPartition {
     pub(crate) index: i32,
     /// The leader epoch that the client knows, or -1.
     pub(crate) current_leader_epoch: i32,
-    /// The epoch whose end is asked for.
+    /// The epoch whose end offset is requested.
     pub(crate) asked: i32,
 }
 
@@ -22,7 +22,7 @@ pub(crate) struct OffsetForLeaderEpochRequest {
 impl OffsetForLeaderEpochRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version >= 3 {
-            // Followers of ours do not ask this way: whoever asks is a client.
+            // Rivven followers do not use this API, so the caller is always a client.
             let _replica_id = reader.i32("replica id")?;
         }
         let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {

@@ -4,7 +4,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// One partition's records: a slice of the frame, not yet looked at.
+/// One partition's records, as an unvalidated slice of the frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ProducePartition {
     pub(crate) index: i32,

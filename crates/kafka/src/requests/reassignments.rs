@@ -4,14 +4,15 @@ use rivven_core_types::limits::MAX_BROKERS;
 use super::{MAX_PARTITIONS, MAX_TOPICS};
 use crate::wire::{DecodeError, Reader};
 
-/// A partition with the brokers that are to hold it; `None` cancels.
+/// A partition index and its target replicas. `None` cancels the reassignment.
 pub(crate) type TargetRequest = (i32, Option<Vec<i32>>);
 
 /// AlterPartitionReassignments (KIP-455).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AlterPartitionReassignmentsRequest {
     pub(crate) timeout_ms: i32,
-    /// Whether a target may have another number of replicas (KIP-860); before version 1 it may.
+    /// Whether a reassignment may change the replication factor (KIP-860). Always true in version
+    /// 0.
     pub(crate) allow_replication_factor_change: bool,
     pub(crate) topics: Vec<(StrBytes, Vec<TargetRequest>)>,
 }
@@ -52,7 +53,7 @@ pub(crate) struct ListPartitionReassignmentsRequest {
 
 impl ListPartitionReassignmentsRequest {
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        // The answer is at hand: there is nothing to wait for.
+        // The timeout is ignored, because the response needs no waiting.
         reader.i32("timeout_ms")?;
         let topics = reader.nullable_array("topics", MAX_TOPICS, 2, |reader| {
             let name = reader.string("topic name")?;

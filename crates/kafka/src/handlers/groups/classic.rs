@@ -19,10 +19,10 @@ use crate::handlers::{Answer, Context, Outcome, Pending};
 use crate::requests::{HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest};
 use crate::wire::{DecodeError, Reader};
 
-/// Longest time that a member may take to rejoin, whatever it asks for: a day.
+/// Maximum rebalance timeout, regardless of the member's request: one day.
 const MAX_REBALANCE_TIMEOUT_MS: u32 = 86_400_000;
 
-/// A request to the coordinator, or why there is none.
+/// Sends a valid request to the coordinator, or passes on its validation error.
 fn call_or_refuse(
     context: &Context,
     request: Result<Request, GroupError>,
@@ -162,7 +162,7 @@ fn sync_request(request: SyncGroupRequest) -> Result<SyncRequest, GroupError> {
         protocol_type: request.protocol_type.map(|t| t.to_string()),
         protocol: request.protocol.map(|t| t.to_string()),
         assignments: assignments
-            // Ids that cannot be a member's are passed over like those of strangers.
+            // Skip invalid member ids, like those of unknown members.
             .filter_map(|(id, bytes)| Some((MemberId::new(id.as_str()).ok()?, bytes)))
             .collect(),
     })
@@ -171,7 +171,8 @@ fn sync_request(request: SyncGroupRequest) -> Result<SyncRequest, GroupError> {
 fn sync_response(version: i16, outcome: Result<Synced, GroupError>) -> SyncGroupResponse {
     let response = SyncGroupResponse::default();
     match outcome {
-        // Java's consumer takes "loading" for an unexpected error here, and throws it out of `poll`.
+        // The Java consumer treats `COORDINATOR_LOAD_IN_PROGRESS` as unexpected here, and throws it
+        // from `poll`.
         Err(GroupError::LoadInProgress) => {
             response.with_error_code(GroupError::RebalanceInProgress.code())
         }

@@ -64,13 +64,13 @@ fn heartbeat_request(
         group: group_id(&request.group)?,
         member: match member {
             Some(member) => member,
-            // Version 0 lets the coordinator choose.
+            // In version 0, the coordinator chooses the member id.
             None if joins => fresh_id(&client, random),
             None => return Err(GroupError::UnknownMember),
         },
         instance: instance_id(request.instance.as_ref())?,
         epoch: Epoch::new(request.epoch),
-        // One that no broker can be in is none: refused, Java's consumer would end.
+        // Treat an invalid rack name as no rack. An error would terminate the Java consumer.
         rack: rack.and_then(|rack| rack.as_str().parse().ok()),
         client,
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).ok(),

@@ -26,9 +26,9 @@ use crate::requests::{GroupIdsRequest, ListGroupsRequest};
 use crate::snapshot::ClusterSnapshot;
 use crate::wire::{DecodeError, Reader};
 
-/// What a group is called that does not exist.
+/// The state reported for a group that does not exist.
 const DEAD: &str = "Dead";
-/// About the bytes of a group in a ListGroups response.
+/// Approximate size of one group in a ListGroups response, in bytes.
 const LISTED_BYTES: usize = 64;
 
 fn is_consumer(group: &Group) -> bool {
@@ -51,7 +51,7 @@ pub(in crate::handlers) fn list(
         let build = move || {
             let response = ListGroupsResponse::default();
             let response = match read {
-                // Clients ask every broker; each lists what it coordinates.
+                // Clients ask every broker, and each lists only the groups that it coordinates.
                 Err(GroupError::NotCoordinator) => response,
                 Err(error) => response.with_error_code(error.code()),
                 Ok(state) => {
@@ -141,7 +141,7 @@ fn describe_one(
     let found = group_id(name).ok().and_then(|id| state.group(&id));
     let Some(group) = found.filter(|group| !is_consumer(group)) else {
         let described = described.with_group_state(text(DEAD));
-        // From version 6 on (KIP-1043) it is said in so many words.
+        // From version 6, the response has an explicit error code (KIP-1043).
         if version < 6 {
             return described;
         }
@@ -246,7 +246,7 @@ fn consumer_one(
             .with_subscribed_topic_regex((!m.pattern.is_empty()).then(|| text(&m.pattern)))
             .with_assignment(assignment(&owned_by(m), cluster))
             .with_target_assignment(assignment(&m.target, cluster));
-        // 1: a member of the consumer protocol.
+        // Member type 1 is a member that uses the consumer protocol.
         if version >= 1 {
             own.with_member_type(1)
         } else {
@@ -261,7 +261,7 @@ fn consumer_one(
         .with_members(consumer.members().map(member).collect())
 }
 
-/// What a member owns: also what it has not given up yet.
+/// The partitions that a member owns, including those that it has not revoked yet.
 fn owned_by(member: &ConsumerMember) -> Partitions {
     if member.state == MemberState::Unrevoked {
         let both = member.assigned.iter().chain(member.revoking.iter());

@@ -1,4 +1,4 @@
-//! Consumer groups: members of both protocols, offsets, and what tools ask.
+//! The consumer group APIs: membership in both protocols, offsets, and administration.
 
 mod classic;
 mod consumer;
@@ -20,14 +20,14 @@ pub(super) use describe::{consumer_describe, delete, describe, list};
 pub(super) use find_coordinator::start as find_coordinator;
 pub(super) use offsets::{commit, delete as offset_delete, fetch as offset_fetch};
 
-/// Longest client id that is kept, in bytes.
+/// Client ids are truncated to this many bytes.
 const MAX_CLIENT_ID_BYTES: usize = 255;
 
 fn group_id(text: &str) -> Result<GroupId, GroupError> {
     GroupId::new(text).map_err(|e| GroupError::InvalidGroupId(e.to_string()))
 }
 
-/// A member id; a client that has none sends an empty one.
+/// Parses a member id. A client without one sends an empty string.
 fn member_id(text: &str) -> Result<Option<MemberId>, GroupError> {
     if text.is_empty() {
         return Ok(None);
@@ -43,7 +43,7 @@ fn instance_id(text: Option<&StrBytes>) -> Result<Option<InstanceId>, GroupError
     .transpose()
 }
 
-/// Who the client is, for people: its address is written as Kafka does.
+/// The client's id and host, for display. The host has Kafka's format, `/ip`.
 fn client(context: &Context, reader: &Reader) -> ClientInfo {
     let id = reader.client_id().map_or("", |id| id.as_str());
     let mut end = id.len().min(MAX_CLIENT_ID_BYTES);
@@ -59,7 +59,7 @@ fn client(context: &Context, reader: &Reader) -> ClientInfo {
     }
 }
 
-/// A member id that no other member has had: the client id for people, then random digits.
+/// Generates a unique member id: the client id for readability, followed by random digits.
 fn fresh_id(client: &ClientInfo, random: [u8; 16]) -> MemberId {
     use std::fmt::Write as _;
     let mut text = String::with_capacity(client.id.len() + 33);
@@ -69,7 +69,7 @@ fn fresh_id(client: &ClientInfo, random: [u8; 16]) -> MemberId {
         // Writing to a String cannot fail.
         write!(text, "{byte:02x}").unwrap_or_default();
     }
-    // It is never empty, and the client id is far below the limit.
+    // The text is never empty, and the client id is far below the length limit.
     MemberId::new(&text).expect("a client id is shorter than a member id may be")
 }
 
@@ -77,16 +77,16 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// The outcome of a call that only has one.
+/// Extracts the result of a request whose response has no other content.
 fn done(response: Response) -> Result<(), GroupError> {
     match response {
         Response::Done(outcome) => outcome,
-        // The coordinator answers in the kind of the request.
+        // Not expected: the coordinator's response always matches the kind of request.
         _ => Err(GroupError::LoadInProgress),
     }
 }
 
-/// An upper estimate of a response that describes the named groups or their offsets.
+/// An upper estimate of the size of a response that describes the named groups or their offsets.
 fn size_of_groups<'a>(state: &GroupsState, names: impl Iterator<Item = &'a StrBytes>) -> usize {
     let groups = names.filter_map(|name| state.group(&group_id(name).ok()?));
     groups.map(Group::size_bytes).sum()

@@ -39,7 +39,7 @@ pub(in crate::handlers) fn commit(
 ) -> Result<Pending, DecodeError> {
     let request = OffsetCommitRequest::decode(reader, call.version)?;
     let cluster = context.broker.cluster();
-    // What can be said of each partition at once; the rest goes to the coordinator together.
+    // Validate each partition here. The valid offsets go to the coordinator in one request.
     let mut offsets = Vec::new();
     let check = |name: &str, partition: &CommitPartition| -> Result<OffsetToCommit, GroupError> {
         let id = partition_id(&cluster, name, partition.index);
@@ -68,7 +68,7 @@ pub(in crate::handlers) fn commit(
         }
         checked.push((name.clone(), codes));
     }
-    // Where no partition can be committed there is nothing for the log, and no group to be made.
+    // If no partition is valid, nothing is written and no group is created.
     let is_empty = offsets.is_empty();
     let asked = || {
         let by = Committer {
@@ -89,7 +89,7 @@ pub(in crate::handlers) fn commit(
         };
         let code = match &outcome {
             Ok(()) => 0,
-            // A code that came with KIP-848.
+            // This code was introduced with KIP-848.
             Err(GroupError::GroupNotFound(_)) if call.version < 9 => {
                 ResponseError::IllegalGeneration.code()
             }
@@ -113,10 +113,10 @@ pub(in crate::handlers) fn commit(
     }))
 }
 
-/// The first version of OffsetFetch whose answer as a whole can fail.
+/// The first version of OffsetFetch with a top-level error code.
 const FIRST_WITH_ERROR: i16 = 2;
 
-/// Per topic its partitions, each with its committed offset, if it has one.
+/// Each topic's partitions, with their committed offsets if they have any.
 type Found = Vec<(StrBytes, Vec<(i32, Option<CommittedOffset>)>)>;
 
 pub(in crate::handlers) fn fetch(
@@ -130,13 +130,14 @@ pub(in crate::handlers) fn fetch(
     Ok(Box::pin(async move {
         let state = read.await;
         if matches!(state, Err(GroupError::NotCoordinator)) {
-            // No code makes all clients look for the coordinator anew, and those that are in no group have no
-            // heartbeat that would: they asked here for ever. When the connection ends they all look.
+            // No error code makes every client look up the coordinator again, and clients outside a
+            // group have no heartbeat that would. They would retry here forever. Closing the
+            // connection makes all of them look it up.
             return Ok(Answer::hang_up());
         }
         let cluster = context.broker.latest_cluster();
-        // Never 15 or 16, nor any error of a partition: librdkafka then never fetches it again. 14 for
-        // the group it retries.
+        // Never use codes 15 or 16, or a partition-level error, because librdkafka then never
+        // fetches the partition again. It does retry code 14 at the group level.
         let code = match &state {
             Ok(_) => 0,
             Err(_) => ResponseError::CoordinatorLoadInProgress.code(),
@@ -161,8 +162,9 @@ pub(in crate::handlers) fn fetch(
     }))
 }
 
-/// What is said of the partitions when nothing is known. Before version 2 only they can carry an error, and a
-/// partition that is missing looks like one without an offset: its records would be skipped or read again.
+/// The partitions to list when the offsets cannot be read. Before version 2, only partitions can
+/// carry an error. An omitted partition looks like one without an offset, so its records would be
+/// skipped or read again.
 fn unknown(version: i16, asked: Option<NamedPartitions>) -> Found {
     let asked = asked.filter(|_| version < FIRST_WITH_ERROR);
     let topics = asked.into_iter().flatten();
@@ -274,7 +276,7 @@ pub(in crate::handlers) fn delete(
                 .group(&id)
                 .ok_or_else(|| GroupError::GroupNotFound(id.clone()))?;
             match SubscribedTopics::of(group) {
-                // Nobody can tell what its members read.
+                // The members' subscriptions are unknown.
                 None if group.member_count() > 0 => Err(GroupError::NonEmptyGroup(id)),
                 subscribed => Ok((id, group.epoch(), subscribed.unwrap_or_default())),
             }
@@ -307,7 +309,7 @@ pub(in crate::handlers) fn delete(
             );
         }
         if let (Ok((group, epoch, _)), false) = (checked, wanted.is_empty()) {
-            // Whoever subscribes meanwhile changes the epoch: the client is told to try again.
+            // A concurrent subscription changes the group's epoch, and the client is told to retry.
             let op = Op::Expire {
                 group,
                 epoch,
