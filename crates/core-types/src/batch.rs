@@ -1,8 +1,9 @@
-//! Kafka record batch v2, byte for byte as on the wire and on disk (KIP-98; the protocol guide's
-//! "Record Batch").
+//! Kafka's record batch v2, with the same bytes on the wire and on disk (KIP-98; "Record Batch" in
+//! the protocol guide).
 //!
-//! Base offset and partition leader epoch lie outside the CRC, so that a leader stamps them in place;
-//! therefore whoever reads or appends a batch also checks them against the log and its epoch table.
+//! The CRC does not cover the base offset and the partition leader epoch, so that a leader can set
+//! them in place. Code that reads or appends a batch must therefore check both against the log and
+//! its epoch table.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -18,50 +19,51 @@ pub use records::{Record, RecordIter};
 
 /// Length of the fixed header, in bytes.
 pub const HEADER_BYTES: usize = 61;
-/// Length of base offset and batch length, in bytes: what must be read to know how long a batch is.
+/// Combined size of the base offset and batch length fields, in bytes. Reading this prefix is
+/// enough to know a batch's size.
 pub const LENGTH_PREFIX_BYTES: usize = 12;
-/// Where the part begins that the CRC-32C covers.
+/// Position of the first byte that the CRC-32C covers.
 const CRC_COVERS_FROM: usize = 21;
-/// Where the header holds the greatest timestamp.
+/// Position of the maximum timestamp in the header.
 const MAX_TIMESTAMP_AT: usize = 35;
-/// The least length that a record can have: its own length, attributes, two deltas, two lengths and
-/// the header count, each one byte.
+/// Minimum size of a record: one byte each for its length, attributes, two deltas, key and value
+/// lengths, and header count.
 const MIN_RECORD_BYTES: usize = 7;
 
-/// Why bytes are not a valid record batch. Nothing changed; retrying cannot help.
+/// Why bytes are not a valid record batch. Nothing changed, and a retry will fail again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
     /// The bytes end inside the batch.
     #[error("the batch needs {needed} bytes, but only {available} are there")]
     Truncated {
-        /// Bytes that the batch needs.
+        /// The number of bytes that the batch needs.
         needed: usize,
-        /// Bytes that are there.
+        /// The number of bytes available.
         available: usize,
     },
-    /// Longer than [`MAX_RECORD_BATCH_BYTES`], or shorter than a header.
+    /// The batch is longer than [`MAX_RECORD_BATCH_BYTES`], or shorter than a header.
     #[error("batch length {length} is outside {min}..={max}")]
     BadLength {
-        /// Length found, in bytes.
+        /// The batch's length, in bytes.
         length: i64,
-        /// Least length, in bytes.
+        /// The minimum length, in bytes.
         min: usize,
-        /// Greatest length, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// Not magic 2: message sets of Kafka before 0.11 are not served.
+    /// The magic byte is not 2. The message sets of Kafka before 0.11 are not supported.
     #[error("magic byte {0}; only record batches v2 are supported")]
     Magic(i8),
-    /// The bytes are not those that were written.
+    /// The checksum does not match the bytes.
     #[error("CRC-32C mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Crc {
         /// The checksum in the header.
         stored: u32,
-        /// The checksum of the bytes.
+        /// The checksum computed from the bytes.
         computed: u32,
     },
-    /// Record count, last offset delta or the records themselves contradict each other.
+    /// The record count, the last offset delta and the records are inconsistent.
     #[error("the batch contradicts itself: {0}")]
     Inconsistent(&'static str),
 }
@@ -69,7 +71,7 @@ pub enum BatchError {
 /// How the records of a batch are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
     /// gzip.
     Gzip,
@@ -79,7 +81,7 @@ pub enum Compression {
     Lz4,
     /// Zstandard (KIP-110).
     Zstd,
-    /// A codec number that no Kafka version has.
+    /// A codec number that no Kafka version defines.
     Unknown(u8),
 }
 
@@ -90,30 +92,31 @@ pub struct BatchHeader {
     pub base_offset: i64,
     /// Length of the whole batch, in bytes.
     pub total_bytes: usize,
-    /// Epoch of the leader that appended it; `-1` in a client's request.
+    /// Epoch of the leader that appended the batch, or `-1` in a client's request.
     pub leader_epoch: i32,
-    /// CRC-32C of everything behind it.
+    /// CRC-32C of all bytes after this field.
     pub crc: u32,
     /// Codec, timestamp type, transactional and control bits.
     pub attributes: u16,
     /// Offset of the last record, relative to the first.
     pub last_offset_delta: i32,
-    /// Timestamp of the first record, Unix milliseconds.
+    /// Timestamp of the first record, in Unix milliseconds.
     pub base_timestamp: i64,
-    /// Greatest timestamp in the batch, Unix milliseconds.
+    /// Greatest timestamp in the batch, in Unix milliseconds.
     pub max_timestamp: i64,
-    /// The idempotent producer, or `-1`.
+    /// The idempotent producer's id, or `-1`.
     pub producer_id: i64,
-    /// Its epoch, or `-1`.
+    /// The producer's epoch, or `-1`.
     pub producer_epoch: i16,
-    /// Its sequence number of the first record, or `-1`.
+    /// The sequence number of the first record, or `-1`.
     pub base_sequence: i32,
     /// Number of records.
     pub record_count: i32,
 }
 
 impl BatchHeader {
-    /// Reads the header at the start of `bytes` and checks length and magic, not the CRC.
+    /// Parses the header at the start of `bytes`. Checks the length and the magic byte, but not the
+    /// CRC.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let header: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(BatchError::Truncated {
             needed: HEADER_BYTES,
@@ -171,7 +174,7 @@ impl BatchHeader {
         self.attributes & 0x20 != 0
     }
 
-    /// The producer, if the batch is idempotent: id, epoch and first sequence number.
+    /// The producer id, producer epoch and first sequence number, if the batch is idempotent.
     pub fn producer(&self) -> Option<(ProducerId, ProducerEpoch, i32)> {
         (self.producer_id >= 0).then(|| {
             (
@@ -182,18 +185,18 @@ impl BatchHeader {
         })
     }
 
-    /// The offset after the last record; `None` if base offset or delta make no sense.
+    /// The offset after the last record, or `None` if the base offset or the delta is invalid.
     pub fn end_offset(&self) -> Option<Offset> {
         let records = u64::try_from(self.last_offset_delta).ok()?.checked_add(1)?;
         Offset::new(self.base_offset).ok()?.checked_add(records)
     }
 
-    /// The offset of the first record; `None` if it is negative.
+    /// The offset of the first record, or `None` if it is negative.
     pub fn base(&self) -> Option<Offset> {
         Offset::new(self.base_offset).ok()
     }
 
-    /// The leader epoch; `None` if it is negative (a client's batch).
+    /// The leader epoch, or `None` if it is negative, as in a client's batch.
     pub fn epoch(&self) -> Option<LeaderEpoch> {
         (self.leader_epoch >= 0).then(|| LeaderEpoch::new(self.leader_epoch))
     }
@@ -203,8 +206,8 @@ fn field<const N: usize>(header: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
     std::array::from_fn(|i| header[at + i])
 }
 
-/// A batch whose length, magic, CRC and counts have been checked. Cheap to clone; the bytes are
-/// shared and never copied.
+/// A record batch whose length, magic byte, CRC and counts have been validated. Clones share the
+/// bytes, so they are cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordBatch {
     header: BatchHeader,
@@ -212,8 +215,9 @@ pub struct RecordBatch {
 }
 
 impl RecordBatch {
-    /// Takes the first batch off `bytes` and checks it: length, magic, CRC-32C, and that record count
-    /// and last offset delta agree and fit into the length. Does not decode the records.
+    /// Removes the first batch from `bytes` and validates it. Checks the length, the magic byte and
+    /// the CRC-32C, and that the record count matches the last offset delta and fits the length. It
+    /// does not decode the records.
     pub fn split_from(bytes: &mut Bytes) -> Result<Self, BatchError> {
         let header = BatchHeader::parse(bytes)?;
         if bytes.len() < header.total_bytes {
@@ -265,12 +269,12 @@ impl RecordBatch {
         &self.header
     }
 
-    /// The whole batch.
+    /// The bytes of the whole batch.
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The records as they are stored, without the header.
+    /// The encoded records, without the header.
     pub fn payload(&self) -> &[u8] {
         self.bytes.get(HEADER_BYTES..).unwrap_or_default()
     }
@@ -280,8 +284,8 @@ impl RecordBatch {
         u64::try_from(self.header.record_count).unwrap_or(0)
     }
 
-    /// The header bytes with base offset and leader epoch stamped in, and the untouched rest: two
-    /// slices to be written one after the other, so that the records are not copied.
+    /// Returns the start of the header with the given base offset and leader epoch, and the
+    /// unchanged remainder of the batch. Writing the two in sequence avoids copying the records.
     pub fn stamped(&self, base: Offset, epoch: LeaderEpoch) -> ([u8; CRC_COVERS_FROM], Bytes) {
         let mut head = [0u8; CRC_COVERS_FROM];
         head.copy_from_slice(
@@ -294,7 +298,7 @@ impl RecordBatch {
         (head, self.bytes.slice(CRC_COVERS_FROM..))
     }
 
-    /// A copy with base offset and leader epoch stamped in.
+    /// Returns a copy with the given base offset and leader epoch.
     pub fn restamped(&self, base: Offset, epoch: LeaderEpoch) -> Self {
         let (head, rest) = self.stamped(base, epoch);
         let mut bytes = BytesMut::with_capacity(self.bytes.len());
@@ -311,8 +315,8 @@ impl RecordBatch {
         }
     }
 
-    /// The batch with this greatest timestamp in its header, and a new CRC. It is copied only if the
-    /// timestamp changes.
+    /// Returns the batch with this maximum timestamp in its header, and an updated CRC. The bytes
+    /// are copied only if the timestamp changes.
     #[must_use]
     pub fn with_max_timestamp(self, max_timestamp: i64) -> Self {
         if self.header.max_timestamp == max_timestamp {
@@ -332,19 +336,20 @@ impl RecordBatch {
         }
     }
 
-    /// Walks the records of an uncompressed batch. Each item is checked against the bytes that are
-    /// there; a compressed batch yields one [`BatchError::Inconsistent`].
+    /// Iterates over the records of an uncompressed batch, and validates each one. A compressed
+    /// batch yields a single [`BatchError::Inconsistent`].
     pub fn records(&self) -> RecordIter<'_> {
         RecordIter::new(self)
     }
 
-    /// Walks the records of a compressed batch, whose [`payload`](Self::payload) decompresses to `plain`.
+    /// Iterates over the records of a compressed batch. `plain` is its decompressed
+    /// [`payload`](Self::payload).
     pub fn records_of<'a>(&'a self, plain: &'a [u8]) -> RecordIter<'a> {
         RecordIter::of_plain(self, plain)
     }
 }
 
-/// Splits `bytes` into checked batches.
+/// Splits `bytes` into validated batches.
 pub fn split_batches(mut bytes: Bytes) -> Result<Vec<RecordBatch>, BatchError> {
     let mut batches = Vec::new();
     while !bytes.is_empty() {

@@ -1,4 +1,5 @@
-//! The clock port. Protocol cores take `now` as an argument; only drivers read a clock.
+//! The clock interface. Protocol cores take `now` as an argument, and only their drivers read a
+//! clock.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -6,15 +7,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A point on one process's monotonic clock, up to 584 years after its origin. Never sent to another node.
+/// An instant on one process's monotonic clock, up to 584 years after its origin. It is never sent
+/// to another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MonoTime {
-    /// Counted from 1, so that an optional one takes no more room: each partition has several.
+    /// Offset by 1, so that `Option<MonoTime>` needs no extra space. Each partition stores several.
     nanos: NonZeroU64,
 }
 
 impl MonoTime {
-    /// The point `since_origin` after the clock's arbitrary origin, or the last that there is.
+    /// The instant `since_origin` after the clock's arbitrary origin. Saturates at the maximum.
     pub const fn from_origin(since_origin: Duration) -> Self {
         let nanos = NonZeroU64::MIN.saturating_add(nanos_of(since_origin));
         Self { nanos }
@@ -25,7 +27,7 @@ impl MonoTime {
         Duration::from_nanos(self.nanos.get() - 1)
     }
 
-    /// Time passed since `earlier`; zero if `earlier` is later.
+    /// Time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.nanos.get().saturating_sub(earlier.nanos.get()))
     }
@@ -56,8 +58,8 @@ impl std::ops::Add<Duration> for MonoTime {
     }
 }
 
-/// Wall-clock time in milliseconds since 1970-01-01 UTC. For people and record timestamps; no
-/// safety rule may depend on it.
+/// Wall-clock time, in milliseconds since 1970-01-01 UTC. It is for display and for record
+/// timestamps. No safety rule may depend on it.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
@@ -69,11 +71,11 @@ impl fmt::Display for UnixMillis {
     }
 }
 
-/// Port: the clocks of one node.
+/// The clocks of one node. [`SystemClock`] is the production implementation.
 pub trait Clock: Send + Sync + 'static {
-    /// Monotonic time; never goes back.
+    /// Monotonic time, which never decreases.
     fn now(&self) -> MonoTime;
-    /// Wall-clock time; may jump.
+    /// Wall-clock time, which may jump.
     fn wall(&self) -> UnixMillis;
 }
 

@@ -1,5 +1,5 @@
-//! The cluster's record of a partition, and the proposal by which its leader changes the ISR: shared
-//! by the metadata state machine (which decides) and the replication core (which obeys).
+//! A partition's state in the cluster metadata, and the proposal with which its leader changes the
+//! ISR. The metadata state machine decides this state, and the replication core acts on it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,41 +9,43 @@ use crate::ids::{BrokerId, PartitionId};
 /// When a record counts as stored by a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Durability {
-    /// On stable storage: offsets count up to the durable end.
+    /// A record counts once it is on stable storage, that is, below the durable end.
     #[default]
     Fsync,
-    /// In the page cache, as Kafka does: offsets count up to the log end.
+    /// A record counts once it is in the page cache, that is, below the log end. This is Kafka's
+    /// behavior.
     Replicated,
 }
 
-/// How long a topic's records are kept, and in which pieces.
+/// A topic's retention and segment settings.
 ///
-/// Records go by whole segments, and only committed ones. By default nothing goes: what nobody asked
-/// to delete is kept.
+/// Retention deletes only whole segments of committed records. By default, all records are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogConfig {
-    /// `retention.ms`: a segment goes once its newest record is older than this; `None` keeps it.
-    /// Where timestamps are missing or in the future, the segment's arrival time counts instead.
+    /// `retention.ms`: a segment is deleted once its newest record is older than this. `None` means
+    /// no time limit. If timestamps are missing or in the future, the segment's arrival time is
+    /// used instead.
     pub retention_ms: Option<u64>,
-    /// `retention.bytes`: the oldest segments go while the rest of the partition is still as long as
-    /// this; `None` keeps them.
+    /// `retention.bytes`: the oldest segments are deleted as long as the remaining ones total at
+    /// least this size. `None` means no size limit.
     pub retention_bytes: Option<u64>,
-    /// `segment.bytes`: a segment is closed before it would grow beyond this.
+    /// `segment.bytes`: the log rolls to a new segment before the active one would exceed this
+    /// size.
     pub segment_bytes: u64,
-    /// `segment.ms`: a segment is closed once its first record is older than this, so that a trickle
-    /// of records does not keep old ones for ever.
+    /// `segment.ms`: the log rolls to a new segment once the active one spans more than this time,
+    /// so that a slow trickle of records cannot keep old ones from expiring.
     pub segment_ms: u64,
 }
 
 impl LogConfig {
-    /// Least `segment.bytes`.
+    /// The minimum `segment.bytes`.
     pub const MIN_SEGMENT_BYTES: u64 = 1024 * 1024;
-    /// Greatest `segment.bytes` (Kafka's, whose type it has).
+    /// The maximum `segment.bytes`. In Kafka the setting is a 32-bit integer.
     pub const MAX_SEGMENT_BYTES: u64 = 2_147_483_647;
-    /// Least `segment.ms`.
+    /// The minimum `segment.ms`.
     pub const MIN_SEGMENT_MS: u64 = 1_000;
 
-    /// The first setting that is out of range, by its Kafka name, with the range.
+    /// Returns the Kafka name and the allowed range of the first setting that is out of range.
     pub fn out_of_range(&self) -> Option<(&'static str, &'static str)> {
         let most = i64::MAX.unsigned_abs();
         let beyond = |value: Option<u64>| value.is_some_and(|value| value > most);
@@ -79,61 +81,65 @@ pub enum RecoveryState {
     /// No records are known to be missing.
     #[default]
     Recovered,
-    /// An unclean leader was elected and has not finished recovery; the ISR is that leader alone.
+    /// An unclean leader was elected and has not finished recovery. The ISR contains only that
+    /// leader.
     Recovering,
 }
 
-/// A broker as the controller sees it.
+/// A broker's state, as the controller sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FencedState {
-    /// May lead and be in an ISR.
+    /// The broker may lead partitions and be in an ISR.
     Active,
-    /// Session lost or not yet caught up with the metadata.
+    /// The broker has lost its session, or has not yet caught up with the metadata.
     Fenced,
-    /// Is handing its leaderships over (KIP-841).
+    /// The broker is in controlled shutdown, and is handing over its leaderships (KIP-841).
     ShuttingDown,
-    /// An operator has removed it. This life of its data directory never comes back; another one may
-    /// register under its name and takes its number and its replicas over.
+    /// An operator has removed the broker. This incarnation can never rejoin. A new incarnation may
+    /// register under the same name, and takes over the broker id and the replicas.
     Removed,
 }
 
-/// One partition in the cluster metadata.
+/// One partition's state in the cluster metadata.
 ///
-/// Invariants (asserted by the metadata state machine after every command):
-/// - `isr`, `elr` and the leader are among `replicas`; no list has duplicates; `isr` and `elr` are
-///   disjoint;
-/// - a leader is in the ISR;
-/// - `leader_epoch` grows with every change of leader, `partition_epoch` with every change at all.
+/// # Invariants
+/// The metadata state machine asserts these after every command:
+/// - `isr`, `elr` and the leader are among `replicas`. No list has duplicates, and `isr` and `elr`
+///   are disjoint.
+/// - The leader is in the ISR.
+/// - `leader_epoch` increases with every change of leader, and `partition_epoch` with every change
+///   of any field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
-    /// Which partition.
+    /// The partition's id.
     pub id: PartitionId,
-    /// Assigned replicas; the first is the preferred leader.
+    /// The assigned replicas. The first is the preferred leader.
     pub replicas: Vec<BrokerId>,
-    /// In-sync replicas: each holds every committed record.
+    /// The in-sync replicas. Each has every committed record.
     pub isr: Vec<BrokerId>,
-    /// Eligible leader replicas (KIP-966): left the ISR while it was under min ISR, hold every
-    /// committed record still.
+    /// The eligible leader replicas (KIP-966). They left the ISR while it was below the minimum
+    /// size, so they still have every committed record.
     pub elr: Vec<BrokerId>,
-    /// Members of the ISR when it last had one, for recovery when nobody electable is left.
+    /// The members of the last non-empty ISR. They are used for recovery when no replica is
+    /// electable.
     pub last_known_isr: Vec<BrokerId>,
     /// The leader, if there is one.
     pub leader: Option<BrokerId>,
-    /// Grows with every change of leader.
+    /// Increases with every change of leader.
     pub leader_epoch: LeaderEpoch,
-    /// Grows with every change of this record.
+    /// Increases with every change of this state.
     pub partition_epoch: PartitionEpoch,
     /// State of recovery from an unclean election.
     pub recovery: RecoveryState,
-    /// `min.insync.replicas` of the topic; while a reassignment is under way at most the number of replicas
-    /// that the partition had before.
+    /// The topic's `min.insync.replicas`. During a reassignment, it is capped at the partition's
+    /// previous number of replicas.
     pub min_isr: u32,
     /// When a record counts as stored.
     pub durability: Durability,
 }
 
 impl PartitionState {
-    /// The number of in-sync replicas below which nothing commits: `min(min_isr, replicas)`.
+    /// The minimum ISR size needed to commit records: `min(min_isr, replicas)`, and at least 1.
     pub fn effective_min_isr(&self) -> usize {
         usize::try_from(self.min_isr)
             .unwrap_or(usize::MAX)
@@ -141,7 +147,7 @@ impl PartitionState {
             .max(1)
     }
 
-    /// Whether the committed ISR is too small for anything to commit.
+    /// Whether the ISR is too small to commit records.
     pub fn is_under_min_isr(&self) -> bool {
         self.isr.len() < self.effective_min_isr()
     }
@@ -152,8 +158,9 @@ impl PartitionState {
     }
 }
 
-/// A replica as a leader proposes it for the ISR: with the epoch under which it fetched, so that an
-/// earlier life of the same broker is never let in (KIP-903).
+/// A replica that a leader proposes for the ISR. It carries the node epoch of the replica's
+/// fetches, so that the controller can reject it if the broker has registered again since
+/// (KIP-903).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrMember {
     /// The broker.
@@ -165,53 +172,54 @@ pub struct IsrMember {
 /// A leader's proposal of a new ISR for one partition (KIP-497).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterPartitionProposal {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The leader epoch in which it is proposed.
+    /// The proposer's leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The partition epoch on which it builds.
+    /// The partition epoch that the proposal is based on.
     pub partition_epoch: PartitionEpoch,
-    /// The whole new ISR.
+    /// The complete new ISR.
     pub new_isr: Vec<IsrMember>,
     /// The new recovery state.
     pub recovery: RecoveryState,
 }
 
-/// The controller's answer for one partition.
+/// The controller's response for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterPartitionOutcome {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
-    /// The partition's new record, or why nothing changed.
+    /// The partition's new state, or why the proposal was rejected.
     pub result: Result<PartitionState, AlterPartitionError>,
 }
 
-/// Why an ISR proposal was refused. Nothing changed.
+/// Why an ISR proposal was rejected. Nothing changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AlterPartitionError {
     /// No such partition. The leader waits for newer metadata.
     #[error("unknown partition")]
     UnknownPartition,
-    /// The proposal's epochs are ahead of this controller's state: it is not the controller any more
-    /// (KAFKA-14154). Retry at the controller.
+    /// The proposal's epochs are ahead of this node's state, so this node is no longer the
+    /// controller (KAFKA-14154). Retry at the current controller.
     #[error("not the controller")]
     NotController,
-    /// A newer leader epoch exists. The sender is no longer the leader; it waits for metadata.
+    /// A newer leader epoch exists. The sender is no longer the leader, and waits for newer
+    /// metadata.
     #[error("fenced by a newer leader epoch")]
     FencedLeaderEpoch,
-    /// The partition has changed since. The leader waits for metadata and proposes again.
+    /// The partition epoch is stale. The leader waits for newer metadata and proposes again.
     #[error("the partition epoch is not current")]
     InvalidUpdateVersion,
-    /// A proposed member is fenced, shutting down, unknown or of an earlier life (KIP-841, KIP-903).
-    /// The leader goes back to the last committed ISR.
+    /// A proposed member is fenced, shutting down or unknown, or has a stale node epoch (KIP-841,
+    /// KIP-903). The leader reverts to the last committed ISR.
     #[error("a proposed replica is not eligible")]
     IneligibleReplica,
-    /// The sender does not lead the partition, or the proposal is not a set of its replicas with the
-    /// leader in it.
+    /// The sender is not the partition's leader, or the proposed ISR is not a subset of the
+    /// replicas that includes the leader.
     #[error("invalid request")]
     InvalidRequest,
-    /// The sender's own node epoch is not current: it must register again.
+    /// The sender's own node epoch is stale. It must register again.
     #[error("stale node epoch")]
     StaleNodeEpoch,
 }

@@ -1,11 +1,11 @@
-//! Single blocks made shorter with zstd (RFC 8878), for what is sent and for what is stored. Only with
-//! feature `compression`.
+//! Block compression with zstd (RFC 8878), for network messages and stored data. Requires the
+//! `compression` feature.
 
 use std::cell::RefCell;
 
 use zstd::bulk::{Compressor, Decompressor};
 
-/// zstd's fastest regular level: compression must not take longer than a fast network or disk.
+/// zstd's fastest regular level, so that compression keeps up with a fast network or disk.
 const LEVEL: i32 = 1;
 
 thread_local! {
@@ -13,7 +13,7 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Writes the compressed form of `plain` into `room`. Returns its length, or `None` when it does not fit.
+/// Compresses `plain` into `room`. Returns the compressed length, or `None` if it does not fit.
 pub fn compress_into(plain: &[u8], room: &mut [u8]) -> Option<usize> {
     COMPRESSOR.with_borrow_mut(|kept| {
         if kept.is_none() {
@@ -23,8 +23,9 @@ pub fn compress_into(plain: &[u8], room: &mut [u8]) -> Option<usize> {
     })
 }
 
-/// The plain form of a block that is said to have `length` bytes; `None` when it has not. At most `length`
-/// bytes are allocated and written, whatever the block itself says.
+/// Decompresses a block whose expected size is `length` bytes. Returns `None` if the block is
+/// invalid or has another size. At most `length` bytes are allocated and written, regardless of the
+/// size in the block's header.
 pub fn decompress(block: &[u8], length: usize) -> Option<Vec<u8>> {
     let plain = DECOMPRESSOR.with_borrow_mut(|kept| {
         if kept.is_none() {

@@ -1,6 +1,8 @@
-//! The entropy port. Protocol cores get a seed or drawn numbers; only drivers draw.
+//! The entropy interface. Protocol cores receive a seed or random numbers, and only their drivers
+//! use an entropy source.
 
-/// Port: a source of random bytes. For nonces and identifiers the source must be cryptographic.
+/// A source of random bytes. It must be cryptographically secure if it is used for nonces or
+/// identifiers. [`OsEntropy`] is the production implementation.
 pub trait Entropy: Send + Sync + 'static {
     /// Fills `buffer` with random bytes.
     fn fill(&self, buffer: &mut [u8]);
@@ -13,7 +15,7 @@ pub trait Entropy: Send + Sync + 'static {
     }
 }
 
-/// The operating system's cryptographic source.
+/// The operating system's cryptographically secure random source.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsEntropy;
 
@@ -23,15 +25,16 @@ impl Entropy for OsEntropy {
     }
 }
 
-/// A small deterministic generator (xoshiro256++, Blackman and Vigna 2019) for protocol cores, which
-/// take a seed. Not cryptographic.
+/// A small deterministic random number generator for the protocol cores (xoshiro256++, Blackman and
+/// Vigna 2019). It is not cryptographically secure.
 #[derive(Debug, Clone)]
 pub struct Rng {
     state: [u64; 4],
 }
 
 impl Rng {
-    /// A generator whose sequence depends on `seed` alone (SplitMix64 spreads the seed).
+    /// Creates a generator whose sequence depends only on `seed`, which is expanded with
+    /// SplitMix64.
     pub fn new(seed: u64) -> Self {
         let mut z = seed;
         let state = std::array::from_fn(|_| {
@@ -53,13 +56,14 @@ impl Rng {
         result
     }
 
-    /// A number below `bound`; 0 when `bound` is 0. The bias is below 2^-32 for bounds up to 2^32.
+    /// Returns a number below `bound`, or 0 if `bound` is 0. The bias is below 2^-32 for bounds up
+    /// to 2^32.
     pub fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 
-    /// Shuffles `items` (Fisher and Yates).
+    /// Shuffles `items` (Fisher-Yates).
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for i in (1..items.len()).rev() {
             let j = usize::try_from(self.below(i as u64 + 1)).unwrap_or(0);

@@ -1,25 +1,27 @@
-//! Epochs, offsets and terms: the numbers that safety rests on.
+//! Epochs, offsets and terms: the numbers that safety depends on.
 //!
-//! | epoch | grows when | guards |
+//! | Epoch | Increases when | Protects against |
 //! |---|---|---|
-//! | [`LeaderEpoch`] | the leader changes | the log: truncation is by epoch (KIP-101, KIP-279, KIP-320) |
-//! | [`PartitionEpoch`] | the partition's record changes at all | concurrent ISR changes (KIP-497) |
-//! | [`NodeEpoch`] | a process registers | a request from an earlier life of a broker (KIP-841, KIP-903) |
+//! | [`LeaderEpoch`] | the leader changes | log divergence: truncation is by epoch (KIP-101, KIP-279, KIP-320) |
+//! | [`PartitionEpoch`] | the partition's state changes in any way | concurrent ISR changes (KIP-497) |
+//! | [`NodeEpoch`] | a process registers | requests from a broker's earlier registration (KIP-841, KIP-903) |
 
 use crate::ids::{InvalidId, number_type};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 number_type! {
-    /// A partition leader's epoch; starts at 0, `-1` stands for "none" on the wire only.
+    /// A partition leader's epoch, starting at 0. The value `-1` means "none", and appears only on
+    /// the wire.
     LeaderEpoch, i32
 }
 number_type! {
-    /// The version of a partition's record in the cluster metadata; +1 with every change of it.
+    /// The version of a partition's state in the cluster metadata. Every change increments it.
     PartitionEpoch, i32
 }
 number_type! {
-    /// A broker process's epoch: the Raft log index at which its registration was committed.
+    /// The epoch of a broker's registration (Kafka's broker epoch): the Raft log index at which it
+    /// was committed.
     NodeEpoch, i64
 }
 number_type! {
@@ -32,33 +34,33 @@ number_type! {
 }
 
 impl LeaderEpoch {
-    /// The epoch after this one. `None` when the range of `i32` is used up.
+    /// The next epoch, or `None` on overflow.
     pub fn next(self) -> Option<Self> {
         self.get().checked_add(1).map(Self::new)
     }
 }
 
 impl PartitionEpoch {
-    /// The epoch after this one. `None` when the range of `i32` is used up.
+    /// The next epoch, or `None` on overflow.
     pub fn next(self) -> Option<Self> {
         self.get().checked_add(1).map(Self::new)
     }
 }
 
-/// A record's position in a partition, from 0. As an end (log end, high watermark, durable end) it
-/// is exclusive: the position of the next record.
+/// A record's position in a partition, starting at 0. An end offset (log end, high watermark,
+/// durable end) is exclusive: it is the position of the next record.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct Offset(i64);
 
 impl Offset {
-    /// The first position.
+    /// The first offset.
     pub const ZERO: Self = Self(0);
-    /// The greatest position.
+    /// The greatest offset.
     pub const MAX: Self = Self(i64::MAX);
 
-    /// Wraps a position; refuses negative numbers.
+    /// Creates an offset. Fails if `value` is negative.
     pub fn new(value: i64) -> Result<Self, InvalidId> {
         if value < 0 {
             return Err(InvalidId::OutOfRange {
@@ -71,18 +73,18 @@ impl Offset {
         Ok(Self(value))
     }
 
-    /// The number, never negative.
+    /// The offset as a number, which is never negative.
     pub const fn get(self) -> i64 {
         self.0
     }
 
-    /// The position `records` further on; `None` beyond [`Offset::MAX`].
+    /// Adds `records` to the offset. Returns `None` if the result would exceed [`Offset::MAX`].
     pub fn checked_add(self, records: u64) -> Option<Self> {
         let records = i64::try_from(records).ok()?;
         self.0.checked_add(records).map(Self)
     }
 
-    /// How many records lie between `earlier` and this position; 0 if `earlier` is not earlier.
+    /// The number of records from `earlier` up to this offset, or 0 if `earlier` is not smaller.
     pub fn since(self, earlier: Self) -> u64 {
         u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0)
     }

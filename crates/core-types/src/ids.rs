@@ -1,9 +1,9 @@
-//! Identifiers. Each is a newtype, so that two of them cannot be swapped by accident.
+//! Identifiers. Each is a newtype, so that they cannot be mixed up.
 //!
-//! How the identities of a node relate (the design's D16): the operator gives a [`NodeName`]; the
-//! metadata state machine allocates one [`BrokerId`] per name and keeps it for ever; every blank
-//! start of a data directory makes a new [`Incarnation`], and each `(name, incarnation)` gets its
-//! own [`RaftNodeId`], so that a wiped node can never vote twice in one term under its old id.
+//! A node has several identities. The operator gives it a [`NodeName`]. The metadata state machine
+//! permanently assigns one [`BrokerId`] to each name. Starting with an empty data directory creates
+//! a new [`Incarnation`]. Each `(name, incarnation)` has its own [`RaftNodeId`], so a node whose
+//! disk was wiped cannot vote twice in one term under its old id.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,42 +14,42 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::entropy::Entropy;
 use crate::limits;
 
-/// Why a string or number is not a valid identifier. Nothing changed; retrying cannot help.
+/// Why a string or number is not a valid identifier. Nothing changed, and a retry will fail again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidId {
     /// The text is empty.
     #[error("{what} must not be empty")]
     Empty {
-        /// Which identifier.
+        /// The kind of identifier.
         what: &'static str,
     },
     /// The text is longer than allowed.
     #[error("{what} is {length} bytes long; at most {max} are allowed")]
     TooLong {
-        /// Which identifier.
+        /// The kind of identifier.
         what: &'static str,
-        /// Length found, in bytes.
+        /// The text's length, in bytes.
         length: usize,
-        /// Greatest length allowed, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
     /// The text has a character outside the allowed set.
     #[error("{what} {value:?} has the character {character:?}; allowed are {allowed}")]
     BadCharacter {
-        /// Which identifier.
+        /// The kind of identifier.
         what: &'static str,
         /// The offending text.
         value: String,
         /// The first offending character.
         character: char,
-        /// The allowed set, for people.
+        /// A description of the allowed characters.
         allowed: &'static str,
     },
     /// The text is one of the reserved values.
     #[error("{what} must not be {value:?}: it is reserved")]
     Reserved {
-        /// Which identifier.
+        /// The kind of identifier.
         what: &'static str,
         /// The offending text.
         value: String,
@@ -57,19 +57,19 @@ pub enum InvalidId {
     /// The number is outside its range.
     #[error("{what} {value} is out of range {min}..={max}")]
     OutOfRange {
-        /// Which identifier.
+        /// The kind of identifier.
         what: &'static str,
-        /// The number found.
+        /// The offending number.
         value: i64,
-        /// Least value allowed.
+        /// The minimum allowed value.
         min: i64,
-        /// Greatest value allowed.
+        /// The maximum allowed value.
         max: i64,
     },
     /// The text is not 32 hexadecimal digits (dashes are ignored).
     #[error("{what} {value:?} is not a UUID of 32 hexadecimal digits")]
     NotAUuid {
-        /// Which identifier.
+        /// The kind of identifier.
         what: &'static str,
         /// The offending text.
         value: String,
@@ -123,7 +123,7 @@ macro_rules! name_type {
                 Ok(Self(Arc::from(value)))
             }
 
-            /// The text.
+            /// The name as a string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -184,12 +184,13 @@ macro_rules! name_type {
 }
 
 name_type! {
-    /// The operator's name of a node (`cluster.node_id` in the configuration). Stable for ever;
-    /// survives a wiped disk. 1 to 128 letters, digits, `.`, `_`, `-`.
+    /// A node's name, chosen by the operator (`cluster.node_id` in the configuration). It never
+    /// changes, even if the disk is wiped. It has 1 to 128 letters, digits, `.`, `_` or `-`.
     NodeName, "node name", limits::MAX_NODE_NAME_BYTES
 }
 name_type! {
-    /// A topic's name, by Kafka's rules: 1 to 249 letters, digits, `.`, `_`, `-`; not `.` or `..`.
+    /// A topic's name. By Kafka's rules it has 1 to 249 letters, digits, `.`, `_` or `-`, and is
+    /// not `.` or `..`.
     TopicName, "topic name", limits::MAX_TOPIC_NAME_BYTES
 }
 name_type! {
@@ -204,7 +205,7 @@ macro_rules! uuid_type {
         pub struct $name([u8; 16]);
 
         impl $name {
-            /// A fresh random (version 4) identifier.
+            /// Generates a random (version 4) UUID.
             pub fn random(entropy: &dyn Entropy) -> Self {
                 let mut bytes = [0u8; 16];
                 entropy.fill(&mut bytes);
@@ -213,12 +214,12 @@ macro_rules! uuid_type {
                 Self(bytes)
             }
 
-            /// From its 16 bytes, big-endian as in RFC 9562.
+            /// Creates the id from its 16 bytes, big-endian as in RFC 9562.
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(bytes)
             }
 
-            /// Its 16 bytes, big-endian as in RFC 9562.
+            /// The id's 16 bytes, big-endian as in RFC 9562.
             pub const fn as_bytes(&self) -> &[u8; 16] {
                 &self.0
             }
@@ -265,19 +266,21 @@ pub(crate) fn parse_uuid(value: &str) -> Option<[u8; 16]> {
 }
 
 uuid_type! {
-    /// One cluster. Written into every identity file and checked in every handshake.
+    /// A cluster's id. It is stored in every node's identity file and checked in every handshake.
     ClusterId, "cluster id"
 }
 uuid_type! {
-    /// One life of a data directory: made when a blank one is first started.
+    /// The id of one data directory, generated when a node first starts with an empty one. It is
+    /// unrelated to SWIM's incarnation number.
     Incarnation, "incarnation"
 }
 uuid_type! {
-    /// One log directory (KIP-858's directory id).
+    /// The id of a log directory (KIP-858).
     LogDirId, "log directory id"
 }
 uuid_type! {
-    /// One creation of a topic; a topic made again under the same name has another id (KIP-516).
+    /// A topic's id. A topic that is deleted and recreated with the same name gets a new id
+    /// (KIP-516).
     TopicId, "topic id"
 }
 
@@ -311,24 +314,26 @@ macro_rules! number_type {
 pub(crate) use number_type;
 
 number_type! {
-    /// A broker's number, as Kafka clients see it: allocated by the metadata state machine from 1
-    /// upwards, one per [`NodeName`], never reused.
+    /// A broker's id, as Kafka clients see it. The metadata state machine assigns one to each
+    /// [`NodeName`], starting at 1, and never reuses it.
     BrokerId, i32
 }
 number_type! {
-    /// A node's id within Raft: one per `(name, incarnation)`, never reused.
+    /// A node's id in Raft. Each `(name, incarnation)` has its own, and it is never reused.
     RaftNodeId, u64
 }
 number_type! {
-    /// Which Raft group: [`RaftGroupId::METADATA`] or [`RaftGroupId::GROUPS`].
+    /// The id of a Raft group. A cluster has two: [`RaftGroupId::METADATA`] and
+    /// [`RaftGroupId::GROUPS`].
     RaftGroupId, u32
 }
 number_type! {
-    /// A partition's index within its topic, from 0.
+    /// A partition's index within its topic, starting at 0.
     PartitionIndex, u32
 }
 number_type! {
-    /// An idempotent producer's id (KIP-98), unique in the cluster; allocated in blocks through Raft.
+    /// An idempotent producer's id (KIP-98). Ids are unique in the cluster, and are allocated in
+    /// blocks through Raft.
     ProducerId, i64
 }
 number_type! {
@@ -344,8 +349,8 @@ impl RaftGroupId {
 }
 
 impl RaftNodeId {
-    /// Derives the id of `(name, incarnation)`: FNV-1a (64 bit) over both, kept off zero. The
-    /// coordinator checks it for collisions against the membership before it is used.
+    /// Derives the id of `(name, incarnation)` as the 64-bit FNV-1a hash of both. The result is
+    /// never zero. The coordinator checks it for collisions with existing members before using it.
     pub fn derive(name: &NodeName, incarnation: &Incarnation) -> Self {
         let bytes = name
             .as_str()
@@ -358,7 +363,8 @@ impl RaftNodeId {
     }
 }
 
-/// One partition of one creation of a topic. `Copy`, since the hot path passes it around.
+/// A partition's id: its topic's id and its index. It is `Copy`, because the hot path passes it by
+/// value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionId {
     /// The topic's id.

@@ -1,40 +1,42 @@
-//! Every bound that more than one crate must agree on. A bound is reached with a typed error.
+//! The limits that several crates must agree on. Exceeding a limit produces a typed error.
 
-/// Longest [`crate::NodeName`], in bytes.
+/// Maximum length of a [`crate::NodeName`], in bytes.
 pub const MAX_NODE_NAME_BYTES: usize = 128;
-/// Longest [`crate::TopicName`], in bytes (Kafka's limit, so that it fits a file name).
+/// Maximum length of a [`crate::TopicName`], in bytes. This is Kafka's limit, chosen so that the
+/// name fits in a file name.
 pub const MAX_TOPIC_NAME_BYTES: usize = 249;
-/// Longest [`crate::RackId`], in bytes.
+/// Maximum length of a [`crate::RackId`], in bytes.
 pub const MAX_RACK_BYTES: usize = 128;
-/// Longest `host:port` of an advertised address, in bytes (a DNS name has at most 253).
+/// Maximum length of an advertised `host:port`, in bytes. A DNS name has at most 253.
 pub const MAX_ADDRESS_BYTES: usize = 260;
 
-/// Longest record batch, in bytes, header included (Kafka's `message.max.bytes`, 1 MiB + header).
+/// Maximum size of a record batch, in bytes: 1 MiB plus the header (Kafka's `message.max.bytes`).
 pub const MAX_RECORD_BATCH_BYTES: usize = 1024 * 1024 + 61;
-/// Most records in one batch.
+/// Maximum number of records in one batch.
 pub const MAX_RECORDS_PER_BATCH: usize = 1_000_000;
 
-/// Longest message part of an RPC (postcard), in bytes.
+/// Maximum size of the `meta` part of an RPC, in bytes.
 pub const MAX_RPC_META_BYTES: usize = 64 * 1024;
-/// Longest frame on the control lane, in bytes.
+/// Maximum size of a frame on the control lane, in bytes.
 pub const MAX_CONTROL_FRAME_BYTES: usize = 8 * 1024 * 1024;
-/// Longest frame on the rpc lane, in bytes.
+/// Maximum size of a frame on the RPC lane, in bytes.
 pub const MAX_RPC_FRAME_BYTES: usize = 8 * 1024 * 1024;
-/// Longest frame on the bulk lane, in bytes.
+/// Maximum size of a frame on the bulk lane, in bytes.
 pub const MAX_BULK_FRAME_BYTES: usize = 16 * 1024 * 1024;
-/// Longest frame before authentication, in bytes.
+/// Maximum size of a frame before authentication, in bytes.
 pub const MAX_UNAUTHENTICATED_FRAME_BYTES: usize = 1024;
 
-/// Longest command that may be proposed to Raft, in bytes.
+/// Maximum size of a command proposed to Raft, in bytes.
 pub const MAX_COMMAND_BYTES: usize = 4 * 1024 * 1024;
 
-/// Most replicas of a partition.
+/// Maximum number of replicas of a partition.
 pub const MAX_REPLICATION_FACTOR: usize = 15;
-/// Most partitions of one topic.
+/// Maximum number of partitions in one topic.
 pub const MAX_PARTITIONS_PER_TOPIC: u32 = 100_000;
-/// Most partitions in one batched request between nodes.
+/// Maximum number of partitions in one batched request between nodes.
 pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
-/// Most brokers of a cluster.
+/// Maximum number of brokers in a cluster.
 pub const MAX_BROKERS: usize = 1_000;
-/// Most user datagram payload, in bytes: fits an IPv6 minimum-MTU path with room for tunnels.
+/// Maximum size of a UDP payload, in bytes. It leaves space for IPv6 and tunnel headers within a
+/// 1,500-byte MTU.
 pub const MAX_DATAGRAM_BYTES: usize = 1_400;

@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::ids::{InvalidId, NodeName, RackId};
 use crate::limits::MAX_ADDRESS_BYTES;
 
-/// A `host:port` to be resolved when it is used, so that a peer may move. IPv6 hosts stand in
-/// brackets.
+/// A `host:port` address. The host is resolved on use, so a peer may change its IP address. IPv6
+/// hosts are written in brackets.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Address {
     host: String,
@@ -17,7 +17,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// From a host (name or IP address, without brackets) and a port.
+    /// Creates an address from a host (a name or an IP address, without brackets) and a port.
     pub fn new(host: impl Into<String>, port: u16) -> Result<Self, InvalidId> {
         let host = host.into();
         if host.is_empty() {
@@ -129,23 +129,24 @@ impl<'de> Deserialize<'de> for Address {
     }
 }
 
-/// A node: its name, where it is, and what it can carry.
+/// A node's name, addresses, rack and capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// The operator's name.
+    /// The node's name.
     pub name: NodeName,
-    /// Its failure domain, if configured.
+    /// The node's failure domain, if configured.
     pub rack: Option<RackId>,
     /// Where Kafka clients connect.
     pub client_addr: Address,
     /// Where peers connect (TCP), and where SWIM listens (UDP).
     pub cluster_addr: Address,
-    /// Relative capacity for placement: a node of weight 200 takes twice as much as one of 100.
+    /// Relative capacity for placement. A node of weight 200 gets twice the load of a node of
+    /// weight 100.
     pub weight: u32,
 }
 
 impl NodeInfo {
-    /// A node of weight 100 without a rack.
+    /// Creates a node with weight 100 and no rack.
     pub const fn new(name: NodeName, client_addr: Address, cluster_addr: Address) -> Self {
         Self {
             name,
@@ -156,7 +157,7 @@ impl NodeInfo {
         }
     }
 
-    /// Puts the node into a rack.
+    /// Sets the node's rack.
     #[must_use]
     pub fn with_rack(mut self, rack: RackId) -> Self {
         self.rack = Some(rack);

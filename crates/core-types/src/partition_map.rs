@@ -1,18 +1,18 @@
-//! Values by partition, for those who keep one for each of very many.
+//! A compact map from partitions to values, for very many partitions.
 //!
-//! A tree with a key for each partition spends more on keys and half-empty nodes than on small values. The
-//! partitions of a topic are numbered in a row, so that neighbours share one key and a bitmap says which of them
-//! are there (Bagwell, "Ideal Hash Trees", 2001, section 2).
+//! A tree with one key per partition uses more memory for keys and half-empty nodes than for small
+//! values. A topic's partitions are numbered consecutively, so neighbors can share one key, with a
+//! bitmap of those that are present (Bagwell, "Ideal Hash Trees", 2001, section 2).
 
 use std::collections::BTreeMap;
 
 use crate::ids::PartitionId;
 
-/// Partitions of a group.
+/// The number of partitions in a group.
 const GROUP: u32 = u32::BITS;
 
 impl PartitionId {
-    /// The first of the neighbours whose values are kept in one [`PartitionGroup`].
+    /// The first partition of the [`PartitionGroup`] that holds this partition's value.
     pub const fn group(self) -> Self {
         Self::new(self.topic, self.index.get() / GROUP * GROUP)
     }
@@ -22,11 +22,12 @@ impl PartitionId {
     }
 }
 
-/// The values of partitions with the same [`PartitionId::group`], which its owner keeps as its key.
+/// The values of the partitions that have the same [`PartitionId::group`]. The owner stores that id
+/// as the key.
 #[derive(Debug, Clone)]
 pub struct PartitionGroup<V> {
     present: u32,
-    /// One for each bit, the lowest first, and no room for more.
+    /// One value per set bit, lowest bit first, without spare capacity.
     values: Vec<V>,
 }
 
@@ -40,7 +41,7 @@ impl<V> Default for PartitionGroup<V> {
 }
 
 impl<V> PartitionGroup<V> {
-    /// Where the value is, or would be.
+    /// Returns the value's index, or the index at which it would be inserted.
     const fn search(&self, id: PartitionId) -> Result<usize, usize> {
         let at = (self.present & (id.bit() - 1)).count_ones() as usize;
         if self.present & id.bit() == 0 {
@@ -50,7 +51,7 @@ impl<V> PartitionGroup<V> {
         }
     }
 
-    /// Whether it has no value.
+    /// Whether the group has no values.
     pub const fn is_empty(&self) -> bool {
         self.present == 0
     }
@@ -65,7 +66,7 @@ impl<V> PartitionGroup<V> {
         self.values.get_mut(at)
     }
 
-    /// Sets the value of a partition of this group, and returns the one before.
+    /// Sets the value of a partition of this group, and returns the previous value.
     pub fn insert(&mut self, id: PartitionId, value: V) -> Option<V> {
         match self.search(id) {
             Ok(at) => Some(std::mem::replace(self.values.get_mut(at)?, value)),
@@ -78,7 +79,7 @@ impl<V> PartitionGroup<V> {
         }
     }
 
-    /// Takes the value of a partition of this group out.
+    /// Removes and returns the value of a partition of this group.
     pub fn remove(&mut self, id: PartitionId) -> Option<V> {
         let value = self.values.remove(self.search(id).ok()?);
         self.values.shrink_to_fit();
@@ -86,7 +87,7 @@ impl<V> PartitionGroup<V> {
         Some(value)
     }
 
-    /// The partitions that have a value, in their order; `group` is its key.
+    /// The partitions that have a value, in order. `group` is this group's key.
     pub fn ids(&self, group: PartitionId) -> impl Iterator<Item = PartitionId> + use<V> {
         let mut left = self.present;
         std::iter::from_fn(move || {
@@ -102,10 +103,10 @@ impl<V> PartitionGroup<V> {
     }
 }
 
-/// A map in the order of the partitions' ids that takes little more memory than its values.
+/// A map ordered by partition id that uses little more memory than its values.
 #[derive(Debug, Clone)]
 pub struct PartitionMap<V> {
-    /// None is empty.
+    /// No group is empty.
     groups: BTreeMap<PartitionId, PartitionGroup<V>>,
     len: usize,
 }
@@ -125,7 +126,7 @@ impl<V> PartitionMap<V> {
         self.len
     }
 
-    /// Whether none has.
+    /// Whether the map is empty.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -140,19 +141,19 @@ impl<V> PartitionMap<V> {
         self.groups.get(&id.group())?.get(*id)
     }
 
-    /// The value of a partition, to be changed.
+    /// A mutable reference to the value of a partition.
     pub fn get_mut(&mut self, id: &PartitionId) -> Option<&mut V> {
         self.groups.get_mut(&id.group())?.get_mut(*id)
     }
 
-    /// Sets the value of a partition, and returns the one before.
+    /// Sets the value of a partition, and returns the previous value.
     pub fn insert(&mut self, id: PartitionId, value: V) -> Option<V> {
         let before = self.groups.entry(id.group()).or_default().insert(id, value);
         self.len += usize::from(before.is_none());
         before
     }
 
-    /// Takes the value of a partition out.
+    /// Removes and returns the value of a partition.
     pub fn remove(&mut self, id: &PartitionId) -> Option<V> {
         let group = self.groups.get_mut(&id.group())?;
         let value = group.remove(*id)?;
@@ -180,12 +181,13 @@ impl<V> PartitionMap<V> {
             .flat_map(|(key, group)| group.ids(*key).zip(&group.values))
     }
 
-    /// The partitions with their values, to be changed.
+    /// The partitions with mutable references to their values.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (PartitionId, &mut V)> {
         self.iter_mut_after(None)
     }
 
-    /// The same behind `last`, for a walk that is made piece by piece.
+    /// Like [`PartitionMap::iter_mut`], but starts after `last`, so that an iteration can be
+    /// resumed.
     pub fn iter_mut_after(
         &mut self,
         last: Option<PartitionId>,

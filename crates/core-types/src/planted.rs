@@ -1,8 +1,8 @@
-//! Bugs that can be switched on, to prove that the tests would find them.
+//! Bugs that can be switched on, to prove that the tests detect them.
 //!
-//! A tester that finds nothing proves nothing until it is known to find what is there. Code under
-//! test asks [`planted`] at the place where a known mistake could be made and makes it if the answer
-//! is yes:
+//! A passing test proves little until it is known to fail on a real bug. The code under test calls
+//! [`planted`] where a known mistake could be made, and makes the mistake if the call returns
+//! `true`:
 //!
 //! ```
 //! # fn truncate_to(_: u64) {}
@@ -13,14 +13,14 @@
 //! truncate_to(end);
 //! ```
 //!
-//! Without the feature `planted` the answer is the constant `false` and the compiler removes the
-//! branch. With it a tester plants one bug at a time, by its name in [`PLANTED_BUGS`], for its own
-//! thread: testers on other threads are not disturbed.
+//! Without the `planted` feature, the call is the constant `false` and the compiler removes the
+//! branch. With the feature, a test plants one bug at a time by its name in [`PLANTED_BUGS`]. The
+//! bug affects only that test's thread.
 
-/// A mistake that can be planted.
+/// A bug that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlantedBug {
-    /// `crate.what-is-wrong`, as given to [`planted`].
+    /// The name passed to [`planted`], in the form `crate.what-is-wrong`.
     pub name: &'static str,
     /// The rule that it breaks, and how.
     pub breaks: &'static str,
@@ -30,7 +30,7 @@ const fn bug(name: &'static str, breaks: &'static str) -> PlantedBug {
     PlantedBug { name, breaks }
 }
 
-/// Every bug that can be planted, in the order of the names.
+/// Every bug that can be planted, sorted by name.
 pub const PLANTED_BUGS: &[PlantedBug] = &[
     bug(
         "coordinator.lead-groups-with-old-topics",
@@ -264,7 +264,7 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
 
 #[cfg(not(feature = "planted"))]
 mod switch {
-    /// Whether the bug of this name is planted: never, without the feature `planted`.
+    /// Whether the named bug is planted. Always `false` without the `planted` feature.
     #[inline]
     #[must_use]
     pub const fn planted(_name: &'static str) -> bool {
@@ -283,7 +283,7 @@ mod switch {
         static HITS: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// Whether the bug of this name is planted in this thread.
+    /// Whether the named bug is planted in this thread.
     #[must_use]
     pub fn planted(name: &'static str) -> bool {
         let is_planted = PLANTED.get() == Some(name);
@@ -293,16 +293,16 @@ mod switch {
         is_planted
     }
 
-    /// A planted bug; it is gone when this is dropped. Tied to the thread that planted it.
+    /// Keeps a bug planted in the current thread until it is dropped.
     #[derive(Debug)]
     #[must_use = "the bug is gone when this is dropped"]
     pub struct PlantedBugGuard {
-        /// Not `Send`: the switch belongs to the thread.
+        /// Makes the guard `!Send`, because the switch is thread-local.
         _thread: std::marker::PhantomData<*const ()>,
     }
 
     impl PlantedBugGuard {
-        /// How often the mistake was made since it was planted.
+        /// The number of times that the bug has been triggered since it was planted.
         #[must_use]
         pub fn hits(&self) -> u64 {
             HITS.get()
@@ -315,20 +315,21 @@ mod switch {
         }
     }
 
-    /// No bug of this name is listed, or another is planted already. Nothing has changed.
+    /// The bug's name is unknown, or another bug is already planted. Nothing changed.
     #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
     #[error("cannot plant {name:?}: {reason}")]
     pub struct PlantError {
         /// The name that was given.
         pub name: String,
-        /// What is in the way.
+        /// Why the bug could not be planted.
         pub reason: &'static str,
     }
 
-    /// Plants the bug of this name in this thread.
+    /// Plants the named bug in this thread.
     ///
     /// # Errors
-    /// If the name is not in [`PLANTED_BUGS`], or a bug is planted already. Nothing has changed then.
+    /// If the name is not in [`PLANTED_BUGS`], or a bug is already planted. Nothing changes in that
+    /// case.
     pub fn plant(name: &str) -> Result<PlantedBugGuard, PlantError> {
         let refuse = |reason| PlantError {
             name: name.to_owned(),

@@ -1,12 +1,5 @@
-//! The log port: one partition's records on one node.
-//!
-//! A log is owned by one task; nobody else calls it. Reads return owned bytes.
-//!
-//! Invariants, each held by every implementation:
-//! - `log_start <= durable_end <= log_end`;
-//! - offsets are contiguous: a batch's base offset is the log end at its append;
-//! - batch epochs never decrease with the offset, and agree with the epoch table;
-//! - `durable_end` falls only with truncation or reopening.
+//! The log interfaces: [`ReplicaLog`] for one partition on one node, and [`LogStore`] for all
+//! partitions of a node.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -27,25 +20,25 @@ use crate::vfs::DiskRoom;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The offset lies outside `start..end`. Nothing changed.
+    /// The offset is outside `start..end`. Nothing changed.
     #[error("offset {requested} is out of range {start}..{end}")]
     OutOfRange {
-        /// The offset asked for.
+        /// The requested offset.
         requested: Offset,
-        /// The log's start.
+        /// The log start offset.
         start: Offset,
-        /// The log's end.
+        /// The log end offset.
         end: Offset,
     },
-    /// A replicated batch does not continue the log. Nothing changed.
+    /// A replicated batch does not start at the log end. Nothing changed.
     #[error("batch at offset {found} does not continue the log, which ends at {expected}")]
     NotContiguous {
-        /// The log's end.
+        /// The log end offset.
         expected: Offset,
         /// The batch's base offset.
         found: Offset,
     },
-    /// A batch's leader epoch is lower than the log's last. Nothing changed.
+    /// A batch's leader epoch is lower than the log's last epoch. Nothing changed.
     #[error("leader epoch {found} is lower than the log's last, {last}")]
     EpochRegression {
         /// The log's last epoch.
@@ -53,7 +46,7 @@ pub enum LogError {
         /// The batch's epoch.
         found: LeaderEpoch,
     },
-    /// A leader appends in an epoch that has not been assigned. Nothing changed.
+    /// A leader appended in an epoch that has not been assigned. Nothing changed.
     #[error("leader epoch {epoch} has not been assigned; the last is {last:?}")]
     EpochNotAssigned {
         /// The epoch of the append.
@@ -61,54 +54,54 @@ pub enum LogError {
         /// The log's last epoch.
         last: Option<LeaderEpoch>,
     },
-    /// The offset range of `i64` is used up. Nothing changed.
+    /// The append would overflow the `i64` offset range. Nothing changed.
     #[error("no offsets left after {end}")]
     OffsetsExhausted {
-        /// The log's end.
+        /// The log end offset.
         end: Offset,
     },
-    /// Stored bytes are wrong. The replica must go offline and heal from a peer (never cut, never
-    /// served).
+    /// The stored data is corrupt. It is never truncated and never served: the replica must go
+    /// offline and be rebuilt from a peer.
     #[error("corrupt log at offset {at}: {what}")]
     Corrupt {
-        /// Where, as an offset.
+        /// The offset of the corruption.
         at: Offset,
-        /// What is wrong.
+        /// A description of the corruption.
         what: String,
     },
-    /// The disk failed. The log is poisoned: every later call fails (fail-stop).
+    /// The disk failed. The log is poisoned, and every later change fails (fail-stop).
     #[error("log I/O failed: {0}")]
     Io(#[from] io::Error),
-    /// A file could not be opened, since no descriptor is left. Nothing changed and nothing is wrong with
-    /// the log: the same call may succeed later.
+    /// A file could not be opened because file descriptors ran out. The log is unchanged and
+    /// intact, and the same call may succeed later.
     #[error("no file descriptor is left: {0}")]
     NoDescriptor(io::Error),
 }
 
-/// Where an append went.
+/// The offsets assigned by an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the first record.
     pub base: Offset,
-    /// The log's end after the append.
+    /// The log end offset after the append.
     pub end: Offset,
 }
 
-/// The end of an epoch as [`ReplicaLog::epoch_end`] finds it (KIP-101, KIP-279).
+/// The end of a leader epoch, as returned by [`ReplicaLog::epoch_end`] (KIP-101, KIP-279).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The greatest epoch in the log that is not above the one asked for.
+    /// The greatest epoch in the log that is not above the requested one.
     pub epoch: LeaderEpoch,
-    /// Its exclusive end.
+    /// The exclusive end offset of that epoch.
     pub end: Offset,
 }
 
-/// Bytes of whole batches.
+/// The result of a read: the bytes of complete batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSlice {
-    /// Whole record batches, one after the other; the first contains the offset asked for.
+    /// Consecutive record batches. The first contains the requested offset.
     pub bytes: Bytes,
-    /// The offset after the last batch; the offset asked for when `bytes` is empty.
+    /// The offset after the last batch, or the requested offset if `bytes` is empty.
     pub next: Offset,
 }
 
@@ -117,27 +110,27 @@ pub struct LogSlice {
 pub struct TimestampedOffset {
     /// The record's offset.
     pub offset: Offset,
-    /// Its timestamp in Unix milliseconds.
+    /// The record's timestamp, in Unix milliseconds.
     pub timestamp: i64,
-    /// The leader epoch of its batch.
+    /// The leader epoch of the record's batch.
     pub epoch: LeaderEpoch,
 }
 
-/// A flush that has begun: `job` makes everything below `end` durable.
+/// A flush in progress. Running `job` makes everything below `end` durable.
 pub struct FlushTicket {
-    /// The log end when the flush began.
+    /// The log end offset when the flush started.
     pub end: Offset,
-    /// Changes with every truncation, so that a flush of bytes that are gone is not counted.
+    /// Changes with every truncation, so that a flush of truncated data is ignored.
     pub generation: u64,
     /// The blocking work.
     pub job: Box<dyn FlushJob>,
 }
 
-/// The blocking work of a flush; it may run on any thread.
+/// The blocking work of a flush. It may run on any thread.
 pub trait FlushJob: Send {
-    /// Leaves a copy of what is not durable yet to the journal that the store keeps for all logs: then it is
-    /// durable with the next [`LogStore::commit_journal`] that says so, and the job has nothing more to do.
-    /// `false` if the log has to be synced by itself.
+    /// Copies the unflushed data to the store's shared journal. The data is then durable after the
+    /// next successful [`LogStore::commit_journal`], and [`FlushJob::run`] is not needed. Returns
+    /// `false` if the log has to sync its own files instead.
     fn join_journal(&mut self) -> bool {
         false
     }
@@ -161,25 +154,25 @@ impl Debug for FlushTicket {
     }
 }
 
-/// Where a piece of verification ended.
+/// The position at which a scrub step ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubbedTo {
     /// Base offset of the segment.
     pub segment: Offset,
-    /// Bytes of it that are verified.
+    /// The number of verified bytes in the segment.
     pub position: u64,
-    /// The offset that follows them.
+    /// The offset after the verified bytes.
     pub next: Offset,
 }
 
-/// What verifying a piece found.
+/// The result of a scrub step.
 pub type ScrubOutcome = Result<ScrubbedTo, LogError>;
 
-/// A piece of verification that has begun: `job` reads and checks, and may run on any thread.
+/// A scrub step in progress. `job` reads and verifies part of the log, and may run on any thread.
 pub struct ScrubTicket {
-    /// Changes with every truncation, so that damage to bytes that are gone is not reported.
+    /// Changes with every truncation, so that corruption in truncated data is not reported.
     pub generation: u64,
-    /// About how many bytes it reads.
+    /// The approximate number of bytes that the job reads.
     pub bytes: u64,
     /// The blocking work.
     pub job: Box<dyn FnOnce() -> ScrubOutcome + Send>,
@@ -197,29 +190,39 @@ impl Debug for ScrubTicket {
 /// See [`ReplicaLog::read_ahead`].
 pub type ReadAheadJob = Box<dyn FnOnce() + Send>;
 
-/// Port: one partition's log.
+/// One partition's log on one node.
+///
+/// One task owns the log and makes all calls to it. Reads return owned bytes.
+///
+/// # Invariants
+/// Every implementation must maintain these:
+/// - `log_start <= durable_end <= log_end`.
+/// - Offsets are contiguous: a batch's base offset is the log end at the time of its append.
+/// - The epochs of batches never decrease with the offset, and they agree with the epoch table.
+/// - `durable_end` decreases only through truncation or reopening.
 pub trait ReplicaLog: Debug + Send {
-    /// The first offset kept.
+    /// The first retained offset (the log start offset).
     fn log_start(&self) -> Offset;
     /// The offset after the last record (the log end offset).
     fn log_end(&self) -> Offset;
-    /// Everything below is on stable storage.
+    /// The offset below which all records are on stable storage.
     fn durable_end(&self) -> Offset;
-    /// Bytes of the batches that are stored. Asked for after every change: at hand, not counted.
+    /// The total size of the stored batches, in bytes. It is queried after every change, so it must
+    /// be cheap.
     fn size_bytes(&self) -> u64;
-    /// The last entry of the epoch table.
+    /// The last epoch in the epoch table.
     fn last_epoch(&self) -> Option<LeaderEpoch>;
 
-    /// Appends as leader: stamps base offset and `epoch` into the batch. `epoch` must have been
-    /// assigned with [`ReplicaLog::assign_epoch`].
+    /// Appends a batch as the leader, and sets its base offset and leader epoch. `epoch` must have
+    /// been assigned with [`ReplicaLog::assign_epoch`].
     fn append_as_leader(
         &mut self,
         epoch: LeaderEpoch,
         batch: &RecordBatch,
     ) -> Result<Appended, LogError>;
 
-    /// Appends several batches, one behind the other, as [`ReplicaLog::append_as_leader`] does each. After an
-    /// error those below the log end are stored.
+    /// Appends several batches in order, like [`ReplicaLog::append_as_leader`]. After an error, the
+    /// batches below the log end have been stored.
     fn append_batches_as_leader(
         &mut self,
         epoch: LeaderEpoch,
@@ -231,13 +234,16 @@ pub trait ReplicaLog: Debug + Send {
         Ok(())
     }
 
-    /// Appends a leader's batch as it is: its base offset must be the log end (or the log must be
-    /// empty after [`ReplicaLog::reset_to`] and the batch contain the log start), its epoch not lower
-    /// than the last. A new epoch is added to the epoch table durably before the batch is written.
+    /// Appends a batch from the leader without changing it.
+    ///
+    /// The batch's base offset must equal the log end. As an exception, the first batch after
+    /// [`ReplicaLog::reset_to`] only has to contain the log start. The batch's epoch must not be
+    /// lower than the last epoch. A new epoch is durably added to the epoch table before the batch
+    /// is written.
     fn append_replicated_batch(&mut self, batch: &RecordBatch) -> Result<Appended, LogError>;
 
-    /// Appends several of them, in their order, as [`ReplicaLog::append_replicated_batch`] does each. After
-    /// an error those below the log end are stored.
+    /// Appends several batches in order, like [`ReplicaLog::append_replicated_batch`]. After an
+    /// error, the batches below the log end have been stored.
     fn append_replicated_batches(&mut self, batches: &[RecordBatch]) -> Result<(), LogError> {
         for batch in batches {
             let _appended = self.append_replicated_batch(batch)?;
@@ -245,69 +251,81 @@ pub trait ReplicaLog: Debug + Send {
         Ok(())
     }
 
-    /// Records durably that `epoch` starts at `start`, dropping every entry with an equal or greater
-    /// epoch or start (KIP-101; KAFKA-7415: also when no record follows). Of a log that has never had a
-    /// record it need not be durable before its first one: nothing was written under it.
+    /// Durably records that `epoch` starts at `start`, and drops every entry with an equal or
+    /// greater epoch or start offset (KIP-101). The entry is recorded even if no record follows
+    /// (KAFKA-7415).
+    ///
+    /// If the log has never had a record, the entry only has to be durable before the first one,
+    /// because nothing has been written in the epoch.
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError>;
 
-    /// As [`ReplicaLog::assign_epoch`], but if all records are durable, the entry need not be durable before the next
-    /// record. Nothing has been written in the epoch until then, so a crash leaves the log as that of a follower.
+    /// Like [`ReplicaLog::assign_epoch`], but if all records are durable, the entry only has to be
+    /// durable before the next record. Until then nothing has been written in the epoch, so after a
+    /// crash the log looks like a follower's.
     fn assign_epoch_lazily(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
         self.assign_epoch(epoch, start)
     }
 
-    /// The end of the greatest epoch not above `epoch`: its successor's start, or the log end for
-    /// the last one; `None` when there is no such epoch, or `epoch` is above the last (KIP-279).
+    /// Finds the greatest epoch that is not above `epoch`, and its end: the next epoch's start, or
+    /// the log end for the last epoch. Returns `None` if there is no such epoch, or if `epoch` is
+    /// above the last one (KIP-279).
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd>;
 
-    /// Removes every batch that reaches to or beyond `end`, durably, together with its epochs;
-    /// returns the new log end (which is lower than `end` if that lay inside a batch). The epoch
-    /// table is cut even if `end` is not below the log end (KAFKA-10706). An `end` below the log start is
-    /// [`LogError::OutOfRange`]: that takes [`ReplicaLog::reset_to`].
+    /// Durably removes every batch that contains `end` or a later offset, together with its epochs.
+    /// Returns the new log end, which is lower than `end` if `end` was inside a batch. The epoch
+    /// table is truncated even if `end` is not below the log end (KAFKA-10706).
+    ///
+    /// # Errors
+    /// [`LogError::OutOfRange`] if `end` is below the log start. Use [`ReplicaLog::reset_to`] in
+    /// that case.
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, LogError>;
 
-    /// Removes everything, durably, and starts again at `start`.
+    /// Durably removes everything, and restarts the log at `start`.
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError>;
 
-    /// Takes on the settings of the topic. Before a log with [`Durability::Replicated`] takes its first
-    /// append it notes, durably, that an unclean stop may lose records without a trace.
+    /// Applies the topic's settings. Before a log with [`Durability::Replicated`] accepts its first
+    /// append, it durably records that an unclean shutdown may lose records without a trace.
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError>;
 
-    /// Closes the active segment if it is due, and drops the whole segments below `limit` that the
-    /// settings do not keep; returns the log start, which moves only over durable records.
+    /// Rolls the active segment if it is due, and deletes the whole segments below `limit` that the
+    /// retention settings do not keep. Returns the log start, which advances only over durable
+    /// records.
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError>;
 
-    /// Begins to verify the next piece, of about `max_bytes`, of what is durable; `None`
-    /// when there is nothing to verify. After the last piece it starts again.
+    /// Starts a scrub step, which verifies the next `max_bytes` or so of the durable data. Returns
+    /// `None` if there is nothing to verify. After the last step, scrubbing starts over.
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket>;
 
-    /// Takes note of a verified piece. Damage is passed on as the error that it is, unless what was
-    /// read has been removed meanwhile.
+    /// Records the result of a scrub step. Returns the step's error, unless the data that it read
+    /// has been removed in the meantime.
     fn finish_scrub(&mut self, generation: u64, outcome: ScrubOutcome) -> Result<(), LogError>;
 
-    /// Moves the log start forward to `start`; keeps what is above.
+    /// Advances the log start to `start`, and keeps the records from there on.
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError>;
 
-    /// Reads whole batches from the one that contains `from`, below `limit`, up to `max_bytes`; the
-    /// first batch is returned even if it is longer. Every returned header is checked against the
-    /// epoch table and for contiguity.
+    /// Reads complete batches below `limit`, starting with the one that contains `from`, up to
+    /// `max_bytes`. The first batch is returned even if it is larger. Every returned header is
+    /// checked for contiguity and against the epoch table.
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError>;
 
-    /// Work that brings into memory what a read of up to `max_bytes` at `from` returns; it may run on any
-    /// thread. `None` if the read does not wait for the disk. The work has no result: a read may come before
-    /// it has ended, or after its bytes have been dropped again, and is only slower then.
+    /// Returns a job that loads into memory the data for a read of up to `max_bytes` at `from`, or
+    /// `None` if that read would not wait for the disk.
+    ///
+    /// The job may run on any thread and has no result. A read that comes before the job ends, or
+    /// after the data has been evicted again, is only slower.
     fn read_ahead(&self, _from: Offset, _max_bytes: usize) -> Option<ReadAheadJob> {
         None
     }
 
-    /// The first record below `limit` whose timestamp is at least `timestamp` (Unix milliseconds).
+    /// Finds the first record below `limit` whose timestamp is at least `timestamp` (Unix
+    /// milliseconds).
     fn offset_for_timestamp(
         &self,
         timestamp: i64,
         limit: Offset,
     ) -> Result<Option<TimestampedOffset>, LogError>;
 
-    /// Visits the headers of all batches from the one that contains `from`.
+    /// Visits the header of every batch, starting with the one that contains `from`.
     fn scan(
         &self,
         from: Offset,
@@ -327,42 +345,47 @@ pub trait ReplicaLog: Debug + Send {
         Ok(max)
     }
 
-    /// Bytes appended since the last [`ReplicaLog::checkpoint`]: about what an opening has to read.
+    /// The number of bytes appended since the last [`ReplicaLog::checkpoint`]. This is roughly what
+    /// recovery would have to read.
     fn bytes_since_checkpoint(&self) -> u64 {
         0
     }
 
-    /// Whether a segment has begun since the last [`ReplicaLog::checkpoint`]. Retention removes whole segments, and
-    /// with them all that tells of their producers but for a checkpoint.
+    /// Whether a new segment has started since the last [`ReplicaLog::checkpoint`]. Retention
+    /// deletes whole segments, after which only a checkpoint holds their producer state.
     fn has_rolled_since_checkpoint(&self) -> bool {
         false
     }
 
-    /// Notes where the log stands, together with `producers`, a table of the idempotent producers of all
-    /// records up to the log end, so that neither the next opening nor a truncation has to read what is
-    /// before. Of earlier tables one stays that has no records above `committed`, which no truncation removes.
-    /// It costs no sync, and nothing relies on it: a failure only makes the next opening slower.
+    /// Saves a checkpoint at the log end, so that neither recovery nor a truncation has to read the
+    /// earlier records. `producers` is a snapshot of the idempotent producer state up to the log
+    /// end.
+    ///
+    /// One earlier snapshot without records above `committed` is kept, because no truncation
+    /// invalidates it. A checkpoint is an unsynced hint: a failure only makes the next recovery
+    /// slower.
     fn checkpoint(&mut self, _committed: Offset, _producers: &[u8]) {}
 
-    /// The newest table of producers that still fits the log, and the offset up to which it has its records.
+    /// Returns the newest producer snapshot that still matches the log, and the offset up to which
+    /// it covers the records.
     fn producers(&self) -> Option<(Offset, Vec<u8>)> {
         None
     }
 
-    /// Gives back the descriptors and the memory that only work needs, if no record was appended or read since
-    /// the last call. The log answers as before, and takes again what it needs.
+    /// Releases file descriptors and working memory if no record was appended or read since the
+    /// last call. The log behaves as before, and reacquires them when needed.
     fn rest(&mut self) {}
 
-    /// Whether the next append has to open or sync files, for which it may wait for the disk.
+    /// Whether the next append has to open or sync files, and so may wait for the disk.
     fn is_resting(&self) -> bool {
         false
     }
 
-    /// Begins a flush; `None` when all is durable already.
+    /// Starts a flush. Returns `None` if everything is already durable.
     fn begin_flush(&mut self) -> Option<FlushTicket>;
 
-    /// Takes note of a finished flush: moves `durable_end`, or poisons the log if it failed. A
-    /// ticket of an earlier generation is ignored.
+    /// Records the result of a flush: advances `durable_end`, or poisons the log if the flush
+    /// failed. A ticket of an earlier generation does not advance `durable_end`.
     fn finish_flush(
         &mut self,
         end: Offset,
@@ -371,14 +394,17 @@ pub trait ReplicaLog: Debug + Send {
     ) -> Result<(), LogError>;
 }
 
-/// What opening a log found.
+/// The result of opening a log.
 #[derive(Debug)]
 pub struct OpenedLog {
     /// The log.
     pub log: Box<dyn ReplicaLog>,
-    /// Bytes of a torn tail that were cut off, by this opening or by an earlier one that has not been
-    /// acknowledged with [`LogStore::acknowledge_cut`]. Not zero means: this replica is lossy and
-    /// must register as such (D9).
+    /// The number of bytes of a torn tail that this open truncated, plus those of earlier opens not
+    /// yet acknowledged with [`LogStore::acknowledge_cut`].
+    ///
+    /// A nonzero value means that the replica may have lost acknowledged records. The broker must
+    /// report that when it registers, so that the controller does not treat the replica as
+    /// complete.
     pub cut_bytes: u64,
 }
 
@@ -388,68 +414,82 @@ pub type RemovalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
 /// See [`LogStore::journal_job`].
 pub type JournalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
 
-/// Port: all partition logs of one node. Calls block.
+/// All partition logs of one node. Calls block.
 pub trait LogStore: Debug + Send + Sync + 'static {
-    /// Opens a partition's log, an empty one if there is none. Nothing need be stored of an empty one
-    /// before its first batch.
+    /// Opens a partition's log, or an empty log if none exists. An empty log does not have to be
+    /// stored before its first batch.
     fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError>;
-    /// Forgets that the partition's log was cut, durably, once its broker has registered it as lossy.
-    /// A store that cuts a tail records that durably *before* it cuts, and keeps reporting it until
-    /// then: a crash between the cut and the registration must not hide the loss.
+    /// Durably clears the record of a truncation during recovery, after the broker has registered
+    /// the replica as having lost records.
+    ///
+    /// A store must durably record a truncation *before* it truncates, and must keep reporting it
+    /// until this call. A crash between the truncation and the registration then cannot hide the
+    /// loss.
     fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError>;
-    /// Notes durably that logs are about to be written, once all of them have been opened and what
-    /// they lost is recorded. From here on a stop without [`LogStore::mark_stopped`] is unclean.
+    /// Durably records that the logs are about to be written. Call it after all logs have been
+    /// opened and their losses recorded. From then on, stopping without [`LogStore::mark_stopped`]
+    /// is an unclean shutdown.
     fn mark_running(&self) -> Result<(), LogError>;
-    /// Notes durably that every log was flushed and nothing writes any more (KIP-966's clean
-    /// shutdown).
+    /// Durably records a clean shutdown (KIP-966): every log has been flushed and all writes have
+    /// stopped.
     fn mark_stopped(&self) -> Result<(), LogError>;
-    /// Makes durable, in one round, what flushes have left to the journal since the last call: the group commit
-    /// of many logs. `false` if it cannot; each of these logs has to be synced by itself then.
+    /// Group commit: makes durable, with one sync, everything that flushes have copied to the
+    /// journal since the last call. Returns `false` if it cannot, in which case each of those logs
+    /// has to sync its own files.
     fn commit_journal(&self) -> bool {
         false
     }
-    /// Work for the journal, which may run on any thread: it makes the journal once a flush has asked for it, and
-    /// syncs the own files of logs that stand in it, so that it has room again. `None` if there is nothing to do
-    /// yet, or while another job is at it. With `early` it does not wait until the room is needed: logs that rest
-    /// hold no open files then. After an error a later job tries again.
+    /// Returns a journal maintenance job, which may run on any thread. The job creates the journal
+    /// once a flush has tried to use it. It also frees journal space by syncing the files of the
+    /// logs that have entries there.
+    ///
+    /// Returns `None` if there is nothing to do yet, or another job is running. With `early`, the
+    /// job does not wait until the space is needed, so that idle logs can close their files. After
+    /// an error, a later job tries again.
     fn journal_job(&self, _early: bool) -> Option<JournalJob> {
         None
     }
-    /// Has the disk write what is not on it yet, so that the syncs of many logs, one after the other, wait for
-    /// less. Nothing is certain afterwards that was not before.
+    /// Writes back all dirty data, so that syncing many logs in sequence is faster. This gives no
+    /// durability guarantee.
     fn write_back(&self) {}
-    /// How much room there is for logs; `None` if it is not known.
+    /// The disk space available for logs, or `None` if unknown.
     fn room(&self) -> Result<Option<DiskRoom>, LogError> {
         Ok(None)
     }
-    /// Removes a partition's log: from now on it is as if it had never been, also after a crash. Its files
-    /// may stay until the next [`LogStore::removal_job`].
+    /// Durably removes a partition's log. The store then behaves as if the log had never existed,
+    /// even after a crash. Its files may remain until the next [`LogStore::removal_job`].
     fn remove(&self, partition: PartitionId) -> Result<(), LogError>;
-    /// Work that deletes the files of removed logs and segments, which may take seconds each; it may run on any thread.
-    /// `None` if there are none, or while another job deletes them. After the first call the store may leave every
-    /// deletion to this job, so the caller must go on asking for it.
+    /// Returns a job that deletes the files of removed logs and segments. Each file may take
+    /// seconds, and the job may run on any thread. Returns `None` if there are no such files, or
+    /// another job is deleting them.
+    ///
+    /// After the first call the store may leave every deletion to this job, so the caller must keep
+    /// requesting it.
     fn removal_job(&self) -> Option<RemovalJob> {
         None
     }
-    /// Recovers a partition's log as [`LogStore::open`] does, and returns [`OpenedLog::cut_bytes`]. The store may keep
-    /// the result for the next `open`.
+    /// Recovers a partition's log like [`LogStore::open`], and returns [`OpenedLog::cut_bytes`].
+    /// The store may cache the result for the next `open`.
     fn recover(&self, partition: PartitionId) -> Result<u64, LogError> {
         Ok(self.open(partition)?.cut_bytes)
     }
-    /// The partitions of which something is stored here.
+    /// Lists the partitions that have data in this store.
     fn list(&self) -> Result<Vec<PartitionId>, LogError>;
-    /// The partitions of which something should be stored here: those that were at the last
-    /// [`LogStore::remember_stored`], and those stored since and not removed. One that is not listed any
-    /// more has been lost. `None` if it is not known: any log that is not listed may have been lost.
+    /// Returns the partitions that should have data in this store: those present at the last
+    /// [`LogStore::remember_stored`], plus those stored since, minus those removed. Any of them
+    /// that [`LogStore::list`] omits has been lost.
+    ///
+    /// Returns `None` if the set is unknown, in which case any unlisted log may have been lost.
     fn remembered(&self) -> Result<Option<BTreeSet<PartitionId>>, LogError> {
         Ok(None)
     }
-    /// Takes what is stored now for all that should be, durably, once it is on record elsewhere which
-    /// logs are lost.
+    /// Durably makes the currently stored partitions the set that [`LogStore::remembered`] returns.
+    /// Call it after the lost logs have been recorded elsewhere.
     fn remember_stored(&self) -> Result<(), LogError> {
         Ok(())
     }
-    /// The high-watermark checkpoint: a hint, never a reason to truncate (KIP-101).
+    /// Loads the high-watermark checkpoint. It is only a hint, and must never cause a truncation
+    /// (KIP-101).
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError>;
     /// Replaces the high-watermark checkpoint atomically.
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError>;

@@ -1,4 +1,5 @@
-//! The network ports: [`PeerRpc`] to call a peer, [`RpcHandler`] to answer one, [`Datagram`] for UDP.
+//! The network interfaces: [`PeerRpc`] calls a peer, [`RpcHandler`] serves requests, and
+//! [`Datagram`] is a UDP socket.
 
 use std::fmt;
 use std::future::Future;
@@ -12,13 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, Incarnation, NodeName};
 
-/// A boxed future, as ports return it.
+/// A boxed future, as returned by the traits of this crate.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Which of the three connections to a peer carries a call. A lane never waits for another.
+/// Which of the three connections to a peer carries a call. Traffic on one lane never blocks
+/// another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Lane {
-    /// Raft messages and broker heartbeats: small, never queued behind anything.
+    /// Raft messages and broker heartbeats. They are small and never queue behind other traffic.
     Control,
     /// Metadata calls.
     Rpc,
@@ -27,7 +29,7 @@ pub enum Lane {
 }
 
 impl Lane {
-    /// All lanes, by priority.
+    /// All lanes, highest priority first.
     pub const ALL: [Self; 3] = [Self::Control, Self::Rpc, Self::Bulk];
 
     /// A stable lower-case name, for metrics and logs.
@@ -40,7 +42,8 @@ impl Lane {
     }
 }
 
-/// Which method a request calls: a stable number, part of the wire protocol. Never renumber.
+/// The method that a request calls. The numbers are part of the wire protocol and must never
+/// change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RpcKind(pub u16);
 
@@ -71,10 +74,11 @@ rpc_kinds! {
     RAFT_SNAPSHOT = 0x0104, "raft_snapshot";
     /// Raft leadership transfer.
     RAFT_TRANSFER = 0x0105, "raft_transfer";
-    /// A follower asks the leader up to where it must have applied the log for a linearizable read
-    /// (Ongaro's thesis, section 6.4).
+    /// A follower asks the leader for the index that it must have applied before it serves a
+    /// linearizable read (Ongaro's thesis, section 6.4).
     RAFT_READ_INDEX = 0x0106, "raft_read_index";
-    /// A follower keeps a call to its leader open, to learn at once when the leader's process ends.
+    /// A follower keeps a call to its leader open, to detect immediately when the leader's process
+    /// exits.
     RAFT_WATCH_LEADER = 0x0107, "raft_watch_leader";
     /// A member of a Raft group forwards a proposal to the group's leader.
     RAFT_PROPOSE = 0x0108, "raft_propose";
@@ -84,24 +88,25 @@ rpc_kinds! {
     REPLICA_FETCH = 0x0201, "replica_fetch";
     /// A proposal forwarded to the Raft leader.
     PROPOSE = 0x0301, "propose";
-    /// A broker's heartbeat to the controller: the broker session.
+    /// A broker's heartbeat to the controller, which renews its session.
     BROKER_HEARTBEAT = 0x0302, "broker_heartbeat";
-    /// A blank node asks whether a peer is blank too.
+    /// An uninitialized node asks whether a peer is uninitialized too.
     BOOTSTRAP_PROBE = 0x0303, "bootstrap_probe";
     /// The initializing node announces the cluster id and the first voters.
     BOOTSTRAP_COMMIT = 0x0304, "bootstrap_commit";
-    /// The controller asks a broker how far its logs reach, to recover a partition that has nobody
-    /// electable left.
+    /// The controller asks a broker for its log end offsets, to recover a partition that has no
+    /// electable replica.
     LOG_CLAIMS = 0x0305, "log_claims";
-    /// A node that is no member of its cluster yet asks to become one.
+    /// A node asks to join a cluster.
     CLUSTER_JOIN = 0x0306, "cluster_join";
-    /// An operator has a node removed from the cluster.
+    /// An operator requests the removal of a node from the cluster.
     CLUSTER_REMOVE = 0x0307, "cluster_remove";
-    /// A member whose datagrams stay out is asked over a connection whether it is there.
+    /// A liveness probe over a connection, for a member whose datagrams do not arrive.
     MEMBER_PROBE = 0x0308, "member_probe";
-    /// A node announces the generation of its data directory and learns which one the peer remembers.
+    /// A node announces the generation of its data directory, and learns which generation the peer
+    /// has recorded.
     GENERATION = 0x0309, "generation";
-    /// A node that does not follow Raft group 1 asks who leads it.
+    /// A node that does not replicate Raft group 1 asks for that group's leader.
     GROUP_LEADER = 0x0401, "group_leader";
     /// An in-process client calls the group coordinator on another node.
     CLIENT_GROUP = 0x0501, "client_group";
@@ -135,10 +140,12 @@ impl RpcKind {
         )
     }
 
-    /// Whether a request of this kind asks and changes nothing, so that it may be run again, at any later
-    /// time and by whoever has recorded it. Only such a request may come before the handshake is over
-    /// (QUIC's 0-RTT: RFC 9001, section 9.2). A heartbeat is none: it prolongs a session. Neither is a
-    /// fetch: it says how far a follower has got.
+    /// Whether a request of this kind is read-only, and therefore safe to replay at any later time,
+    /// even by an attacker who has recorded it. Only such requests may be sent before the handshake
+    /// completes (QUIC 0-RTT; RFC 9001, section 9.2).
+    ///
+    /// A heartbeat is not idempotent, because it extends a session. Neither is a fetch, because it
+    /// reports the follower's position.
     pub const fn is_idempotent(self) -> bool {
         matches!(
             self,
@@ -163,33 +170,34 @@ impl fmt::Debug for RpcKind {
 pub struct RpcRequest {
     /// The method.
     pub kind: RpcKind,
-    /// The lane to use. The answer comes back on the same one.
+    /// The lane to use. The response returns on the same lane.
     pub lane: Lane,
-    /// The message, encoded with [`crate::wire`]; at most [`crate::limits::MAX_RPC_META_BYTES`].
+    /// The message, of at most [`crate::limits::MAX_RPC_META_BYTES`]. Built-in kinds encode it with
+    /// [`crate::wire`].
     pub meta: Bytes,
-    /// Raw bytes that go beside the message and are never copied through serde.
+    /// Raw bytes sent alongside the message. They are never copied through serde.
     pub body: Bytes,
-    /// How long the caller waits. Sent along as the remaining budget.
+    /// How long the caller waits. The remaining time is sent to the peer.
     pub deadline: Duration,
 }
 
-/// A peer's answer.
+/// A peer's response.
 #[derive(Debug, Clone, Default)]
 pub struct RpcResponse {
-    /// The message, encoded with [`crate::wire`].
+    /// The message. Built-in kinds encode it with [`crate::wire`].
     pub meta: Bytes,
-    /// Raw bytes beside it.
+    /// Raw bytes sent alongside the message.
     pub body: Bytes,
 }
 
 /// Why a call failed.
 ///
-/// "Maybe executed" says whether the peer may have run the request; when it may have, only an
-/// idempotent request may be sent again.
+/// "Maybe executed" means that the peer may have run the request. Only an idempotent request may be
+/// retried in that case.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RpcError {
-    /// No address is known for the peer. Not executed; retry after membership has been learnt.
+    /// No address is known for the peer. Not executed; retry once the membership is known.
     #[error("no address known for {peer}")]
     UnknownPeer {
         /// The peer.
@@ -200,7 +208,7 @@ pub enum RpcError {
     Unreachable {
         /// The peer.
         peer: NodeName,
-        /// What failed.
+        /// The cause.
         reason: String,
     },
     /// The connection broke while the call was in flight. Maybe executed.
@@ -209,7 +217,7 @@ pub enum RpcError {
         /// The peer.
         peer: NodeName,
     },
-    /// No answer before the deadline. Maybe executed.
+    /// No response arrived before the deadline. Maybe executed.
     #[error("no answer from {peer} within {waited:?}")]
     Timeout {
         /// The peer.
@@ -217,19 +225,19 @@ pub enum RpcError {
         /// How long the caller waited.
         waited: Duration,
     },
-    /// The local send queue or the peer's is full. Not executed; retry later.
+    /// The local send queue or the peer's queue is full. Not executed; retry later.
     #[error("the queue towards {peer} is full")]
     Overloaded {
         /// The peer.
         peer: NodeName,
     },
-    /// The handshake failed: wrong secret, foreign cluster, wrong name, no common version. Not
-    /// executed; a person has to mend the configuration.
+    /// The handshake failed because of a wrong secret, a foreign cluster, a wrong name or no common
+    /// version. Not executed; an operator has to fix the configuration.
     #[error("handshake with {peer} refused: {reason}")]
     Handshake {
         /// The peer.
         peer: NodeName,
-        /// Why.
+        /// The cause.
         reason: HandshakeRefusal,
     },
     /// The message is longer than the lane allows. Not executed; not retriable.
@@ -242,25 +250,28 @@ pub enum RpcError {
         /// The lane.
         lane: Lane,
     },
-    /// The peer has no handler for this kind: an older version, or not started yet.
+    /// The peer has no handler for this kind. It runs an older version, or has not finished
+    /// starting.
     #[error("the peer does not serve {kind:?}")]
     UnknownKind {
         /// The method.
         kind: RpcKind,
     },
-    /// The peer could not decode the request, or we its answer. Not executed.
+    /// The peer could not decode the request, or this node could not decode the response. Not
+    /// executed.
     #[error("malformed message: {0}")]
     Malformed(String),
-    /// The peer refused; the text says why. Not executed.
+    /// The peer refused the request, for the given reason. Not executed.
     #[error("refused by the peer: {0}")]
     Refused(String),
-    /// The peer took the request and could not answer it: its handler panicked, the answer is longer
-    /// than the lane allows, or a call that it made in turn has an unknown outcome. Maybe executed.
+    /// The peer accepted the request but could not respond. Its handler panicked, the response
+    /// exceeds the lane's limit, or a call that the peer made in turn has an unknown outcome. Maybe
+    /// executed.
     #[error("{peer} could not answer: {reason}")]
     AnswerFailed {
         /// The peer.
         peer: NodeName,
-        /// What failed.
+        /// The cause.
         reason: String,
     },
     /// This node is shutting down.
@@ -288,56 +299,60 @@ pub enum HandshakeRefusal {
     /// The peer belongs to another cluster.
     #[error("foreign cluster: ours is {ours}, the peer's is {theirs}")]
     ForeignCluster {
-        /// Our cluster.
+        /// This node's cluster.
         ours: ClusterId,
-        /// The peer's.
+        /// The peer's cluster.
         theirs: ClusterId,
     },
-    /// The node at that address has another name than expected.
+    /// The node at the address has an unexpected name.
     #[error("expected node {expected} at that address, found {found}")]
     WrongNode {
-        /// The name we dialled.
+        /// The name that this node dialed.
         expected: NodeName,
-        /// The name that answered.
+        /// The name that the peer presented.
         found: NodeName,
     },
-    /// No protocol version in common.
+    /// The two nodes have no protocol version in common.
     #[error(
         "no common protocol version: we speak {our_min}..={our_max}, the peer {peer_min}..={peer_max}"
     )]
     Version {
-        /// Our least version.
+        /// This node's lowest version.
         our_min: u8,
-        /// Our greatest version.
+        /// This node's highest version.
         our_max: u8,
-        /// The peer's least version.
+        /// The peer's lowest version.
         peer_min: u8,
-        /// The peer's greatest version.
+        /// The peer's highest version.
         peer_max: u8,
     },
-    /// The certificates do not lead to trust: another CA, expired, denied, or for another cluster.
+    /// A certificate is not trusted: it is from another CA, has expired, is on the deny list, or is
+    /// for another cluster.
     #[error("untrusted peer: {reason}")]
     UntrustedPeer {
-        /// What is wrong with which certificate.
+        /// Which certificate was rejected, and why.
         reason: String,
     },
 }
 
-/// Who is at the other end of a connection, as the handshake proved it. Handlers trust this and
-/// never a name inside a message.
+/// The identity of a connection's peer, as established by the handshake. Handlers must trust this,
+/// and never a name inside a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// The peer's name.
     pub name: NodeName,
-    /// The life of its data directory.
+    /// The incarnation of the peer's data directory.
     pub incarnation: Incarnation,
-    /// Its cluster; `None` while it is blank. A blank peer may only call the bootstrap kinds.
+    /// The peer's cluster, or `None` if it has not joined one yet.
+    ///
+    /// The transport enforces that a node with a cluster id accepts only [`RpcKind::is_bootstrap`]
+    /// calls from a peer without one.
     pub cluster: Option<ClusterId>,
 }
 
-/// Port: call a peer by name.
+/// Calls peers by name.
 pub trait PeerRpc: Send + Sync + 'static {
-    /// Calls `peer`. The future is cancel-safe: dropping it gives the call up.
+    /// Calls `peer`. The future is cancel-safe: dropping it abandons the call.
     fn call(
         &self,
         peer: &NodeName,
@@ -345,11 +360,13 @@ pub trait PeerRpc: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>>;
 }
 
-/// What a handler answers: at once (3.7 times cheaper than a task per request), or later.
+/// A handler's response, either immediate or deferred. An immediate response is 3.7 times cheaper
+/// than a task per request.
 pub enum Reply {
-    /// The answer is here.
+    /// The response is ready.
     Now(Result<RpcResponse, RpcError>),
-    /// The answer comes from a future, which the transport runs and drops at the deadline.
+    /// The response comes from a future. The transport runs it, and drops it at the request's
+    /// deadline.
     Later(BoxFuture<'static, Result<RpcResponse, RpcError>>),
 }
 
@@ -362,21 +379,21 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// Port: answer requests. `handle` must not block; slow work goes into [`Reply::Later`].
+/// Serves requests. `handle` must not block; return slow work as [`Reply::Later`].
 pub trait RpcHandler: Send + Sync + 'static {
-    /// Answers one request of an authenticated peer.
+    /// Handles one request from an authenticated peer.
     fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply;
 }
 
-/// Port: a bound datagram socket.
+/// A bound datagram socket.
 pub trait Datagram: Send + Sync + 'static {
-    /// Sends one datagram; best effort.
+    /// Sends one datagram, without any delivery guarantee.
     fn send_to<'a>(
         &'a self,
         payload: &'a [u8],
         to: SocketAddr,
     ) -> BoxFuture<'a, std::io::Result<()>>;
-    /// Receives one datagram into `buffer`: its length and its sender.
+    /// Receives one datagram into `buffer`, and returns its length and its sender.
     fn recv_from<'a>(
         &'a self,
         buffer: &'a mut [u8],
@@ -385,13 +402,13 @@ pub trait Datagram: Send + Sync + 'static {
     fn local_addr(&self) -> std::io::Result<SocketAddr>;
 }
 
-/// Port: runs one node's I/O loop (the redb writer, the log flusher).
+/// Runs a node's blocking I/O loops, such as the Raft log writer and the log flusher.
 ///
-/// In production each loop has an operating-system thread of its own, so that a blocking call never
-/// holds up an asynchronous worker; in the simulator it runs inline on the paused runtime, where a
-/// foreign thread would let the simulated clock run ahead.
+/// In production each loop has its own operating system thread, so that a blocking call never
+/// stalls an async worker. The simulator runs the loops inline on its paused runtime, because the
+/// simulated clock would run ahead of a separate thread.
 pub trait IoExecutor: Send + Sync + 'static {
-    /// Runs `task` to its end under `name`. Blocking inside `task` is allowed.
+    /// Runs `task` to completion under the given name. The task may block.
     fn spawn(&self, name: &str, task: BoxFuture<'static, ()>);
 }
 

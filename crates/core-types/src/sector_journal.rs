@@ -1,14 +1,15 @@
-//! A journal of fixed length, for what must be durable at once and goes to its place later: a write costs one
-//! frame here and one sync.
+//! A fixed-size write-ahead journal, for data that must be durable immediately and is written to
+//! its final location later. A write costs one frame and one sync.
 //!
-//! The file is filled with zeros when it is made, so that a sync has no metadata to write. It is made of sectors,
-//! each with a checksum of its own. A disk writes a sector whole or not at all: where the power cut a write short,
-//! some of its sectors are still the old ones, and every one of them is sound. A sector that is not sound is
-//! therefore damage and never the end of the journal.
+//! The file is zero-filled at creation, so that a sync has no metadata to write. It consists of
+//! sectors, each with its own checksum. A disk writes a sector atomically, so a write torn by a
+//! power loss leaves a mix of old and new sectors that are all valid. An invalid sector therefore
+//! always means corruption, and never the end of the journal.
 //!
-//! Frames are numbered without a gap, no number is used twice, and one is written only when the one before it
-//! is durable. There are two halves: what one holds is settled elsewhere while the other is written. Up to which
-//! frame that is done is for the owner to remember.
+//! Frames have consecutive numbers that are never reused, and a frame is written only after the
+//! previous one is durable. The journal has two halves. While one is written, the other is
+//! *settled*: its data is made durable in its final location. The owner must remember the last
+//! settled frame.
 
 use std::io;
 use std::path::Path;
@@ -16,9 +17,10 @@ use std::sync::Arc;
 
 use crate::vfs::{OpenMode, Vfs, VfsFile};
 
-/// What a disk writes as one unit.
+/// The disk's atomic write unit.
 const SECTOR_BYTES: usize = 512;
-/// What is left of a sector for the frame: before it stand the frame's number and length, behind it the checksum.
+/// The payload size of a sector. The frame's number and length precede the payload, and the
+/// checksum follows it.
 const BODY_BYTES: usize = SECTOR_BYTES - 8 - 8 - 4;
 
 /// Why a journal cannot be opened.
@@ -27,29 +29,30 @@ pub enum JournalError {
     /// The file cannot be read. Nothing changed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Frames that were durable are not there as they were written. Nothing changed; retrying cannot help.
+    /// Durable frames are missing or corrupt. Nothing changed, and a retry will fail again.
     #[error("the journal is damaged: {0}")]
     Damaged(String),
 }
 
-/// An open journal. After a failed write or sync it must be given up: what is on disk is unknown.
+/// An open journal. It must not be used after a failed write or sync, because its contents on disk
+/// are then unknown.
 #[derive(Debug)]
 pub struct SectorJournal {
     file: Arc<dyn VfsFile>,
-    /// What every checksum begins with.
+    /// The initial value of every checksum.
     key: u32,
     half_bytes: usize,
-    /// Where the half that is written begins.
+    /// The start of the half that is being written.
     begin: usize,
-    /// Where the next frame goes.
+    /// The position of the next frame.
     end: usize,
     last: u64,
-    /// The sectors of the frame that is written.
+    /// A buffer for the sectors of the frame that is being written.
     sectors: Vec<u8>,
 }
 
 impl SectorJournal {
-    /// Makes a journal of so many bytes, durably, in place of one that a crash left half made.
+    /// Durably creates a journal of `bytes` bytes. Replaces any partial file left by a crash.
     pub fn create(vfs: &dyn Vfs, path: &Path, bytes: usize) -> io::Result<()> {
         let file = vfs.open(path, OpenMode::Create)?;
         file.set_len(0)?;
@@ -58,8 +61,9 @@ impl SectorJournal {
         vfs.sync_dir(path.parent().unwrap_or(path))
     }
 
-    /// Opens a journal of so many bytes of which everything up to frame `settled`, the last one of a half, is
-    /// elsewhere; returns the frames behind that one. `key` tells it from the journals of others.
+    /// Opens a journal of `bytes` bytes, and returns the frames after frame `settled`. That frame
+    /// must be the last of a half, and all frames up to it must be settled. `key` distinguishes
+    /// this journal from those of other stores.
     pub fn open(
         file: Arc<dyn VfsFile>,
         bytes: usize,
@@ -88,13 +92,13 @@ impl SectorJournal {
         Ok((journal, frames))
     }
 
-    /// The greatest number that was ever written.
+    /// The greatest frame number ever written.
     pub const fn last(&self) -> u64 {
         self.last
     }
 
-    /// Writes a frame, which is durable after [`SectorJournal::sync`]. `false`, and nothing is written, if it
-    /// would end beyond `most` bytes of this half.
+    /// Writes a frame, which is durable after [`SectorJournal::sync`]. Returns `false`, without
+    /// writing, if the frame would end beyond the first `most` bytes of the current half.
     pub fn write(&mut self, frame: &[u8], most: usize) -> io::Result<bool> {
         let end = self.end + frame.len().div_ceil(BODY_BYTES) * SECTOR_BYTES;
         if end > self.begin + most.min(self.half_bytes) {
@@ -108,19 +112,19 @@ impl SectorJournal {
         Ok(true)
     }
 
-    /// Makes the frame durable that was written last.
+    /// Makes the last written frame durable.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
-    /// The next frame begins the other half. Whatever that holds must be settled.
+    /// Switches to the other half for the next frame. All frames in that half must be settled.
     pub const fn turn(&mut self) {
         self.begin = self.half_bytes - self.begin;
         self.end = self.begin;
     }
 }
 
-/// A sound sector. One that was never written belongs to frame 0, which does not exist.
+/// A valid sector. A sector that was never written has frame number 0, which no frame uses.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sector<'a> {
     frame: u64,
@@ -129,7 +133,7 @@ struct Sector<'a> {
     body: &'a [u8],
 }
 
-/// The checksum covers where the sector stands, so that one in a wrong place is noticed too.
+/// The checksum covers the sector's position, so that a misplaced sector is detected too.
 fn checksum(key: u32, at: usize, sector: &[u8]) -> u32 {
     crc32c::crc32c_append(
         crc32c::crc32c_append(key, &(at as u64).to_le_bytes()),
@@ -137,7 +141,7 @@ fn checksum(key: u32, at: usize, sector: &[u8]) -> u32 {
     )
 }
 
-/// Adds the sectors of a frame that begins at `at`.
+/// Appends to `out` the sectors of a frame that starts at position `at`.
 fn lay_out(key: u32, mut at: usize, number: u64, frame: &[u8], out: &mut Vec<u8>) {
     let length = frame.len() as u64;
     for body in frame.chunks(BODY_BYTES) {
@@ -152,7 +156,7 @@ fn lay_out(key: u32, mut at: usize, number: u64, frame: &[u8], out: &mut Vec<u8>
     }
 }
 
-/// `None` if the sector is damaged.
+/// Returns `None` if the sector is corrupt.
 fn read_sector(key: u32, at: usize, sector: &[u8]) -> Option<Sector<'_>> {
     if [0; SECTOR_BYTES].starts_with(sector) {
         return Some(Sector::default());
@@ -170,7 +174,7 @@ fn read_sector(key: u32, at: usize, sector: &[u8]) -> Option<Sector<'_>> {
     })
 }
 
-/// The frame of this number, if it begins at this sector and was written whole.
+/// Returns frame `number` if it starts at sector `at` and was written completely.
 fn read_frame(
     sectors: &[Option<Sector<'_>>],
     at: usize,
@@ -187,7 +191,7 @@ fn read_frame(
     }
     let sectors = sectors.get(..first.length.div_ceil(BODY_BYTES));
     let sectors = sectors.ok_or("a frame is longer than the journal")?;
-    // The power went while it was written: nobody was told of it.
+    // The write was torn by a power loss, so the frame was never acknowledged.
     if sectors
         .iter()
         .flatten()
@@ -203,7 +207,7 @@ fn read_frame(
     Ok(Some(frame))
 }
 
-/// The frames behind `settled`, and the greatest number that was ever written.
+/// Returns the frames after `settled`, and the greatest frame number ever written.
 fn read_frames(
     key: u32,
     file: &[u8],
@@ -215,7 +219,7 @@ fn read_frames(
         .map(|(number, sector)| read_sector(key, number * SECTOR_BYTES, sector))
         .collect();
     let (mut frames, mut next, mut behind) = (Vec::new(), settled + 1, 0);
-    // Each stands behind the one before it, or begins a half.
+    // Each frame directly follows the previous one, or starts a half.
     'frames: loop {
         for at in [behind, 0, half_bytes / SECTOR_BYTES] {
             if let Some(frame) = read_frame(&sectors, at, next)? {
@@ -227,7 +231,7 @@ fn read_frames(
         }
         break;
     }
-    // At most the next one can have been cut short: it was written when all before it were durable.
+    // Only the next frame can be torn, because it was written after all earlier ones were durable.
     let newest = sectors.iter().flatten().map(|sector| sector.frame).max();
     let newest = newest.map_or(settled, |newest| newest.max(settled));
     if newest > next {
@@ -251,8 +255,8 @@ mod tests {
         vec![u8::try_from(number).unwrap(); sectors * BODY_BYTES - 9]
     }
 
-    /// A journal whose frames 1 to 20 are settled, and above them frames 21 to 23, of which only the sectors that
-    /// `is_written` names have reached the disk.
+    /// A journal with settled frames 1 to 20, overwritten by frames 21 to 23. Only the sectors
+    /// selected by `is_written` have reached the disk.
     fn journal(is_written: impl Fn(usize) -> bool) -> Vec<u8> {
         let mut old = Vec::new();
         for number in 1..=20 {
@@ -280,7 +284,8 @@ mod tests {
             let (count, last) = match mask {
                 0 => (2, 22),
                 15 => (3, 23),
-                // Its number is taken, so that what is left of it never completes another one.
+                // The torn frame's number is used up, so its remains can never complete a later
+                // frame.
                 _ => (2, 23),
             };
             assert_eq!(newest, last, "{mask:b}");
@@ -313,7 +318,7 @@ mod tests {
                 Ok((behind, 25))
             );
         }
-        // The first half was written over: nothing of it may still be needed.
+        // The first half was overwritten, so none of its old frames may still be needed.
         let refused = read_frames(KEY, &file, HALF_BYTES, 15).unwrap_err();
         assert!(refused.contains("is missing"), "{refused}");
     }

@@ -1,5 +1,5 @@
-//! The consensus ports: what Raft replicates ([`StateMachine`]) and how a command gets in
-//! ([`Proposer`]). Commands and results are opaque bytes, as in etcd's `Entry.Data`.
+//! The consensus interfaces: [`StateMachine`] is what Raft replicates, and [`Proposer`] submits
+//! commands to it. Commands and results are opaque bytes, like etcd's `Entry.Data`.
 
 use std::io;
 use std::sync::Arc;
@@ -15,81 +15,86 @@ use crate::wire::WireError;
 /// One committed command.
 #[derive(Debug, Clone)]
 pub struct CommittedEntry {
-    /// Its place in the Raft log.
+    /// The entry's index in the Raft log.
     pub index: LogIndex,
     /// The term of the leader that proposed it.
     pub term: Term,
-    /// The command; empty for entries that Raft itself writes, which are not passed on.
+    /// The command. Raft's own entries have no command, and are not passed to the state machine.
     pub command: Bytes,
 }
 
-/// Port: a deterministic replicated state machine. Equal sequences of entries give equal states,
-/// results and hashes on every node. A command that cannot be applied is a result that says so,
-/// never a panic.
+/// A deterministic replicated state machine.
+///
+/// The same sequence of entries must produce the same state, results and hash on every node. A
+/// command that is invalid in the current state must produce a result that says so, and must not
+/// panic.
 pub trait StateMachine: Send + 'static {
-    /// Applies committed entries in order and returns one result for each.
+    /// Applies committed entries in order, and returns one result for each.
     ///
     /// # Errors
-    /// [`ApplyStop`] at an entry that this build does not understand. To skip it, or to refuse it,
-    /// would be to differ from nodes that do understand it: the caller stops the node and uses this
-    /// state no more.
+    /// [`ApplyStop`] for an entry that this build cannot decode. Skipping or rejecting the entry
+    /// would make this node diverge from the nodes that can decode it. The caller therefore stops
+    /// the node and discards this state.
     fn apply(&mut self, batch: &[CommittedEntry]) -> Result<Vec<Bytes>, ApplyStop>;
 
-    /// Tells whether a command is one that this build can apply. The leader asks before it proposes,
-    /// so that no proposer can stop the nodes with bytes that none of them understands.
+    /// Returns a function that checks whether this build can apply a command. The leader calls it
+    /// before proposing, so that a client cannot stop all nodes with a command that none of them
+    /// can decode.
     fn admission(&self) -> Admission {
         |_| Ok(())
     }
 
-    /// An immutable image of the state, in O(1); it is written out while applying goes on.
+    /// Returns an immutable snapshot of the state, in O(1) time. It is written out while further
+    /// entries are applied.
     fn freeze(&self) -> Arc<dyn FrozenState>;
 
-    /// Builds a fresh state from an image's bytes. The caller swaps it in whole, after checking the
-    /// image's checksum, and then calls [`StateMachine::installed`] on it.
+    /// Builds a new state from a snapshot's bytes. The caller verifies the snapshot's checksum,
+    /// replaces the old state with the new one, and then calls [`StateMachine::installed`] on it.
     fn restore(&self, image: &mut dyn io::Read) -> Result<Box<dyn StateMachine>, RestoreError>;
 
-    /// Called once when this state has replaced another (snapshot installed, or start).
+    /// Called once after this state has replaced another, at startup or when a snapshot is
+    /// installed.
     fn installed(&mut self) {}
 
-    /// A hash of the state, comparable across nodes at equal index.
+    /// A hash of the state. It is equal on all nodes at the same log index.
     fn hash(&self) -> u64;
 }
 
-/// Whether a command can be applied; the error says why not.
+/// Checks whether a command can be applied. The error gives the reason.
 pub type Admission = fn(&[u8]) -> Result<(), String>;
 
-/// A committed command cannot be applied: it is of a later version, or its bytes are damaged. The state
-/// as of this entry is not known, and retrying cannot help: the node needs a build that understands
-/// the command.
+/// A committed command cannot be applied, because it is from a later version or is corrupt. The
+/// state from this entry on is unknown, and a retry will fail again. The node needs a build that
+/// can decode the command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the committed command at index {index} cannot be applied: {reason}; \
      run the version that the other nodes run"
 )]
 pub struct ApplyStop {
-    /// Where the command is in the log.
+    /// The command's index in the Raft log.
     pub index: LogIndex,
-    /// What is wrong with it.
+    /// Why the command cannot be applied.
     pub reason: String,
 }
 
-/// Port: an immutable image of a state machine.
+/// An immutable snapshot of a state machine.
 pub trait FrozenState: Send + Sync + 'static {
-    /// Streams the image. Called on an I/O thread.
+    /// Writes the snapshot to `sink`. Called on an I/O thread.
     fn write_to(&self, sink: &mut dyn io::Write) -> io::Result<()>;
 }
 
-/// Why an image could not be restored. The old state is untouched.
+/// Why a snapshot could not be restored. The old state is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The image cannot be read.
+    /// The snapshot cannot be read.
     #[error("cannot read the image: {0}")]
     Io(#[from] io::Error),
-    /// The image is not valid.
+    /// The snapshot is invalid.
     #[error("malformed image: {0}")]
     Malformed(String),
-    /// The image is sound, but one of another version: a build that understands it is needed.
+    /// The snapshot is intact, but has a version that this build does not support.
     #[error("this build does not understand the image: {0}")]
     Unsupported(String),
 }
@@ -106,17 +111,17 @@ impl From<WireError> for RestoreError {
 /// A committed and applied proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposed {
-    /// Where it was committed.
+    /// The log index at which the command was committed.
     pub index: LogIndex,
-    /// What the state machine answered.
+    /// The state machine's result.
     pub result: Bytes,
 }
 
-/// Why a proposal was not seen to commit.
+/// Why a proposal failed, or is not known to have committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// This node does not lead the group. Not proposed; retry at the leader.
+    /// This node is not the group's leader. Not proposed; retry at the leader.
     #[error("not the leader of this Raft group; the leader is {}", leader.as_ref().map_or("unknown", |l| l.as_str()))]
     NotLeader {
         /// The leader, if known.
@@ -133,30 +138,33 @@ pub enum ProposeError {
         /// Limit, in bytes.
         max: usize,
     },
-    /// The leader's state machine does not understand the command. Not proposed; not retriable.
+    /// The leader's state machine rejected the command in [`StateMachine::admission`]. Not
+    /// proposed; not retriable.
     #[error("the leader does not understand the command: {reason}")]
     NotUnderstood {
-        /// What is wrong with it.
+        /// Why the command was rejected.
         reason: String,
     },
-    /// Too many proposals wait. Not proposed; retry later.
+    /// Too many proposals are in flight. Not proposed; retry later.
     #[error("too many proposals in flight")]
     Overloaded,
-    /// The outcome is not known: it may commit later. Only an idempotent command may be retried.
+    /// The outcome is unknown, and the command may still commit. Only an idempotent command may be
+    /// retried.
     #[error("outcome unknown: {reason}")]
     Unknown {
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// The local Raft store has failed or is closed. Not proposed here; another node may serve.
+    /// The local Raft store has failed or is closed. Not proposed on this node; another node may
+    /// accept the command.
     #[error("the Raft store is not available: {reason}")]
     Unavailable {
-        /// What happened.
+        /// The cause.
         reason: String,
     },
 }
 
-/// Port: get a command committed. Forwarding to the leader is the implementor's business.
+/// Submits commands to Raft. The implementation is responsible for forwarding them to the leader.
 pub trait Proposer: Send + Sync + 'static {
     /// Proposes `command` to `group` and waits until it is applied, or until `deadline` has passed.
     fn propose(

@@ -1,5 +1,5 @@
-//! Test doubles of the ports: an in-memory disk that can lose power, a clock moved by hand, seeded
-//! entropy. The simulator builds on them. And the figures of the benches, the hunt for planted bugs.
+//! Test doubles: an in-memory disk that can lose power, a manual clock and seeded entropy. The
+//! simulator is built on them.
 
 mod figure;
 pub mod golden;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use crate::clock::{Clock, MonoTime, UnixMillis};
 use crate::entropy::{Entropy, Rng};
 
-/// A clock that moves only when it is told to.
+/// A clock that advances only when the test advances it.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     nanos: AtomicU64,
@@ -25,7 +25,7 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// Moves both clocks forward.
+    /// Advances both the monotonic clock and the wall clock.
     pub fn advance(&self, by: Duration) {
         self.nanos.fetch_add(
             u64::try_from(by.as_nanos()).unwrap_or(u64::MAX),
@@ -33,7 +33,7 @@ impl ManualClock {
         );
     }
 
-    /// Steps the wall clock alone, as a time server would.
+    /// Steps only the wall clock, as NTP might.
     pub fn step_wall(&self, millis: i64) {
         self.wall_offset.fetch_add(millis, Ordering::SeqCst);
     }
@@ -51,12 +51,12 @@ impl Clock for ManualClock {
     }
 }
 
-/// Entropy from a seed.
+/// A deterministic entropy source.
 #[derive(Debug)]
 pub struct SeededEntropy(Mutex<Rng>);
 
 impl SeededEntropy {
-    /// Equal seeds give equal sequences.
+    /// Creates a source. The same seed produces the same sequence.
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(Rng::new(seed)))
     }

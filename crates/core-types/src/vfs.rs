@@ -1,10 +1,10 @@
-//! The file port: everything that touches a disk goes through [`Vfs`], so that the simulator can
-//! lose unsynced writes, tear them and fail them.
+//! The file system interface. All disk access goes through [`Vfs`], so that the simulator can lose,
+//! tear and fail unsynced writes.
 //!
-//! Durability contract, as POSIX gives it and no more: bytes are durable only after
-//! [`VfsFile::sync_data`]; a created, renamed or removed name is durable only after
-//! [`Vfs::sync_dir`] on its directory. After a failed sync the file's state is unknown: the caller
-//! must stop using it (fail-stop) and never retry (Rebello et al., USENIX ATC 2020).
+//! The durability contract is that of POSIX. File contents are durable only after
+//! [`VfsFile::sync_data`]. A file's creation, rename or removal is durable only after
+//! [`Vfs::sync_dir`] on its directory. After a failed sync the file's state is unknown, so the
+//! caller must stop using it (fail-stop) and must not retry (Rebello et al., USENIX ATC 2020).
 
 use std::fmt::Debug;
 use std::fs;
@@ -18,18 +18,19 @@ use crate::clock::UnixMillis;
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// Existing file, reading only.
+    /// Opens an existing file for reading.
     Read,
-    /// Existing file, reading and writing.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// Reading and writing; created empty if it does not exist.
+    /// Opens a file for reading and writing, and creates it if it does not exist.
     Create,
-    /// Reading and writing; must not exist yet.
+    /// Creates a file for reading and writing. Fails if it already exists.
     CreateNew,
 }
 
-/// Port: one node's file system. Calls block; they must never run on an asynchronous worker that
-/// serves the control plane.
+/// One node's file system. [`OsVfs`] is the production implementation.
+///
+/// Calls block, so they must never run on an async worker thread that serves the control plane.
 pub trait Vfs: Debug + Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>>;
@@ -39,31 +40,32 @@ pub trait Vfs: Debug + Send + Sync + 'static {
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Creates a directory and its parents.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Removes a directory with all that is in it.
+    /// Removes a directory and its contents.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// The paths in a directory, sorted.
+    /// Lists the paths in a directory, sorted.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
     /// Whether a file or directory exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Has the disk that holds `path` write what is not on it yet, so that later syncs wait for less. Nothing is
-    /// certain afterwards that was not before: each file still tells by its own sync what it has lost.
+    /// Starts writing back all dirty data of the file system that holds `path`, so that later syncs
+    /// are faster. This guarantees nothing: only a file's own sync reports whether its writes were
+    /// lost.
     fn write_back(&self, _path: &Path) {}
 
-    /// How much room the file system of `path` has; `None` if it is not known.
+    /// The free and total space of the file system that holds `path`, or `None` if unknown.
     fn room(&self, _path: &Path) -> io::Result<Option<DiskRoom>> {
         Ok(None)
     }
 
-    /// Tells one run of the operating system from the next: completed writes survive the process
-    /// while it is the same, since the page cache does. `None` if it is not known.
+    /// An id that changes with every boot of the operating system, or `None` if unknown. While it
+    /// stays the same, completed writes survive a process crash in the page cache.
     fn boot_id(&self) -> Option<[u8; 16]> {
         None
     }
 
-    /// Reads a whole file of at most `max_bytes`; a longer one is an error of kind `InvalidData`.
+    /// Reads a whole file. Fails with `InvalidData` if it is longer than `max_bytes`.
     fn read_file(&self, path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
         let file = self.open(path, OpenMode::Read)?;
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
@@ -76,16 +78,16 @@ pub trait Vfs: Debug + Send + Sync + 'static {
         Ok(bytes)
     }
 
-    /// Replaces a file's content atomically and durably: as [`Vfs::replace_file`], then a sync of the
-    /// directory.
+    /// Replaces a file's contents atomically and durably: [`Vfs::replace_file`], followed by a sync
+    /// of the directory.
     fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.replace_file(path, content)?;
         self.sync_dir(path.parent().unwrap_or_else(|| Path::new(".")))
     }
 
-    /// Replaces a file's content atomically: temporary file, sync, rename. After a crash the file has the
-    /// old content or the new, never a mixture, and the new one for certain once its directory has been
-    /// synced.
+    /// Replaces a file's contents atomically, by writing, syncing and renaming a temporary file.
+    /// After a crash the file has either the old or the new contents. The new contents are
+    /// guaranteed once the directory has been synced.
     fn replace_file(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let temporary = path.with_extension("tmp");
         if self.exists(&temporary)? {
@@ -98,62 +100,66 @@ pub trait Vfs: Debug + Send + Sync + 'static {
     }
 }
 
-/// The room of a file system.
+/// The free and total space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskRoom {
-    /// Bytes that this process may still write.
+    /// Bytes available to this process.
     pub free: u64,
-    /// Bytes in all.
+    /// Total size, in bytes.
     pub total: u64,
 }
 
 /// An open file with positional reads and writes.
 pub trait VfsFile: Debug + Send + Sync + 'static {
-    /// Reads up to `buffer.len()` bytes at `offset`; 0 at the end of the file.
+    /// Reads up to `buffer.len()` bytes at `offset`. Returns 0 at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Writes up to `buffer.len()` bytes at `offset`, growing the file if need be.
+    /// Writes up to `buffer.len()` bytes at `offset`, extending the file if needed.
     fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize>;
     /// Makes all completed writes and the length durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// Cuts or grows (with zeros) to `length`.
+    /// Truncates the file to `length`, or extends it with zeros.
     fn set_len(&self, length: u64) -> io::Result<()>;
     /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// The length in bytes; `None` if the file is known to have been deleted since it was opened.
+    /// The length in bytes, or `None` if the file is known to have been deleted since it was
+    /// opened.
     fn linked_len(&self) -> io::Result<Option<u64>> {
         self.len().map(Some)
     }
 
-    /// When the file was last written, by the wall clock; `None` if that is not known.
+    /// The wall-clock time of the last write, or `None` if unknown.
     fn modified(&self) -> Option<UnixMillis> {
         None
     }
 
-    /// As [`VfsFile::write_at`], of buffers that are written one behind the other.
+    /// Like [`VfsFile::write_at`], for several consecutive buffers.
     fn write_vectored_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         let first = buffers.iter().find(|buffer| !buffer.is_empty());
         first.map_or(Ok(0), |buffer| self.write_at(buffer, offset))
     }
 
-    /// Says that nobody is expected to read these bytes, so that the page cache may use their memory for others.
-    /// It changes nothing about the content, nor about what is durable.
+    /// Advises that these bytes are unlikely to be read, so the page cache may drop them. Contents
+    /// and durability are unaffected.
     fn evict(&self, _bytes: Range<u64>) {}
 
-    /// Sets blocks aside for bytes that are about to be appended, so that neither the writes nor their syncs have to find
-    /// any. It changes neither length nor content; where it cannot be done, writes find their blocks as ever.
+    /// Preallocates disk blocks for bytes that are about to be appended, so that neither the writes
+    /// nor their syncs have to allocate. Length and contents do not change. If preallocation fails,
+    /// writes allocate as usual.
     fn preallocate(&self, _bytes: Range<u64>) {}
 
-    /// Gives back what was set aside beyond the end. Nobody may write meanwhile.
+    /// Releases the preallocated blocks beyond the end of the file. No write may run concurrently.
     fn release_preallocated(&self) {}
 
-    /// Whether the byte at `offset` can be read without waiting for the disk; `true` also if nobody knows.
+    /// Whether the byte at `offset` can be read without waiting for the disk. Returns `true` if
+    /// unknown.
     fn is_at_hand(&self, _offset: u64) -> bool {
         true
     }
 
-    /// Takes the advisory exclusive lock of the file, held until every handle is dropped; `false` if
-    /// another process, or another handle of this one, holds it. A disk without locks says `true`.
+    /// Takes the file's advisory exclusive lock, and holds it until the last clone of this handle
+    /// is dropped. Returns `false` if another process, or another handle in this process, holds the
+    /// lock. A file system without locks returns `true`.
     fn try_lock(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -163,7 +169,7 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `buffer` from `offset` or fails with `UnexpectedEof`.
+    /// Fills `buffer` from `offset`, or fails with `UnexpectedEof`.
     fn read_exact_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
         while !buffer.is_empty() {
             match self.read_at(buffer, offset) {
@@ -179,18 +185,18 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Writes all of `buffer` at `offset`. On an error an unknown prefix has been written.
+    /// Writes all of `buffer` at `offset`. After an error, an unknown prefix has been written.
     fn write_all_at(&self, buffer: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_vectored_at(&mut [IoSlice::new(buffer)], offset)
     }
 
-    /// The same of buffers that are written one behind the other.
+    /// Like [`VfsFile::write_all_at`], for several consecutive buffers.
     fn write_all_vectored_at(
         &self,
         mut buffers: &mut [IoSlice<'_>],
         mut offset: u64,
     ) -> io::Result<()> {
-        // Over those that are empty.
+        // Skip leading empty buffers.
         IoSlice::advance_slices(&mut buffers, 0);
         while !buffers.is_empty() {
             let written = match buffers {
@@ -229,7 +235,8 @@ impl Vfs for OsVfs {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         let file = options.open(path)?;
-        // Otherwise the first read after each write has its time to note. Only the owner may ask for it.
+        // Without `NOATIME`, the first read after each write updates the access time. Only the
+        // file's owner may set the flag, so ignore a failure.
         #[cfg(target_os = "linux")]
         let _quiet = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
         Ok(Arc::new(OsFile(file)))
@@ -270,7 +277,7 @@ impl Vfs for OsVfs {
     #[cfg(target_os = "linux")]
     fn write_back(&self, path: &Path) {
         if let Ok(dir) = fs::File::open(path) {
-            // Where it fails, the syncs have more to do, and say what is wrong.
+            // After a failure, the per-file syncs do the work and report the error.
             let _synced = rustix::fs::syncfs(&dir);
         }
     }
@@ -312,7 +319,8 @@ impl VfsFile for OsFile {
     }
 
     fn linked_len(&self) -> io::Result<Option<u64>> {
-        // Without the timestamps: once they have been queried, Linux updates the inode on the next write.
+        // Do not request the timestamps: once they have been queried, Linux updates the inode on
+        // the next write.
         #[cfg(target_os = "linux")]
         {
             use rustix::fs::{AtFlags, StatxFlags, statx};
@@ -339,7 +347,7 @@ impl VfsFile for OsFile {
     #[cfg(target_os = "linux")]
     fn evict(&self, bytes: Range<u64>) {
         let length = std::num::NonZeroU64::new(bytes.end.saturating_sub(bytes.start));
-        // Without a length it would be all that follows.
+        // A length of zero would evict everything up to the end of the file.
         if length.is_some() {
             let _advised =
                 rustix::fs::fadvise(&self.0, bytes.start, length, rustix::fs::Advice::DontNeed);
@@ -355,7 +363,7 @@ impl VfsFile for OsFile {
 
     #[cfg(target_os = "linux")]
     fn release_preallocated(&self) {
-        // Where it fails the blocks go with the file.
+        // After a failure, the blocks are freed when the file is deleted.
         let _released = self.len().and_then(|length| self.set_len(length));
     }
 
@@ -365,7 +373,7 @@ impl VfsFile for OsFile {
         let mut buffer = [io::IoSliceMut::new(&mut byte)];
         let only_cached = rustix::io::ReadWriteFlags::NOWAIT;
         let read = rustix::io::preadv2(&self.0, &mut buffer, offset, only_cached);
-        // Other errors come from file systems that do not know the flag.
+        // Other errors come from file systems that do not support the flag.
         read != Err(rustix::io::Errno::AGAIN)
     }
 

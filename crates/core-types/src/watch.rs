@@ -1,8 +1,8 @@
-//! A watch channel that wakes its receivers in the order of their age.
+//! A watch channel that wakes its receivers in the order of their creation. It needs no runtime.
 //!
-//! It does what `tokio::sync::watch` does, except that tokio's chooses at random which of several
-//! receivers it wakes first. That choice alone would make every run of the simulator another one. It
-//! needs no runtime.
+//! It works like `tokio::sync::watch`, except that tokio wakes receivers in a random order, which
+//! would make simulator runs nondeterministic. Some APIs return a [`Receiver`], for example to
+//! follow the membership or the cluster state.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, Waker};
 
-/// Every sender is gone: the value will not change any more.
+/// All senders have been dropped, so the value will not change again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("every sender of the watched value is gone")]
 pub struct Closed;
@@ -23,7 +23,7 @@ fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 struct Shared<T> {
     value: RwLock<T>,
-    /// Counts the changes; it changes only under the value's write lock.
+    /// The number of changes. It is updated only under the value's write lock.
     version: AtomicU64,
     ends: Mutex<Ends>,
 }
@@ -33,15 +33,15 @@ struct Ends {
     senders: usize,
     receivers: usize,
     next_id: u64,
-    /// Who waits, by the receiver's id. A receiver waits once at most.
+    /// The waiting receivers, by id. A receiver has at most one pending wait.
     waiting: BTreeMap<u64, Waker>,
 }
 
-/// Sets the value. Clones set the same one.
+/// Sets the watched value. Clones share the value.
 #[derive(Debug)]
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Follows the value. A clone has seen what its original has seen.
+/// Observes the watched value. A clone starts with the same value marked as seen as its original.
 #[derive(Debug)]
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
@@ -58,7 +58,7 @@ impl<T> Shared<T> {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Wakes everybody, outside every lock.
+    /// Wakes all waiting receivers, without holding a lock.
     fn wake(&self) {
         let waiting = std::mem::take(&mut guard(&self.ends).waiting);
         waiting.into_values().for_each(Waker::wake);
@@ -66,7 +66,7 @@ impl<T> Shared<T> {
 }
 
 impl<T> Sender<T> {
-    /// A sender without receivers.
+    /// Creates a sender without receivers.
     pub fn new(value: T) -> Self {
         Self(Arc::new(Shared {
             value: RwLock::new(value),
@@ -78,12 +78,14 @@ impl<T> Sender<T> {
         }))
     }
 
-    /// The value. Do not hold it across an await: the senders wait for it to set another.
+    /// Returns the current value. Do not hold the guard across an `await`, because it blocks the
+    /// senders.
     pub fn borrow(&self) -> RwLockReadGuard<'_, T> {
         self.0.read()
     }
 
-    /// Sets the value and tells the receivers, also when there is none; returns the old value.
+    /// Sets the value and notifies the receivers, and returns the old value. It succeeds even
+    /// without receivers.
     pub fn send_replace(&self, value: T) -> T {
         let mut value = value;
         self.send_if_modified(|old| {
@@ -93,12 +95,13 @@ impl<T> Sender<T> {
         value
     }
 
-    /// How many receivers there are.
+    /// The number of receivers.
     pub fn receiver_count(&self) -> usize {
         guard(&self.0.ends).receivers
     }
 
-    /// Changes the value in place; returns what `change` returns: whether to tell the receivers.
+    /// Changes the value in place, and notifies the receivers if `change` returns `true`. Returns
+    /// that result.
     pub fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let changed = change(&mut value);
@@ -112,9 +115,9 @@ impl<T> Sender<T> {
         changed
     }
 
-    /// A new receiver, for which the present value is an old one.
+    /// Creates a receiver that has already seen the current value.
     pub fn subscribe(&self) -> Receiver<T> {
-        // Under the value's lock the version stands still.
+        // The version cannot change while the value is locked.
         let value = self.0.read();
         let receiver = Receiver::attach(&self.0, self.0.version());
         drop(value);
@@ -156,23 +159,24 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// The value. Do not hold it across an await.
+    /// Returns the current value. Do not hold the guard across an `await`, because it blocks the
+    /// senders.
     pub fn borrow(&self) -> RwLockReadGuard<'_, T> {
         self.shared.read()
     }
 
-    /// As [`Receiver::borrow`]; [`Receiver::changed`] then waits for a newer one.
+    /// Like [`Receiver::borrow`], but marks the value as seen, so that [`Receiver::changed`] waits
+    /// for a newer one.
     pub fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
         let value = self.shared.read();
         self.seen = self.shared.version();
         value
     }
 
-    /// Waits for a value not seen yet and marks it as seen; [`Closed`] when
-    /// every sender is gone. Safe to cancel.
+    /// Waits for a value that has not been seen yet, and marks it as seen. Cancel-safe.
     ///
     /// # Errors
-    /// [`Closed`]; a value not seen yet comes first.
+    /// [`Closed`] if all senders have been dropped and the last value has been seen.
     pub fn changed(&mut self) -> Changed<'_, T> {
         Changed(self)
     }
@@ -199,8 +203,8 @@ impl<T> Future for Changed<'_, T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let receiver = &mut *self.0;
         let mut ends = guard(&receiver.shared.ends);
-        // A sender raises the version before it takes the list of those who wait, so whoever is
-        // entered into the list with an old version in mind is woken.
+        // A sender increments the version before it takes the list of waiters. A receiver that sees
+        // the old version and adds itself to the list is therefore woken.
         let version = receiver.shared.version();
         if version != receiver.seen {
             receiver.seen = version;
@@ -212,7 +216,7 @@ impl<T> Future for Changed<'_, T> {
         let known = ends.waiting.get(&receiver.id);
         if !known.is_some_and(|waker| waker.will_wake(cx.waker())) {
             let old = ends.waiting.insert(receiver.id, cx.waker().clone());
-            // Dropped outside the lock: the last waker of a task drops the task.
+            // Drop the waker outside the lock, because dropping a task's last waker drops the task.
             drop(ends);
             drop(old);
         }
@@ -223,7 +227,7 @@ impl<T> Future for Changed<'_, T> {
 impl<T> Drop for Changed<'_, T> {
     fn drop(&mut self) {
         let waker = guard(&self.0.shared.ends).waiting.remove(&self.0.id);
-        // Outside the lock, as above.
+        // Drop the waker outside the lock, as in `poll`.
         drop(waker);
     }
 }

@@ -1,38 +1,38 @@
-//! The envelope of every message and of every small persistent record: one version byte, then
+//! The encoding of every message and every small persistent record: one version byte, followed by
 //! postcard.
 //!
-//! Postcard is positional: fields and enum variants are only ever added at the end, and a change
-//! that is not an addition raises the version. Trailing bytes are an error, so that a message of a
-//! later version is never silently cut short.
+//! Postcard is positional. Fields and enum variants may only be added at the end, and any other
+//! change requires a new version. Trailing bytes are an error, so that a message from a later
+//! version is never silently truncated.
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Why bytes could not be encoded or decoded. Nothing changed; retrying cannot help.
+/// Why a value could not be encoded or decoded. Nothing changed, and a retry will fail again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// Longer than the caller allows.
+    /// The encoding exceeds the caller's limit.
     #[error("{length} bytes exceed the limit of {max}")]
     TooLong {
-        /// Length found, in bytes.
+        /// The encoding's length, in bytes.
         length: usize,
-        /// Greatest length allowed, in bytes.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// No version byte.
+    /// The input is empty, so it has no version byte.
     #[error("empty message")]
     Empty,
-    /// Another version than this build understands.
+    /// The message has a version that this build does not support.
     #[error("version {found} is not supported; this build reads version {supported}")]
     Version {
-        /// The version found.
+        /// The message's version.
         found: u8,
-        /// The version understood.
+        /// The supported version.
         supported: u8,
     },
-    /// Not a valid message.
+    /// The message is invalid.
     #[error("malformed message: {0}")]
     Malformed(String),
     /// Bytes are left after the message.
@@ -40,7 +40,7 @@ pub enum WireError {
     TrailingBytes(usize),
 }
 
-/// Encodes `value` under `version`, in at most `max` bytes.
+/// Encodes `value` with the given version. Fails if the result exceeds `max` bytes.
 pub fn encode<T: Serialize>(version: u8, value: &T, max: usize) -> Result<Bytes, WireError> {
     let bytes = postcard::to_extend(value, vec![version])
         .map_err(|e| WireError::Malformed(e.to_string()))?;
@@ -53,7 +53,7 @@ pub fn encode<T: Serialize>(version: u8, value: &T, max: usize) -> Result<Bytes,
     Ok(Bytes::from(bytes))
 }
 
-/// Writes the encoding of `value` under `version` to `sink`, without holding it in memory.
+/// Encodes `value` with the given version directly into `sink`, without buffering it.
 pub fn encode_into<T: Serialize, S: Extend<u8>>(
     version: u8,
     value: &T,
@@ -63,8 +63,8 @@ pub fn encode_into<T: Serialize, S: Extend<u8>>(
     postcard::to_extend(value, sink).map_err(|e| WireError::Malformed(e.to_string()))
 }
 
-/// Decodes a message of `version` from at most `max` bytes. The length of every collection is
-/// bounded by the bytes that are there, since postcard reserves at most what is left.
+/// Decodes a message of the given version from at most `max` bytes. A forged collection length
+/// cannot cause a large allocation, because postcard reserves no more than the remaining input.
 pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8], max: usize) -> Result<T, WireError> {
     if bytes.len() > max {
         return Err(WireError::TooLong {
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_huge_claimed_length_allocates_nothing() {
-        // A vector of 2^60 items, with no item behind it.
+        // A vector that claims 2^60 items and has none.
         let lie = [1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10];
         assert!(matches!(
             decode::<Vec<u64>>(1, &lie, 100),

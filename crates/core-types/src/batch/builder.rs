@@ -1,11 +1,11 @@
-//! Builds uncompressed batches, as a client would: for tests, tools and control records.
+//! Builds uncompressed batches, as a Kafka producer does.
 
 use bytes::{BufMut, BytesMut};
 
 use super::{BatchError, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch};
 use crate::ids::{ProducerEpoch, ProducerId};
 
-/// Collects records into one batch.
+/// Builds an uncompressed [`RecordBatch`] from records.
 #[derive(Debug, Clone)]
 pub struct BatchBuilder {
     base_timestamp: i64,
@@ -16,7 +16,8 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch whose timestamps are relative to `base_timestamp` (Unix milliseconds).
+    /// Starts an empty batch whose timestamps are stored relative to `base_timestamp` (Unix
+    /// milliseconds).
     pub fn new(base_timestamp: i64) -> Self {
         Self {
             base_timestamp,
@@ -27,14 +28,15 @@ impl BatchBuilder {
         }
     }
 
-    /// Makes the batch idempotent (KIP-98).
+    /// Makes the batch idempotent (KIP-98). `first` is the sequence number of its first record.
     #[must_use]
     pub const fn producer(mut self, id: ProducerId, epoch: ProducerEpoch, first: i32) -> Self {
         self.producer = Some((id, epoch, first));
         self
     }
 
-    /// Adds a record without headers.
+    /// Adds a record without headers. `timestamp` is in Unix milliseconds, and a `value` of `None`
+    /// is a tombstone.
     #[must_use]
     pub fn record(mut self, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
         let mut body = BytesMut::new();
@@ -59,7 +61,8 @@ impl BatchBuilder {
         self
     }
 
-    /// Finishes the batch with base offset 0 and leader epoch -1, as clients send it.
+    /// Builds the batch with base offset 0 and leader epoch -1, as clients send it. Fails if the
+    /// batch is empty or exceeds [`MAX_RECORD_BATCH_BYTES`](crate::limits::MAX_RECORD_BATCH_BYTES).
     pub fn build(&self) -> Result<RecordBatch, BatchError> {
         let (id, epoch, sequence) = self.producer.map_or((-1, -1, -1), |(id, epoch, sequence)| {
             (id.get(), epoch.get(), sequence)

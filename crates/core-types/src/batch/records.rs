@@ -5,19 +5,19 @@ use super::{BatchError, Compression, RecordBatch};
 /// One record, borrowed from its batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Its offset.
+    /// The record's offset.
     pub offset: i64,
-    /// Its timestamp, Unix milliseconds.
+    /// The record's timestamp, in Unix milliseconds.
     pub timestamp: i64,
-    /// Its key.
+    /// The key, if the record has one.
     pub key: Option<&'a [u8]>,
-    /// Its value; `None` is a tombstone.
+    /// The value. `None` is a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Its headers, still encoded: the count, then each key and value with its length.
+    /// The encoded headers: their count, then each key and value with its length.
     pub encoded_headers: &'a [u8],
 }
 
-/// Iterator over the records of a batch; stops after the first error.
+/// An iterator over the records of a batch. It ends after the first error.
 #[derive(Debug)]
 pub struct RecordIter<'a> {
     batch: &'a RecordBatch,
@@ -45,12 +45,14 @@ impl<'a> RecordIter<'a> {
         }
     }
 
-    /// Walks all that are left and reports the first contradiction: lengths, counts, offset deltas.
+    /// Validates the lengths, counts and offset deltas of all remaining records, and returns the
+    /// first error.
     pub fn verify(mut self) -> Result<(), BatchError> {
         self.try_for_each(|record| record.map(|_| ()))
     }
 
-    /// As [`RecordIter::verify`]; returns the greatest timestamp of the records, whatever the header says.
+    /// Like [`RecordIter::verify`], but returns the greatest timestamp of the records, regardless
+    /// of the header's value.
     pub fn max_timestamp(mut self) -> Result<i64, BatchError> {
         self.try_fold(i64::MIN, |max, record| Ok(max.max(record?.timestamp)))
     }
@@ -151,7 +153,7 @@ fn varint(bytes: &mut &[u8]) -> Result<i32, BatchError> {
     i32::try_from(value).map_err(|_| BatchError::Inconsistent("varint beyond 32 bits"))
 }
 
-/// Zigzag varint of up to 64 bits, as Protocol Buffers writes it.
+/// Reads a zigzag varint of up to 64 bits, in the Protocol Buffers encoding.
 fn varlong(bytes: &mut &[u8]) -> Result<i64, BatchError> {
     let mut raw = 0u64;
     for shift in (0..64).step_by(7) {

@@ -1,13 +1,13 @@
-//! What a bench prints: one figure a line, as `cargo xtask bench` collects them.
+//! Benchmark output: one measurement per line, in the format that `cargo xtask bench` collects.
 
 use std::io::Write as _;
 
-/// What a value must reach.
+/// The target for a measured value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Target {
-    /// For rates.
+    /// A lower bound, for rates.
     AtLeast(f64),
-    /// For times, sizes and counts of what should not be.
+    /// An upper bound, for times, sizes and counts of unwanted events.
     AtMost(f64),
 }
 
@@ -26,25 +26,25 @@ impl Target {
     }
 }
 
-/// A measured value, with what it is held against.
+/// A measured value, with its target and baseline.
 #[derive(Debug, Clone, Copy)]
 pub struct Figure<'a> {
-    /// What was done.
+    /// The benchmark case.
     pub case: &'a str,
     /// What was measured.
     pub metric: &'a str,
     /// The value.
     pub value: f64,
-    /// Its unit, and that of the target and the baseline.
+    /// The unit of the value, the target and the baseline.
     pub unit: &'a str,
-    /// What it must reach.
+    /// The target, if there is one.
     pub target: Option<Target>,
-    /// What the machine, or a peer, gave.
+    /// The comparable value for the raw hardware or for another implementation.
     pub baseline: Option<f64>,
 }
 
 impl<'a> Figure<'a> {
-    /// A figure that is not compared with the machine or a peer.
+    /// Creates a figure without a baseline.
     pub const fn new(
         case: &'a str,
         metric: &'a str,
@@ -62,7 +62,7 @@ impl<'a> Figure<'a> {
         }
     }
 
-    /// The figure as an object of JSON.
+    /// Formats the figure as a JSON object.
     pub fn line(&self) -> String {
         let mut line = format!(
             r#"{{"case":{:?},"metric":{:?},"value":{:.3},"unit":{:?}"#,
@@ -81,7 +81,7 @@ impl<'a> Figure<'a> {
         line + "}"
     }
 
-    /// Prints the line. A reader that has gone wants no more figures.
+    /// Prints the line. Write errors are ignored, because they mean that the reader has exited.
     pub fn print(&self) {
         drop(writeln!(std::io::stdout(), "{}", self.line()));
     }

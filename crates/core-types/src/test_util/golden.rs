@@ -1,8 +1,8 @@
-//! Golden files: bytes as they were released, in hexadecimal, which no later build may write otherwise.
+//! Golden files: released encodings in hexadecimal, which every later build must reproduce.
 
 use std::fmt::Write as _;
 
-/// The bytes in hexadecimal.
+/// Encodes bytes in hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -12,18 +12,18 @@ pub fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes that [`hex`] has written; `None` if it has not.
+/// Decodes the output of [`hex`]. Returns `None` for invalid input.
 #[must_use]
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
     let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     text.as_bytes().chunks(2).map(byte).collect()
 }
 
-/// Holds what was found against the golden text, line by line; with `UPDATE_GOLDEN` in the environment it
-/// becomes the golden text at `path`.
+/// Compares `found` with the golden text, line by line. If the environment variable `UPDATE_GOLDEN`
+/// is set, it writes `found` to `path` instead.
 ///
 /// # Errors
-/// The first line that differs, or why the file was not written.
+/// The first line that differs, or why the file could not be written.
 pub fn hold(found: &str, golden: &str, path: &str) -> Result<(), String> {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         return std::fs::write(path, found).map_err(|e| format!("{path}: {e}"));

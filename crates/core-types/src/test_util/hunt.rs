@@ -1,15 +1,15 @@
-//! Proves that a test would find the mistakes of [`crate::PLANTED_BUGS`].
+//! Proves that a test detects the bugs in [`crate::PLANTED_BUGS`].
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::plant;
 
-/// Plants each of these bugs and plays the cases until one finds it: it panics once the mistake has
-/// been made, and passes without it.
+/// Plants each bug in turn, and runs the cases until one detects it. A case detects a bug if it
+/// triggers the bug and panics, and passes without the bug.
 ///
 /// # Panics
-/// If no case finds one of them, or one fails without it.
+/// If no case detects one of the bugs, or the detecting case also fails without the bug.
 #[expect(
     clippy::expect_used,
     clippy::print_stdout,

@@ -1,5 +1,5 @@
-//! An in-memory disk. It keeps what a real one would keep: after a power loss, only synced bytes and
-//! synced names are certain, and each later write may be there, missing or torn.
+//! An in-memory disk with realistic crash behavior. After a power loss, only synced data and synced
+//! directory entries are guaranteed. Each later write may be present, missing or torn.
 
 mod file;
 
@@ -15,14 +15,14 @@ use crate::clock::{Clock, UnixMillis};
 use crate::entropy::Rng;
 use crate::vfs::{OpenMode, Vfs, VfsFile};
 
-/// Bytes that a disk writes as one unit; writes are torn at multiples of it.
+/// The disk's atomic write unit, in bytes. Writes are torn at multiples of it.
 const SECTOR_BYTES: usize = 512;
 
 /// A fault to inject into operations on matching files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Every sync fails with `EIO`. What [`Vfs::write_back`] meets is lost, as it is on Linux: the pages count
-    /// as clean, and each open file hears of it once.
+    /// Every sync fails with `EIO`. As on Linux, data that [`Vfs::write_back`] fails to write is
+    /// lost: its pages are marked clean, and each open handle reports the error once.
     FailSync,
     /// Every write fails with `EIO`.
     FailWrite,
@@ -40,15 +40,16 @@ enum Change {
 
 #[derive(Debug, Clone, Default)]
 struct Inode {
-    /// Both are shared with copies of the disk until they change.
+    /// `cache` and `synced` are shared with copies of the disk until they change.
     cache: Arc<Vec<u8>>,
     synced: Arc<Vec<u8>>,
     since_sync: Vec<Change>,
-    /// How often unsynced writes have been lost.
+    /// The number of times that unsynced writes have been lost.
     losses: u64,
-    /// Bytes in which a bit was flipped, and that nobody has written since.
+    /// The positions of bytes that have a flipped bit and have not been overwritten since.
     damaged: BTreeSet<usize>,
-    /// Whether a read would wait for the disk: nobody has read it since the caches were dropped.
+    /// Whether a read would wait for the disk, because the file has not been read since the caches
+    /// were dropped.
     cold: bool,
     modified: Option<UnixMillis>,
 }
@@ -73,24 +74,24 @@ struct Disk {
     durable_directories: BTreeSet<PathBuf>,
     faults: Vec<(String, DiskFault)>,
     life: u64,
-    /// Runs of the operating system: power losses.
+    /// The number of reboots, which is the number of power losses.
     boots: u64,
     syncs: u64,
     digest: u64,
-    /// Writes and syncs that still succeed before the power goes.
+    /// The number of writes and syncs that still succeed before the power fails.
     fuse: Option<u64>,
-    /// Syncs that still succeed before the power goes.
+    /// The number of syncs that still succeed before the power fails.
     sync_fuse: Option<u64>,
     open_files: usize,
-    /// Most files that can be open at a time.
+    /// Maximum number of files open at a time.
     descriptors: Option<usize>,
-    /// A part of a path, and how many syncs of such files succeed before one fails.
+    /// A path substring, and the number of syncs of matching files that succeed before one fails.
     failing_sync: Option<(String, u64)>,
     failed_syncs: u64,
     clock: Option<WallClock>,
 }
 
-/// The disk of one simulated node. Clones share it.
+/// The in-memory disk of one simulated node. Clones share the disk.
 #[derive(Debug, Clone, Default)]
 pub struct MemVfs {
     disk: Arc<Mutex<Disk>>,
@@ -101,7 +102,7 @@ fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
     disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What an open says when the process has no descriptor left.
+/// The error code of an open when the process has no file descriptor left.
 const EMFILE: i32 = 24;
 
 fn dead() -> io::Error {
@@ -109,13 +110,13 @@ fn dead() -> io::Error {
 }
 
 impl MemVfs {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Kills the process that used this handle: every write so far stays (it is in the page cache),
-    /// every later call through an old handle fails. Returns the handle for the next process.
+    /// Simulates a process crash, and returns the handle for the next process. All writes survive
+    /// in the page cache, and every later call through an old handle fails.
     #[must_use]
     pub fn restart_process(&self) -> Self {
         let mut disk = lock(&self.disk);
@@ -128,8 +129,11 @@ impl MemVfs {
         }
     }
 
-    /// Cuts the power: unsynced names are lost, those of directories with all that is below; of each file's unsynced writes all, none, or a
-    /// random part with torn edges survive. Returns the handle for the next process.
+    /// Simulates a power loss, and returns the handle for the next process.
+    ///
+    /// Unsynced directory entries are lost, and a lost directory takes its contents with it. Of
+    /// each file's unsynced writes, all, none or a random subset survive, and writes in that subset
+    /// may be torn.
     #[must_use]
     pub fn lose_power(&self, rng: &mut Rng) -> Self {
         let mut disk = lock(&self.disk);
@@ -166,7 +170,7 @@ impl MemVfs {
         }
     }
 
-    /// Another disk with the same content, to try on it what must not change this one.
+    /// Returns an independent copy of the disk, for experiments that must not change this one.
     #[must_use]
     pub fn copy(&self) -> Self {
         Self {
@@ -175,7 +179,7 @@ impl MemVfs {
         }
     }
 
-    /// Forgets what was read, as an operating system does for want of memory.
+    /// Marks all files as uncached, as an operating system does under memory pressure.
     pub fn drop_caches(&self) {
         for inode in lock(&self.disk).inodes.values_mut() {
             inode.cold = true;
@@ -187,14 +191,14 @@ impl MemVfs {
         lock(&self.disk).faults.push((pattern.to_owned(), fault));
     }
 
-    /// Fails one sync of a file whose path contains `pattern`, after `syncs` of them have succeeded. Only syncs
-    /// that have something to write count. As on Linux, the writes stay readable in the page cache, and no later
-    /// sync makes them durable.
+    /// Fails one sync of a file whose path contains `pattern`, after `syncs` such syncs have
+    /// succeeded. Only syncs that have data to write count. As on Linux, the lost writes stay
+    /// readable in the page cache, and no later sync makes them durable.
     pub fn fail_sync_after(&self, pattern: &str, syncs: u64) {
         lock(&self.disk).failing_sync = Some((pattern.to_owned(), syncs));
     }
 
-    /// How often [`MemVfs::fail_sync_after`] has taken effect.
+    /// The number of times that [`MemVfs::fail_sync_after`] has taken effect.
     pub fn failed_syncs(&self) -> u64 {
         lock(&self.disk).failed_syncs
     }
@@ -204,13 +208,14 @@ impl MemVfs {
         lock(&self.disk).clock = Some(WallClock(clock));
     }
 
-    /// Lets `operations` more writes and syncs succeed and fails everything after them: the power goes
-    /// in the midst of whatever is under way. Follow it with [`MemVfs::lose_power`].
+    /// Lets `operations` more writes and syncs succeed, and fails everything after them. This
+    /// simulates a power loss in the middle of an operation. Call [`MemVfs::lose_power`]
+    /// afterwards.
     pub fn blow_after(&self, operations: u64) {
         lock(&self.disk).fuse = Some(operations);
     }
 
-    /// Lets `syncs` more syncs succeed, of files and of directories; the power goes at the next one.
+    /// Lets `syncs` more file and directory syncs succeed. The power fails at the next one.
     pub fn blow_after_syncs(&self, syncs: u64) {
         lock(&self.disk).sync_fuse = Some(syncs);
     }
@@ -234,12 +239,12 @@ impl MemVfs {
         lock(&self.disk).open_files
     }
 
-    /// Lets opening a file fail with `EMFILE` while `most` are open.
+    /// Makes opening a file fail with `EMFILE` while `most` files are open.
     pub fn limit_descriptors(&self, most: Option<usize>) {
         lock(&self.disk).descriptors = most;
     }
 
-    /// Flips one bit of a file's content, on the medium and in the cache.
+    /// Flips one bit of a file's contents, both on disk and in the page cache.
     pub fn flip_bit(&self, path: &Path, byte: usize, bit: u8) -> io::Result<()> {
         let mut disk = lock(&self.disk);
         let inode = *disk.names.get(path).ok_or(io::ErrorKind::NotFound)?;
@@ -253,7 +258,7 @@ impl MemVfs {
         Ok(())
     }
 
-    /// Whether a file under `path` still has a bit that was flipped.
+    /// Whether a file under `path` still has a flipped bit.
     pub fn is_damaged(&self, path: &Path) -> bool {
         let disk = lock(&self.disk);
         let mut files = disk.names.iter().filter(|(name, _)| name.starts_with(path));
@@ -263,7 +268,7 @@ impl MemVfs {
         })
     }
 
-    /// The files under `path`, with the length of what of each is on the medium and nowhere else.
+    /// Lists the non-empty files under `path` that have no unsynced writes, with their lengths.
     pub fn settled_files(&self, path: &Path) -> Vec<(PathBuf, usize)> {
         let disk = lock(&self.disk);
         let files = disk.names.iter().filter(|(name, _)| name.starts_with(path));
@@ -281,8 +286,8 @@ impl MemVfs {
         lock(&self.disk).syncs
     }
 
-    /// A running hash of every operation that changed or synced anything: equal histories of a disk
-    /// have equal digests.
+    /// A running hash of every operation that changed or synced anything. Disks with the same
+    /// history have the same digest.
     pub fn digest(&self) -> u64 {
         lock(&self.disk).digest
     }
@@ -297,7 +302,7 @@ impl MemVfs {
     }
 }
 
-/// Makes a change; of a torn write each sector of the file is there or not, in any order.
+/// Applies a change. In a torn write, each sector is independently written or not.
 fn apply(content: &mut Arc<Vec<u8>>, change: &Change, torn: Option<&mut Rng>) {
     let content = Arc::make_mut(content);
     match (change, torn) {
@@ -330,13 +335,14 @@ fn write_into(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     }
 }
 
-/// Directories of the machine, such as `/data`, which nobody here is asked to sync.
+/// Whether this is a top-level directory such as `/data`, which is assumed to be durable without a
+/// sync.
 fn is_given(directory: &Path) -> bool {
     directory.ancestors().count() <= 2
 }
 
 impl Disk {
-    /// Without its name in the directory above, a directory is gone, and all that is below it.
+    /// Drops every directory whose entry in its parent is not durable, together with its contents.
     fn lose_directories(&mut self) {
         let durable = &self.durable_directories;
         let stays = |path: &Path| path.ancestors().all(|d| is_given(d) || durable.contains(d));
@@ -377,7 +383,7 @@ impl Disk {
         }
     }
 
-    /// The fault that is injected into a file.
+    /// Returns the first of `faults` that is injected into the file.
     fn fault_of(&self, path: &Path, faults: &[DiskFault]) -> Option<DiskFault> {
         if self.faults.is_empty() {
             return None;
@@ -480,7 +486,7 @@ impl Vfs for MemVfs {
         Ok(disk.names.contains_key(path) || disk.directories.contains(path))
     }
 
-    /// Whether something of it survives a power loss is open all the same; a fault loses it for certain.
+    /// Makes nothing durable. With an injected sync fault, the unsynced writes are lost.
     fn write_back(&self, _path: &Path) {
         let Ok(mut disk) = self.alive() else {
             return;
@@ -530,7 +536,7 @@ impl Inode {
         }
     }
 
-    /// What a change replaces is no longer damaged.
+    /// Clears the corruption in the bytes that a change replaces.
     fn mend(&mut self, change: &Change) {
         match change {
             Change::Write { offset, bytes } => {
@@ -541,13 +547,14 @@ impl Inode {
         }
     }
 
-    /// Writing back what is not synced fails.
+    /// Simulates a failed write-back of all unsynced changes.
     fn lose(&mut self) {
         self.losses += u64::from(!self.since_sync.is_empty());
         self.since_sync.clear();
     }
 
-    /// Writing back the data fails. Changes of the length are metadata, which the next sync still stores.
+    /// Simulates a failed write-back of the data. Length changes are metadata, so the next sync
+    /// still stores them.
     fn lose_data(&mut self) {
         self.losses += 1;
         self.since_sync

@@ -16,7 +16,7 @@ pub(super) struct MemFile {
     pub(super) life: u64,
     pub(super) path: PathBuf,
     pub(super) writable: bool,
-    /// The file's losses that this handle has heard of.
+    /// The number of the file's write losses that this handle has reported, or that predate it.
     pub(super) heard: AtomicU64,
 }
 
@@ -114,7 +114,7 @@ impl VfsFile for MemFile {
         })
     }
 
-    /// Of the whole file, as [`MemVfs::drop_caches`].
+    /// Evicts the whole file, like [`super::MemVfs::drop_caches`].
     fn evict(&self, _bytes: std::ops::Range<u64>) {
         let _gone = self.with(&[], |inode| {
             inode.cold = true;
