@@ -4,7 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 
 use kafka_protocol::ResponseError as Kafka;
-use rivven_core_types::{BrokerId, LeaderEpoch};
+use rivven_coordinator::CoordinatorError;
+use rivven_core_types::{Address, BrokerId, LeaderEpoch};
 
 /// A partition's leader, as a hint for the client (KIP-951).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -343,4 +344,18 @@ pub enum KafkaError {
         /// Why the value is invalid.
         reason: &'static str,
     },
+    /// The node advertises its cluster address to clients, where no Kafka server listens.
+    #[error(
+        "the node would send Kafka clients to its cluster address {advertised}; \
+         set its client_addr to {listen}"
+    )]
+    NoClientAddress {
+        /// The address that the node advertises.
+        advertised: Address,
+        /// The server's address.
+        listen: SocketAddr,
+    },
+    /// The node did not get the cluster metadata in time, or has stopped.
+    #[error("cannot serve Kafka clients: {0}")]
+    NodeNotReady(#[source] Box<CoordinatorError>),
 }

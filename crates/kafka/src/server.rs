@@ -40,6 +40,13 @@ pub struct ReservedAddress {
     local_addr: SocketAddr,
 }
 
+impl ReservedAddress {
+    /// The bound address, with the actual port if port 0 was requested.
+    pub const fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+}
+
 impl KafkaServer {
     /// Listens on `addr` and serves `broker` on the current tokio runtime. Port 0 picks a free
     /// port.

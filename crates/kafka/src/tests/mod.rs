@@ -1,5 +1,6 @@
 mod admin;
 mod compression;
+mod embedded;
 mod fake;
 mod groups;
 mod handlers;
