@@ -1,22 +1,9 @@
-//! What all rivven crates share: identifiers, epochs, limits, the Kafka record batch, the wire
-//! envelope, the cluster's partition records, and the ports through which the crates meet.
-//!
-//! It is not a place for behaviour: no protocol lives here, and it depends on no runtime. Sibling
-//! crates never see each other; what one needs of another is a trait of this crate (a *port*) that
-//! the coordinator plugs.
-//!
-//! ```
-//! use rivven_core_types::{BatchBuilder, LeaderEpoch, Offset};
-//!
-//! let batch = BatchBuilder::new(0).record(0, Some(b"key"), Some(b"value")).build()?;
-//! let stored = batch.restamped(Offset::new(42)?, LeaderEpoch::new(1));
-//! assert_eq!(stored.header().end_offset(), Some(Offset::new(43)?));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+#![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 
 #[cfg(feature = "compression")]
+#[doc(hidden)]
 pub mod compression;
 pub mod limits;
 pub mod watch;
@@ -59,9 +46,12 @@ pub use ids::{
 };
 pub use network::{Bind, BindError, Endpoint};
 pub use node::{Address, NodeInfo};
+#[doc(hidden)]
 pub use partition_map::{PartitionGroup, PartitionMap};
+#[doc(hidden)]
 pub use planted::{PLANTED_BUGS, PlantedBug, planted};
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub use planted::{PlantError, PlantedBugGuard, plant};
 pub use replica_log::{
     Appended, EpochEnd, FlushJob, FlushTicket, JournalJob, LogError, LogSlice, LogStore, OpenedLog,
@@ -71,6 +61,7 @@ pub use rpc::{
     BoxFuture, Datagram, HandshakeRefusal, IoExecutor, Lane, PeerIdentity, PeerRpc, Reply,
     RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse, SharedIoExecutor,
 };
+#[doc(hidden)]
 pub use sector_journal::{JournalError, SectorJournal};
 pub use state_machine::{
     Admission, ApplyStop, CommittedEntry, FrozenState, ProposeError, Proposed, Proposer,

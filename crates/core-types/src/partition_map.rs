@@ -13,6 +13,7 @@ const GROUP: u32 = u32::BITS;
 
 impl PartitionId {
     /// The first partition of the [`PartitionGroup`] that holds this partition's value.
+    #[doc(hidden)]
     pub const fn group(self) -> Self {
         Self::new(self.topic, self.index.get() / GROUP * GROUP)
     }
@@ -25,6 +26,7 @@ impl PartitionId {
 /// The values of the partitions that have the same [`PartitionId::group`]. The owner stores that id
 /// as the key.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct PartitionGroup<V> {
     present: u32,
     /// One value per set bit, lowest bit first, without spare capacity.
@@ -105,6 +107,7 @@ impl<V> PartitionGroup<V> {
 
 /// A map ordered by partition id that uses little more memory than its values.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct PartitionMap<V> {
     /// No group is empty.
     groups: BTreeMap<PartitionId, PartitionGroup<V>>,

@@ -19,6 +19,7 @@
 
 /// A bug that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct PlantedBug {
     /// The name passed to [`planted`], in the form `crate.what-is-wrong`.
     pub name: &'static str,
@@ -31,6 +32,7 @@ const fn bug(name: &'static str, breaks: &'static str) -> PlantedBug {
 }
 
 /// Every bug that can be planted, sorted by name.
+#[doc(hidden)]
 pub const PLANTED_BUGS: &[PlantedBug] = &[
     bug(
         "coordinator.lead-groups-with-old-topics",
@@ -267,6 +269,7 @@ mod switch {
     /// Whether the named bug is planted. Always `false` without the `planted` feature.
     #[inline]
     #[must_use]
+    #[doc(hidden)]
     pub const fn planted(_name: &'static str) -> bool {
         false
     }
@@ -285,6 +288,7 @@ mod switch {
 
     /// Whether the named bug is planted in this thread.
     #[must_use]
+    #[doc(hidden)]
     pub fn planted(name: &'static str) -> bool {
         let is_planted = PLANTED.get() == Some(name);
         if is_planted {
@@ -296,6 +300,7 @@ mod switch {
     /// Keeps a bug planted in the current thread until it is dropped.
     #[derive(Debug)]
     #[must_use = "the bug is gone when this is dropped"]
+    #[doc(hidden)]
     pub struct PlantedBugGuard {
         /// Makes the guard `!Send`, because the switch is thread-local.
         _thread: std::marker::PhantomData<*const ()>,
@@ -318,6 +323,7 @@ mod switch {
     /// The bug's name is unknown, or another bug is already planted. Nothing changed.
     #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
     #[error("cannot plant {name:?}: {reason}")]
+    #[doc(hidden)]
     pub struct PlantError {
         /// The name that was given.
         pub name: String,
@@ -330,6 +336,7 @@ mod switch {
     /// # Errors
     /// If the name is not in [`PLANTED_BUGS`], or a bug is already planted. Nothing changes in that
     /// case.
+    #[doc(hidden)]
     pub fn plant(name: &str) -> Result<PlantedBugGuard, PlantError> {
         let refuse = |reason| PlantError {
             name: name.to_owned(),

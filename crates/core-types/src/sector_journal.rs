@@ -25,6 +25,7 @@ const BODY_BYTES: usize = SECTOR_BYTES - 8 - 8 - 4;
 
 /// Why a journal cannot be opened.
 #[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
 pub enum JournalError {
     /// The file cannot be read. Nothing changed.
     #[error(transparent)]
@@ -37,6 +38,7 @@ pub enum JournalError {
 /// An open journal. It must not be used after a failed write or sync, because its contents on disk
 /// are then unknown.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct SectorJournal {
     file: Arc<dyn VfsFile>,
     /// The initial value of every checksum.

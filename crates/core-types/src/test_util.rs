@@ -2,11 +2,14 @@
 //! simulator is built on them.
 
 mod figure;
+#[doc(hidden)]
 pub mod golden;
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod hunt;
 mod mem_vfs;
 
+#[doc(hidden)]
 pub use figure::{Figure, Target};
 pub use mem_vfs::{DiskFault, MemVfs};
 

@@ -39,6 +39,7 @@ struct Ends {
 
 /// Sets the watched value. Clones share the value.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Sender<T>(Arc<Shared<T>>);
 
 /// Observes the watched value. A clone starts with the same value marked as seen as its original.

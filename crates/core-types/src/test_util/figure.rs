@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 /// The target for a measured value.
 #[derive(Debug, Clone, Copy, PartialEq)]
+#[doc(hidden)]
 pub enum Target {
     /// A lower bound, for rates.
     AtLeast(f64),
@@ -28,6 +29,7 @@ impl Target {
 
 /// A measured value, with its target and baseline.
 #[derive(Debug, Clone, Copy)]
+#[doc(hidden)]
 pub struct Figure<'a> {
     /// The benchmark case.
     pub case: &'a str,
