@@ -86,6 +86,10 @@ rpc_kinds! {
     RAFT_BOOTSTRAP = 0x0109, "raft_bootstrap";
     /// A follower's fetch of records from a partition leader.
     REPLICA_FETCH = 0x0201, "replica_fetch";
+    /// A follower without a controller reports its replica state and learns the leader epoch.
+    REPLICA_STATE = 0x0202, "replica_state";
+    /// A replica registers with a static controller, polls it, or proposes an ISR change.
+    REPLICA_CONTROL = 0x0203, "replica_control";
     /// A proposal forwarded to the Raft leader.
     PROPOSE = 0x0301, "propose";
     /// A broker's heartbeat to the controller, which renews its session.
