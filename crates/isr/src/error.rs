@@ -162,6 +162,16 @@ pub enum ReplicationError {
     /// The manager is shutting down. A write that was waiting may be stored; retriable elsewhere.
     #[error("replication is shutting down")]
     Shutdown,
+    /// The partition got no leader in time. Nothing changed; retriable.
+    #[error(
+        "partition {partition} has had no leader for {waited:?}; are all its replicas running?"
+    )]
+    NoLeader {
+        /// The partition.
+        partition: PartitionId,
+        /// How long the call waited.
+        waited: Duration,
+    },
 }
 
 impl ReplicationError {
@@ -170,6 +180,7 @@ impl ReplicationError {
         match self {
             Self::OffsetOutOfRange { .. } => 1,
             Self::UnknownPartition { .. } => 3,
+            Self::NoLeader { .. } => 5,
             Self::NotLeader { .. } | Self::ControllerContactLost | Self::Shutdown => 6,
             // Kafka has no code for what is full; this one makes every client back off and retry.
             Self::RequestTimedOut { .. } | Self::Overloaded { .. } | Self::NoDescriptor => 7,

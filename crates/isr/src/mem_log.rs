@@ -70,11 +70,13 @@ impl MemLog {
     }
 
     /// Lets reads behave as if the operating system had dropped its caches: somebody has to read ahead.
+    #[doc(hidden)]
     pub fn drop_caches(&self) {
         self.lock().cold = true;
     }
 
     /// How many reads would have waited for a disk.
+    #[doc(hidden)]
     pub fn cold_reads(&self) -> usize {
         self.lock().cold_reads
     }
@@ -535,11 +537,13 @@ impl MemLogStore {
     }
 
     /// Lets every saving of high watermarks fail from now on, or no longer.
+    #[doc(hidden)]
     pub fn refuse_checkpoints(&self, refuses: bool) {
         self.lock().refuses_checkpoints = refuses;
     }
 
     /// Says how much room there is from now on. Nothing is refused for want of it.
+    #[doc(hidden)]
     pub fn set_room(&self, room: DiskRoom) {
         self.lock().room = Some(room);
     }

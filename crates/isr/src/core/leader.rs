@@ -321,6 +321,7 @@ impl PartitionReplica {
     }
 
     /// The node epoch of an assigned replica, for a fetch by call.
+    #[doc(hidden)]
     pub fn node_epoch_of(
         &self,
         broker: BrokerId,
@@ -334,6 +335,7 @@ impl PartitionReplica {
     }
 
     /// The session epoch after the newest one of a replica, for a fetch by call.
+    #[doc(hidden)]
     pub fn next_session_epoch(&self, broker: BrokerId) -> u64 {
         match &self.role {
             Role::Leader(leader) => leader

@@ -48,6 +48,7 @@ impl PartitionReplica {
 
     /// Makes `broker` a replica of a standalone partition, outside the in-sync set until it has caught up. Returns whether
     /// it has become one: not of a controller's partition, and not beyond the greatest replication factor.
+    #[doc(hidden)]
     pub fn add_standalone_replica(&mut self, broker: BrokerId) -> bool {
         let has_room = self.standalone && self.state.replicas.len() < MAX_REPLICATION_FACTOR;
         let Role::Leader(leader) = &mut self.role else {
@@ -63,6 +64,33 @@ impl PartitionReplica {
         leader.remotes = Remotes::new(known.chain([(broker, Remote::new(None))]));
         Arc::make_mut(&mut self.state).replicas.push(broker);
         true
+    }
+
+    /// Adds a follower that has reported its log, unless it is a replica already.
+    ///
+    /// A standalone leader takes its epoch from its own log. If it has lost that log, followers would
+    /// truncate committed records, or keep other records under the same epoch. A follower whose
+    /// first report in this epoch shows such a loss is refused.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn admit_follower(
+        &mut self,
+        broker: BrokerId,
+        last_epoch: Option<LeaderEpoch>,
+        high_watermark: rivven_core_types::Offset,
+    ) -> Result<(), crate::ReplicationError> {
+        use crate::ReplicationError::{InvalidRequest, UnknownReplica};
+
+        let epoch_start = self.check_leader(None)?.epoch_start;
+        if self.state.is_replica(broker) {
+            return Ok(());
+        }
+        if last_epoch >= Some(self.state.leader_epoch) || high_watermark > epoch_start {
+            return Err(InvalidRequest(
+                "the follower has records that this leader has lost or never had",
+            ));
+        }
+        let is_added = self.add_standalone_replica(broker);
+        is_added.then_some(()).ok_or(UnknownReplica { broker })
     }
 
     /// Readies the log for the first record of a controller, which gave its epochs to nobody; `false` if it is offline

@@ -74,6 +74,7 @@ pub struct PartitionStatus {
 
 /// A [`PartitionStatus`] as it is kept for every partition: it shares the record.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct CompactStatus {
     record: Arc<PartitionState>,
     role: CompactRole,
@@ -178,6 +179,7 @@ impl PartitionReplica {
     }
 
     /// The same for whoever keeps it.
+    #[doc(hidden)]
     pub fn compact_status(&self, log: &dyn ReplicaLog) -> CompactStatus {
         let role = match &self.role {
             Role::Idle => CompactRole::Idle,

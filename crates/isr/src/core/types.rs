@@ -10,6 +10,7 @@ use rivven_core_types::{
 use serde::{Deserialize, Serialize};
 
 use super::purgatory::AckId;
+use crate::config::ReplicationConfig;
 use crate::error::ReplicationError;
 
 /// Which acknowledgement a producer waits for.
@@ -53,6 +54,20 @@ pub struct Settings {
     pub fetch_retry: Duration,
     /// Whether a leader sends consumers to followers in their rack (KIP-392).
     pub follower_reads: bool,
+}
+
+impl From<&ReplicationConfig> for Settings {
+    fn from(config: &ReplicationConfig) -> Self {
+        Self {
+            lag_max_time: config.replica_lag_max_time,
+            max_pending_acks: config.max_pending_acks,
+            max_producers: config.max_producers,
+            checkpoint_bytes: config.log_checkpoint_bytes,
+            alter_retry: config.alter_retry,
+            fetch_retry: config.fetch_interval,
+            follower_reads: config.follower_reads,
+        }
+    }
 }
 
 /// The brokers, as the metadata knows them.

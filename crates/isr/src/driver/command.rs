@@ -14,6 +14,7 @@ use tokio::sync::{Notify, oneshot};
 use super::api::{FetchPartition, Fetched, FetchedPartition, LocalLog, Produced};
 use super::protocol::FetchEntry;
 use super::session::Session;
+use super::state_report::StateReport;
 use crate::core::{
     Acks, AlterResult, ClusterView, FetchPosition, FetchReply, OffsetSpec, ReplicaFetched,
 };
@@ -189,6 +190,11 @@ pub(super) enum Command {
         broker: BrokerId,
         offset: Offset,
         reply: Answer<Fetched>,
+    },
+    /// A follower's state report to a standalone leader.
+    AdmitFollower {
+        report: StateReport,
+        reply: Answer<PartitionState>,
     },
     Apply {
         update: ShardUpdate,

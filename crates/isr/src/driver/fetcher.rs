@@ -38,6 +38,11 @@ const WARN_AFTER_FAILURES: u64 = 5;
 /// A warning is repeated after so many further failures.
 const WARN_EVERY: u64 = 100;
 
+/// Whether to log a warning after this many consecutive failures.
+pub(super) const fn is_warning_due(failures: u64) -> bool {
+    failures >= WARN_AFTER_FAILURES && (failures - WARN_AFTER_FAILURES).is_multiple_of(WARN_EVERY)
+}
+
 /// How a shard tells a fetcher that something has changed.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
@@ -45,6 +50,8 @@ pub(super) struct Signals {
     pub(super) progress: Notify,
     /// The set of partitions, or an epoch, changed.
     pub(super) changed: Notify,
+    /// Consecutive failed fetches, written by the fetch loop.
+    pub(super) failures: AtomicU64,
 }
 
 /// The signals of all fetchers, by leader.
@@ -58,7 +65,7 @@ pub(super) struct BrokerTable {
 }
 
 /// What a fetcher works with.
-pub(super) struct FollowerFetcher {
+pub(super) struct FetchLoop {
     pub(super) leader: BrokerId,
     pub(super) config: ReplicationConfig,
     pub(super) shards: Vec<mpsc::Sender<Command>>,
@@ -100,13 +107,14 @@ enum RoundEnd {
     Stopped,
 }
 
-impl FollowerFetcher {
+impl FetchLoop {
     /// Runs until its task is aborted or the shards are gone.
     pub(super) async fn run(self) {
         let mut failures = 0u64;
         let mut session = SessionState::default();
         let mut max_bytes = self.config.fetch_max_bytes;
         loop {
+            self.signals.failures.store(failures, Ordering::Relaxed);
             let began = self.clock.now();
             let end = self.round(&mut session, max_bytes).await;
             max_bytes = self.next_max_bytes(max_bytes, self.clock.now().since(began));
@@ -118,9 +126,7 @@ impl FollowerFetcher {
                     session = SessionState::default();
                     failures += 1;
                     metrics::counter!("rivven_isr_fetch_failures_total").increment(1);
-                    if failures >= WARN_AFTER_FAILURES
-                        && (failures - WARN_AFTER_FAILURES).is_multiple_of(WARN_EVERY)
-                    {
+                    if is_warning_due(failures) {
                         tracing::warn!(leader = %self.leader, failures, %reason,
                             "fetches from the leader keep failing");
                     }

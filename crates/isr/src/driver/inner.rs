@@ -11,12 +11,14 @@ use tokio::task::JoinHandle;
 
 use super::api::ReplicationPorts;
 use super::command::Command;
-use super::fetcher::{BrokerTable, FollowerFetcher, SignalTable, Signals};
+use super::fetcher::{BrokerTable, FetchLoop, SignalTable, Signals};
 use super::flusher::FlushWork;
+use super::network::Network;
 use super::published::Published;
 use super::room::Room;
 use super::session::Sessions;
 use super::shard::{Mailbox, StatusTable};
+use super::state_report::Peers;
 use super::watchdog::Watchdog;
 use crate::config::ReplicationConfig;
 
@@ -32,6 +34,10 @@ pub(super) struct Inner {
     pub(super) is_standalone: bool,
     pub(super) config: ReplicationConfig,
     pub(super) ports: ReplicationPorts,
+    /// Has no endpoint in a manager from `with_ports`, whose caller owns the network.
+    pub(super) network: Arc<Network>,
+    /// Used only by a standalone manager.
+    pub(super) peers: tokio::sync::Mutex<Peers>,
     pub(super) shards: Vec<mpsc::Sender<Command>>,
     pub(super) mailboxes: Vec<Arc<Mailbox>>,
     pub(super) flusher: mpsc::Sender<FlushWork>,
@@ -133,7 +139,7 @@ impl Inner {
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(leader, Arc::clone(&signals));
-        let fetcher = FollowerFetcher {
+        let fetcher = FetchLoop {
             leader,
             config: self.config.clone(),
             shards: self.shards.clone(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId, PeerIdentity, Reply,
-    RpcRequest, SystemClock, TimestampedOffset,
+    RpcKind, RpcRequest, SystemClock, TimestampedOffset,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -19,13 +19,14 @@ use super::events::{self, ReplicaEvents};
 use super::fetcher::{BrokerTable, SignalTable};
 use super::flusher::{FlushWork, Flusher};
 use super::inner::{Inner, tick};
+use super::network::Network;
 use super::room::Room;
-use super::seed::{NoController, NoPeers, TokioExecutor};
+use super::seed::{NoController, TokioExecutor};
 use super::session::Sessions;
 use super::shard::{Mailbox, Shard, ShardParts, StatusTable, rounds, signal};
 use super::throttle::Throttles;
 use super::watchdog::{Flushes, Watchdog};
-use super::{alter, flusher, scrubber, serve};
+use super::{alter, flusher, scrubber, serve, state_report};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
 use crate::error::ReplicationError;
@@ -92,15 +93,16 @@ impl ReplicationManager {
     /// Outside of a tokio runtime context with time enabled.
     pub fn new(node_id: BrokerId, config: ReplicationConfig) -> Self {
         let executor = Arc::new(TokioExecutor::current());
+        let network = Arc::new(Network::default());
         let ports = ReplicationPorts {
             logs: Arc::new(MemLogStore::default()),
-            rpc: Arc::new(NoPeers),
+            rpc: network.clone(),
             controller: Arc::new(NoController),
             clock: Arc::new(SystemClock::default()),
             shards: executor.clone(),
             disk: executor,
         };
-        let manager = Self::start(node_id, config, ports, true);
+        let manager = Self::start(node_id, config, ports, network, true);
         // Nobody else can lead what only this process knows.
         manager.controller_contact(MonoTime::from_origin(Duration::MAX));
         manager
@@ -117,13 +119,14 @@ impl ReplicationManager {
         config: ReplicationConfig,
         ports: ReplicationPorts,
     ) -> Self {
-        Self::start(node_id, config, ports, false)
+        Self::start(node_id, config, ports, Arc::default(), false)
     }
 
-    fn start(
+    pub(super) fn start(
         node_id: BrokerId,
         config: ReplicationConfig,
         ports: ReplicationPorts,
+        network: Arc<Network>,
         is_standalone: bool,
     ) -> Self {
         let config = if let Err(error) = config.validate() {
@@ -193,6 +196,8 @@ impl ReplicationManager {
             watchdog: Watchdog::new(config.disk_stall_timeout, flushes),
             config,
             ports,
+            network,
+            peers: tokio::sync::Mutex::default(),
             shards,
             mailboxes,
             flusher: flush_tx,
@@ -502,6 +507,9 @@ impl ReplicationManager {
 
     /// Answers [`rivven_core_types::RpcKind::REPLICA_FETCH`]; any other kind is refused.
     pub fn handle_rpc(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
+        if request.kind == RpcKind::REPLICA_STATE && self.inner.is_standalone {
+            return state_report::handle(self, peer, &request);
+        }
         serve::handle_rpc(&self.inner, peer, request)
     }
 
@@ -581,6 +589,7 @@ impl ReplicationManager {
                 let _ended = answer.await;
             }
         }
+        inner.network.shutdown().await;
         let (done, saved) = oneshot::channel();
         if let Some(work) = inner.checkpoint(Some(done))
             && inner.flusher.send(work).await.is_ok()

@@ -182,16 +182,7 @@ pub(super) struct Shard {
 
 impl Shard {
     pub(super) fn new(parts: ShardParts) -> Self {
-        let config = &parts.config;
-        let settings = Settings {
-            lag_max_time: config.replica_lag_max_time,
-            max_pending_acks: config.max_pending_acks,
-            max_producers: config.max_producers,
-            checkpoint_bytes: config.log_checkpoint_bytes,
-            alter_retry: config.alter_retry,
-            fetch_retry: config.fetch_interval,
-            follower_reads: config.follower_reads,
-        };
+        let settings = Settings::from(&parts.config);
         Self {
             settings: Arc::new(settings),
             pacer: Pacer::new(settings.lag_max_time),
@@ -272,6 +263,7 @@ impl Shard {
                 offset,
                 reply,
             } => self.local_fetch(partition, broker, offset, reply),
+            Command::AdmitFollower { report, reply } => self.admit_follower(&report, reply),
             Command::Apply { update, reply } => {
                 let updated = self.apply(&update);
                 let _gone = reply.send(updated);

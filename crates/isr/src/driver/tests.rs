@@ -5,6 +5,7 @@ mod damage;
 mod events;
 mod failures;
 mod follower_reads;
+mod over_tcp;
 mod pacing;
 mod read_ahead;
 mod removal;

@@ -126,6 +126,7 @@ impl Shard {
             | Command::Scrubbed(_)
             | Command::AwaitAppend { .. }
             | Command::LocalFetch { .. }
+            | Command::AdmitFollower { .. }
             | Command::Positions { .. }
             | Command::AlterAnswered(_)
             | Command::Flushed(_) => false,

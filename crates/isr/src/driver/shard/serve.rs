@@ -4,7 +4,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId, TimestampedOffset,
+    BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId, PartitionState,
+    TimestampedOffset,
 };
 use tokio::sync::Notify;
 
@@ -18,6 +19,7 @@ use crate::driver::command::{
 };
 use crate::driver::protocol::FetchEntry;
 use crate::driver::session::{self, tell};
+use crate::driver::state_report::StateReport;
 use crate::error::ReplicationError;
 
 impl Shard {
@@ -232,6 +234,14 @@ impl Shard {
         }
     }
 
+    pub(super) fn admit_follower(&mut self, report: &StateReport, reply: Answer<PartitionState>) {
+        let record = self.drive(report.partition, |core, _log, _view, _now, _out| {
+            core.admit_follower(report.follower, report.last_epoch, report.high_watermark)?;
+            Ok(core.record().clone())
+        });
+        let _gone = reply.send(record.flatten());
+    }
+
     pub(super) fn local_fetch(
         &mut self,
         partition: PartitionId,
@@ -241,7 +251,12 @@ impl Shard {
     ) {
         let max_bytes = self.parts.config.fetch_partition_max_bytes;
         let entry = self.partitions.get_mut(&partition);
-        if entry.is_some_and(|entry| entry.core.add_standalone_replica(broker)) {
+        let is_standalone_replica = entry.is_some_and(|entry| {
+            let core = &mut entry.core;
+            core.add_standalone_replica(broker)
+                || core.standalone && core.record().is_replica(broker)
+        });
+        if is_standalone_replica {
             // Nobody registers it: it has one life.
             let lives = &mut Arc::make_mut(&mut self.view).node_epochs;
             lives.entry(broker).or_insert(NodeEpoch::new(0));
