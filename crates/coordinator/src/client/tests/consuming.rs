@@ -79,3 +79,20 @@ async fn a_consumer_survives_deleted_records_an_unreadable_batch_and_a_recreated
     node.shutdown().await;
     assert_eq!(consumer.next().await, Err(ClientError::Shutdown));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_and_its_consumer_can_run_in_a_spawned_task() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.nodes[0].client();
+    let task = tokio::spawn(async move {
+        client.ensure_topic("orders", 1).await?;
+        client.produce("orders", "key", "value").await?;
+        client.fetch("orders", 0, 0, DEADLINE).await?;
+        let mut consumer = client.consumer("billing", ["orders"]).await?;
+        let record = consumer.next().await?;
+        consumer.poll(Duration::ZERO).await?;
+        consumer.commit().await?;
+        consumer.close().await.map(|()| record)
+    });
+    assert_eq!(task.await.unwrap().unwrap().value_text(), "value");
+}

@@ -111,6 +111,8 @@ async fn records_after_a_timeout_or_a_cancellation_are_neither_dropped_nor_reord
     cluster.network.restore_links();
     let cancelled = client.produce("orders", "key", "2").now_or_never();
     assert_eq!(cancelled, None);
+    let fetched = client.fetch("orders", 0, 2, DEADLINE).await.unwrap();
+    assert_eq!(values(&fetched.records), ["2"]);
     let last = client.produce("orders", "key", "3").await.unwrap();
     assert_eq!(last.offset, 3);
     let fetched = client.fetch("orders", 0, 0, DEADLINE).await.unwrap();
