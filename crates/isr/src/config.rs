@@ -1,4 +1,4 @@
-//! Configuration of replication.
+//! Replication settings.
 
 use std::time::Duration;
 
@@ -8,70 +8,73 @@ use rivven_core_types::limits::{
 
 use crate::error::ReplicationError;
 
-/// How replication behaves. `Default` is what the documentation promises; see
-/// [`ReplicationConfig::validate`] for the ranges.
+/// The settings of a replication manager. [`ReplicationConfig::validate`] checks their ranges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicationConfig {
-    /// `min.insync.replicas` of partitions that this manager makes by itself
-    /// ([`crate::ReplicationManager::get_or_create`]); a partition of the cluster metadata brings its
-    /// own.
+    /// `min.insync.replicas` for the partitions of a standalone leader
+    /// ([`crate::ReplicationManager::get_or_create`]). A partition that a controller assigns has
+    /// its own value.
     pub min_isr: u32,
-    /// How many records a replica may be behind before the lag metric counts it as lagging. Only a
-    /// metric: a count makes the in-sync set flap under bursts (KIP-16).
+    /// How many records a replica may be behind before the lag metric counts it. This does not
+    /// affect the ISR, because a record count makes the ISR flap under bursts (KIP-16).
     pub replica_lag_max_messages: u64,
-    /// How long a replica may stay behind the leader's log end before it leaves the in-sync set.
+    /// How long a replica may stay behind the leader's log end before it leaves the ISR.
     pub replica_lag_max_time: Duration,
-    /// Pause of a follower after a failed fetch. Fetches long-poll, so this is no polling interval.
+    /// A follower's backoff after a failed fetch. Fetches are long polls, so this is not a polling
+    /// interval.
     pub fetch_interval: Duration,
-    /// How long a leader holds a follower's fetch that finds nothing new.
+    /// How long a leader holds a follower's fetch when there are no new records.
     pub fetch_max_wait: Duration,
-    /// Most record bytes that a follower asks for in one fetch.
+    /// Maximum record bytes that a follower requests in one fetch.
     pub fetch_max_bytes: usize,
-    /// Most record bytes of one partition in one fetch.
+    /// Maximum record bytes per partition in one fetch.
     pub fetch_partition_max_bytes: usize,
-    /// Most partitions in one follower fetch; with more, fetches take turns.
+    /// Maximum partitions in one follower fetch. Further partitions go into later fetches.
     pub fetch_max_partitions: usize,
-    /// Whether a leader sends a consumer that names its rack to an in-sync follower there (KIP-392).
+    /// Whether a leader redirects a consumer to an in-sync follower in the consumer's rack
+    /// (KIP-392).
     pub follower_reads: bool,
-    /// Number of shards; each is one loop that owns its partitions.
+    /// Number of shards. Each shard is one loop that owns a subset of the partitions.
     pub shards: usize,
-    /// Most commands that wait for a shard.
+    /// Maximum commands queued per shard.
     pub shard_queue: usize,
-    /// Most record bytes that wait for a shard.
+    /// Maximum record bytes queued per shard.
     pub shard_queue_bytes: usize,
-    /// Most writes of one partition that wait for their acknowledgement.
+    /// Maximum writes per partition that wait for their acknowledgement.
     pub max_pending_acks: usize,
-    /// Most long polls that wait on one partition.
+    /// Maximum long polls waiting on one partition.
     pub max_waiting_fetches: usize,
-    /// Most idempotent producers remembered per partition; beyond it the one that wrote longest ago
-    /// is forgotten.
+    /// Maximum idempotent producers tracked per partition. Beyond it, the least recently active
+    /// producer is evicted.
     pub max_producers: usize,
-    /// How many bytes a log takes before it notes where it stands, as it does with each new segment. An opening after a
-    /// crash, and a truncation, read what came after; each time costs two small writes and no sync.
+    /// Bytes appended to a log between two recovery checkpoints. Each new segment also gets a
+    /// checkpoint. Crash recovery and truncation read only what follows the checkpoint. A
+    /// checkpoint costs two small writes and no sync.
     pub log_checkpoint_bytes: u64,
     /// How often the high-watermark checkpoint is saved.
     pub checkpoint_interval: Duration,
-    /// How often leaders look for records that need not be kept any longer.
+    /// How often leaders apply the retention settings.
     pub retention_interval: Duration,
-    /// How often what a topic with `durability=replicated` has written is flushed in the background.
+    /// How often the logs of topics with `durability=replicated` are flushed in the background.
     pub lazy_flush_interval: Duration,
-    /// How many bytes of the logs are verified per second in the background.
+    /// Bytes per second that the background scrubber verifies.
     pub scrub_bytes_per_second: u64,
-    /// Records are refused while less than this is free on the disk of the logs, and followers pause below
-    /// half of it: the rest is for the metadata and for what frees room. At most a twentieth of the disk.
+    /// Free disk space below which leaders refuse writes. Followers pause below half of it. The
+    /// reserve is for metadata, and for the writes that deletion needs. It is capped at a twentieth
+    /// of the disk.
     pub disk_reserve_bytes: u64,
-    /// A disk that has made no progress for so long counts as one that hangs
+    /// How long the disk may make no progress before it counts as stalled
     /// ([`crate::ReplicationManager::is_disk_stalled`]).
     pub disk_stall_timeout: Duration,
-    /// Pause before an in-sync-set proposal is sent again.
+    /// Backoff before an ISR proposal is sent again.
     pub alter_retry: Duration,
-    /// `leader.replication.throttled.rate` (KIP-73): most record bytes per second that this node sends
-    /// to followers that catch up. `None`: as many as there are. Followers in the in-sync set, and
-    /// those that the high watermark waits for, are never held back. Below what is written to those
-    /// partitions a follower never gets there.
+    /// `leader.replication.throttled.rate` (KIP-73): maximum record bytes per second that this node
+    /// sends to followers that are catching up. `None` means unlimited. ISR members, and followers
+    /// that the high watermark waits for, are never throttled. A follower never catches up if this
+    /// rate is below the write rate of its partitions.
     pub leader_throttled_bytes_per_second: Option<u64>,
-    /// `follower.replication.throttled.rate`: most record bytes per second that this node fetches for
-    /// replicas outside the in-sync set. `None`: as many as there are.
+    /// `follower.replication.throttled.rate`: maximum record bytes per second that this node
+    /// fetches for replicas outside the ISR. `None` means unlimited.
     pub follower_throttled_bytes_per_second: Option<u64>,
 }
 
@@ -108,7 +111,7 @@ impl Default for ReplicationConfig {
 }
 
 impl ReplicationConfig {
-    /// Checks every range.
+    /// Checks that every field is in range.
     ///
     /// # Errors
     /// [`ReplicationError::InvalidConfig`] names the first field that is out of range.
@@ -132,7 +135,7 @@ impl ReplicationConfig {
                 "must not be zero and must be shorter than replica_lag_max_time",
             ),
             (
-                // The answer holds one batch more than the limit at worst, and its header.
+                // A response may exceed the limit by one batch, plus its header.
                 "fetch_max_bytes",
                 (1..=MAX_BULK_FRAME_BYTES - 4 * MAX_RECORD_BATCH_BYTES)
                     .contains(&self.fetch_max_bytes),

@@ -1,4 +1,4 @@
-//! Every way in which replication refuses or fails.
+//! The errors of replication calls.
 
 use std::time::Duration;
 
@@ -8,77 +8,78 @@ use rivven_core_types::{
 
 /// Why a replication call failed.
 ///
-/// Each variant says whether the log may have changed, and maps to one Kafka error code
+/// Each variant states whether the log may have changed, and maps to one Kafka error code
 /// ([`ReplicationError::kafka_code`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicationError {
-    /// The partition has no replica here. Nothing changed; retriable after a metadata refresh.
+    /// The partition has no replica on this node. Nothing changed; retriable after a metadata
+    /// refresh.
     #[error("partition {partition} has no replica on this node")]
     UnknownPartition {
         /// The partition.
         partition: PartitionId,
     },
-    /// This node does not lead the partition. Before the append nothing changed; a write that was
-    /// waiting for its acknowledgement when leadership ended may still commit. Retriable at the
-    /// leader.
+    /// This node does not lead the partition. If the write was refused before the append, nothing
+    /// changed. A write that was waiting for its acknowledgement when leadership ended may still
+    /// commit. Retriable at the leader.
     #[error("not the leader of the partition (leader: {leader_hint:?})")]
     NotLeader {
         /// The leader, if it is known.
         leader_hint: Option<BrokerId>,
     },
-    /// The leader has lost its controller, so that another leader may exist: writes with acks 0 or 1
-    /// and reads of the latest offset are refused. Nothing changed; retriable.
+    /// The leader's controller session has expired, so another leader may exist. It refuses writes
+    /// with acks=0 or acks=1, and requests for the latest offset. Nothing changed; retriable.
     #[error("the leader has lost contact with the controller")]
     ControllerContactLost,
-    /// The in-sync set is smaller than `min.insync.replicas`; refused before the append. Nothing
-    /// changed; retriable.
+    /// The ISR is smaller than `min.insync.replicas`, so the write was refused before the append.
+    /// Nothing changed; retriable.
     #[error("{in_sync} in-sync replicas; acks=all needs {required}")]
     NotEnoughReplicas {
-        /// Members of the committed in-sync set.
+        /// The size of the committed ISR.
         in_sync: usize,
-        /// Members needed.
+        /// The required size.
         required: usize,
     },
-    /// The in-sync set fell under `min.insync.replicas` after the append. The record is in the log
-    /// and may commit later; retriable (an idempotent producer's retry is deduplicated).
+    /// The ISR fell below `min.insync.replicas` after the append. The record is in the log and may
+    /// commit later. Retriable; an idempotent producer's retry is deduplicated.
     #[error("only {in_sync} in-sync replicas are left after the append; acks=all needs {required}")]
     NotEnoughReplicasAfterAppend {
-        /// Members of the committed in-sync set.
+        /// The size of the committed ISR.
         in_sync: usize,
-        /// Members needed.
+        /// The required size.
         required: usize,
     },
-    /// The producer's sequence number does not continue its last (KIP-98). Nothing changed;
-    /// retriable once the batch before it is in.
+    /// The batch's sequence number does not follow the producer's previous one (KIP-98). Nothing
+    /// changed; retriable once the preceding batch has been appended.
     #[error("sequence {found} does not continue the producer's last; expected {expected}")]
     OutOfOrderSequence {
-        /// The sequence expected.
+        /// The expected sequence number.
         expected: i32,
-        /// The sequence found.
+        /// The batch's sequence number.
         found: i32,
     },
-    /// A newer epoch of this producer has written already (KIP-98, KIP-360). Nothing changed; not
+    /// The producer has already written with a newer epoch (KIP-98, KIP-360). Nothing changed; not
     /// retriable.
     #[error("producer epoch {found} is lower than the current {current}")]
     InvalidProducerEpoch {
         /// The current epoch.
         current: ProducerEpoch,
-        /// The epoch found.
+        /// The batch's epoch.
         found: ProducerEpoch,
     },
     /// The offset lies outside the log. Nothing changed; the caller must choose another offset.
     #[error("offset {requested} is outside {log_start}..={log_end}")]
     OffsetOutOfRange {
-        /// The offset asked for.
+        /// The requested offset.
         requested: Offset,
-        /// The log's first offset.
+        /// The log start offset.
         log_start: Offset,
-        /// The end up to which may be read.
+        /// The end of the readable range.
         log_end: Offset,
     },
-    /// A new leader does not know yet how far the log is committed (KIP-207). Nothing changed;
-    /// retriable.
+    /// The replica does not know yet how far the log is committed, as after a leader change
+    /// (KIP-207). Nothing changed; retriable.
     #[error("the high watermark of the new leader epoch is not known yet")]
     OffsetNotAvailable,
     /// The caller's leader epoch is older than the leader's (KIP-320). Nothing changed; retriable
@@ -99,15 +100,15 @@ pub enum ReplicationError {
         /// The epoch in the request.
         requested: LeaderEpoch,
     },
-    /// The fetching broker is not an assigned replica. Nothing changed; retriable while metadata
-    /// spreads.
+    /// The fetching broker is not an assigned replica. Nothing changed; retriable while the
+    /// metadata propagates.
     #[error("broker {broker} is not an assigned replica")]
     UnknownReplica {
         /// The broker.
         broker: BrokerId,
     },
-    /// The fetch comes from another life of the broker than the one in the metadata (KIP-903).
-    /// Nothing changed; retriable once the metadata agrees.
+    /// The fetch carries a different node epoch than the broker's registration in the metadata
+    /// (KIP-903). Nothing changed; retriable once the two agree.
     #[error("broker {broker} fetched under node epoch {found:?}; the metadata says {expected:?}")]
     StaleNodeEpoch {
         /// The broker.
@@ -117,41 +118,41 @@ pub enum ReplicationError {
         /// The epoch in the request.
         found: NodeEpoch,
     },
-    /// The request contradicts itself. Nothing changed; not retriable.
+    /// The request is invalid. Nothing changed; not retriable.
     #[error("invalid request: {0}")]
     InvalidRequest(&'static str),
-    /// The acknowledgement did not come in time. The record is in the log and may commit; retriable
-    /// for an idempotent producer.
+    /// The write was not acknowledged in time. The record may be in the log and may commit;
+    /// retriable for an idempotent producer.
     #[error("not acknowledged within {waited:?}")]
     RequestTimedOut {
         /// How long the call waited.
         waited: Duration,
     },
-    /// A queue is at its bound. Nothing changed; retry later.
+    /// A queue is full. Nothing changed; retry later.
     #[error("the {queue} queue is full")]
     Overloaded {
-        /// Which queue.
+        /// The queue's name.
         queue: &'static str,
     },
-    /// The log could not open a file, since the process has no descriptor left. Nothing changed; retry
-    /// later.
+    /// The log could not open a file because the process is out of file descriptors. Nothing
+    /// changed; retry later.
     #[error("no file descriptor is left")]
     NoDescriptor,
-    /// The disk has no more room than it needs for the metadata and for making room. Nothing changed; retry
+    /// Free disk space is down to the reserve for metadata and deletion. Nothing changed; retry
     /// later.
     #[error("the disk of this node is full")]
     DiskFull,
-    /// The partition's log is offline: its disk failed or its bytes are corrupt (fail-stop). A write
-    /// that was waiting may or may not be stored; retriable at another leader.
+    /// The partition's log is offline because its disk failed or its data is corrupt (fail-stop). A
+    /// write that was waiting may or may not be stored; retriable at another leader.
     #[error("the log of the partition is offline: {reason}")]
     LogUnavailable {
         /// What failed.
         reason: String,
     },
-    /// The offsets of the partition are used up. Nothing changed; not retriable.
+    /// The partition has run out of offsets. Nothing changed; not retriable.
     #[error("no offsets are left in the partition")]
     OffsetsExhausted,
-    /// A configuration value is out of range. Nothing changed; mend the configuration.
+    /// A configuration value is out of range. Nothing changed; fix the configuration.
     #[error("replication config: {field} {problem}")]
     InvalidConfig {
         /// The field.
@@ -159,7 +160,8 @@ pub enum ReplicationError {
         /// What is wrong and what is allowed.
         problem: &'static str,
     },
-    /// The manager is shutting down. A write that was waiting may be stored; retriable elsewhere.
+    /// The manager is shutting down. A write that was waiting may be stored; retriable at another
+    /// node.
     #[error("replication is shutting down")]
     Shutdown,
     /// The partition got no leader in time. Nothing changed; retriable.
@@ -175,14 +177,14 @@ pub enum ReplicationError {
 }
 
 impl ReplicationError {
-    /// The error code of the Kafka protocol that a client gets.
+    /// The Kafka protocol's error code for this error.
     pub const fn kafka_code(&self) -> i16 {
         match self {
             Self::OffsetOutOfRange { .. } => 1,
             Self::UnknownPartition { .. } => 3,
             Self::NoLeader { .. } => 5,
             Self::NotLeader { .. } | Self::ControllerContactLost | Self::Shutdown => 6,
-            // Kafka has no code for what is full; this one makes every client back off and retry.
+            // Kafka has no code for overload. This one makes every client back off and retry.
             Self::RequestTimedOut { .. } | Self::Overloaded { .. } | Self::NoDescriptor => 7,
             Self::UnknownReplica { .. } => 9,
             Self::NotEnoughReplicas { .. } => 19,
@@ -211,8 +213,8 @@ impl ReplicationError {
         )
     }
 
-    /// Whether the record may be in the log although the call failed: only an idempotent producer
-    /// may repeat such a write without risking a duplicate.
+    /// Whether the record may be in the log although the call failed. Only an idempotent producer
+    /// can retry such a write without risking a duplicate.
     pub const fn outcome_unknown(&self) -> bool {
         matches!(
             self,
@@ -224,7 +226,7 @@ impl ReplicationError {
         )
     }
 
-    /// The error of an offline log.
+    /// Converts a log error.
     pub(crate) fn from_log(error: &LogError) -> Self {
         match error {
             LogError::OutOfRange {
@@ -244,7 +246,7 @@ impl ReplicationError {
                 Self::InvalidRequest("the batch's leader epoch is lower than the log's last")
             }
             LogError::NoDescriptor(_) => Self::NoDescriptor,
-            // Wrong bytes, a failed disk, and whatever is not known: none is safe to go on with.
+            // Continuing is unsafe after corruption, a disk failure or an unknown error.
             other => Self::LogUnavailable {
                 reason: other.to_string(),
             },

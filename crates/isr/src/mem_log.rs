@@ -1,4 +1,4 @@
-//! Partition logs in memory.
+//! In-memory partition logs.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -18,25 +18,25 @@ struct Data {
     durable: Offset,
     generation: u64,
     batches: BTreeMap<Offset, RecordBatch>,
-    /// Strictly increasing in epoch and in start.
+    /// Each epoch with its start offset, strictly increasing in both.
     epochs: Vec<(LeaderEpoch, Offset)>,
-    /// After [`ReplicaLog::reset_to`] the first batch may begin below the log start.
+    /// Set by [`ReplicaLog::reset_to`], after which the first batch may start below the log start.
     after_reset: bool,
     poisoned: Option<String>,
     damaged: Option<String>,
     keeping: LogConfig,
-    /// Whether a read would wait for a disk.
+    /// Whether a read simulates a page cache miss.
     cold: bool,
-    /// Reads that would have.
+    /// How many reads simulated a page cache miss.
     cold_reads: usize,
-    /// Of up to two checkpoints, the newer last, with the leader epoch of the last record below the offset.
+    /// Up to two checkpoints, newest last: end offset, epoch of the last record, and producer table.
     producers: Vec<(Offset, LeaderEpoch, Vec<u8>)>,
 }
 
-/// A log in memory: for tests, simulations and managers without a disk. Clones share the data, as
-/// two openings of one directory would.
+/// An in-memory log for tests, simulations and managers without a disk. Clones share the data, like
+/// two handles to one directory.
 ///
-/// "Durable" is what a flush has covered; [`MemLog::crash`] loses the rest.
+/// Flushed records count as durable; [`MemLog::crash`] discards the rest.
 #[derive(Debug, Clone, Default)]
 pub struct MemLog {
     data: Arc<Mutex<Data>>,
@@ -47,7 +47,7 @@ impl MemLog {
         self.data.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A log of its own with the same content.
+    /// Returns an independent copy.
     #[must_use]
     pub fn fork(&self) -> Self {
         let data = self.lock().clone();
@@ -56,47 +56,47 @@ impl MemLog {
         }
     }
 
-    /// Loses power: of the records that were never flushed those up to `keep` survive, as they do
-    /// when the operating system happened to write them back. Flushes under way are forgotten.
+    /// Simulates a power loss. Unflushed records below `keep` survive, as if the operating system
+    /// had written them back. Flushes in flight are ignored.
     pub fn crash(&self, keep: Offset) {
         let mut data = self.lock();
         let keep = keep.max(data.durable).min(data.end);
         let end = data.cut_batches(keep);
-        // Epochs are assigned durably, so those up to the new end stay.
+        // Epoch assignments are durable, so those up to the new log end survive.
         data.epochs.retain(|(_, start)| *start <= end);
         data.durable = end;
         data.generation += 1;
         data.poisoned = None;
     }
 
-    /// Lets reads behave as if the operating system had dropped its caches: somebody has to read ahead.
+    /// Makes reads simulate a page cache miss until a read-ahead job has run.
     #[doc(hidden)]
     pub fn drop_caches(&self) {
         self.lock().cold = true;
     }
 
-    /// How many reads would have waited for a disk.
+    /// How many reads simulated a page cache miss.
     #[doc(hidden)]
     pub fn cold_reads(&self) -> usize {
         self.lock().cold_reads
     }
 
-    /// Makes every later operation find wrong bytes.
+    /// Makes every later operation report corruption.
     pub fn damage(&self, what: &str) {
         self.lock().damaged = Some(what.to_owned());
     }
 
-    /// Makes every later operation fail as a broken disk would.
+    /// Makes every later operation fail with an I/O error.
     pub fn poison(&self, reason: &str) {
         self.lock().poisoned = Some(reason.to_owned());
     }
 
-    /// All bytes from the log start to the end, for comparing replicas.
+    /// The bytes of all stored batches, for comparing replicas.
     pub fn contents(&self) -> Bytes {
         self.lock().bytes(Offset::ZERO, Offset::MAX)
     }
 
-    /// The epoch table.
+    /// Each leader epoch with its start offset.
     pub fn epochs(&self) -> Vec<(LeaderEpoch, Offset)> {
         self.lock().epochs.clone()
     }
@@ -126,7 +126,7 @@ impl Data {
         bytes.freeze()
     }
 
-    /// The base of the batch that contains `offset`, if there is one.
+    /// The base offset of the batch that contains `offset`, if there is one.
     fn base_of(&self, offset: Offset) -> Option<Offset> {
         let (base, batch) = self.batches.range(..=offset).next_back()?;
         (batch.header().end_offset()? > offset).then_some(*base)
@@ -167,7 +167,7 @@ impl Data {
         epoch.map(|(epoch, _)| *epoch)
     }
 
-    /// The newest table whose last record is still there.
+    /// The newest producer table whose last record is still in the log.
     fn producers(&self) -> Option<(Offset, &[u8])> {
         let fitting = self.producers.iter().rev().find(|(end, epoch, _)| {
             *end > self.start && *end <= self.end && self.epoch_before(*end) == Some(*epoch)
@@ -324,7 +324,7 @@ impl ReplicaLog for MemLog {
         Ok(())
     }
 
-    /// Every batch is a segment of its own here.
+    /// Treats each batch as one segment.
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
         let start = self.lock().first_kept(now, limit);
         self.trim_start(start)?;
@@ -432,7 +432,8 @@ impl ReplicaLog for MemLog {
                     },
                 )
             });
-            // A compressed batch cannot be searched; its first record is the closest answer below.
+            // A compressed batch cannot be searched, so its first record is the closest lower
+            // bound.
             let whole = header.base().map(|base| TimestampedOffset {
                 offset: base.max(data.start),
                 timestamp: header.max_timestamp,
@@ -519,8 +520,8 @@ struct StoreData {
     room: Option<DiskRoom>,
 }
 
-/// A [`LogStore`] of [`MemLog`]s. Opening a log again finds what it held, so that a restart can be
-/// played. Clones share the data.
+/// A [`LogStore`] of [`MemLog`]s. A reopened log keeps its content, so tests can simulate a
+/// restart. Clones share the data.
 #[derive(Debug, Clone, Default)]
 pub struct MemLogStore {
     data: Arc<Mutex<StoreData>>,
@@ -536,13 +537,13 @@ impl MemLogStore {
         self.lock().logs.get(&partition).cloned()
     }
 
-    /// Lets every saving of high watermarks fail from now on, or no longer.
+    /// Sets whether saving the high-watermark checkpoint fails.
     #[doc(hidden)]
     pub fn refuse_checkpoints(&self, refuses: bool) {
         self.lock().refuses_checkpoints = refuses;
     }
 
-    /// Says how much room there is from now on. Nothing is refused for want of it.
+    /// Sets the disk space that the store reports. The store itself enforces no limit.
     #[doc(hidden)]
     pub fn set_room(&self, room: DiskRoom) {
         self.lock().room = Some(room);

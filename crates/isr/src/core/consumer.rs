@@ -1,4 +1,4 @@
-//! What consumers read: from the leader, or from an in-sync follower in their rack (KIP-392).
+//! Consumer reads, from the leader or from an in-sync follower in the consumer's rack (KIP-392).
 
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, ReplicaLog, planted};
 
@@ -6,42 +6,42 @@ use super::partition::{PartitionReplica, Role};
 use super::types::{ClusterView, Output};
 use crate::error::ReplicationError;
 
-/// A consumer's read as the core sees it.
+/// A consumer's read request.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadIn<'a> {
-    /// The first offset wanted.
+    /// The first offset to read.
     pub offset: Offset,
-    /// The leader epoch that the consumer knows (KIP-320).
+    /// The consumer's current leader epoch (KIP-320).
     pub epoch: Option<LeaderEpoch>,
-    /// Most record bytes.
+    /// Maximum record bytes to return.
     pub max_bytes: usize,
-    /// The brokers in the consumer's rack; none if it has not named one, and reads from leaders alone.
+    /// The brokers in the consumer's rack. If empty, the consumer reads only from leaders.
     pub rack_brokers: &'a [BrokerId],
-    /// Whether the controller session is good.
+    /// Whether the controller session is valid.
     pub contact: bool,
 }
 
-/// What a consumer reads.
+/// The result of a consumer's read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerRead {
-    /// The high watermark, as this replica knows it.
+    /// This replica's high watermark.
     pub high_watermark: Offset,
-    /// The log's first offset.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The follower from which the consumer should read instead; there are no records then.
+    /// The follower from which the consumer should read instead. If set, there are no records.
     pub preferred_read_replica: Option<BrokerId>,
     /// Whole batches below the high watermark.
     pub bytes: bytes::Bytes,
-    /// Whether there are more of them behind.
+    /// Whether more committed batches follow.
     pub has_more: bool,
 }
 
 impl PartitionReplica {
-    /// A consumer's read, below the high watermark.
+    /// Reads committed records for a consumer.
     ///
-    /// A new leader's high watermark may be behind the old one's, and a follower's behind the leader's;
-    /// then the answer is [`ReplicationError::OffsetNotAvailable`], so that no consumer sees the end go
-    /// back (KIP-207).
+    /// A new leader's high watermark may be behind the old leader's, and a follower's may be behind
+    /// the leader's. The read then fails with [`ReplicationError::OffsetNotAvailable`], so that no
+    /// consumer sees the end move back (KIP-207).
     pub fn consumer_read(
         &mut self,
         read: &ReadIn<'_>,
@@ -59,8 +59,8 @@ impl PartitionReplica {
         } else {
             let leader = self.check_leader(read.epoch)?;
             if read.offset > log.log_end() && !read.contact {
-                // There may be a newer leader, from which the consumer has read further. Told that the offset is out
-                // of range it would reset its position.
+                // The consumer may have read further from a newer leader. An out-of-range error
+                // would make it reset its position.
                 return Err(ReplicationError::ControllerContactLost);
             }
             if read.offset < log.log_start() || read.offset > log.log_end() {
@@ -92,9 +92,9 @@ impl PartitionReplica {
         Ok(answer)
     }
 
-    /// Checks that this follower may serve the read. What only the leader can judge goes back there: an
-    /// offset outside of this log may well be inside the leader's, and a consumer that is told otherwise
-    /// resets its position.
+    /// Checks that this follower may serve the read, and otherwise sends the consumer back to the
+    /// leader. An offset outside this log may be inside the leader's, and an out-of-range error
+    /// would make the consumer reset its position.
     fn check_read_replica(
         &self,
         read: &ReadIn<'_>,
@@ -111,14 +111,15 @@ impl PartitionReplica {
         }
     }
 
-    /// The in-sync follower in the consumer's rack from which it should read, if this leader is in
-    /// another one. All that are in sync hold every committed record, so that only the load is left to
-    /// choose by: partitions take turns.
+    /// Picks an in-sync follower in the consumer's rack, if the leader is in another rack. Every
+    /// ISR member has all committed records, so the choice only spreads load: it rotates by
+    /// partition.
     fn preferred_read_replica(&self, read: &ReadIn<'_>, view: &ClusterView) -> Option<BrokerId> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        // Clients that name no leader epoch hold on to a follower that sends them back for five minutes.
+        // A client that sends no leader epoch keeps using a follower for five minutes, even if that
+        // follower rejects it.
         let comes_back = read.epoch.is_some();
         let is_near = read.rack_brokers.contains(&self.me);
         if !self.settings.follower_reads || !read.contact || !comes_back || is_near {

@@ -1,7 +1,7 @@
-//! What goes at the front of the log: by retention, and by an operator's wish (KIP-107).
+//! Deleting records at the start of the log, by retention or on request (KIP-107).
 //!
-//! The leader decides, below its high watermark; followers take over its log start with their
-//! fetches. So a log start is never ahead of a leader-to-be whose high watermark is behind.
+//! The leader deletes only below its high watermark, and followers adopt its log start from fetch
+//! responses. A log start is therefore never ahead of a future leader whose high watermark lags.
 
 use rivven_core_types::{LogError, MonoTime, Offset, ReplicaLog, ScrubOutcome, UnixMillis};
 
@@ -10,20 +10,20 @@ use super::purgatory::{AckId, Waiting};
 use super::types::Output;
 use crate::error::ReplicationError;
 
-/// An operator's wish to delete the first records.
+/// A request to delete the oldest records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeleteIn {
-    /// The caller's handle.
+    /// An id chosen by the caller, returned in [`Output::Ack`].
     pub id: AckId,
-    /// The first offset that stays; `None` for the high watermark.
+    /// The first offset to keep; `None` means the high watermark.
     pub before: Option<Offset>,
-    /// How long the in-sync replicas may take to do likewise.
+    /// When to stop waiting for the in-sync replicas to delete the records.
     pub deadline: MonoTime,
 }
 
 impl PartitionReplica {
-    /// Deletes records, which must be committed. The answer comes as [`Output::Ack`], with the log
-    /// start, once every in-sync replica has deleted them too: no leader of today's set brings them
+    /// Deletes committed records. An [`Output::Ack`] with the new log start follows once every
+    /// in-sync replica has deleted them too, so that no leader from the current ISR can bring them
     /// back.
     pub fn delete_records(
         &mut self,
@@ -78,7 +78,7 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// Answers deletions that every in-sync replica has made.
+    /// Acknowledges the deletions that every in-sync replica has applied.
     pub(crate) fn complete_trimmed(&mut self, log: &dyn ReplicaLog, out: &mut Vec<Output>) {
         let (me, isr) = (self.me, &self.state.isr);
         let Role::Leader(leader) = &mut self.role else {
@@ -98,8 +98,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Lets the log drop what its settings do not keep, and the table of producers who wrote none of the rest.
-    /// A follower drops what its leader has dropped, and closes its segments as the leader does, so that it can.
+    /// Applies the retention settings and expires idle producers. Returns whether the log start
+    /// moved. A follower deletes only what its leader has deleted, but rolls its segments as the
+    /// leader does so that it can free them.
     pub fn apply_retention(
         &mut self,
         now: MonoTime,
@@ -127,7 +128,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Takes note of a verified piece of the log; damage takes it offline.
+    /// Handles the result of a scrub job. Corruption takes the replica offline.
     pub fn scrubbed(
         &mut self,
         generation: u64,

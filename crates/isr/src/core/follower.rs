@@ -1,4 +1,4 @@
-//! The follower's side: where to fetch from, and what to do with what came.
+//! The follower role: fetch positions and the handling of fetch responses.
 
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog, planted,
@@ -10,7 +10,7 @@ use super::producers::ProducerTable;
 use super::types::{FetchPosition, FetchReply, Output, ReplicaFetched};
 
 impl PartitionReplica {
-    /// The leader that this replica follows, if it follows one.
+    /// The leader that this replica follows, if it is a follower.
     pub fn follows(&self) -> Option<BrokerId> {
         match &self.role {
             Role::Follower(follower) => Some(follower.leader),
@@ -18,9 +18,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Whether this replica is known to follow from so far behind that nobody waits for it. One that
-    /// has reached the high watermark of the last answer may be proposed for the in-sync set by now
-    /// without knowing it, and the high watermark then waits for it.
+    /// Whether this follower is known to be so far behind that no write waits for it. Once it
+    /// reaches the high watermark of the last response, the leader may already have proposed it for
+    /// the ISR, and the high watermark then waits for it.
     pub fn catches_up(&self, log: &dyn ReplicaLog) -> bool {
         match &self.role {
             Role::Follower(f) => f
@@ -30,15 +30,15 @@ impl PartitionReplica {
         }
     }
 
-    /// Whether this replica is outside the committed in-sync set and its log ends below the leader's
-    /// high watermark.
+    /// Whether this follower is outside the committed ISR and its log ends below the leader's high
+    /// watermark.
     pub fn lacks_committed(&self, leader_high_watermark: Offset, log: &dyn ReplicaLog) -> bool {
         self.follows().is_some()
             && !self.state.isr.contains(&self.me)
             && log.log_end() < leader_high_watermark
     }
 
-    /// When a refused fetch may be tried again, if that is still to come.
+    /// The end of the backoff after a rejected fetch, if it is still in the future.
     pub fn fetch_not_before(&self, now: MonoTime) -> Option<MonoTime> {
         match &self.role {
             Role::Follower(f) if f.retry_at > now => Some(f.retry_at),
@@ -46,7 +46,7 @@ impl PartitionReplica {
         }
     }
 
-    /// What the next fetch says and asks.
+    /// The position to send in the next fetch.
     pub fn fetch_position(&self, log: &dyn ReplicaLog) -> FetchPosition {
         FetchPosition {
             leader_epoch: self.state.leader_epoch,
@@ -57,8 +57,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Takes the answer to the fetch that said `asked`. An answer to another leader epoch, or to
-    /// another log end than the present one, is old and changes nothing.
+    /// Handles the response to the fetch that was sent with the position `asked`. The response is
+    /// stale, and ignored, if the leader epoch or the log end has changed since.
     pub fn fetched(
         &mut self,
         now: MonoTime,
@@ -90,8 +90,8 @@ impl PartitionReplica {
             }
         };
         if let Err(error) = result {
-            // A batch that does not continue the log was refused without effect and is fetched again;
-            // a broken log has gone offline, where backing off does nothing.
+            // A batch that does not continue the log was rejected without effect and is fetched
+            // again. A failed log has gone offline, where the backoff has no effect.
             let _mapped = self.on_log_error(&error, out);
             self.back_off(now);
         }
@@ -116,19 +116,20 @@ impl PartitionReplica {
         if let Role::Follower(follower) = &mut self.role {
             follower.leader_high_watermark = Some(leader_high_watermark);
         }
-        // Damaged on the way: nothing of it is used, and it is fetched again.
+        // The response was corrupted in transit. Discard all of it and fetch again.
         let Ok(batches) = split_batches(bytes) else {
             self.back_off(now);
             return Ok(());
         };
-        // None is from an epoch that has not begun; those before one that is are sound.
+        // Reject a batch from a future leader epoch. The batches before it are valid.
         let is_known = |batch: &&RecordBatch| {
             let epoch = batch.header().epoch();
             epoch.is_some_and(|epoch| epoch <= self.state.leader_epoch)
         };
         let known = batches.iter().take_while(is_known).count();
         let (known, unknown) = batches.split_at(known);
-        // On disk (or in the page cache) before the next fetch offset says so.
+        // Append the batches, at least to the page cache, before the next fetch offset reports
+        // them.
         let before = log.log_end();
         let appended = log.append_replicated_batches(known);
         let end = log.log_end();
@@ -140,7 +141,7 @@ impl PartitionReplica {
                 self.producers.record(header, from);
             }
         }
-        // What was stored before a failure counts too.
+        // Batches that were appended before a failure also need a flush.
         if end > before {
             out.push(self.flush_wish());
         }
@@ -162,8 +163,8 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// Cuts the log where it parts from the leader's (KIP-279): at the end of the greatest epoch that
-    /// both have. It may take one round per epoch that only this log has.
+    /// Truncates the log where it diverges from the leader's, at the end of the greatest epoch that
+    /// both have (KIP-279). This may take one fetch round for each epoch that only this log has.
     fn truncate(
         &mut self,
         leader_epoch: LeaderEpoch,
@@ -176,11 +177,12 @@ impl PartitionReplica {
                 end.min(leader_end).min(log_end)
             }
             Some(EpochEnd { end, .. }) => end.min(log_end),
-            // Every epoch here is above it, and the leader has none of them: nothing is shared. A cut
-            // at the leader's end alone might cut nothing, for ever.
+            // All local epochs are above the leader's epoch and the leader has none of them, so the
+            // logs share nothing. Truncating only to the leader's end offset might never remove
+            // anything.
             None if leader_epoch.get() >= 0 => log.log_start().min(leader_end),
-            // The leader has deleted the epochs of this log. Nobody can tell whether what is below its start was
-            // ever committed, and the producers of that must not be remembered.
+            // The leader has deleted this log's epochs. The records below its log start may never
+            // have been committed, so they and their producer state must be dropped.
             None => {
                 log.reset_to(leader_end.min(log_end))?;
                 return self.after_cut(log);
@@ -192,11 +194,12 @@ impl PartitionReplica {
             target
         };
         if target <= log.log_start() {
-            // Nothing stays. After an unclean election the leader may never have had what is deleted here, and its
-            // batches may begin elsewhere.
+            // No record remains. After an unclean election the leader may never have had the
+            // records deleted here, and its batch boundaries may differ.
             log.reset_to(target)?;
         } else {
-            // KAFKA-10706: also when nothing is above it, so that epochs without records go.
+            // KAFKA-10706: truncate even if no record is above the target, to remove epochs without
+            // records.
             let _end = log.truncate_to(target)?;
         }
         self.after_cut(log)
@@ -208,14 +211,15 @@ impl PartitionReplica {
         leader_start: Offset,
         log: &mut dyn ReplicaLog,
     ) -> Result<(), LogError> {
-        // An empty log has nothing to lose, whether its end or its last epoch is beyond the leader's.
+        // An empty log can be reset safely, even if its end offset or last epoch is beyond the
+        // leader's.
         let empty = log.log_start() == log.log_end();
         if leader_start > log.log_end() || empty {
-            // KAFKA-9491: the high watermark goes with the log start.
+            // KAFKA-9491: the high watermark must move with the log start.
             log.reset_to(leader_start)?;
             return self.after_cut(log);
         }
-        // Anything else would be a cut by offset alone, which loses data; the epochs will tell.
+        // Truncating by offset alone would lose data. A later fetch resolves this by epoch.
         self.back_off(now);
         Ok(())
     }
@@ -225,7 +229,8 @@ impl PartitionReplica {
             self.high_watermark = self.high_watermark.min(log.log_end());
             return Ok(());
         }
-        // The log has changed: with the producers of what is gone it must not go on, whatever is missing.
+        // The producer table must not keep truncated records, so any failure to rebuild it takes
+        // the replica offline.
         self.producers = ProducerTable::rebuild(self.settings.max_producers, log).map_err(
             |error| match error {
                 LogError::NoDescriptor(error) => LogError::Io(error),

@@ -1,4 +1,4 @@
-//! The in-sync set: who joins, who leaves, and the proposal on its way to the controller (KIP-497).
+//! ISR expansion and shrinking, and the pending proposal to the controller (KIP-497).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,30 +13,31 @@ use super::remote::Remote;
 use super::types::{ClusterView, Output};
 use crate::error::ReplicationError;
 
-/// Where a proposal stands.
+/// The state of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Sent; the answer is awaited.
+    /// Sent, with no response yet.
     InFlight,
-    /// No answer, or not from the controller: the same proposal goes out again.
+    /// There was no response, or it did not come from the controller. The same proposal is resent
+    /// at this time.
     RepeatAt(MonoTime),
-    /// Refused because this node's metadata is old: it stays pending until newer metadata arrives,
-    /// since until then nobody here knows whether it was applied.
+    /// Rejected because this node's metadata is stale. The proposal stays pending, because only
+    /// newer metadata shows whether it was applied.
     AwaitMetadata,
 }
 
-/// The one proposal of a partition that is not settled.
+/// A partition's unresolved ISR proposal. There is at most one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PendingIsr {
     proposal: AlterPartitionProposal,
-    /// The broker that it adds. A proposal that removes members adds none: until it is committed
-    /// they still count.
+    /// The broker that the proposal adds. A shrink adds none, and the removed members still count
+    /// until it is committed.
     adds: Option<BrokerId>,
     phase: Phase,
 }
 
 impl PendingIsr {
-    /// When it goes out again, if it is to.
+    /// When the proposal is to be resent, if at all.
     pub(crate) const fn repeat_at(&self) -> Option<MonoTime> {
         match self.phase {
             Phase::RepeatAt(at) => Some(at),
@@ -45,12 +46,12 @@ impl PendingIsr {
     }
 }
 
-/// What the controller said to a proposal.
+/// The controller's response to an ISR proposal.
 pub type AlterResult = Result<PartitionState, AlterPartitionError>;
 
 impl PartitionReplica {
-    /// The committed in-sync set and whoever is proposed to join: the controller may already have
-    /// made any of them a leader-to-be.
+    /// The committed ISR plus the replica proposed to join it. The controller may already consider
+    /// any of them electable.
     pub(crate) fn maximal_isr(&self) -> Cow<'_, [BrokerId]> {
         let mut members = Cow::from(&self.state.isr);
         if planted("isr.proposed-shrink-counts")
@@ -69,8 +70,9 @@ impl PartitionReplica {
         members
     }
 
-    /// The followers in the committed ISR of a leader in a cluster, each with the end of its log that counts for the
-    /// high watermark, if it has fetched in this leader epoch.
+    /// The followers in the committed ISR, if this replica leads under a controller. Each comes
+    /// with the end offset that counts for the high watermark, or `None` if it has not fetched in
+    /// this leader epoch.
     pub fn in_sync_followers(&self) -> impl Iterator<Item = (BrokerId, Option<Offset>)> {
         let remotes = match &self.role {
             Role::Leader(leader) if !self.standalone => Some(leader.remotes.iter()),
@@ -82,7 +84,8 @@ impl PartitionReplica {
             .map(|(broker, remote)| (broker, remote.counted_end(self.state.durability)))
     }
 
-    /// Counts a follower as caught up at `at`, for a caller that knows more about its lag than single fetches show.
+    /// Marks a follower as caught up at `at`. This is for a caller that knows more about its lag
+    /// than single fetches show.
     pub fn follower_kept_up(&mut self, broker: BrokerId, at: MonoTime) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(remote) = leader.remotes.get_mut(broker)
@@ -105,8 +108,9 @@ impl PartitionReplica {
         )
     }
 
-    /// Whether `broker` follows from so far behind that nobody waits for it: a member of the in-sync
-    /// set, present or proposed, is never held back (KIP-73), nor one that the high watermark waits for.
+    /// Whether `broker` is so far behind that no write waits for it, so that it may be throttled
+    /// (KIP-73). This is never true of a committed or proposed ISR member, or of a follower that
+    /// the high watermark waits for.
     pub fn is_catching_up(&self, broker: BrokerId, now: MonoTime, log: &dyn ReplicaLog) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
@@ -116,8 +120,8 @@ impl PartitionReplica {
             && !self.maximal_isr().contains(&broker)
     }
 
-    /// Proposes `broker` for the in-sync set if it holds everything committed: all conditions are
-    /// judged on one snapshot of one fetch (KAFKA-15221).
+    /// Proposes `broker` for the ISR if it has every committed record. All conditions are evaluated
+    /// on one snapshot of one fetch (KAFKA-15221).
     pub(crate) fn try_expand(
         &mut self,
         now: MonoTime,
@@ -151,8 +155,8 @@ impl PartitionReplica {
         let reaches_epoch =
             end >= leader.epoch_start || planted("isr.joins-without-the-epochs-records");
         let holds_committed = self.high_watermark.since(end) <= tolerated && reaches_epoch;
-        // Under min ISR the high watermark stands still, so reaching it proves little: without this a
-        // slow replica flaps in and out (KAFKA-19996).
+        // Below min ISR the high watermark does not move, so reaching it proves little. Without
+        // this check a slow replica would flap in and out of the ISR (KAFKA-19996).
         let keeps_up = !self.is_under_min_isr() || self.is_caught_up(remote, now, log);
         if holds_committed && keeps_up && view.is_eligible(broker, progress.node_epoch) {
             let mut isr = self.state.isr.clone();
@@ -161,8 +165,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Has the followers outside the in-sync set say anew where they stand. What they told earlier may
-    /// have been true then only: a damaged log is made anew within the life of its broker.
+    /// Asks followers outside the ISR to report their fetch position again. An earlier report may
+    /// be stale: a corrupt log is rebuilt without a new node epoch.
     pub(crate) fn ask_joiners(&self, out: &mut Vec<Output>) {
         if let Role::Leader(leader) = &self.role {
             let mut joiners = leader.remotes.iter();
@@ -175,8 +179,9 @@ impl PartitionReplica {
         }
     }
 
-    /// A follower takes no records for the time being, for its disk is almost full. If it lacks any it leaves the in-sync
-    /// set at once: all writes would wait for it until the lag time is over.
+    /// Handles a follower that has paused fetching because its disk is almost full. If it lacks any
+    /// records, its removal from the ISR is proposed at once. Otherwise all writes would wait for
+    /// it until the lag time expires.
     pub fn follower_is_paused(
         &mut self,
         now: MonoTime,
@@ -203,7 +208,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Proposes to drop the members that have been behind for longer than the lag time.
+    /// Proposes to remove the ISR members that have been behind for longer than the lag time.
     pub(crate) fn check_lag(
         &mut self,
         now: MonoTime,
@@ -238,17 +243,17 @@ impl PartitionReplica {
         }
     }
 
-    /// Tells the controller that an uncleanly elected leader serves again.
+    /// Reports to the controller that an uncleanly elected leader has recovered.
     pub(crate) fn propose_recovered(&mut self, view: &ClusterView, out: &mut Vec<Output>) {
         let isr = self.state.isr.clone();
         self.propose(&isr, None, view, out);
     }
 
-    /// Takes back a refused expansion by proposing the committed set.
+    /// Withdraws a rejected expansion by proposing the committed ISR.
     ///
-    /// The refusal says nothing about copies of the proposal that are still under way (a call is
-    /// repeated after a time-out): one of them is accepted if the replica becomes eligible first. Only a
-    /// new partition epoch makes them all void, so until then the replica counts.
+    /// Copies of the proposal may still be in flight, because requests are retried after a timeout.
+    /// The controller accepts such a copy if the replica becomes eligible first. Only a new
+    /// partition epoch invalidates all copies, so the replica counts until then.
     fn withdraw(&mut self, view: &ClusterView, out: &mut Vec<Output>) {
         let Role::Leader(leader) = &self.role else {
             return;
@@ -276,12 +281,12 @@ impl PartitionReplica {
             return;
         };
         if self.standalone {
-            // Nobody else could elect another leader from it.
+            // No controller elects leaders from this ISR, so the leader can change it directly.
             Arc::make_mut(&mut self.state).isr = isr.to_vec();
             return;
         }
-        // The epoch under which a member fetched; for one that has not fetched yet, or ourselves, the
-        // one of the metadata.
+        // Use the node epoch of the member's last fetch. For this node, and for a member that has
+        // not fetched yet, use the one in the metadata.
         let member = |broker: &BrokerId| {
             let fetched = leader.remotes.get(*broker).and_then(|r| r.progress);
             let node_epoch = fetched
@@ -292,7 +297,7 @@ impl PartitionReplica {
                 node_epoch,
             })
         };
-        // A member whose epoch nobody knows cannot be vouched for; metadata will bring it.
+        // A member with an unknown node epoch cannot be proposed until the metadata has it.
         let Some(new_isr) = isr.iter().map(member).collect::<Option<Vec<_>>>() else {
             return;
         };
@@ -311,7 +316,7 @@ impl PartitionReplica {
         out.push(Output::Alter(proposal));
     }
 
-    /// Sends an unanswered proposal again when its time has come.
+    /// Resends an unanswered proposal when its backoff has expired.
     pub(crate) fn repeat_proposal(&mut self, now: MonoTime, out: &mut Vec<Output>) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(pending) = &mut leader.pending
@@ -322,7 +327,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Takes the controller's answer to `proposal`; `None` if there was none that says anything.
+    /// Handles the controller's response to `proposal`. Pass `None` if the outcome is unknown.
     pub fn alter_answered(
         &mut self,
         now: MonoTime,
@@ -361,14 +366,14 @@ impl PartitionReplica {
             None | Some(Err(AlterPartitionError::NotController)) => {
                 pending.phase = Phase::RepeatAt(retry_at);
             }
-            // Fenced, not the leader, an old partition epoch: newer metadata is on its way and will
-            // replace the pending state. An error of a later version is treated alike, since keeping
-            // the maximal set is always safe.
+            // Fenced, not the leader, or a stale partition epoch: newer metadata will arrive and
+            // replace the pending state. Unknown errors are treated the same, because keeping the
+            // maximal ISR is always safe.
             Some(Err(_)) => pending.phase = Phase::AwaitMetadata,
         }
     }
 
-    /// What follows when the committed set or the brokers' eligibility have changed.
+    /// Handles a change of the committed ISR or of the brokers' eligibility.
     pub fn on_isr_committed(
         &mut self,
         now: MonoTime,
@@ -390,7 +395,7 @@ impl PartitionReplica {
                 .progress
                 .is_some_and(|p| current.is_some_and(|c| *c != p.node_epoch));
             if stale && !planted("isr.takes-overtaken-progress") {
-                // Another life of the broker: its log may be empty now (KIP-903).
+                // The broker has registered again, so its log may be empty now (KIP-903).
                 remote.forget_progress();
             }
         }

@@ -1,4 +1,4 @@
-//! The leader's side: reads, followers' fetches and the high watermark.
+//! The leader role: offset lookups, follower fetches and the high watermark.
 
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, ReplicaLog, TimestampedOffset,
@@ -12,7 +12,7 @@ use super::types::{Acked, ClusterView, OffsetSpec, Output, ReplicaFetch, Replica
 use crate::error::ReplicationError;
 
 impl PartitionReplica {
-    /// Checks that this node leads, and in the epoch that the caller knows (KIP-320).
+    /// Checks that this node is the leader, in the caller's leader epoch if one is given (KIP-320).
     pub(crate) fn check_leader(
         &self,
         epoch: Option<LeaderEpoch>,
@@ -38,7 +38,7 @@ impl PartitionReplica {
         Ok(leader)
     }
 
-    /// Checks that the caller knows the leader epoch that this node does (KIP-320).
+    /// Checks that the caller's leader epoch, if given, equals this node's (KIP-320).
     pub(crate) fn check_epoch(&self, epoch: Option<LeaderEpoch>) -> Result<(), ReplicationError> {
         let current = self.state.leader_epoch;
         match epoch {
@@ -52,8 +52,9 @@ impl PartitionReplica {
         }
     }
 
-    /// A follower fetched at `at` without naming this partition: it stood where it had last told. A
-    /// write that follows does not find it lagging because nothing had been written for long.
+    /// Records an incremental fetch at time `at` that omitted this partition, which means the
+    /// follower's position is unchanged. Without this, the first write after an idle period would
+    /// make the follower appear to lag.
     pub fn polled(
         &mut self,
         broker: BrokerId,
@@ -69,10 +70,11 @@ impl PartitionReplica {
         }
     }
 
-    /// A follower's fetch: says whether the logs agree, takes its progress, and reads.
+    /// Handles a follower's fetch: checks for divergence, records the follower's progress and reads
+    /// records.
     ///
-    /// A fetch whose session epoch is not above the newest is served, but its progress is ignored: it
-    /// was overtaken, and what it says about the follower's log may not hold any more.
+    /// A fetch whose session epoch is not above the newest one is served, but its progress is
+    /// ignored. A later fetch has superseded it, so its position may be stale.
     pub fn replica_fetch(
         &mut self,
         now: MonoTime,
@@ -104,7 +106,7 @@ impl PartitionReplica {
         {
             return Ok(ReplicaFetched::Diverging { epoch, end });
         }
-        // An epoch above our last was never led by anyone whose log this one continues.
+        // A follower epoch above this log's last epoch is not part of this log's history.
         if position.fetch_offset > leader_end || position.last_fetched_epoch > log.last_epoch() {
             return Err(out_of_range);
         }
@@ -123,9 +125,10 @@ impl PartitionReplica {
         })
     }
 
-    /// Where an empty log has to begin anew that begins above this one. It has no epoch that would show an unclean election
-    /// since, after which it would lack records that nobody has deleted. Whoever may be elected has followed the present
-    /// history, and its end must not fall.
+    /// Returns the offset to which a follower must reset if its log is empty and starts above the
+    /// leader's log start. Such a log has no epoch that could reveal an unclean election, after
+    /// which it would lack records that the new leader still has. An electable follower is exempt:
+    /// it has followed the current history, and its log end must not decrease.
     fn begins_too_late(&self, fetch: &ReplicaFetch, log: &dyn ReplicaLog) -> Option<EpochEnd> {
         let (position, broker) = (&fetch.position, &fetch.broker);
         let is_above =
@@ -182,16 +185,17 @@ impl PartitionReplica {
             log_start: fetch.position.log_start,
         };
         if remote.update(now, progress, leader_end, self.state.durability) {
-            // The expansion first: a joiner holds the high watermark from the moment it is proposed.
+            // Expand first, because a joining follower counts for the high watermark as soon as it
+            // is proposed.
             self.try_expand(now, fetch.broker, view, log, out);
             self.advance_high_watermark(now, view, log, out);
             self.complete_trimmed(log, out);
         }
     }
 
-    /// Moves the high watermark to the least counted end over the maximal in-sync set (committed and
-    /// proposed, KIP-497) and over the eligible followers outside of it that keep up, which are about
-    /// to join. Only forward, and only while the committed set is not under min ISR (KIP-966).
+    /// Advances the high watermark to the lowest counted end offset of two groups: the maximal ISR
+    /// (committed and proposed, KIP-497), and eligible caught-up followers that are about to join.
+    /// It never decreases, and does not move while the committed ISR is below min ISR (KIP-966).
     pub(crate) fn advance_high_watermark(
         &mut self,
         now: MonoTime,
@@ -232,14 +236,15 @@ impl PartitionReplica {
         }
         let members = self.maximal_isr();
         for broker in members.iter().filter(|b| **b != self.me) {
-            // A member that has not fetched in this epoch may have anything: nothing moves.
+            // The log of an ISR member that has not fetched in this epoch is unknown, so nothing
+            // can commit.
             let end = leader
                 .remotes
                 .get(*broker)?
                 .counted_end(self.state.durability)?;
             candidate = candidate.min(end);
         }
-        // What is wrong with the proposed member shows only where this second line does not hold.
+        // The check below would mask these planted bugs, which concern the proposed member.
         if planted("isr.joiner-does-not-count")
             || planted("isr.equal-epoch-settles-a-proposal")
             || planted("isr.refused-proposal-is-forgotten")
@@ -260,8 +265,8 @@ impl PartitionReplica {
         Some(candidate)
     }
 
-    /// Finds an offset for a client. `contact` says whether the controller session is good: without
-    /// it another leader may have moved the end.
+    /// Looks up an offset for a client. `contact` is whether the controller session is valid.
+    /// Without a session, another leader may have advanced the log end.
     pub fn list_offset(
         &mut self,
         spec: OffsetSpec,
@@ -300,9 +305,10 @@ impl PartitionReplica {
         }
     }
 
-    /// Where `asked` ends in this log, for a client that checks whether what it has read was cut off
-    /// (KIP-320): the greatest epoch not above it, and its exclusive end. Below all known epochs the
-    /// records are deleted, and all that is known is where the log begins (KIP-279); `None` above them.
+    /// Returns the greatest epoch not above `asked`, with its exclusive end offset. A client uses
+    /// it to detect that records it has read were truncated (KIP-320). If `asked` is below all
+    /// known epochs, its records have been deleted and the end is the log start (KIP-279). Returns
+    /// `None` if it is above all known epochs.
     pub fn epoch_end(
         &self,
         asked: LeaderEpoch,
@@ -320,7 +326,7 @@ impl PartitionReplica {
         Ok(log.epoch_end(asked).or_else(below_all))
     }
 
-    /// The node epoch of an assigned replica, for a fetch by call.
+    /// The node epoch of an assigned replica, for an in-process fetch.
     #[doc(hidden)]
     pub fn node_epoch_of(
         &self,
@@ -334,7 +340,7 @@ impl PartitionReplica {
             .ok_or(ReplicationError::UnknownReplica { broker })
     }
 
-    /// The session epoch after the newest one of a replica, for a fetch by call.
+    /// A replica's next session epoch, for an in-process fetch.
     #[doc(hidden)]
     pub fn next_session_epoch(&self, broker: BrokerId) -> u64 {
         match &self.role {
@@ -347,7 +353,7 @@ impl PartitionReplica {
         }
     }
 
-    /// The followers that lack more than `max` records: a figure for metrics, nothing else.
+    /// The followers that are more than `max` records behind. Used only for metrics.
     pub fn lagging_followers(&self, max: u64, log: &dyn ReplicaLog) -> Vec<BrokerId> {
         match &self.role {
             Role::Leader(leader) => leader
@@ -363,7 +369,7 @@ impl PartitionReplica {
         }
     }
 
-    /// A waiting write's caller is told apart by its id only.
+    /// The number of writes that wait for an acknowledgement.
     #[cfg(test)]
     pub(crate) fn waiting_acks(&self) -> usize {
         match &self.role {
@@ -373,12 +379,13 @@ impl PartitionReplica {
     }
 }
 
-/// Where the logs part, if they do (KIP-320, KIP-595): the leader's end of the greatest epoch not
-/// above the follower's last, when that is another epoch or ends before the follower's log.
+/// Detects divergence (KIP-320, KIP-595). It takes the leader's greatest epoch not above the
+/// follower's last epoch. The logs diverge if that is a different epoch, or if it ends before the
+/// follower's log does.
 fn divergence(fetch: &ReplicaFetch, log: &dyn ReplicaLog) -> Option<EpochEnd> {
     let position = &fetch.position;
     let Some(last) = position.last_fetched_epoch else {
-        // Without an epoch only an empty log can be trusted to agree with ours.
+        // Without an epoch, only an empty log is known to match the leader's.
         return (position.fetch_offset > position.log_start).then(|| EpochEnd {
             epoch: LeaderEpoch::new(-1),
             end: position.log_start,
@@ -387,8 +394,9 @@ fn divergence(fetch: &ReplicaFetch, log: &dyn ReplicaLog) -> Option<EpochEnd> {
     match log.epoch_end(last) {
         Some(ours) if ours.epoch < last || ours.end < position.fetch_offset => Some(ours),
         Some(_) => None,
-        // Our table begins above the follower's last epoch, whose records are deleted here: they were
-        // committed, so an offset at or above our start is consistent only if the log is empty there.
+        // The leader's epoch table starts above the follower's last epoch, so that epoch's records
+        // were committed and have been deleted here. A follower whose log extends beyond the
+        // leader's log start has therefore diverged.
         None => log
             .last_epoch()
             .filter(|ours| *ours > last && position.fetch_offset > log.log_start())

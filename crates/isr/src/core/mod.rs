@@ -1,4 +1,4 @@
-//! The protocol, without clock, sockets or threads.
+//! The sans-IO replication protocol: no clock, sockets or threads.
 
 mod consumer;
 mod deletion;

@@ -1,4 +1,4 @@
-//! One partition on one node: its role, and the changes of it.
+//! One replica of a partition, and its role changes.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -15,37 +15,37 @@ use super::remote::{Remote, Remotes};
 use super::types::{ClusterView, Flushed, Output, Settings};
 use crate::error::ReplicationError;
 
-/// What a leader knows, in one leader epoch.
+/// A leader's state in one leader epoch.
 #[derive(Debug, Clone)]
 pub(crate) struct Leader {
-    /// The log end when the epoch began. Until the high watermark reaches it, the true high
-    /// watermark is not known (KIP-207).
+    /// The log end offset when the epoch started. The true high watermark is unknown until the
+    /// local one reaches this offset (KIP-207).
     pub(crate) epoch_start: Offset,
     pub(crate) remotes: Remotes,
-    /// In a box, since it is rare.
+    /// The unresolved ISR proposal. Boxed because there rarely is one.
     pub(crate) pending: Option<Box<PendingIsr>>,
-    /// No expansion is proposed before this, after one was refused.
+    /// The backoff after a rejected ISR expansion: no expansion is proposed before this time.
     pub(crate) expand_not_before: MonoTime,
     pub(crate) next_lag_check: MonoTime,
-    /// When the followers outside the in-sync set are asked again where they stand, after an
-    /// expansion was refused.
+    /// When to ask followers outside the ISR for their fetch positions again, after a rejected
+    /// expansion.
     pub(crate) restate_at: Option<MonoTime>,
     pub(crate) waiting: WaitingWrites,
 }
 
-/// Whoever waits for an answer of a leader.
+/// The requests that wait for a leader's response.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WaitingWrites {
     /// Writes that wait for the local durable end (acks=1).
     pub(crate) durable: Purgatory,
     /// Writes that wait for the high watermark (acks=all).
     pub(crate) committed: Purgatory,
-    /// Deletions that wait for the in-sync replicas to follow.
+    /// Record deletions that wait for the in-sync replicas to apply them.
     pub(crate) trimmed: Purgatory,
 }
 
 impl WaitingWrites {
-    /// Answers all of them with `error`.
+    /// Fails all waiting requests with `error`.
     fn fail(mut self, error: &ReplicationError, out: &mut Vec<Output>) {
         let waiting = self.durable.drain().into_iter();
         let waiting = waiting.chain(self.committed.drain());
@@ -58,13 +58,13 @@ impl WaitingWrites {
     }
 }
 
-/// What a follower knows, in one leader epoch.
+/// A follower's state in one leader epoch.
 #[derive(Debug, Clone)]
 pub(crate) struct Follower {
     pub(crate) leader: BrokerId,
-    /// No fetch before this, after one was refused.
+    /// The backoff after a rejected fetch: no fetch is sent before this time.
     pub(crate) retry_at: MonoTime,
-    /// The leader's high watermark in its last answer.
+    /// The high watermark in the leader's last response.
     pub(crate) leader_high_watermark: Option<Offset>,
 }
 
@@ -76,10 +76,61 @@ pub(crate) enum Role {
     Offline(String),
 }
 
-/// One partition on one node.
+/// The sans-IO state machine of one replica of one partition.
 ///
-/// The log is passed in with every call; this is its only user, and everything here is a function of
-/// the inputs, so that a simulator replays a run from its seed and a model checker goes on from a copy.
+/// `ReplicationManager` drives it for you. Use it directly only to replicate on
+/// your own runtime or network.
+///
+/// The caller passes in the time and the log, and nothing else may modify that log. The state
+/// depends only on these inputs, so a simulator can replay a run from its RNG seed and a model
+/// checker can continue from a clone.
+///
+/// # Driving it
+///
+/// Create it with [`open`](Self::open), then call one method per event:
+///
+/// | Event | Call |
+/// |:--|:--|
+/// | The controller commits a partition state | [`apply`](Self::apply) |
+/// | The [`ClusterView`] changes | [`on_isr_committed`](Self::on_isr_committed) |
+/// | A client writes or reads | [`produce`](Self::produce), [`consumer_read`](Self::consumer_read) |
+/// | It [`follows`](Self::follows) a leader, and [`fetch_not_before`](Self::fetch_not_before) is `None` | send [`fetch_position`](Self::fetch_position) to the leader |
+/// | The leader receives that fetch | [`replica_fetch`](Self::replica_fetch) |
+/// | The follower receives the result | [`fetched`](Self::fetched) |
+/// | A flush finishes | [`flushed`](Self::flushed) |
+/// | The controller responds, or times out | [`alter_answered`](Self::alter_answered) |
+/// | [`next_deadline`](Self::next_deadline) or a quarter of the lag time passes | [`tick`](Self::tick) |
+///
+/// After each call, perform the [`Output`]s that it added to `out`. Each fetch of a follower needs
+/// a higher `session_epoch` than the previous one, and each restart needs a higher node epoch. Pass
+/// a failed fetch to `fetched` as `FetchReply::OutOfRange` if the error is `OffsetOutOfRange`, and
+/// as `FetchReply::Refused` otherwise.
+///
+/// This example commits one write on a partition with a single replica:
+///
+/// ```
+/// use rivven_isr::*;
+///
+/// let (me, now, view) = (BrokerId::new(1), MonoTime::default(), ClusterView::default());
+/// let partition = PartitionId::new(TopicId::from_bytes([1; 16]), 0);
+/// let settings = Settings::from(&ReplicationConfig::default());
+/// let (mut log, mut out) = (MemLog::default(), Vec::new());
+/// let mut replica = PartitionReplica::open(me, settings, partition, Offset::ZERO, &log)?;
+/// replica.apply_standalone(now, 1, &view, &mut log, &mut out);
+///
+/// let batch = BatchBuilder::new(0).record(0, None, Some(b"hello")).build()?;
+/// let deadline = now + std::time::Duration::from_secs(5);
+/// let write = ProduceIn { id: 7, batch: &batch, acks: Acks::All, deadline, contact: true };
+/// replica.produce(now, &[write], &view, &mut log, &mut out);
+/// assert!(out.contains(&Output::Flush));
+///
+/// // The flush job blocks, and may run on any thread.
+/// let ticket = log.begin_flush().ok_or("nothing to flush")?;
+/// let flushed = Flushed { end: ticket.end, generation: ticket.generation, result: ticket.job.run() };
+/// replica.flushed(now, flushed, &view, &mut log, &mut out);
+/// assert!(matches!(out.last(), Some(Output::Ack { id: 7, result: Ok(_) })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, Clone)]
 pub struct PartitionReplica {
     pub(crate) me: BrokerId,
@@ -88,18 +139,19 @@ pub struct PartitionReplica {
     pub(crate) role: Role,
     pub(crate) high_watermark: Offset,
     pub(crate) producers: ProducerTable,
-    /// Stored bytes were found to be wrong.
+    /// Whether the log has reported corruption.
     corrupt: bool,
-    /// The record was made here ([`crate::ReplicationManager::get_or_create`]), not by a controller.
+    /// Whether this node created the partition state itself
+    /// ([`crate::ReplicationManager::get_or_create`]), without a controller.
     pub(crate) standalone: bool,
 }
 
 impl PartitionReplica {
-    /// A replica over an opened log, without a role. `high_watermark_hint` comes from a checkpoint: it
-    /// is only where the high watermark starts and never a reason to cut the log (KIP-101).
+    /// Creates a replica without a role on an open log. `high_watermark_hint` comes from a
+    /// checkpoint. It only sets the initial high watermark, and never causes truncation (KIP-101).
     ///
     /// # Errors
-    /// If the log cannot be scanned for its producers.
+    /// The log cannot be scanned to rebuild the producer table.
     pub fn open(
         me: BrokerId,
         settings: impl Into<Arc<Settings>>,
@@ -122,13 +174,13 @@ impl PartitionReplica {
         })
     }
 
-    /// Whether a controller has spoken about this partition.
+    /// Whether a partition state has been applied.
     pub fn has_record(&self) -> bool {
         self.state.partition_epoch.get() >= 0
     }
 
-    /// Applies a committed record. An older one changes nothing; an equal one is allowed, since the
-    /// answer to a proposal may have brought it first.
+    /// Applies a committed partition state. An older state is ignored. An equal one is accepted,
+    /// because the response to an ISR proposal may have delivered it first.
     pub fn apply(
         &mut self,
         now: MonoTime,
@@ -145,7 +197,8 @@ impl PartitionReplica {
         let was_standalone = std::mem::replace(&mut self.standalone, false);
         let newer = record.partition_epoch > self.state.partition_epoch;
         let same_epoch = record.leader_epoch == self.state.leader_epoch;
-        // Nobody else can have led in between, so that what waits here still stands in the log.
+        // With consecutive epochs no other replica has led in between, so the waiting writes are
+        // still in the log.
         let goes_on =
             self.state.leader_epoch.next() == Some(record.leader_epoch) && !was_standalone;
         let lazy = self.state.durability == Durability::Replicated;
@@ -203,7 +256,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Leads, with the writes that wait since the epoch before, if it led that one.
+    /// Becomes the leader. `waiting` holds the writes from the previous epoch, if this replica led
+    /// it.
     fn become_leader(
         &mut self,
         now: MonoTime,
@@ -215,16 +269,16 @@ impl PartitionReplica {
         self.leave_role(out);
         let epoch = self.state.leader_epoch;
         let last = log.last_epoch();
-        // Leading an epoch that the log already holds, after a restart that may have lost a tail,
-        // would write a second history under the same epoch, which no truncation by epoch can tell
-        // from the first. Only a replica without others may: nobody has the first history.
+        // A restart may have lost the log's tail. Leading the same epoch again would then write
+        // different records under that epoch, which truncation by epoch cannot detect. Only a sole
+        // replica may do so, because no other replica has the lost records.
         let again = last.is_some_and(|last| last >= epoch) && !planted("isr.leads-an-epoch-twice");
         if again && (last > Some(epoch) || self.state.replicas.len() > 1) {
             waiting.fail(&self.not_leader(), out);
             return;
         }
         let epoch_start = log.log_end();
-        // KAFKA-7415: the epoch is assigned even when no record follows.
+        // KAFKA-7415: assign the epoch even if no record follows.
         if !again && let Err(error) = log.assign_epoch_lazily(epoch, epoch_start) {
             let error = self.on_log_error(&error, out);
             waiting.fail(&error, out);
@@ -256,7 +310,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Ends the current role: writes that wait have an unknown outcome now.
+    /// Ends the current role. Waiting writes fail with an unknown outcome.
     fn leave_role(&mut self, out: &mut Vec<Output>) {
         let error = self.not_leader();
         self.fail_waiting(&error, out);
@@ -264,14 +318,14 @@ impl PartitionReplica {
         out.push(Output::RoleChanged);
     }
 
-    /// Answers all waiting writes with `error`.
+    /// Fails all waiting writes with `error`.
     pub fn fail_waiting(&mut self, error: &ReplicationError, out: &mut Vec<Output>) {
         if let Role::Leader(leader) = &mut self.role {
             take(&mut leader.waiting).fail(error, out);
         }
     }
 
-    /// Fail-stop: refuses everything from now on.
+    /// Takes the replica offline permanently (fail-stop). It refuses all later requests.
     pub fn go_offline(&mut self, reason: String, out: &mut Vec<Output>) {
         let error = ReplicationError::LogUnavailable {
             reason: reason.clone(),
@@ -281,13 +335,13 @@ impl PartitionReplica {
         out.push(Output::RoleChanged);
     }
 
-    /// Goes offline because of `error`, whatever its kind.
+    /// Takes the replica offline because of `error`, whatever its kind.
     pub fn fail(&mut self, error: &LogError, out: &mut Vec<Output>) {
         self.corrupt |= matches!(error, LogError::Corrupt { .. });
         self.go_offline(error.to_string(), out);
     }
 
-    /// Turns a log error into the caller's error; a failed or corrupt log goes offline.
+    /// Converts a log error for the caller, and takes a failed or corrupt log offline.
     pub(crate) fn on_log_error(
         &mut self,
         error: &LogError,
@@ -307,8 +361,8 @@ impl PartitionReplica {
         }
     }
 
-    /// How many must be in sync for anything to commit. A standalone partition does not know its replicas yet, so that
-    /// their number is no limit.
+    /// The ISR size that a commit requires. For a standalone partition it is not capped at the
+    /// number of replicas, because more may still join.
     pub(crate) fn min_isr(&self) -> usize {
         if self.standalone {
             usize::try_from(self.state.min_isr).unwrap_or(usize::MAX)
@@ -317,7 +371,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Whether the committed in-sync set is too small for that.
+    /// Whether the committed ISR is too small for a commit.
     pub(crate) fn is_under_min_isr(&self) -> bool {
         self.state.isr.len() < self.min_isr()
     }
@@ -326,7 +380,7 @@ impl PartitionReplica {
         self.settings.lag_max_time / 4
     }
 
-    /// How soon what was appended should become durable.
+    /// The flush request for newly appended records, which depends on the durability mode.
     pub(crate) fn flush_wish(&self) -> Output {
         match self.state.durability {
             Durability::Fsync => Output::Flush,
@@ -334,7 +388,7 @@ impl PartitionReplica {
         }
     }
 
-    /// The end of this replica's own log that counts for the high watermark.
+    /// The offset up to which this replica's log counts for the high watermark.
     pub(crate) fn counted_end(&self, log: &dyn ReplicaLog) -> Offset {
         match self.state.durability {
             Durability::Fsync if planted("isr.counts-what-is-not-synced") => log.log_end(),
@@ -343,7 +397,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Takes note of a finished flush.
+    /// Handles a finished flush.
     pub fn flushed(
         &mut self,
         now: MonoTime,
@@ -358,7 +412,7 @@ impl PartitionReplica {
             result,
         } = flushed;
         if let Err(error) = log.finish_flush(end, generation, result) {
-            // Whatever it was, a log that cannot become durable is of no use (fail-stop).
+            // A log that cannot be flushed goes offline, whatever the error (fail-stop).
             self.fail(&error, out);
             return;
         }
@@ -375,10 +429,10 @@ impl PartitionReplica {
         self.checkpoint(self.settings.checkpoint_bytes, log);
     }
 
-    /// Lets the log note where it stands, if at least so many bytes were appended since the last time or a segment has
-    /// begun: the next opening reads no more than what comes after.
+    /// Writes a recovery checkpoint if at least `least_bytes` were appended, or a segment was
+    /// started, since the last one. Reopening the log then reads only what follows the checkpoint.
     pub fn checkpoint(&self, least_bytes: u64, log: &mut dyn ReplicaLog) {
-        // The producers of a log that has failed may be those of records that it has not.
+        // After a log failure, the producer table may include records that the log lacks.
         let is_sound = !self.is_offline();
         let is_due =
             log.bytes_since_checkpoint() >= least_bytes || log.has_rolled_since_checkpoint();
@@ -387,7 +441,8 @@ impl PartitionReplica {
         }
     }
 
-    /// What follows from time alone: expired writes, lagging followers, proposals to repeat.
+    /// Handles timers: expires waiting writes, checks for lagging followers and resends ISR
+    /// proposals.
     pub fn tick(
         &mut self,
         now: MonoTime,
@@ -416,13 +471,14 @@ impl PartitionReplica {
         }
         if lag_check {
             self.check_lag(now, view, log, out);
-            // A replica outside the set that has fallen behind holds the high watermark no longer.
+            // A replica outside the ISR that has fallen behind no longer holds back the high
+            // watermark.
             self.advance_high_watermark(now, view, log, out);
         }
     }
 
-    /// Before when [`PartitionReplica::tick`] has nothing to do; `None` if nothing waits, so that only the
-    /// check for lagging followers is ever due.
+    /// The earliest time at which [`PartitionReplica::tick`] has work. `None` if nothing is
+    /// waiting; only the periodic check for lagging followers is due then.
     pub fn next_deadline(&self) -> Option<MonoTime> {
         let Role::Leader(leader) = &self.role else {
             return None;
@@ -440,24 +496,24 @@ impl PartitionReplica {
         Some(first.min(lag_check))
     }
 
-    /// Gives the role up for good: the partition is removed, or the node stops.
+    /// Gives up the current role because the partition is removed or the node is stopping.
     pub fn retire(&mut self, out: &mut Vec<Output>) {
         if !self.is_offline() {
             self.leave_role(out);
         }
     }
 
-    /// The committed record in force; its epochs are -1 before the first.
+    /// The current partition state. Its epochs are -1 until the first one is applied.
     pub fn record(&self) -> &PartitionState {
         &self.state
     }
 
-    /// Whether its log has failed.
+    /// Whether the log has failed.
     pub const fn is_offline(&self) -> bool {
         matches!(self.role, Role::Offline(_))
     }
 
-    /// Whether stored bytes were found to be wrong.
+    /// Whether the log has reported corruption.
     pub const fn is_corrupt(&self) -> bool {
         self.corrupt
     }
@@ -467,7 +523,8 @@ impl PartitionReplica {
         self.high_watermark
     }
 
-    /// Whether writes wait for this replica's flushes. Nobody waits for one that catches up, however much it has to sync.
+    /// Whether writes wait for this replica's flushes. They never wait for a replica that is
+    /// catching up, however much it has to sync.
     pub fn is_flush_awaited(&self) -> bool {
         self.durability() == Durability::Fsync && self.state.isr.contains(&self.me)
     }

@@ -1,4 +1,4 @@
-//! The leader's side: clients' writes. Those that come together are appended together.
+//! The leader's handling of client writes. Writes that arrive together are appended together.
 
 use rivven_core_types::{LogError, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog, planted};
 
@@ -9,17 +9,17 @@ use super::purgatory::Waiting;
 use super::types::{Acks, ClusterView, Output, ProduceIn};
 use crate::error::ReplicationError;
 
-/// A write that has been let in, and where its records are or will be.
+/// An accepted write and its offsets.
 struct Admitted<'a> {
     write: &'a ProduceIn<'a>,
     base: Offset,
     end: Offset,
-    /// Whether it has yet to be appended; a duplicate has not.
+    /// Whether the write still has to be appended; `false` for a duplicate.
     is_fresh: bool,
 }
 
 impl PartitionReplica {
-    /// Clients' writes, in their order. The answers come as [`Output::Ack`].
+    /// Appends client writes in order. Each result is delivered as an [`Output::Ack`].
     pub fn produce(
         &mut self,
         now: MonoTime,
@@ -32,7 +32,7 @@ impl PartitionReplica {
             let (row, rest) = writes.split_at(row_length(writes));
             writes = rest;
             if let Some(error) = self.append_row(now, row, log, out) {
-                // A later write of a producer must not overtake one that has to be repeated.
+                // A producer's later write must not overtake one that has to be retried.
                 out.extend(writes.iter().map(|write| Output::Ack {
                     id: write.id,
                     result: Err(ReplicationError::from_log(&error)),
@@ -43,8 +43,8 @@ impl PartitionReplica {
         self.advance_high_watermark(now, view, log, out);
     }
 
-    /// Appends writes of which each has another producer with one call. Returns why the log did not take
-    /// all of them.
+    /// Appends writes from distinct producers with one call to the log. Returns the error if the
+    /// log did not store all of them.
     fn append_row(
         &mut self,
         now: MonoTime,
@@ -105,8 +105,8 @@ impl PartitionReplica {
         failure
     }
 
-    /// Says whether a write is taken, with `ahead` others before it, and where it goes: to `log_end` unless
-    /// it is there already.
+    /// Validates a write that has `ahead` accepted writes before it, and determines its offsets. It
+    /// goes to `log_end` unless it is a duplicate.
     fn admit<'a>(
         &self,
         write: &'a ProduceIn<'a>,
@@ -154,8 +154,8 @@ impl PartitionReplica {
         })
     }
 
-    /// Acknowledges at once what needs no more; a duplicate waits for the same as the original did,
-    /// since its first copy may not be committed yet.
+    /// Acknowledges a write now if its condition is met, and queues it otherwise. A duplicate waits
+    /// for the same offset as the original, which may not be committed yet.
     fn await_ack(
         &mut self,
         acks: Acks,
@@ -181,7 +181,7 @@ impl PartitionReplica {
         }
     }
 
-    /// Acknowledges acks=1 writes that are durable here.
+    /// Acknowledges the acks=1 writes that the leader has stored.
     pub(crate) fn complete_durable(&mut self, log: &dyn ReplicaLog, out: &mut Vec<Output>) {
         let reached = self.counted_end(log);
         if let Role::Leader(leader) = &mut self.role {
@@ -192,8 +192,8 @@ impl PartitionReplica {
     }
 }
 
-/// How many writes can be judged before any of them is appended: up to the second one of a producer, whose
-/// sequence continues the first one's.
+/// How many writes can be validated before any is appended. The group ends before a producer's
+/// second write, whose sequence check depends on the first.
 fn row_length(writes: &[ProduceIn<'_>]) -> usize {
     let mut producers: Vec<ProducerId> = Vec::new();
     let repeats = |write: &ProduceIn<'_>| {

@@ -1,10 +1,11 @@
-//! Idempotent producers (KIP-98): what each has written last, so that a retry is recognised.
+//! The producer table (KIP-98): each idempotent producer's latest batches, used to detect retries.
 //!
-//! The table is a function of the log, and followers keep it as leaders do, so that deduplication survives
-//! a failover. When the log is opened, and after every truncation, it is built again: from the table that
-//! the log kept at its last checkpoint ([`ReplicaLog::checkpoint`]) and the batches since.
+//! The table is derived from the log. Followers maintain it too, so deduplication survives a
+//! failover. It is rebuilt when the log is opened and after every truncation, from the last
+//! checkpoint ([`ReplicaLog::checkpoint`]) and the batches after it.
 //!
-//! Who has not written for a day is forgotten: each start of a client takes a new producer id.
+//! A producer expires after a day without writes, because each client start takes a new producer
+//! id.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -16,25 +17,25 @@ use rivven_core_types::{
 use super::sorted_deque::SortedDeque;
 use crate::error::ReplicationError;
 
-/// Batches remembered per producer: as many as a client may have in flight (KIP-98).
+/// Batches tracked per producer, which is how many a client may have in flight (KIP-98).
 const BATCHES_PER_PRODUCER: usize = 5;
 
-/// A producer that has been silent for so long is forgotten within as much again: Kafka's
-/// `producer.id.expiration.ms`.
+/// A producer expires after one to two times this period without writes (Kafka's
+/// `producer.id.expiration.ms`).
 const SILENCE: Duration = Duration::from_secs(24 * 3_600);
 
-/// What an encoded table begins with: whether producers were forgotten. Builds that did not note the greatest id wrote
-/// the second.
+/// The first byte of an encoded table says whether any producer was evicted. The second value is
+/// read but no longer written; it lacks the greatest evicted id.
 const FORGOT_NOBODY: u8 = 0;
 const FORGOT_SOMEBODY: u8 = 1;
 const FORGOT_UP_TO: u8 = 2;
 
-/// How a batch relates to what its producer wrote before.
+/// How a batch relates to its producer's earlier batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SequenceCheck {
-    /// It continues, or the batch is not idempotent: append it.
+    /// It is next in sequence, or not idempotent: append it.
     Fresh,
-    /// It is in the log already.
+    /// It is already in the log.
     Duplicate {
         /// Offset of its first record.
         base: Offset,
@@ -51,7 +52,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// The offset after its last record: offsets and sequences advance together.
+    /// The offset after the batch's last record. Offsets and sequence numbers advance together.
     fn end(&self) -> Offset {
         let delta = (self.last.wrapping_sub(self.first) & i32::MAX).unsigned_abs();
         self.base
@@ -77,18 +78,19 @@ impl Producer {
 #[derive(Debug, Clone)]
 pub(crate) struct ProducerTable {
     max: usize,
-    /// `None` until there is one: many partitions never have any.
+    /// `None` until the first idempotent write, since many partitions never get one.
     known: Option<Box<Known>>,
 }
 
 #[derive(Debug, Clone)]
 struct Known {
     producers: SortedDeque<ProducerId, Producer>,
-    /// End of each producer's newest batch, to find the one that has been silent longest.
+    /// The end offset of each producer's newest batch, to find the least recently active producer.
     by_age: SortedDeque<Offset, ProducerId>,
-    /// The greatest id that was forgotten. Ids are given out in ascending blocks: a greater one was not.
+    /// The greatest evicted id. Ids are allocated in ascending blocks, so no greater id was
+    /// evicted.
     forgot: Option<ProducerId>,
-    /// When the silent were looked for last, and where the log ended then.
+    /// The time of the last expiry check, and the log end at that time.
     looked: Option<(MonoTime, Offset)>,
 }
 
@@ -100,7 +102,7 @@ static NOBODY: Known = Known {
 };
 
 impl Known {
-    /// Forgets those that have been silent longest, if there are more than `max`.
+    /// Evicts the least recently active producers until at most `max` remain.
     fn keep_within(&mut self, max: usize) {
         while self.producers.len() > max {
             self.forget_oldest();
@@ -130,7 +132,7 @@ impl ProducerTable {
         self.known.as_deref().unwrap_or(&NOBODY)
     }
 
-    /// Builds the table from the log's checkpoint and the headers of the batches behind it.
+    /// Builds the table from the log's checkpoint and the headers of the batches after it.
     pub(crate) fn rebuild(max: usize, log: &dyn ReplicaLog) -> Result<Self, LogError> {
         let kept = log
             .producers()
@@ -145,7 +147,7 @@ impl ProducerTable {
         Ok(table)
     }
 
-    /// The table for [`ReplicaLog::checkpoint`]: docs/formats.md.
+    /// Encodes the table for [`ReplicaLog::checkpoint`]. The format is in docs/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self.known().forgot {
@@ -169,7 +171,7 @@ impl ProducerTable {
         out
     }
 
-    /// `None` if it is not a table that this build writes.
+    /// Returns `None` if the bytes are not a valid table.
     fn decode(max: usize, mut bytes: &[u8]) -> Option<Self> {
         let mut table = NOBODY.clone();
         let [forgot] = take(&mut bytes)?;
@@ -198,7 +200,7 @@ impl ProducerTable {
             by_age.push((batches.last()?.end(), id));
             table.producers.insert(id, Producer { epoch, batches });
         }
-        // In this order nothing has to be moved.
+        // Inserting in ascending order moves no entries.
         by_age.sort_unstable();
         for (end, id) in by_age {
             table.by_age.insert(end, id);
@@ -209,18 +211,18 @@ impl ProducerTable {
         Some(Self { max, known })
     }
 
-    /// Number of producers remembered.
+    /// The number of tracked producers.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.known().producers.len()
     }
 
-    /// Checks a client's batch against what its producer wrote before.
+    /// Checks a client's batch against its producer's earlier batches.
     ///
-    /// `log_complete` says whether the log still has all records since offset 0. An unknown producer
-    /// may begin anywhere only if its state may have been deleted with its records; otherwise a
-    /// sequence above 0 means that an earlier batch is still on its way, and accepting this one would
-    /// swap the two.
+    /// `log_complete` is whether the log still has all records from offset 0. An unknown producer
+    /// may start at any sequence number only if its state may have been deleted. Otherwise a
+    /// sequence number above 0 means that an earlier batch is still in flight, and accepting this
+    /// one would reorder the two.
     pub(crate) fn check(
         &self,
         header: &BatchHeader,
@@ -278,7 +280,7 @@ impl ProducerTable {
         )
     }
 
-    /// Takes note of a batch that is in the log from `base` on.
+    /// Records a batch that was appended at offset `base`.
     pub(crate) fn record(&mut self, header: &BatchHeader, base: Offset) {
         let Some((id, epoch, first)) = header.producer() else {
             return;
@@ -306,7 +308,7 @@ impl ProducerTable {
         known.keep_within(self.max);
     }
 
-    /// Forgets those that have been silent for too long. Called from time to time.
+    /// Evicts expired producers. Called periodically.
     pub(crate) fn forget_silent(&mut self, now: MonoTime, log_end: Offset) {
         let Some(known) = &mut self.known else {
             return;
@@ -446,7 +448,7 @@ mod tests {
         assert_eq!(table.len(), 3);
         look(&mut table, 1_024, 4);
         assert_eq!(table.len(), 2);
-        // It may go on; whoever has an id that was never forgotten begins with 0.
+        // An evicted producer may continue. A producer with a higher id must start at 0.
         assert!(table.check(batch(1, 0, 1, 1).header(), true).is_ok());
         assert!(table.check(batch(4, 0, 1, 1).header(), true).is_err());
         let kept = ProducerTable::decode(10, &table.encode()).unwrap();

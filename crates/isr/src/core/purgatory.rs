@@ -1,36 +1,36 @@
-//! Writes that wait for an offset, ordered by that offset.
+//! The purgatory: writes that wait for an offset, ordered by that offset.
 
 use std::collections::VecDeque;
 
 use rivven_core_types::{MonoTime, Offset, planted};
 
-/// A caller's handle of a waiting write.
+/// The id with which a caller identifies a waiting write.
 pub type AckId = u64;
 
-/// A write that waits until an end reaches `required`.
+/// A write that waits until an end offset reaches `required`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Waiting {
-    /// The caller's handle.
+    /// The caller's id for the write.
     pub(crate) id: AckId,
     /// The offset after its last record.
     pub(crate) required: Offset,
     /// The offset of its first record.
     pub(crate) base: Offset,
-    /// When it began to wait.
+    /// When it started waiting.
     pub(crate) since: MonoTime,
-    /// When it stops waiting.
+    /// When it times out.
     pub(crate) deadline: MonoTime,
 }
 
-/// Writes ordered by required offset, so that completing costs only what completes.
+/// Writes ordered by required offset, so that completion touches only the writes that complete.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Purgatory(Option<Box<Queue>>);
 
-/// A partition that rests has none.
+/// Not allocated for an idle partition.
 #[derive(Debug, Clone, Default)]
 struct Queue {
     writes: VecDeque<Waiting>,
-    /// Not later than the earliest of their deadlines.
+    /// A lower bound on the writes' deadlines.
     next_deadline: Option<MonoTime>,
 }
 
@@ -43,12 +43,12 @@ impl Purgatory {
         self.len() == 0
     }
 
-    /// Before when no write expires; `None` if none waits.
+    /// A time before which no write expires; `None` if none is waiting.
     pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
         self.0.as_ref()?.next_deadline.filter(|_| !self.is_empty())
     }
 
-    /// Adds a write. Appends arrive in order; only a duplicate goes further to the front.
+    /// Adds a write. New writes arrive in offset order; only a duplicate is inserted further ahead.
     pub(crate) fn insert(&mut self, waiting: Waiting) {
         let queue = self.0.get_or_insert_default();
         let at = queue
@@ -59,7 +59,7 @@ impl Purgatory {
         *next = waiting.deadline.min(*next);
     }
 
-    /// Takes out the next write that needs no more than `reached` (an exclusive end).
+    /// Removes the next write whose required offset is at most `reached` (an exclusive end).
     pub(crate) fn pop_reached(&mut self, reached: Offset) -> Option<Waiting> {
         let writes = &mut self.0.as_mut()?.writes;
         let reached = if planted("isr.acks-one-record-early") {
@@ -70,7 +70,7 @@ impl Purgatory {
         (writes.front()?.required <= reached).then(|| writes.pop_front())?
     }
 
-    /// Takes out the writes whose deadline has passed.
+    /// Removes the writes whose deadline has passed.
     pub(crate) fn expire(&mut self, now: MonoTime) -> VecDeque<Waiting> {
         if self.next_deadline().is_some_and(|next| next > now) {
             return VecDeque::new();
@@ -86,7 +86,7 @@ impl Purgatory {
         expired
     }
 
-    /// Takes out everything.
+    /// Removes all writes.
     pub(crate) fn drain(&mut self) -> VecDeque<Waiting> {
         self.0.take().map(|queue| queue.writes).unwrap_or_default()
     }

@@ -1,38 +1,38 @@
-//! A follower as its leader sees it.
+//! The leader's view of its followers.
 
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, Durability, MonoTime, NodeEpoch, Offset, planted};
 
-/// What a fetch says about the follower's log, once it is known not to diverge.
+/// A follower's log position, from a fetch that passed the divergence check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// The life of the broker that fetched.
+    /// The follower's node epoch.
     pub(crate) node_epoch: NodeEpoch,
-    /// The fetch's number within its session; grows with every fetch of that life.
+    /// The fetch's number, which increases with every fetch in that node epoch.
     pub(crate) session_epoch: u64,
-    /// The end of the follower's log.
+    /// The follower's log end offset.
     pub(crate) log_end: Offset,
-    /// The end of what it has on stable storage.
+    /// The end of the records that the follower has on stable storage.
     pub(crate) durable_end: Offset,
-    /// Its log's first offset.
+    /// The follower's log start offset.
     pub(crate) log_start: Offset,
 }
 
-/// A follower's state in one leader epoch. Fresh in every epoch: what an earlier epoch knew says
-/// nothing about the log after a truncation.
+/// A follower's state in one leader epoch. It is reset in each epoch, because the follower may have
+/// truncated its log since.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Remote {
     /// The newest progress; `None` until the first fetch in this leader epoch.
     pub(crate) progress: Option<Progress>,
-    /// When it last had everything that the leader had (KIP-16).
+    /// When the follower last had all of the leader's records (KIP-16).
     last_caught_up: Option<MonoTime>,
     last_fetch: Option<(MonoTime, Offset)>,
 }
 
 impl Remote {
-    /// A follower that has not fetched yet. Members of the in-sync set get a full lag time before
-    /// they count as lagging.
+    /// Creates the state of a follower that has not fetched yet. An ISR member gets a full lag time
+    /// before it counts as lagging.
     pub(crate) const fn new(last_caught_up: Option<MonoTime>) -> Self {
         Self {
             progress: None,
@@ -41,25 +41,25 @@ impl Remote {
         }
     }
 
-    /// Forgets the progress: the broker has a new life.
+    /// Discards the progress because the broker has a new node epoch.
     pub(crate) const fn forget_progress(&mut self) {
         self.progress = None;
         self.last_fetch = None;
     }
 
-    /// Counts the follower as caught up at `at`.
+    /// Marks the follower as caught up at `at`.
     pub(crate) fn caught_up_at(&mut self, at: MonoTime) {
         self.last_caught_up = self.last_caught_up.max(Some(at));
     }
 
-    /// It will not catch up soon, whatever it had until now.
+    /// Marks the follower as lagging, regardless of its earlier progress.
     pub(crate) const fn give_up(&mut self) {
         self.last_caught_up = None;
         self.last_fetch = None;
     }
 
-    /// The follower fetched at `at` and stood where it had told. It still had everything then if it had
-    /// everything until now, which `leader_end` tells.
+    /// Records a fetch at `at` with an unchanged position. If the follower has reached
+    /// `leader_end`, it was also caught up at that time.
     pub(crate) fn polled(&mut self, at: MonoTime, leader_end: Offset, durability: Durability) {
         if self
             .counted_end(durability)
@@ -69,8 +69,8 @@ impl Remote {
         }
     }
 
-    /// Takes newer progress; `false` if it is older than what is known (delayed or repeated).
-    /// `leader_end` is the leader's log end before the read that answers the fetch.
+    /// Records newer progress. Returns `false` for a delayed or repeated fetch. `leader_end` is the
+    /// leader's log end before the read that serves this fetch.
     pub(crate) fn update(
         &mut self,
         now: MonoTime,
@@ -96,12 +96,13 @@ impl Remote {
         true
     }
 
-    /// The end that counts for the high watermark; `None` before the first fetch in this epoch.
+    /// The end offset that counts for the high watermark; `None` before the first fetch in this
+    /// epoch.
     pub(crate) fn counted_end(&self, durability: Durability) -> Option<Offset> {
         self.progress.as_ref().map(|p| counted(p, durability))
     }
 
-    /// Whether it has everything, or had it within `lag_max`.
+    /// Whether the follower has all records, or had them within the last `lag_max`.
     pub(crate) fn is_caught_up(
         &self,
         now: MonoTime,
@@ -117,8 +118,8 @@ impl Remote {
     }
 }
 
-/// The followers of one partition, in the order of their ids. They are so few that a map would be mostly
-/// empty, and there is one of these for every partition led.
+/// The followers of one partition, sorted by id. Every led partition has one such list, and a map
+/// would be mostly empty.
 #[derive(Debug, Clone)]
 pub(crate) struct Remotes(Box<[(BrokerId, Remote)]>);
 

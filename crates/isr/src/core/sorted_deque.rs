@@ -1,7 +1,7 @@
-//! An ordered map for keys that mostly come at one end and go at the other.
+//! An ordered map for keys that are mostly added at one end and removed at the other.
 //!
-//! Most partitions have one producer or a few, and a tree takes room for eleven with its first. A change in the
-//! middle moves up to half of the entries.
+//! Most partitions have only a few producers, and a `BTreeMap` allocates space for eleven entries
+//! at once. A change in the middle moves up to half of the entries.
 
 use std::collections::VecDeque;
 
@@ -40,7 +40,7 @@ impl<K: Ord, V> SortedDeque<K, V> {
         &mut self.0[at].1
     }
 
-    /// Adds a key that it does not have.
+    /// Adds a key that is not in the map yet.
     pub(crate) fn insert(&mut self, key: K, value: V) {
         self.get_or_insert_with(key, || value);
     }

@@ -1,4 +1,5 @@
-//! A partition that no controller knows: its leader makes the record itself, and is the only one that ever leads it.
+//! Partitions without a controller. The leader creates the partition state itself, and no other
+//! replica ever leads.
 
 use std::sync::Arc;
 
@@ -12,8 +13,9 @@ use super::remote::{Remote, Remotes};
 use super::types::{ClusterView, Output};
 
 impl PartitionReplica {
-    /// Makes a partition that this node leads, until a controller's record replaces it. Nothing commits until `min_isr`
-    /// replicas are in sync. Does nothing if there is a record already.
+    /// Makes this node the leader without a controller, until a controller's state replaces the
+    /// local one. Nothing commits until `min_isr` replicas are in sync. Does nothing if a partition
+    /// state has already been applied.
     pub fn apply_standalone(
         &mut self,
         now: MonoTime,
@@ -46,8 +48,9 @@ impl PartitionReplica {
         self.standalone = true;
     }
 
-    /// Makes `broker` a replica of a standalone partition, outside the in-sync set until it has caught up. Returns whether
-    /// it has become one: not of a controller's partition, and not beyond the greatest replication factor.
+    /// Adds `broker` as a replica of a standalone partition. It stays outside the ISR until it has
+    /// caught up. Returns `false` if it already is a replica, the partition has a controller, or
+    /// the maximum replication factor is reached.
     #[doc(hidden)]
     pub fn add_standalone_replica(&mut self, broker: BrokerId) -> bool {
         let has_room = self.standalone && self.state.replicas.len() < MAX_REPLICATION_FACTOR;
@@ -93,8 +96,8 @@ impl PartitionReplica {
         is_added.then_some(()).ok_or(UnknownReplica { broker })
     }
 
-    /// Readies the log for the first record of a controller, which gave its epochs to nobody; `false` if it is offline
-    /// instead.
+    /// Prepares the log for the first state from a controller, which knows nothing of the
+    /// standalone epochs. Returns `false` if the replica went offline instead.
     pub(crate) fn leave_standalone(
         &mut self,
         leads: bool,
@@ -106,7 +109,7 @@ impl PartitionReplica {
                 self.go_offline(error.to_string(), out);
             }
         } else if !leads || log.last_epoch() > Some(self.state.leader_epoch) {
-            // Gone on with from here, the logs could part without anyone noticing.
+            // Continuing from here could make the logs diverge undetectably.
             let reason =
                 "it holds records written before the partition had a record in the cluster";
             self.go_offline(reason.to_owned(), out);

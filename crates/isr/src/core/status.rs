@@ -1,4 +1,4 @@
-//! What others see of a replica.
+//! The published status of a replica.
 
 use std::sync::Arc;
 
@@ -8,58 +8,59 @@ use rivven_core_types::{
 
 use super::partition::{PartitionReplica, Role, blank_record};
 
-/// What this node does for a partition.
+/// This node's role for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// Leads it.
+    /// It leads the partition.
     Leader,
-    /// Follows a leader.
+    /// It follows a leader.
     Follower,
-    /// Holds a log, but there is no leader, or this replica may not lead the epoch it was given.
+    /// It has a log but no role: there is no leader, or it may not lead the epoch that it was
+    /// given.
     Idle,
-    /// The log has failed; everything is refused.
+    /// Its log has failed, and it refuses all requests.
     Offline,
 }
 
-/// A follower as its leader sees it.
+/// The leader's view of a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The broker.
     pub broker: BrokerId,
-    /// The end of its log, if it has fetched in this leader epoch.
+    /// The follower's log end offset, if it has fetched in this leader epoch.
     pub log_end: Option<Offset>,
-    /// The end of what it has on stable storage.
+    /// The end of the records that the follower has on stable storage.
     pub durable_end: Option<Offset>,
 }
 
-/// A snapshot of a partition's state, published by its owner.
+/// A snapshot of a replica's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionStatus {
     /// The partition.
     pub partition: PartitionId,
-    /// What this node does for it.
+    /// This node's role.
     pub role: ReplicaRole,
     /// The leader, if there is one.
     pub leader: Option<BrokerId>,
     /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The version of the partition's record.
+    /// The version of the partition state.
     pub partition_epoch: PartitionEpoch,
     /// The high watermark.
     pub high_watermark: Offset,
-    /// The log's first offset.
+    /// The log start offset.
     pub log_start: Offset,
     /// The log end offset.
     pub log_end: Offset,
-    /// The end of what is on stable storage here.
+    /// The end of the records that this replica has on stable storage.
     pub durable_end: Offset,
-    /// Bytes of the batches that the log holds here.
+    /// Bytes of the batches in this replica's log.
     pub size_bytes: u64,
-    /// The last entry of the log's epoch table.
+    /// The last leader epoch in the log.
     pub last_epoch: Option<LeaderEpoch>,
-    /// The committed in-sync set.
+    /// The committed ISR.
     pub isr: Vec<BrokerId>,
-    /// Whether the committed in-sync set is under `min.insync.replicas`.
+    /// Whether the committed ISR is smaller than `min.insync.replicas`.
     pub under_min_isr: bool,
     /// The assigned replicas.
     pub replicas: Vec<BrokerId>,
@@ -67,12 +68,13 @@ pub struct PartitionStatus {
     pub followers: Vec<ReplicaStatus>,
     /// Why the log is offline.
     pub offline_reason: Option<String>,
-    /// The log is offline because stored bytes are wrong, not because the disk failed: once another
-    /// replica leads and nobody counts on this one, it is made anew from there.
+    /// Whether the log is offline because of corruption rather than a disk failure. A corrupt log
+    /// is rebuilt from the leader once another replica leads and this one is no longer electable.
     pub corrupt: bool,
 }
 
-/// A [`PartitionStatus`] as it is kept for every partition: it shares the record.
+/// The compact form of a [`PartitionStatus`], which is kept for every partition. It shares the
+/// partition state instead of copying it.
 #[derive(Debug, Clone)]
 #[doc(hidden)]
 pub struct CompactStatus {
@@ -121,12 +123,12 @@ impl CompactStatus {
         self.high_watermark
     }
 
-    /// Bytes of the log, if this node leads.
+    /// The log's size in bytes, if this node leads.
     pub fn led_bytes(&self) -> Option<u64> {
         matches!(self.role, CompactRole::Leader { .. }).then_some(self.size_bytes)
     }
 
-    /// If the log has failed, whether stored bytes are wrong.
+    /// `None` unless the log has failed; then whether corruption is the cause.
     pub const fn failure(&self) -> Option<bool> {
         match self.role {
             CompactRole::Offline { corrupt, .. } => Some(corrupt),
@@ -134,7 +136,7 @@ impl CompactStatus {
         }
     }
 
-    /// All of it.
+    /// Builds the full status.
     pub fn expand(&self) -> PartitionStatus {
         let record = &self.record;
         let (role, followers, offline_reason) = match &self.role {
@@ -173,12 +175,12 @@ impl CompactStatus {
 }
 
 impl PartitionReplica {
-    /// The state as it is published.
+    /// Returns a snapshot of the replica's state.
     pub fn status(&self, log: &dyn ReplicaLog) -> PartitionStatus {
         self.compact_status(log).expand()
     }
 
-    /// The same for whoever keeps it.
+    /// Returns the snapshot in its compact form.
     #[doc(hidden)]
     pub fn compact_status(&self, log: &dyn ReplicaLog) -> CompactStatus {
         let role = match &self.role {

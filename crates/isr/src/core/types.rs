@@ -1,4 +1,4 @@
-//! The vocabulary of the core.
+//! The inputs and outputs of the sans-IO core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,20 +16,20 @@ use crate::error::ReplicationError;
 /// Which acknowledgement a producer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
-    /// None (`acks=0`).
+    /// No acknowledgement (`acks=0`).
     None,
-    /// The leader's own log (`acks=1`): its durable end with `Durability::Fsync`.
+    /// The leader has stored the record (`acks=1`), on stable storage with `Durability::Fsync`.
     Leader,
-    /// The high watermark (`acks=all`).
+    /// The record is committed, that is, below the high watermark (`acks=all`).
     All,
 }
 
-/// Which offset a client asks for.
+/// Which offset a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetSpec {
-    /// The log's first offset.
+    /// The log start offset.
     Earliest,
-    /// The end up to which consumers may read.
+    /// The end of the range that consumers may read.
     Latest,
     /// The first record whose timestamp is at least this (Unix milliseconds).
     Timestamp(i64),
@@ -37,22 +37,23 @@ pub enum OffsetSpec {
     MaxTimestamp,
 }
 
-/// Bounds and times of the core.
+/// The limits and timeouts of a [`PartitionReplica`](crate::PartitionReplica). Convert a
+/// [`ReplicationConfig`] to get them.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// How long a member may stay behind before it leaves the in-sync set.
+    /// How long a follower may stay behind before it leaves the ISR.
     pub lag_max_time: Duration,
-    /// Most writes that wait for their acknowledgement.
+    /// Maximum writes that wait for their acknowledgement.
     pub max_pending_acks: usize,
-    /// Most idempotent producers remembered.
+    /// Maximum idempotent producers tracked.
     pub max_producers: usize,
-    /// Bytes that a log takes between two checkpoints ([`rivven_core_types::ReplicaLog::checkpoint`]).
+    /// Bytes appended between two checkpoints ([`rivven_core_types::ReplicaLog::checkpoint`]).
     pub checkpoint_bytes: u64,
-    /// Pause before a proposal is sent again.
+    /// Backoff before an ISR proposal is sent again.
     pub alter_retry: Duration,
-    /// Pause of a follower after a refused fetch.
+    /// A follower's backoff after a rejected fetch.
     pub fetch_retry: Duration,
-    /// Whether a leader sends consumers to followers in their rack (KIP-392).
+    /// Whether a leader redirects consumers to followers in their rack (KIP-392).
     pub follower_reads: bool,
 }
 
@@ -70,7 +71,7 @@ impl From<&ReplicationConfig> for Settings {
     }
 }
 
-/// The brokers, as the metadata knows them.
+/// The brokers in the cluster metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterView {
     /// Node epochs of the registered brokers.
@@ -80,130 +81,130 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Whether the broker may be in an in-sync set under this node epoch (KIP-841, KIP-903).
+    /// Whether the broker may be in an ISR with this node epoch (KIP-841, KIP-903).
     pub fn is_eligible(&self, broker: BrokerId, node_epoch: NodeEpoch) -> bool {
         self.node_epochs.get(&broker) == Some(&node_epoch) && !self.ineligible.contains(&broker)
     }
 }
 
-/// A write that has been acknowledged.
+/// An acknowledged write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acked {
     /// Offset of its first record.
     pub base: Offset,
-    /// The log's first offset.
+    /// The log start offset.
     pub log_start: Offset,
 }
 
-/// What the core asks its driver to do.
+/// An action that the core requests from its driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Answer a write.
+    /// Respond to a write.
     Ack {
-        /// The handle given with the write.
+        /// The id that the caller gave the write.
         id: AckId,
-        /// Where it went, or why not.
+        /// The write's offset, or its error.
         result: Result<Acked, ReplicationError>,
     },
-    /// Send a proposal to the controller.
+    /// Send an ISR proposal to the controller.
     Alter(AlterPartitionProposal),
-    /// The leader's log has grown: followers' long polls have something to read.
+    /// The leader's log has changed: wake the followers' long polls.
     Appended,
-    /// The high watermark has moved, here: consumers' long polls have something to read.
+    /// This replica's high watermark has advanced: wake the consumers' long polls.
     HighWatermark,
-    /// Role or leader epoch have changed: every long poll must be answered.
+    /// The role or the leader epoch has changed: complete every long poll.
     RoleChanged,
-    /// A follower outside the in-sync set may be fit to join: it should say anew where it stands.
+    /// A follower outside the ISR may be ready to join: make it send its fetch position again.
     Restate,
-    /// A follower's progress changed outside of a fetch: the leader should hear of it soon.
+    /// This follower's durable end has advanced between fetches: report it to the leader soon.
     Progress,
-    /// There are bytes that should become durable: somebody waits for it.
+    /// Flush the log now, because a write is waiting for it.
     Flush,
-    /// There are bytes that should become durable some time: nobody waits for it.
+    /// Flush the log eventually; no write is waiting for it.
     FlushLater,
 }
 
-/// A client's write as the core sees it.
+/// A client's write.
 #[derive(Debug)]
 pub struct ProduceIn<'a> {
-    /// The caller's handle, which comes back with the answer.
+    /// An id chosen by the caller, returned in [`Output::Ack`].
     pub id: AckId,
-    /// The batch, verified by the caller.
+    /// The batch, already validated by the caller.
     pub batch: &'a RecordBatch,
-    /// Which acknowledgement it waits for.
+    /// Which acknowledgement to wait for.
     pub acks: Acks,
-    /// When it stops waiting.
+    /// When the write times out.
     pub deadline: MonoTime,
-    /// Whether the controller session is good.
+    /// Whether the controller session is valid.
     pub contact: bool,
 }
 
-/// A flush that has run.
+/// A finished flush.
 #[derive(Debug)]
 pub struct Flushed {
-    /// The log end when it began.
+    /// The log end when the flush started.
     pub end: Offset,
-    /// The log's generation when it began.
+    /// The log's generation when the flush started.
     pub generation: u64,
-    /// What came of it.
+    /// The result of the flush job.
     pub result: std::io::Result<()>,
 }
 
 /// A follower's fetch of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaFetch {
-    /// The follower, as the handshake proved it.
+    /// The follower, as authenticated by the handshake.
     pub broker: BrokerId,
-    /// The life of the broker that fetches.
+    /// The follower's node epoch.
     pub node_epoch: NodeEpoch,
-    /// Grows with every fetch of that life.
+    /// Increases with every fetch in that node epoch.
     pub session_epoch: u64,
-    /// Where it stands.
+    /// The follower's position.
     pub position: FetchPosition,
-    /// Most record bytes; 0 only reports progress.
+    /// Maximum record bytes to return. With 0 the fetch only reports progress.
     pub max_bytes: usize,
 }
 
-/// Where a follower stands.
+/// A follower's log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchPosition {
-    /// The leader epoch in which it follows.
+    /// The follower's current leader epoch.
     pub leader_epoch: LeaderEpoch,
-    /// The end of its log, from which it wants to read.
+    /// The follower's log end offset, from which it fetches.
     pub fetch_offset: Offset,
-    /// The end of what it has on stable storage.
+    /// The end of the records that the follower has on stable storage.
     pub durable_end: Offset,
-    /// The last entry of its epoch table.
+    /// The last epoch in the follower's log.
     pub last_fetched_epoch: Option<LeaderEpoch>,
-    /// Its log's first offset.
+    /// The follower's log start offset.
     pub log_start: Offset,
 }
 
-/// A leader's answer to a follower's fetch of one partition.
+/// A leader's response to a follower's fetch of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaFetched {
-    /// The log matches up to the offset asked for; here is what follows.
+    /// The logs match up to the fetch offset.
     Data {
         /// The leader's high watermark.
         high_watermark: Offset,
         /// The leader's log start.
         log_start: Offset,
-        /// Whole batches from the offset asked for.
+        /// Whole batches, starting at the fetch offset.
         bytes: Bytes,
     },
-    /// The logs part: this is the leader's end of the greatest epoch not above the follower's last.
+    /// The logs diverge, and the follower must truncate.
     Diverging {
-        /// That epoch.
+        /// The leader's greatest epoch that is not above the follower's last epoch.
         epoch: LeaderEpoch,
-        /// Its exclusive end at the leader.
+        /// That epoch's exclusive end offset in the leader's log.
         end: Offset,
     },
 }
 
-/// What a follower's fetch brought, as the follower sees it.
+/// The outcome of a fetch, as the follower receives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FetchReply {
-    /// The leader's answer.
+    /// The leader served the fetch.
     Fetched(ReplicaFetched),
     /// The offset lies outside the leader's log.
     OutOfRange {
@@ -212,6 +213,6 @@ pub enum FetchReply {
         /// The leader's log end.
         log_end: Offset,
     },
-    /// Anything else: try again later.
+    /// Any other error; the follower retries after a backoff.
     Refused,
 }

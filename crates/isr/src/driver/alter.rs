@@ -1,4 +1,4 @@
-//! Carries in-sync-set proposals to the controller, as many as there are in one request.
+//! Sends queued ISR proposals to the controller in batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use super::api::PartitionController;
 use super::command::Command;
 use super::manager::shard_of;
 
-/// Most proposals in one request.
+/// Maximum proposals in one request.
 const MAX_GROUP: usize = 1_000;
-/// How long the controller may take; after it the proposals are sent again.
+/// Deadline of a request. After it, the proposals are sent again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until its queue closes.

@@ -1,4 +1,4 @@
-//! What callers of the manager pass in and get back.
+//! The manager's request and response types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rivven_core_types::{
 use crate::core::Acks;
 use crate::error::ReplicationError;
 
-/// Why the controller could not be asked. It may or may not have executed the proposals; they are
+/// The controller could not be reached. It may or may not have applied the proposals, which are
 /// sent again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the controller is unavailable: {reason}")]
@@ -23,32 +23,32 @@ pub struct ControllerError {
     pub reason: String,
 }
 
-/// Port: proposes in-sync sets to the controller (KIP-497). The implementer adds this broker's id
-/// and node epoch and finds the controller.
+/// The interface through which a leader proposes ISR changes to the controller (KIP-497). The
+/// implementation locates the controller and adds this broker's id and node epoch.
 pub trait PartitionController: Send + Sync + 'static {
-    /// Sends `proposals` in one request; one outcome per proposal. An outcome that is missing counts
-    /// as "not known", and its proposal is sent again.
+    /// Sends `proposals` in one request, and returns one outcome for each. A proposal without an
+    /// outcome is sent again.
     fn alter_partitions(
         &self,
         proposals: Vec<AlterPartitionProposal>,
     ) -> BoxFuture<'static, Result<Vec<AlterPartitionOutcome>, ControllerError>>;
 }
 
-/// What the manager needs of its surroundings.
+/// The interfaces that a manager depends on.
 #[derive(Clone)]
 pub struct ReplicationPorts {
     /// The partition logs of this node.
     pub logs: Arc<dyn LogStore>,
-    /// Calls to partition leaders.
+    /// The network for calls to partition leaders.
     pub rpc: Arc<dyn PeerRpc>,
     /// The controller.
     pub controller: Arc<dyn PartitionController>,
     /// The clocks.
     pub clock: Arc<dyn Clock>,
-    /// Runs each shard's loop, best on the runtime of those who call the manager. The loop reads and writes
-    /// files, which the page cache mostly answers at once; it leaves what waits longer to `disk`.
+    /// Runs each shard's loop, ideally on the runtime of the manager's callers. The loop's file I/O
+    /// is mostly served by the page cache, and it hands slower work to `disk`.
     pub shards: SharedIoExecutor,
-    /// Runs the loops that wait for the disk: the one that calls fsync, and a thread for each shard.
+    /// Runs the tasks that block on the disk: the flusher, and one helper for each shard.
     pub disk: SharedIoExecutor,
 }
 
@@ -60,69 +60,71 @@ impl std::fmt::Debug for ReplicationPorts {
     }
 }
 
-/// This broker, as the metadata knows it.
+/// This broker's identity in the metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalBroker {
-    /// Its id.
+    /// The broker id.
     pub id: BrokerId,
-    /// The epoch of its registration.
+    /// The node epoch of its current registration.
     pub node_epoch: NodeEpoch,
 }
 
-/// A change of the cluster metadata, as far as replication is concerned. Applying one twice, or an
-/// older one after a newer one, changes nothing.
+/// The part of a metadata change that concerns replication. Applying it twice, or after a newer
+/// one, changes nothing.
 #[derive(Debug, Clone)]
 pub struct MetadataUpdate {
     /// This broker.
     pub local: LocalBroker,
-    /// All registered brokers (the whole table, not the change): name and node epoch.
+    /// The name and node epoch of every registered broker, not only the changed ones.
     pub brokers: BTreeMap<BrokerId, (NodeName, NodeEpoch)>,
-    /// The brokers that are fenced or shutting down now (the whole set): none of them is proposed
-    /// for an in-sync set or holds the high watermark back from outside it (KIP-841, KAFKA-15021).
+    /// All brokers that are fenced or shutting down. They are not proposed for an ISR, and do not
+    /// hold back the high watermark from outside it (KIP-841, KAFKA-15021).
     pub ineligible: BTreeSet<BrokerId>,
-    /// The partitions whose records changed. A record without this broker among its replicas removes
-    /// the local replica and its log.
+    /// The partition states that changed. A state that does not list this broker as a replica
+    /// removes the local replica and its log.
     pub changed: Vec<Arc<PartitionState>>,
-    /// How the records of the topics of `changed` are kept; the defaults for a topic that is missing.
+    /// The log settings of the topics in `changed`. A missing topic gets the defaults.
     pub log_configs: BTreeMap<TopicId, LogConfig>,
-    /// The partitions that are deleted: their logs are removed.
+    /// The deleted partitions, whose logs are removed.
     pub removed: Vec<PartitionId>,
 }
 
-/// A log found on disk before registration.
+/// A stored log, as found before the broker registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalLog {
     /// The partition.
     pub partition: PartitionId,
-    /// Bytes of a torn tail that were cut off; not zero means that the broker must register as lossy.
+    /// Bytes of a torn tail that recovery truncated. If not zero, the broker must register as
+    /// having lost records.
     pub cut_bytes: u64,
-    /// The last entry of the epoch table.
+    /// The last leader epoch in the log.
     pub last_epoch: Option<LeaderEpoch>,
     /// The log end offset.
     pub log_end: Offset,
-    /// Why the log could not be opened; the replica is offline, which counts as lossy too.
+    /// Why the log could not be opened. The replica is then offline, which also counts as having
+    /// lost records.
     pub failed: Option<String>,
 }
 
-/// A write.
+/// A write request.
 #[derive(Debug, Clone)]
 pub struct Produce {
     /// The partition.
     pub partition: PartitionId,
-    /// One batch, verified by the caller.
+    /// One batch, already validated by the caller.
     pub batch: RecordBatch,
     /// Which acknowledgement to wait for.
     pub acks: Acks,
-    /// How long to wait for it.
+    /// How long to wait for the acknowledgement.
     pub timeout: Duration,
 }
 
-/// Where a write went.
+/// The result of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Produced {
-    /// Offset of the first record; of the original write if this one was a duplicate.
+    /// The offset of the first record. For a duplicate, it is that of the original write.
     pub base_offset: Offset,
-    /// The log's first offset.
+    /// The log start offset.
     pub log_start: Offset,
 }
 
@@ -133,11 +135,11 @@ pub struct Fetch {
     pub partitions: Vec<FetchPartition>,
     /// How long to wait for `min_bytes`.
     pub max_wait: Duration,
-    /// How many record bytes end the wait.
+    /// The wait ends once this many record bytes are available.
     pub min_bytes: usize,
-    /// Most record bytes in all; the first batch is returned even if it is longer.
+    /// Maximum record bytes in total. The first batch is returned even if it is larger.
     pub max_bytes: usize,
-    /// The brokers in the consumer's rack, if it reads from followers there too (KIP-392).
+    /// The brokers in the consumer's rack, if it may read from followers there (KIP-392).
     pub rack_brokers: Arc<[BrokerId]>,
 }
 
@@ -146,34 +148,34 @@ pub struct Fetch {
 pub struct FetchPartition {
     /// The partition.
     pub partition: PartitionId,
-    /// The first offset wanted.
+    /// The first offset to read.
     pub offset: Offset,
-    /// The leader epoch that the consumer knows (KIP-320).
+    /// The consumer's current leader epoch (KIP-320).
     pub current_leader_epoch: Option<LeaderEpoch>,
-    /// Most record bytes of this partition.
+    /// Maximum record bytes from this partition.
     pub max_bytes: usize,
 }
 
-/// A consumer's answer for one partition.
+/// The result of a consumer's read of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedPartition {
     /// The partition.
     pub partition: PartitionId,
-    /// What was read.
+    /// The records, or the error.
     pub result: Result<Fetched, ReplicationError>,
 }
 
 /// Records of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
-    /// The high watermark, as this replica knows it.
+    /// This replica's high watermark.
     pub high_watermark: Offset,
-    /// The log's first offset.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The follower from which the consumer should read instead; there are no records then.
+    /// The follower from which the consumer should read instead. If set, there are no records.
     pub preferred_read_replica: Option<BrokerId>,
-    /// Whole record batches; the first may begin before the offset asked for.
+    /// Whole record batches. The first may start before the requested offset.
     pub bytes: Bytes,
-    /// Whether there are more behind that may be read.
+    /// Whether more readable batches follow.
     pub has_more: bool,
 }

@@ -1,4 +1,4 @@
-//! What a shard is asked to do.
+//! The commands that a shard executes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::error::ReplicationError;
 
 pub(super) type Answer<T> = oneshot::Sender<Result<T, ReplicationError>>;
 
-/// A flush that has run.
+/// A finished flush.
 #[derive(Debug)]
 pub(super) struct FlushDone {
     pub(super) partition: PartitionId,
@@ -32,7 +32,7 @@ pub(super) struct FlushDone {
     pub(super) result: std::io::Result<()>,
 }
 
-/// A piece of a log to be verified.
+/// A range of a log to verify.
 #[derive(Debug)]
 pub(super) struct ScrubJob {
     pub(super) partition: PartitionId,
@@ -40,7 +40,7 @@ pub(super) struct ScrubJob {
     pub(super) ticket: ScrubTicket,
 }
 
-/// A piece of a log that has been verified.
+/// The result of verifying a range of a log.
 #[derive(Debug)]
 pub(super) struct ScrubDone {
     pub(super) partition: PartitionId,
@@ -49,7 +49,7 @@ pub(super) struct ScrubDone {
     pub(super) outcome: ScrubOutcome,
 }
 
-/// A follower's fetch, as far as one shard has to answer it.
+/// One shard's part of a follower's fetch.
 #[derive(Debug)]
 pub(super) struct ReplicaRead {
     pub(super) broker: BrokerId,
@@ -57,25 +57,25 @@ pub(super) struct ReplicaRead {
     pub(super) entries: Vec<Stand>,
     pub(super) max_bytes: usize,
     pub(super) partition_max_bytes: usize,
-    /// Told when one of the logs grows; `None` for a fetch outside of any session.
+    /// The session to notify when one of the logs grows; `None` for a fetch without a session.
     pub(super) session: Option<Arc<Session>>,
     pub(super) reply: oneshot::Sender<Vec<ReplicaAnswer>>,
 }
 
-/// Where a follower stands with a partition, and the number of the fetch that said so.
+/// A follower's fetch position for one partition, and the number of the fetch that reported it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stand {
     pub(super) entry: FetchEntry,
     pub(super) session_epoch: u64,
 }
 
-/// What a shard says to one entry of a follower's fetch.
+/// A shard's response to one entry of a follower's fetch.
 #[derive(Debug)]
 pub(super) struct ReplicaAnswer {
     pub(super) entry: FetchEntry,
-    /// Without its bytes.
+    /// The result, with its record bytes moved to `records`.
     pub(super) result: Result<ReplicaFetched, ReplicationError>,
-    /// Whole batches, in pieces of which none is empty.
+    /// Whole batches, split into non-empty chunks.
     pub(super) records: Vec<Bytes>,
 }
 
@@ -85,13 +85,13 @@ impl ReplicaAnswer {
     }
 }
 
-/// A consumer's fetch, as far as one shard has to answer it.
+/// One shard's part of a consumer's fetch.
 #[derive(Debug)]
 pub(super) struct ConsumerFetch {
-    /// Position in the request, and what to read.
+    /// Each partition to read, with its index in the request.
     pub(super) partitions: Vec<(usize, FetchPartition)>,
     pub(super) max_bytes: usize,
-    /// Whether another thread has read what was not in memory.
+    /// Whether a read-ahead thread has already loaded the uncached data.
     pub(super) is_read_ahead: bool,
     pub(super) rack_brokers: Arc<[BrokerId]>,
     /// Woken when one of the high watermarks moves.
@@ -99,15 +99,15 @@ pub(super) struct ConsumerFetch {
     pub(super) reply: oneshot::Sender<Vec<(usize, FetchedPartition)>>,
 }
 
-/// Where the followers of one leader stand.
+/// The fetch positions of the replicas that follow one leader.
 #[derive(Debug, Default)]
 pub(super) struct Positions {
     pub(super) entries: Vec<FetchEntry>,
-    /// When the first refused partition may be fetched again.
+    /// When the first backoff after a rejected fetch ends.
     pub(super) retry_at: Option<MonoTime>,
-    /// When the quota grants something for those that it holds back.
+    /// When the quota next allows throttled partitions to fetch.
     pub(super) held_until: Option<MonoTime>,
-    /// More partitions have moved than the limit allows.
+    /// Whether more positions changed than the limit allows.
     pub(super) is_cut_short: bool,
 }
 
@@ -116,18 +116,19 @@ pub(super) fn earlier(a: Option<MonoTime>, b: Option<MonoTime>) -> Option<MonoTi
     a.into_iter().chain(b).min()
 }
 
-/// Which positions a fetch names.
+/// Which positions a fetch includes.
 #[derive(Debug, Clone)]
 pub(super) enum Wanted {
-    /// All of them: the session is new.
+    /// All positions, because the session is new.
     All,
-    /// Those that the session has not heard, and those of a fetch that was given up.
+    /// The positions not yet sent in this session, plus those of the listed partitions, whose fetch
+    /// was abandoned.
     Session(Vec<PartitionId>),
-    /// Those that have moved since they were last told in whatever way.
+    /// The positions that changed since they were last sent, in a fetch or in a progress report.
     Moved,
 }
 
-/// A metadata change, as far as it concerns one shard.
+/// One shard's part of a metadata change.
 #[derive(Debug)]
 pub(super) struct ShardUpdate {
     pub(super) view: Arc<ClusterView>,
@@ -135,16 +136,16 @@ pub(super) struct ShardUpdate {
     pub(super) log_configs: Arc<BTreeMap<TopicId, LogConfig>>,
 }
 
-/// What an update did.
+/// The effect of a metadata change on one shard.
 #[derive(Debug, Default)]
 pub(super) struct ShardUpdated {
     /// The leaders that this shard's replicas follow.
     pub(super) followed: BTreeSet<BrokerId>,
-    /// Those of them for which something changed.
+    /// The leaders whose set of followed partitions or epochs changed.
     pub(super) touched: BTreeSet<BrokerId>,
 }
 
-/// What a shard is asked to do.
+/// A request to a shard.
 #[derive(Debug)]
 pub(super) enum Command {
     Produce {
@@ -178,13 +179,13 @@ pub(super) enum Command {
         deadline: MonoTime,
         reply: Answer<Produced>,
     },
-    /// The next piece to verify, if there is one.
+    /// Requests the next log range to verify, if there is one.
     NextScrub {
         reply: oneshot::Sender<Option<ScrubJob>>,
     },
     Scrubbed(ScrubDone),
     ReplicaRead(ReplicaRead),
-    /// A follower's fetch by call instead of RPC.
+    /// A follower's fetch as a direct call instead of an RPC.
     LocalFetch {
         partition: PartitionId,
         broker: BrokerId,
@@ -211,14 +212,14 @@ pub(super) enum Command {
     Positions {
         leader: BrokerId,
         wanted: Wanted,
-        /// Most of them; the others come with the next fetch.
+        /// Maximum positions to return. The rest go into the next fetch.
         limit: usize,
         reply: oneshot::Sender<Positions>,
     },
     Fetched {
-        /// Who answered.
+        /// The leader that responded.
         leader: BrokerId,
-        /// What the fetch had said if it was outside of any session, and the answer.
+        /// Each partition's response, with the position that was sent if the fetch had no session.
         replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
     },
     AlterAnswered(Vec<(AlterPartitionProposal, Option<AlterResult>)>),

@@ -1,11 +1,11 @@
-//! What happens to local replicas that an operator should know. It is counted here; the owner of the manager knows the
-//! topic names, and logs it.
+//! Replica events that an operator should know about. This module counts them in metrics. The
+//! manager's owner logs them, because it knows the topic names.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::{Offset, PartitionId};
 
-/// Most events that wait to be taken.
+/// Maximum events queued per shard.
 const MAX_EVENTS: usize = 65_536;
 
 const TRUNCATIONS: &str = "rivven_isr_truncations_total";
@@ -16,7 +16,7 @@ const OFFLINE_REPLICAS: &str = "rivven_isr_offline_replicas_total";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TruncationReason {
-    /// The leader's log has other records at these offsets, or none.
+    /// The leader's log has different records at these offsets, or none.
     Diverged,
     /// The leader has deleted the records that follow this log's end.
     BehindLogStart,
@@ -34,31 +34,32 @@ impl TruncationReason {
     }
 }
 
-/// Something that happened to a local replica.
+/// An event of a local replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplicaEvent {
-    /// Records were removed from its log, other than by retention or a client's request.
+    /// Records were removed from the log, other than by retention or a client's request.
     #[non_exhaustive]
     Truncated {
         /// The partition.
         partition: PartitionId,
-        /// Why.
+        /// The cause.
         reason: TruncationReason,
-        /// The log end before.
+        /// The log end offset before the truncation.
         old_end: Offset,
-        /// The log end after.
+        /// The log end offset after the truncation.
         new_end: Offset,
-        /// How many removed records this replica knew to be committed and the leader lacks. Only an unclean election,
-        /// or the loss of the data of every in-sync replica, makes this more than 0.
+        /// How many of the removed records this replica knew to be committed, although the leader
+        /// lacks them. It is above 0 only after an unclean election, or after every in-sync replica
+        /// has lost its data.
         committed_records: u64,
     },
-    /// Its log failed or could not be opened.
+    /// The log failed or could not be opened.
     #[non_exhaustive]
     Offline {
         /// The partition.
         partition: PartitionId,
-        /// Whether stored bytes are wrong. Otherwise the disk has failed.
+        /// Whether corruption is the cause. Otherwise the disk has failed.
         is_corrupt: bool,
         /// The error.
         error: String,
@@ -69,9 +70,9 @@ pub enum ReplicaEvent {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaEvents {
-    /// Oldest first.
+    /// The events, oldest first.
     pub events: Vec<ReplicaEvent>,
-    /// How many later events were only counted, because too many were waiting.
+    /// How many later events were dropped because the queue was full.
     pub dropped: u64,
 }
 
@@ -105,7 +106,7 @@ impl EventQueue {
         }
     }
 
-    /// Moves the waiting events to `all`.
+    /// Moves the queued events to `all`.
     pub(super) fn drain_into(&self, all: &mut ReplicaEvents) {
         let waiting = std::mem::take(&mut *self.lock());
         all.events.extend(waiting.events);

@@ -1,13 +1,13 @@
-//! Fetches from one leader broker for all partitions that it leads and this node follows.
+//! The fetch loop, which fetches all partitions that this node follows from one leader.
 //!
-//! One long poll is in flight. When a flush ends while it is parked, a second fetch that asks for
-//! nothing reports the progress at once; so the poll's wait never delays an acknowledgement, and data
-//! on its way is never thrown away. Both carry growing session epochs, and the leader ignores the
-//! progress of whichever was overtaken.
+//! One long poll is in flight at a time. If a flush finishes while the poll is waiting, a second
+//! fetch that requests no records reports the progress at once. The poll's wait therefore never
+//! delays an acknowledgement, and data in transit is never discarded. Both kinds of fetch carry
+//! increasing session epochs, and the leader ignores the progress in a superseded one.
 //!
-//! The polls are an incremental session (KIP-227): each names the partitions that stand elsewhere than
-//! the leader was told or that were in its last answer, and no others. A failed poll ends the session; a
-//! poll that is given up does not, since each says which answer was the last to arrive.
+//! The polls form an incremental fetch session (KIP-227). Each includes only the partitions whose
+//! position changed or that were in the last response. A failed poll ends the session. An abandoned
+//! poll does not, because each poll identifies the last response that arrived.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,16 +26,17 @@ use super::room::Room;
 use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
 
-/// How much longer than the leader may hold a fetch its answer may take.
+/// Added to the long poll's wait to get the deadline of the call.
 const CALL_SLACK: Duration = Duration::from_secs(5);
-/// The partitions of an interrupted long poll are named again. A fetch that repeats more than this many asks for
-/// an immediate response: under a stream of metadata changes, each fetch would otherwise repeat all earlier ones.
+/// The partitions of an abandoned long poll are sent again. A fetch that repeats more than this
+/// many requests an immediate response. Under a stream of metadata changes, each fetch would
+/// otherwise repeat all earlier ones.
 const MAX_REPEATED_IN_POLL: usize = 64;
-/// After a fetch that came close to its deadline, the next one asks for this many times fewer bytes.
+/// The factor by which the fetch size shrinks after a fetch came close to its deadline.
 const SHRINK_FACTOR: usize = 8;
-/// From this many failures in a row on, the operator is warned.
+/// The first warning is logged after this many consecutive failures.
 const WARN_AFTER_FAILURES: u64 = 5;
-/// A warning is repeated after so many further failures.
+/// The warning is repeated after this many further failures.
 const WARN_EVERY: u64 = 100;
 
 /// Whether to log a warning after this many consecutive failures.
@@ -43,10 +44,10 @@ pub(super) const fn is_warning_due(failures: u64) -> bool {
     failures >= WARN_AFTER_FAILURES && (failures - WARN_AFTER_FAILURES).is_multiple_of(WARN_EVERY)
 }
 
-/// How a shard tells a fetcher that something has changed.
+/// The notifications from the shards to one fetch loop.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
-    /// A replica's durable end moved.
+    /// A replica's durable end advanced.
     pub(super) progress: Notify,
     /// The set of partitions, or an epoch, changed.
     pub(super) changed: Notify,
@@ -54,17 +55,17 @@ pub(super) struct Signals {
     pub(super) failures: AtomicU64,
 }
 
-/// The signals of all fetchers, by leader.
+/// The signals of all fetch loops, by leader.
 pub(super) type SignalTable = Arc<RwLock<BTreeMap<BrokerId, Arc<Signals>>>>;
 
-/// Names and epochs of the brokers.
+/// The names and node epochs of the brokers.
 #[derive(Debug, Default)]
 pub(super) struct BrokerTable {
     pub(super) local_epoch: Option<NodeEpoch>,
     pub(super) brokers: BTreeMap<BrokerId, (NodeName, NodeEpoch)>,
 }
 
-/// What a fetcher works with.
+/// The fetch loop for one leader.
 pub(super) struct FetchLoop {
     pub(super) leader: BrokerId,
     pub(super) config: ReplicationConfig,
@@ -77,38 +78,38 @@ pub(super) struct FetchLoop {
     pub(super) room: Arc<Room>,
 }
 
-/// A fetch in flight: what it said, and the call.
+/// A fetch in flight, with the positions that it sent.
 struct InFlight {
     entries: Vec<FetchEntry>,
     call: BoxFuture<'static, Result<RpcResponse, RpcError>>,
 }
 
-/// The fetch session with the leader (KIP-227), as the follower sees it.
+/// The follower's side of the fetch session (KIP-227).
 #[derive(Debug, Default)]
 struct SessionState {
-    /// Its id, and the life of this broker in which it was opened; `None` before the first fetch and
-    /// after a failed one.
+    /// The session id, and this broker's node epoch when it opened the session. `None` before the
+    /// first fetch and after a failed one.
     open: Option<(u64, NodeEpoch)>,
-    /// The number of the next fetch in it.
+    /// The sequence number of the next fetch.
     next: u64,
-    /// The last fetch whose answer has arrived.
+    /// The sequence number of the last fetch whose response arrived.
     answered: u64,
-    /// What a fetch that was given up had named.
+    /// The partitions of an abandoned fetch, which must be sent again.
     again: Vec<PartitionId>,
 }
 
-/// Why a round of fetching ended.
+/// Why a fetch round ended.
 enum RoundEnd {
-    /// Go on at once.
+    /// Start the next round at once.
     Again,
     /// The fetch failed.
     Failed(String),
-    /// The manager is gone.
+    /// The manager has stopped.
     Stopped,
 }
 
 impl FetchLoop {
-    /// Runs until its task is aborted or the shards are gone.
+    /// Runs until its task is aborted or the shards have stopped.
     pub(super) async fn run(self) {
         let mut failures = 0u64;
         let mut session = SessionState::default();
@@ -122,7 +123,7 @@ impl FetchLoop {
                 RoundEnd::Again => failures = 0,
                 RoundEnd::Stopped => return,
                 RoundEnd::Failed(reason) => {
-                    // Nobody knows what the leader has heard.
+                    // The leader's session state is unknown now.
                     session = SessionState::default();
                     failures += 1;
                     metrics::counter!("rivven_isr_fetch_failures_total").increment(1);
@@ -136,8 +137,8 @@ impl FetchLoop {
         }
     }
 
-    /// Fits the size of fetches to the link: a response that cannot arrive before its deadline would be requested
-    /// again forever.
+    /// Adapts the fetch size to the link. A response that cannot arrive before its deadline would
+    /// otherwise be requested again forever.
     fn next_max_bytes(&self, max_bytes: usize, took: Duration) -> usize {
         let (most, wait) = (self.config.fetch_max_bytes, self.config.fetch_max_wait);
         if took >= wait + CALL_SLACK / 2 {
@@ -150,7 +151,8 @@ impl FetchLoop {
     }
 
     async fn round(&self, session: &mut SessionState, max_bytes: usize) -> RoundEnd {
-        // Before the positions, so that nothing is said under a life of the broker that began later.
+        // Read the node epoch before the positions, so that no position is sent under a later
+        // epoch.
         let Some(life) = self.table().local_epoch else {
             return RoundEnd::Failed("this broker is not registered".to_owned());
         };
@@ -177,8 +179,8 @@ impl FetchLoop {
                 ..SessionState::default()
             };
         }
-        // Given up when the quota grants something, the poll might have data in sync on their way: it
-        // is asked to end by then instead.
+        // Ask the leader to end the poll by the time the quota allows more. Abandoning it then
+        // could discard data in transit for in-sync replicas.
         let max_wait = self.config.fetch_max_wait * u32::from(is_poll);
         let wait = held.map_or(max_wait, |held| held.min(max_wait));
         let sequence = session.next;
@@ -192,8 +194,8 @@ impl FetchLoop {
         let retry = tokio::time::sleep(retry.unwrap_or(wait + CALL_SLACK));
         tokio::pin!(retry);
         loop {
-            // In this order, so that a run of the simulator repeats itself; each branch but the reports
-            // ends the round, and there is one report at a time.
+            // The fixed order keeps simulations deterministic. It starves no branch: all except the
+            // progress reports end the round, and only one report is in flight at a time.
             tokio::select! {
                 biased;
                 answer = &mut poll.call => {
@@ -213,7 +215,8 @@ impl FetchLoop {
                         return RoundEnd::Stopped;
                     };
                     if positions.is_cut_short {
-                        // Nothing else tells of the rest; it goes once this report is answered.
+                        // No other signal covers the remaining partitions. They are sent after this
+                        // report's response.
                         self.signals.progress.notify_one();
                     }
                     if positions.entries.is_empty() {
@@ -228,13 +231,13 @@ impl FetchLoop {
                 () = &mut retry => break,
             }
         }
-        // Given up: whether the leader heard it is not known.
+        // The poll was abandoned, and the leader may or may not have received it.
         session.again = poll.entries.iter().map(|e| e.partition).collect();
         RoundEnd::Again
     }
 
     fn until(&self, at: MonoTime) -> Duration {
-        // At least a moment, so that rounding never makes this a busy loop.
+        // Wait at least 1 ms, so that rounding never causes a busy loop.
         at.since(self.clock.now()).max(Duration::from_millis(1))
     }
 
@@ -243,13 +246,13 @@ impl FetchLoop {
         match retry {
             None => changed.await,
             Some(retry) => {
-                // Either way the next round looks again.
+                // The next round checks again, whether this was notified or timed out.
                 let _elapsed = tokio::time::timeout(retry, changed).await;
             }
         }
     }
 
-    /// Where the followed partitions stand; `None` when a shard is gone.
+    /// Collects the fetch positions of the followed partitions; `None` if a shard has stopped.
     async fn positions(&self, wanted: &Wanted) -> Option<Positions> {
         let mut all = Positions::default();
         for shard in &self.shards {
@@ -280,8 +283,8 @@ impl FetchLoop {
         self.session_epochs.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a fetch of the session with this sequence, or a report outside of any. What it says was
-    /// true in `life`.
+    /// Sends a fetch with the given session and sequence number, or a progress report without a
+    /// session. The positions were read in the node epoch `life`.
     fn send(
         &self,
         life: NodeEpoch,
@@ -300,7 +303,8 @@ impl FetchLoop {
         let opened = session.and_then(|(state, sequence)| Some((state, sequence, state.open?)));
         let (session_id, sequence, answered, max_bytes) = match opened {
             Some((state, sequence, (id, _))) => {
-                // On a full disk it still has to hear what it may delete.
+                // With a full disk the follower still fetches, without records, to learn the
+                // leader's log start.
                 let has_room = self.room.is_for_copies();
                 let max_bytes = if has_room { max_bytes } else { 0 };
                 (id, sequence, state.answered, max_bytes)
@@ -332,8 +336,9 @@ impl FetchLoop {
         })
     }
 
-    /// Hands an answer to the shards. They store it before they say where the next fetch begins, since that
-    /// is asked through the same queues. `report` is what the fetch said if it was outside of the session.
+    /// Passes a response to the shards. They append the records before they return the next fetch
+    /// positions, because both go through the same queues. `report` holds the sent positions if the
+    /// fetch had no session.
     async fn take(
         &self,
         report: Option<&[FetchEntry]>,
@@ -397,7 +402,7 @@ impl FetchLoop {
     }
 }
 
-/// The answer of the call, if there is one; never otherwise.
+/// Waits for the call's response. Never completes if there is no call.
 async fn pending_call(call: &mut Option<InFlight>) -> Result<RpcResponse, RpcError> {
     match call {
         Some(in_flight) => (&mut in_flight.call).await,

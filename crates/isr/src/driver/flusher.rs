@@ -1,4 +1,4 @@
-//! The loop that calls fsync, so that no shard ever waits for a disk to be sure.
+//! The flusher, which calls fsync so that shards do not wait for it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,9 +13,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::command::{Command, FlushDone};
 use super::watchdog::UnderWay;
 
-/// Most jobs taken at once.
+/// Maximum jobs taken from the queue at once.
 const MAX_GROUP: usize = 1024;
-/// So many logs that are synced one by one are on a thread of their own, after the disk has written them back.
+/// If at least this many logs need individual syncs, a second thread starts a write-back and then
+/// syncs them.
 const MANY: usize = 16;
 
 /// A flush to run.
@@ -44,31 +45,34 @@ impl FlushJob {
 #[derive(Debug)]
 pub(super) enum FlushWork {
     Flush(FlushJob),
-    /// Save the high watermarks, if one has moved, and have the logs' own files synced.
+    /// Save the high watermarks if any has changed, and sync the files of logs that have journal
+    /// entries.
     Checkpoint {
         high_watermarks: Option<Vec<(PartitionId, Offset)>>,
         done: Option<oneshot::Sender<()>>,
     },
-    /// Note that everything is flushed and nothing writes any more.
+    /// Record a clean shutdown: all logs are flushed and no longer written.
     MarkStopped {
         done: oneshot::Sender<()>,
     },
 }
 
-/// The logs, and who waits for them to be durable.
+/// The log store, and the shards that wait for its flushes.
 #[derive(Clone)]
 pub(super) struct Flusher {
     pub(super) logs: Arc<dyn LogStore>,
-    /// For work that nobody waits for.
+    /// Runs background work.
     pub(super) disk: SharedIoExecutor,
     pub(super) shards: Vec<mpsc::WeakSender<Command>>,
-    /// Whether a second thread syncs many logs one by one. There is never a third.
+    /// Whether the second thread is running. There is never a third.
     pub(super) has_help: Arc<AtomicBool>,
 }
 
-/// Runs until its queue closes. What a log wrote while its last flush ran goes with the next one:
-/// that is the group commit of one log. All logs that wait are made durable by one write to the journal of
-/// their store, if it has one and they have not written much: the group commit of many.
+/// Runs until its queue closes.
+///
+/// There are two levels of group commit. Everything appended to a log during one flush goes into
+/// its next flush. If the store has a journal, one journal write makes all waiting logs with small
+/// appends durable.
 pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) {
     let logs = &*flusher.logs;
     let mut group = Vec::new();
@@ -88,7 +92,7 @@ pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
                         .filter(|them| !checkpoint(logs, them));
                     tend_journal(&flusher.logs, &flusher.disk, true);
                     if let Some(done) = done {
-                        // Nobody waits any more: nothing to tell.
+                        // The caller may have stopped waiting.
                         let _gone = done.send(());
                     }
                 }
@@ -106,7 +110,7 @@ pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
 }
 
 impl Flusher {
-    /// Runs the flushes that have been queued.
+    /// Runs the queued flushes.
     async fn flush(&self, jobs: &mut Vec<FlushJob>) {
         if jobs.is_empty() {
             return;
@@ -118,7 +122,7 @@ impl Flusher {
             self.flush_each(jobs).await;
             return;
         }
-        // Whoever waits for a little is not to wait for all of them.
+        // A later small flush should not wait behind all of these.
         let flusher = self.clone();
         let work = async move {
             flusher.logs.write_back();
@@ -135,7 +139,7 @@ impl Flusher {
         }
     }
 
-    /// Leaves those that have to be synced by themselves.
+    /// Flushes through the journal. The jobs that need their own sync remain in `jobs`.
     async fn flush_together(&self, jobs: &mut Vec<FlushJob>) {
         let joined = |job: &mut FlushJob| job.ticket.job.join_journal();
         let together: Vec<FlushJob> = jobs.extract_if(.., joined).collect();
@@ -164,7 +168,7 @@ impl Flusher {
     }
 }
 
-/// Does what the journal of the logs needs, where nobody waits for it.
+/// Runs the store's journal maintenance in the background.
 fn tend_journal(logs: &Arc<dyn LogStore>, disk: &SharedIoExecutor, early: bool) {
     let Some(job) = logs.journal_job(early) else {
         return;
@@ -177,11 +181,12 @@ fn tend_journal(logs: &Arc<dyn LogStore>, disk: &SharedIoExecutor, early: bool) 
     disk.spawn("isr-journal", Box::pin(work));
 }
 
-/// Says whether they are saved.
+/// Saves the high watermarks, and returns whether it succeeded.
 fn checkpoint(logs: &dyn LogStore, high_watermarks: &[(PartitionId, Offset)]) -> bool {
     let saved = logs.save_checkpoint(high_watermarks);
     if let Err(error) = &saved {
-        // A hint only: without it a new leader's high watermark starts lower and catches up.
+        // The checkpoint is only a hint. Without it, a new leader's high watermark starts lower and
+        // catches up.
         tracing::warn!(%error, "the high-watermark checkpoint was not saved");
     }
     saved.is_ok()

@@ -1,4 +1,4 @@
-//! The decoders of what peers send, for a fuzzer that feeds them anything. Only with feature `fuzzing`.
+//! Fuzzer entry points for the decoders of peer messages. Requires the `fuzzing` feature.
 
 use bytes::Bytes;
 use rivven_core_types::{LeaderEpoch, NodeEpoch, Offset, PartitionId, RpcResponse, TopicId};
@@ -9,7 +9,7 @@ use super::protocol::{
 };
 use crate::core::FetchPosition;
 
-/// Whether `bytes` are a follower's fetch or the answer to one, whose body begins at `body_at`.
+/// Whether `bytes` decode as a fetch request or response whose body starts at `body_at`.
 pub fn decodes(body_at: u8, bytes: &[u8]) -> bool {
     let Some((meta, body)) = bytes.split_at_checked(body_at.into()) else {
         return false;
@@ -21,7 +21,7 @@ pub fn decodes(body_at: u8, bytes: &[u8]) -> bool {
     decode_fetch(meta, body).is_ok() || decode_answer(&response).is_ok()
 }
 
-/// A valid fetch and a valid answer, each with where its body begins.
+/// A valid fetch request and a valid response, each with the position where its body starts.
 pub fn samples() -> Vec<(u8, Vec<u8>)> {
     let partition = PartitionId::new(TopicId::from_bytes([7; 16]), 3);
     let (epoch, log_start) = (LeaderEpoch::new(2), Offset::ZERO);

@@ -1,4 +1,4 @@
-//! What all clones of a manager share.
+//! The state that all clones of a manager share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,15 +22,16 @@ use super::state_report::Peers;
 use super::watchdog::Watchdog;
 use crate::config::ReplicationConfig;
 
-/// How often shards look at their deadlines.
+/// How often shards check their deadlines.
 const TICK: Duration = Duration::from_millis(10);
-/// How often the disk is asked for its room: less than the reserve can be written in that time.
+/// How often free disk space is checked. Less than the reserve can be written in this time.
 const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
 
-/// What all clones of a manager share.
+/// The state that all clones of a manager share.
 pub(super) struct Inner {
     pub(super) node_id: BrokerId,
-    /// Whether it runs without a cluster, so that its caller may speak for controller and followers.
+    /// Whether the manager has no controller, so that the application assigns roles and may report
+    /// follower progress.
     pub(super) is_standalone: bool,
     pub(super) config: ReplicationConfig,
     pub(super) ports: ReplicationPorts,
@@ -45,16 +46,17 @@ pub(super) struct Inner {
     pub(super) signals: SignalTable,
     pub(super) brokers: Arc<RwLock<Arc<BrokerTable>>>,
     pub(super) session_epochs: Arc<AtomicU64>,
-    /// The sessions of the brokers that follow this one.
+    /// The fetch sessions of this broker's followers.
     pub(super) sessions: Sessions,
     pub(super) contact_until: Arc<AtomicU64>,
     pub(super) room: Arc<Room>,
     pub(super) watchdog: Watchdog,
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
-    /// One metadata change at a time.
+    /// Serializes metadata changes.
     pub(super) applying: tokio::sync::Mutex<()>,
-    /// The logs are open: before, what is known of high watermarks is less than the checkpoint says.
+    /// Whether the logs are open. Until then, the published high watermarks are less complete than
+    /// the saved checkpoint.
     pub(super) applied: AtomicBool,
     pub(super) closed: AtomicBool,
 }
@@ -75,12 +77,12 @@ impl Drop for Inner {
 }
 
 impl Inner {
-    /// What the shards have published.
+    /// The statuses that the shards have published.
     pub(super) fn published(&self) -> RwLockReadGuard<'_, Published> {
         self.statuses.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The checkpoint that is to be saved; `None` while it would replace a better one.
+    /// The checkpoint to save; `None` while saving would replace a more complete one.
     pub(super) fn checkpoint(&self, done: Option<oneshot::Sender<()>>) -> Option<FlushWork> {
         if !self.applied.load(Ordering::Acquire) {
             return None;
@@ -92,7 +94,7 @@ impl Inner {
         })
     }
 
-    /// Stops the fetchers of all leaders but `keep`.
+    /// Stops the fetch loops of all leaders except those in `keep`.
     pub(super) fn stop_fetchers(&self, keep: &BTreeSet<BrokerId>) {
         let mut fetchers = self.fetchers.lock().unwrap_or_else(PoisonError::into_inner);
         let mut signals = self.signals.write().unwrap_or_else(PoisonError::into_inner);
@@ -106,7 +108,8 @@ impl Inner {
         });
     }
 
-    /// Not where files are synced: that takes longest when most is written.
+    /// Checks free space in a task of its own, because the flusher is slowest exactly when the disk
+    /// fills fastest.
     fn look_for_room(&self) {
         if let Some(look) = self.room.begin_look() {
             let logs = Arc::clone(&self.ports.logs);
@@ -115,7 +118,8 @@ impl Inner {
         }
     }
 
-    /// Where nobody waits for it. What fails is tried again with the next look at the disk.
+    /// Deletes the files of removed logs in the background. A failure is retried at the next
+    /// free-space check.
     fn delete_removed_logs(&self) {
         let Some(job) = self.ports.logs.removal_job() else {
             return;
@@ -154,7 +158,7 @@ impl Inner {
     }
 }
 
-/// Gives the shards their sense of time and saves checkpoints, for as long as the manager lives.
+/// Sends ticks to the shards and saves checkpoints until the manager stops.
 pub(super) async fn tick(manager: std::sync::Weak<Inner>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -168,11 +172,12 @@ pub(super) async fn tick(manager: std::sync::Weak<Inner>) {
         if inner.closed.load(Ordering::Acquire) {
             return;
         }
-        // Another shard is the first each time: it finds what a quota has granted since.
+        // Rotate the order, because the first shard gets the quota that has accrued since the last
+        // tick.
         let shards = inner.shards.iter().cycle().skip(first);
         first = (first + 1) % inner.shards.len().max(1);
         for shard in shards.take(inner.shards.len()) {
-            // A full queue means that the shard is busy; the next tick will do.
+            // A full queue means that the shard is busy, and the next tick is enough.
             let _full = shard.try_send(Command::Tick);
         }
         let now = inner.ports.clock.now();
@@ -184,7 +189,8 @@ pub(super) async fn tick(manager: std::sync::Weak<Inner>) {
         let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
         if now >= due {
             next_checkpoint = Some(now + inner.config.checkpoint_interval);
-            // What has moved is still to be saved if there is no room.
+            // Reserve the queue slot first, so that a full queue does not lose the changed high
+            // watermarks.
             if let Ok(room) = inner.flusher.try_reserve()
                 && let Some(work) = inner.checkpoint(None)
             {

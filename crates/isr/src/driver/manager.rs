@@ -1,4 +1,4 @@
-//! The public face of the driver.
+//! The replication manager, the driver's public entry point.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,36 +32,29 @@ use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
 
-/// Most flushes that wait for the flusher; further ones wait in their shard.
+/// Capacity of the flusher's queue. Further flushes wait in their shard.
 const FLUSH_QUEUE: usize = 1024;
-/// Most in-sync-set proposals that wait for the controller; further ones are sent again later.
+/// Capacity of the queue of ISR proposals. Further proposals are retried later.
 const ALTER_QUEUE: usize = 4096;
-/// How much longer than its timeout a call waits for a shard that does not answer.
+/// How long a call waits beyond its own timeout for an unresponsive shard.
 const SHARD_GRACE: Duration = Duration::from_secs(5);
 
-/// Most partitions that a shard removes before it serves its other partitions again; each costs a few syncs.
+/// Maximum partitions that a shard removes before it serves other requests. Each costs a few syncs.
 const REMOVALS_PER_ROUND: usize = 16;
-/// While a shard has no more than this many bytes to append, callers need not wait for it.
+/// Callers get no backpressure while a shard has at most this many bytes to append.
 const UNPACED_BYTES: usize = 4 << 20;
 
-/// Replicates the partitions of one node. Cheap to clone; all clones are the same manager.
+/// Replicates the partitions of one node. It is cheap to clone, and clones share all state.
 ///
 /// ```
-/// use std::time::Duration;
-/// use rivven_core_types::{BatchBuilder, BrokerId, PartitionId, TopicId};
-/// use rivven_isr::{Acks, Produce, ReplicationConfig, ReplicationManager};
+/// use rivven_isr::{BrokerId, PartitionId, ReplicationConfig, ReplicationManager, TopicId};
 ///
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-/// let manager = ReplicationManager::new(BrokerId::new(1), ReplicationConfig {
-///     min_isr: 1,
-///     ..Default::default()
-/// });
+/// let config = ReplicationConfig { min_isr: 1, ..Default::default() };
+/// let manager = ReplicationManager::new(BrokerId::new(1), config);
 /// let partition = PartitionId::new(TopicId::from_bytes([1; 16]), 0);
 /// let handle = manager.get_or_create(partition, true);
-/// let batch = BatchBuilder::new(0).record(0, None, Some(b"hello")).build().unwrap();
-/// let timeout = Duration::from_secs(5);
-/// let produced = manager.produce(Produce { partition, batch, acks: Acks::All, timeout }).await.unwrap();
-/// assert_eq!(produced.base_offset.get(), 0);
+/// assert_eq!(manager.append(partition, "hello").await.unwrap().get(), 0);
 /// assert_eq!(handle.id(), partition);
 /// # });
 /// ```
@@ -72,7 +65,7 @@ pub struct ReplicationManager {
 
 /// Which of `count` shards owns a partition.
 pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
-    // FNV-1a over the topic; the index is added, so that a topic spreads evenly.
+    // FNV-1a of the topic id, plus the index, so that a topic's partitions spread evenly.
     let hash = partition
         .topic
         .as_bytes()
@@ -86,11 +79,15 @@ pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
 }
 
 impl ReplicationManager {
-    /// A manager on its own: logs in memory, no peers, no controller. Values of `config` that are out
-    /// of range ([`ReplicationConfig::validate`]) are replaced by their defaults.
+    /// Creates a standalone manager: it has no controller and keeps its logs **in memory**. Call
+    /// [`ReplicationManager::listen`] to give it a network. Use [`ReplicationManager::builder`] for
+    /// logs on disk.
+    ///
+    /// If [`ReplicationConfig::validate`] rejects `config`, the manager logs an error and uses the
+    /// default configuration.
     ///
     /// # Panics
-    /// Outside of a tokio runtime context with time enabled.
+    /// Outside a tokio runtime with the time driver enabled.
     pub fn new(node_id: BrokerId, config: ReplicationConfig) -> Self {
         let executor = Arc::new(TokioExecutor::current());
         let network = Arc::new(Network::default());
@@ -103,17 +100,17 @@ impl ReplicationManager {
             disk: executor,
         };
         let manager = Self::start(node_id, config, ports, network, true);
-        // Nobody else can lead what only this process knows.
+        // No controller can elect another leader, so the session never expires.
         manager.controller_contact(MonoTime::from_origin(Duration::MAX));
         manager
     }
 
-    /// A manager in a cluster. Until [`ReplicationManager::controller_contact`] is first called it
-    /// refuses what needs the controller session.
+    /// Creates a manager that the caller connects to its own controller. It refuses requests that
+    /// need a controller session until [`ReplicationManager::controller_contact`] is called.
     ///
     /// # Panics
-    /// Outside of a tokio runtime context with time enabled; follower fetchers and timers run there,
-    /// everything else on the executors.
+    /// Outside a tokio runtime with the time driver enabled. Fetch loops and timers run on that
+    /// runtime, and everything else on the given executors.
     pub fn with_ports(
         node_id: BrokerId,
         config: ReplicationConfig,
@@ -166,7 +163,7 @@ impl ReplicationManager {
                 disk: Arc::clone(&ports.disk),
                 queue: tx.downgrade(),
             });
-            // A shard is on one errand at a time.
+            // A shard hands its thread one round at a time.
             let (thread, errands) = mpsc::channel(1);
             let name = format!("isr-shard-{index}");
             let thread_loop = rounds::run_thread(errands);
@@ -176,7 +173,7 @@ impl ReplicationManager {
             shards.push(tx);
             mailboxes.push(mailbox);
         }
-        // Weak, so that the loops end when the manager is dropped.
+        // Weak senders let the loops end when the manager is dropped.
         let weak = || shards.iter().map(mpsc::Sender::downgrade).collect();
         let flusher = Flusher {
             logs: Arc::clone(&ports.logs),
@@ -224,18 +221,18 @@ impl ReplicationManager {
         self.inner.node_id
     }
 
-    /// The configuration in force.
+    /// The configuration in effect.
     pub fn config(&self) -> &ReplicationConfig {
         &self.inner.config
     }
 
-    /// Opens every log on disk, before the broker registers: a cut tail or a log that does not open
-    /// means that it must register as lossy. The first [`ReplicationManager::apply`] after it tells
-    /// the store that the cuts are registered.
+    /// Opens every stored log. Call it before the broker registers: if a log had a torn tail or
+    /// does not open, the broker must register as having lost records. The next
+    /// [`ReplicationManager::apply`] acknowledges those losses to the store.
     ///
     /// # Errors
-    /// [`ReplicationError::LogUnavailable`] if the directory cannot be read; a single log that cannot
-    /// be opened is reported in its entry.
+    /// [`ReplicationError::LogUnavailable`] if the store cannot list its logs. A log that cannot be
+    /// opened is reported in its own entry.
     pub async fn open_local_logs(&self) -> Result<Vec<LocalLog>, ReplicationError> {
         let mut logs = Vec::new();
         for shard in &self.inner.shards {
@@ -247,10 +244,11 @@ impl ReplicationManager {
         Ok(logs)
     }
 
-    /// Applies committed metadata. Idempotent; a record older than the one applied changes nothing.
+    /// Applies committed metadata. It is idempotent, and ignores a partition state older than the
+    /// current one.
     ///
     /// # Errors
-    /// [`ReplicationError::Shutdown`] only: what goes wrong with one partition takes that partition
+    /// Only [`ReplicationError::Shutdown`]. A failure of one partition takes that partition
     /// offline.
     pub async fn apply(&self, update: MetadataUpdate) -> Result<(), ReplicationError> {
         let inner = &self.inner;
@@ -297,7 +295,8 @@ impl ReplicationManager {
             followed.extend(updated.followed);
             touched.extend(updated.touched);
         }
-        // After the shards: what a fetch says under a node epoch was true in it.
+        // Update the shards first, so that a position sent under a node epoch was read in that
+        // epoch.
         *inner
             .brokers
             .write()
@@ -332,15 +331,14 @@ impl ReplicationManager {
         Ok(leaders)
     }
 
-    /// Writes a batch. It is queued when this returns, before the future is first polled: a
-    /// connection's writes are appended in the order of these calls. The future waits for the
-    /// acknowledgement; dropping it gives up the answer, not the write.
+    /// Writes a batch. The write is queued before this returns, so writes are appended in call
+    /// order. The future waits for the acknowledgement; dropping it does not cancel the write.
     ///
-    /// The append waits while the in-sync followers have a full window of records to fetch; see
-    /// [`ReplicationManager::backpressure`].
+    /// The append is delayed while the in-sync followers have a full window of records to fetch;
+    /// see [`ReplicationManager::backpressure`].
     ///
     /// # Errors
-    /// See [`ReplicationError::outcome_unknown`] for those after which the record may be in the log.
+    /// [`ReplicationError::outcome_unknown`] tells whether the record may be in the log.
     pub fn produce(
         &self,
         produce: Produce,
@@ -430,18 +428,19 @@ impl ReplicationManager {
         Ok(answer)
     }
 
-    /// Reads below the high watermark, waiting up to `max_wait` for `min_bytes`. The answers come in
-    /// the order of the request; a partition that fails ends the wait, and so does one that is to be
-    /// read from a follower. One whose high watermark is behind the offset waits with the others.
+    /// Reads committed batches, waiting up to `max_wait` for `min_bytes`. Results are in request
+    /// order. A partition error or a redirect to a follower ends the wait. A partition whose high
+    /// watermark is still below the requested offset keeps waiting.
     pub async fn fetch(&self, fetch: Fetch) -> Vec<FetchedPartition> {
         serve::consumer_fetch(&self.inner, fetch).await
     }
 
-    /// Finds an offset. `None` when no record has such a timestamp.
+    /// Looks up an offset. Returns `None` if no record has such a timestamp.
     ///
     /// # Errors
-    /// [`ReplicationError::OffsetNotAvailable`] while a new leader does not know its high watermark,
-    /// [`ReplicationError::ControllerContactLost`] for the latest offset without controller session.
+    /// [`ReplicationError::OffsetNotAvailable`] while a new leader does not know its high
+    /// watermark. [`ReplicationError::ControllerContactLost`] for the latest offset without a
+    /// controller session.
     pub async fn list_offset(
         &self,
         partition: PartitionId,
@@ -457,11 +456,11 @@ impl ReplicationManager {
         .await
     }
 
-    /// Where a leader epoch ends in the leader's log (KIP-320): the greatest epoch not above `asked`
-    /// with its end; `None` if `asked` is above all that the log has.
+    /// Returns the leader's greatest epoch not above `asked`, with its end offset (KIP-320).
+    /// Returns `None` if `asked` is above all epochs in the log.
     ///
     /// # Errors
-    /// As [`Self::list_offset`]; this needs neither the high watermark nor the controller.
+    /// This node is not the leader, or `current_leader_epoch` does not match.
     pub async fn epoch_end(
         &self,
         partition: PartitionId,
@@ -477,12 +476,13 @@ impl ReplicationManager {
         .await
     }
 
-    /// Deletes the records below `before` (`None`: below the high watermark) on the leader and on all
-    /// in-sync replicas (KIP-107); returns the new log start.
+    /// Deletes the records below `before` on the leader and all in-sync replicas (KIP-107), and
+    /// returns the new log start. `None` means the high watermark.
     ///
     /// # Errors
-    /// [`ReplicationError::OffsetOutOfRange`] beyond the high watermark; nothing changed then.
-    /// [`ReplicationError::RequestTimedOut`]: deleted here, and an in-sync replica has yet to follow.
+    /// [`ReplicationError::OffsetOutOfRange`] beyond the high watermark; nothing changed.
+    /// [`ReplicationError::RequestTimedOut`] if the leader has deleted the records and an in-sync
+    /// replica has not yet.
     pub async fn delete_records(
         &self,
         partition: PartitionId,
@@ -505,7 +505,8 @@ impl ReplicationManager {
         }
     }
 
-    /// Answers [`rivven_core_types::RpcKind::REPLICA_FETCH`]; any other kind is refused.
+    /// Handles a follower's fetch and, if the manager is standalone, its state report. Refuses
+    /// other kinds.
     pub fn handle_rpc(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         if request.kind == RpcKind::REPLICA_STATE && self.inner.is_standalone {
             return state_report::handle(self, peer, &request);
@@ -513,28 +514,28 @@ impl ReplicationManager {
         serve::handle_rpc(&self.inner, peer, request)
     }
 
-    /// The controller session is good until `until`, on this manager's clock. A session that is
-    /// extended never gets shorter.
+    /// Extends the controller session to `until`, on this manager's clock. It never shortens the
+    /// session.
     pub fn controller_contact(&self, until: MonoTime) {
         let nanos = u64::try_from(until.since_origin().as_nanos()).unwrap_or(u64::MAX);
         let _before = self.inner.contact_until.fetch_max(nanos, Ordering::AcqRel);
     }
 
-    /// The latest published state of a partition.
+    /// The latest published status of a partition.
     pub fn status(&self, partition: PartitionId) -> Option<PartitionStatus> {
         let published = self.inner.published();
         let table = published.statuses();
         table.get(&partition).map(CompactStatus::expand)
     }
 
-    /// The latest published states of all partitions, by id.
+    /// The latest published status of every partition, sorted by id.
     pub fn statuses(&self) -> Vec<PartitionStatus> {
         let published = self.inner.published();
         let table = published.statuses();
         table.values().map(CompactStatus::expand).collect()
     }
 
-    /// The partitions that this node leads, with the bytes of their logs, as published last.
+    /// The partitions that this node leads, with their last published log sizes in bytes.
     pub fn led_sizes(&self) -> Vec<(PartitionId, u64)> {
         let published = self.inner.published();
         let table = published.statuses();
@@ -544,21 +545,21 @@ impl ReplicationManager {
         led.collect()
     }
 
-    /// Whether the disk has room for records. If not, leaders refuse them with [`ReplicationError::DiskFull`].
+    /// Whether the disk has free space for writes. If not, they fail with
+    /// [`ReplicationError::DiskFull`].
     pub fn takes_records(&self) -> bool {
         self.inner.room.is_for_writes()
     }
 
-    /// Whether the disk has made no progress for [`ReplicationConfig::disk_stall_timeout`]. To be asked every second or more
-    /// often, and not on the executor of the shards, which a disk that hangs may hold up.
+    /// Whether the disk has made no progress for [`ReplicationConfig::disk_stall_timeout`]. Call it
+    /// at least once per second, and not on the shards' executor, which a stalled disk may block.
     pub fn is_disk_stalled(&self) -> bool {
         let inner = &self.inner;
         let shards = inner.mailboxes.iter().map(|mailbox| &mailbox.progress);
         inner.watchdog.look(inner.ports.clock.now(), shards)
     }
 
-    /// The partition logs that have failed, and whether damaged bytes are the reason (and not the
-    /// disk).
+    /// The failed logs, each with whether corruption rather than a disk failure is the cause.
     pub fn failed_logs(&self) -> Vec<(PartitionId, bool)> {
         self.inner.published().failed()
     }
@@ -572,9 +573,10 @@ impl ReplicationManager {
         all
     }
 
-    /// Answers all waiting calls with [`ReplicationError::Shutdown`], makes every log durable, saves
-    /// the high-watermark checkpoint, notes that the stop was clean (unless a log has failed) and
-    /// stops. Later calls fail; calling it again does nothing.
+    /// Stops the manager. It fails waiting calls with [`ReplicationError::Shutdown`], flushes every
+    /// log, closes its own endpoint, saves the high-watermark checkpoint, and records a clean
+    /// shutdown unless a log has failed. Later calls fail, and a second shutdown does nothing. The
+    /// log store is released shortly after the last clone of the manager is dropped.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         let _one_at_a_time = inner.applying.lock().await;
@@ -585,7 +587,7 @@ impl ReplicationManager {
         for shard in &inner.shards {
             let (reply, answer) = oneshot::channel();
             if send(shard, Command::Shutdown { reply }).await.is_ok() {
-                // An error means that the shard has ended by itself.
+                // An error means that the shard has already stopped.
                 let _ended = answer.await;
             }
         }

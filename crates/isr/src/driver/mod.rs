@@ -1,4 +1,4 @@
-//! The tokio driver: shards that own partitions, follower fetchers, the flusher.
+//! The tokio driver: shards that own partitions, fetch loops and the flusher.
 
 mod alter;
 mod api;

@@ -1,5 +1,5 @@
-//! The messages of `REPLICA_FETCH`. Tables and records travel in the RPC body, since a table of many
-//! partitions is longer than the message part may be.
+//! The `REPLICA_FETCH` messages. Partition tables and records travel in the RPC body, because a
+//! large table exceeds the size limit of the `meta` part.
 
 use bytes::{Bytes, BytesMut};
 use rivven_core_types::limits::{
@@ -11,30 +11,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::FetchPosition;
 
-/// Version of all messages here.
+/// The version of all messages in this module.
 const VERSION: u8 = 2;
-/// The session id of a fetch outside of any session: it reports progress and asks for nothing.
+/// The session id of a fetch without a session, which only reports progress.
 pub(super) const NO_SESSION: u64 = 0;
 
-/// The message part of a fetch.
+/// The `meta` part of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FetchHeader {
-    /// The life of the broker that fetches.
+    /// The follower's node epoch.
     pub(super) node_epoch: NodeEpoch,
-    /// The fetch session (KIP-227), numbered by the follower; grows with every session of this life.
+    /// The fetch session's id (KIP-227). The follower chooses it, increasing within a node epoch.
     pub(super) session_id: u64,
-    /// The fetch's number in its session; 0 opens it. Partitions that a later fetch does not name stand
-    /// where the last fetch that named them said.
+    /// The fetch's sequence number in its session; 0 opens the session. A partition that a fetch
+    /// omits keeps its last reported position.
     pub(super) sequence: u64,
-    /// The last fetch of the session whose answer has arrived. What later ones were answered is lost.
+    /// The sequence number of the last fetch whose response arrived. Later responses were lost.
     pub(super) answered: u64,
-    /// Grows with every fetch of this life; what a fetch says is ignored once a later one has spoken.
+    /// Increases with every fetch in this node epoch. The leader ignores a position once it has a
+    /// later one.
     pub(super) session_epoch: u64,
     /// How long the leader may hold the fetch, in milliseconds.
     pub(super) max_wait_ms: u32,
-    /// Most record bytes; 0 in a fetch that only reports progress.
+    /// Maximum record bytes; 0 in a fetch that only reports progress.
     pub(super) max_bytes: u32,
-    /// Most record bytes of one partition.
+    /// Maximum record bytes per partition.
     pub(super) partition_max_bytes: u32,
 }
 
@@ -43,41 +44,41 @@ pub(super) struct FetchHeader {
 pub(crate) struct FetchEntry {
     pub(crate) partition: PartitionId,
     pub(crate) position: FetchPosition,
-    /// The high watermark that the follower has; nothing is answered when there is no news.
+    /// The follower's high watermark. The response omits the partition if nothing has changed.
     pub(crate) high_watermark: Offset,
 }
 
-/// One partition of an answer.
+/// One partition of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AnswerEntry {
     pub(super) partition: PartitionId,
     pub(super) answer: Answer,
 }
 
-/// What the leader says about one partition.
+/// The leader's response for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// The logs agree; `bytes` of the body are this partition's records.
+    /// The logs match. The next `bytes` bytes of the body are this partition's records.
     Data {
         high_watermark: Offset,
         log_start: Offset,
         bytes: u32,
     },
-    /// The logs part.
+    /// The logs diverge.
     Diverging { epoch: LeaderEpoch, end: Offset },
     /// The offset lies outside the leader's log.
     OutOfRange { log_start: Offset, log_end: Offset },
-    /// Refused, with the Kafka error code.
+    /// Rejected with this Kafka error code.
     Refused(i16),
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct AnswerHeader {
-    /// Length of the table in front of the records, in bytes.
+    /// Length in bytes of the table that precedes the records.
     table_bytes: u32,
 }
 
-/// Encodes a request: message part and body.
+/// Encodes a request as its `meta` part and its body.
 pub(super) fn encode_fetch(
     header: &FetchHeader,
     entries: &[FetchEntry],
@@ -110,7 +111,7 @@ pub(super) fn decode_fetch(
     Ok((header, entries))
 }
 
-/// Encodes an answer; `records` are the bytes of the data entries, in their order.
+/// Encodes a response. `records` holds the bytes of the data entries, in their order.
 pub(super) fn encode_answer(
     entries: &[AnswerEntry],
     records: &[Bytes],
@@ -132,8 +133,8 @@ pub(super) fn encode_answer(
     })
 }
 
-/// Decodes an answer: its entries, each with its records. The lengths are checked against the bytes
-/// that are there.
+/// Decodes a response into its entries, each with its records. Declared lengths are checked against
+/// the body.
 pub(super) fn decode_answer(response: &RpcResponse) -> Result<Vec<(AnswerEntry, Bytes)>, RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
     let short = || RpcError::Malformed("the answer is shorter than it says".to_owned());

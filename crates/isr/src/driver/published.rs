@@ -1,4 +1,4 @@
-//! What the shards have published of their partitions, for whoever asks without disturbing them.
+//! The partition statuses that the shards publish, readable without a request to a shard.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,18 +7,18 @@ use rivven_core_types::{Offset, PartitionId, PartitionMap};
 
 use crate::core::CompactStatus;
 
-/// What is asked for all the time costs nothing for partitions that rest.
+/// The status table. Its frequent queries do no work for idle partitions.
 #[derive(Debug, Default)]
 pub(super) struct Published {
     statuses: PartitionMap<CompactStatus>,
-    /// The logs that have failed, and whether damaged bytes are the reason.
+    /// The failed logs, each with whether corruption is the cause.
     failed: BTreeMap<PartitionId, bool>,
-    /// Whether a high watermark has moved, or gone, since they were taken last.
+    /// Whether a high watermark was changed or removed since the last checkpoint.
     has_moved: AtomicBool,
 }
 
 impl Published {
-    /// `None` if the partition is gone.
+    /// Sets a partition's status, or removes it with `None`.
     pub(super) fn set(&mut self, partition: PartitionId, status: Option<CompactStatus>) {
         let _before = match status.as_ref().and_then(CompactStatus::failure) {
             Some(is_damaged) => self.failed.insert(partition, is_damaged),
@@ -41,7 +41,7 @@ impl Published {
         self.failed.clone().into_iter().collect()
     }
 
-    /// The high watermarks above 0; `None` if they are as they were at the last call.
+    /// The high watermarks above 0; `None` if none has changed since the last call.
     pub(super) fn take_high_watermarks(&self) -> Option<Vec<(PartitionId, Offset)>> {
         self.has_moved.swap(false, Ordering::Relaxed).then(|| {
             let all = self.statuses.iter().map(|(id, s)| (id, s.high_watermark()));

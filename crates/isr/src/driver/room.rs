@@ -1,30 +1,30 @@
-//! Stops writes while the disk still has room for everything else.
+//! Stops writes before the disk is full.
 //!
-//! A log that the disk refuses a write has to stop for good, and the broker with it. So records are taken only
-//! while more than a reserve is free. The reserve belongs to the metadata, and to retention and deletion, which
-//! write a little before they free much: a node gets out of it by itself. Followers go on into the first half of
-//! it, since what a leader has taken should have its copies.
+//! A failed write takes a log offline permanently, and its broker with it. Leaders therefore accept
+//! records only while more than a reserve is free. The reserve is for metadata, and for retention
+//! and deletion, which write a little before they free a lot. A node can thus recover by itself.
+//! Followers may use the first half of the reserve, so that accepted records still get replicated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use rivven_core_types::{DiskRoom, LogError, LogStore};
 
-/// Of a small disk no more than one part in so many is kept free.
+/// The reserve is at most the disk size divided by this.
 const LEAST_PART: u64 = 20;
 
 const ENOUGH: u8 = 0;
 /// Less than the reserve is free.
 const LOW: u8 = 1;
-/// Less than half of it.
+/// Less than half of the reserve is free.
 const LOWEST: u8 = 2;
 
-/// The room on the disk of the logs, as it was last seen.
+/// The free-space level of the log disk at the last check.
 #[derive(Debug)]
 pub(super) struct Room {
     reserve_bytes: u64,
     level: AtomicU8,
-    /// Whether somebody asks the disk right now.
+    /// Whether a check is in progress.
     is_asked: AtomicBool,
 }
 
@@ -37,17 +37,18 @@ impl Room {
         }
     }
 
-    /// Whether leaders may take records.
+    /// Whether leaders may accept records.
     pub(super) fn is_for_writes(&self) -> bool {
         self.level.load(Ordering::Relaxed) < LOW
     }
 
-    /// Whether followers may fetch them.
+    /// Whether followers may fetch records.
     pub(super) fn is_for_copies(&self) -> bool {
         self.level.load(Ordering::Relaxed) < LOWEST
     }
 
-    /// The right to ask the disk; `None` while somebody else has it: a question that hangs is not followed by others.
+    /// Starts a check. Returns `None` while another is in progress, so that checks do not pile up
+    /// on a stalled disk.
     pub(super) fn begin_look(self: &Arc<Self>) -> Option<Look> {
         let is_free = !self.is_asked.swap(true, Ordering::AcqRel);
         is_free.then(|| Look(Arc::clone(self)))
@@ -62,7 +63,7 @@ impl Room {
                 return;
             }
         };
-        // Beyond what a float counts exactly nobody misses a byte.
+        // The rounding of very large values does not matter in a metric.
         #[allow(clippy::cast_precision_loss, reason = "a metric")]
         metrics::gauge!("rivven_disk_free_bytes").set(room.free as f64);
         let before = self.level.load(Ordering::Relaxed);
@@ -89,8 +90,8 @@ impl Room {
 
     fn level_of(&self, room: DiskRoom, before: u8) -> u8 {
         let reserve = self.reserve_bytes.min(room.total / LEAST_PART);
-        // What was low needs a good deal more: a follower that takes copies again has much to take, and is waited for
-        // once it is back in the in-sync set.
+        // Leaving a level needs a margin. A follower that resumes has a large backlog to fetch, and
+        // writes wait for it once it rejoins the ISR.
         let with_margin = |bytes: u64, level| {
             if before >= level {
                 bytes + reserve / 4
@@ -108,17 +109,17 @@ impl Room {
     }
 }
 
-/// One question to the disk.
+/// One free-space check.
 pub(super) struct Look(Arc<Room>);
 
 impl Look {
-    /// Asks it. Blocks.
+    /// Runs the check. Blocks.
     pub(super) fn ask(self, logs: &dyn LogStore) {
         self.0.take(logs.room());
     }
 }
 
-/// Also if it was never asked, for want of a thread.
+/// Also ends a check that never ran because no thread could be started.
 impl Drop for Look {
     fn drop(&mut self) {
         self.0.is_asked.store(false, Ordering::Release);
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!([level(500, LOW), level(499, LOW)], [LOW, LOWEST]);
         assert_eq!([level(750, LOWEST), level(749, LOWEST)], [LOW, LOWEST]);
         assert_eq!([level(1250, LOW), level(1249, LOW)], [ENOUGH, LOW]);
-        // Of a small disk a twentieth.
+        // On a small disk the reserve is a twentieth of its size.
         let small = |free| room.level_of(DiskRoom { free, total: 2000 }, ENOUGH);
         assert_eq!([small(100), small(99), small(49)], [ENOUGH, LOW, LOWEST]);
     }

@@ -1,5 +1,5 @@
-//! Verifies the logs in the background, slowly and for ever, so that damage is found while
-//! other replicas still have the bytes, and not when they are needed.
+//! Verifies the logs continuously at a low rate, so that corruption is found while other replicas
+//! still have the data.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -10,14 +10,15 @@ use tokio::sync::oneshot;
 use super::command::{Command, ScrubDone, ScrubJob};
 use super::inner::Inner;
 
-/// Bytes verified at a time. A shorter piece is followed by as long a pause: there may be thousands of short logs.
+/// Bytes verified at a time. A smaller range is followed by the same pause, because there may be
+/// thousands of small logs.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// Pause when there is nothing to verify.
 const IDLE: Duration = Duration::from_secs(10);
-/// Shortest pause between two pieces.
+/// Minimum pause between two ranges.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs for as long as the manager lives.
+/// Runs until the manager stops.
 pub(super) async fn run(manager: Weak<Inner>) {
     let mut turn = 0usize;
     let mut idle_shards = 0usize;
@@ -50,7 +51,8 @@ pub(super) async fn run(manager: Weak<Inner>) {
     }
 }
 
-/// Verifies one piece; returns how long to wait then, `None` if there was nothing.
+/// Verifies one range, and returns the pause that should follow; `None` if there was nothing to
+/// verify.
 async fn verify_one(inner: &Inner, shard: &tokio::sync::mpsc::Sender<Command>) -> Option<Duration> {
     let (reply, answer) = oneshot::channel();
     shard.send(Command::NextScrub { reply }).await.ok()?;
@@ -62,7 +64,7 @@ async fn verify_one(inner: &Inner, shard: &tokio::sync::mpsc::Sender<Command>) -
     let (done, outcome) = oneshot::channel();
     let (job, generation) = (ticket.job, ticket.generation);
     let work = async move {
-        // Nobody waits any more: the manager is gone.
+        // The receiver is gone if the manager has stopped.
         let _gone = done.send(job());
     };
     inner.ports.disk.spawn("isr-scrub", Box::pin(work));

@@ -1,4 +1,5 @@
-//! A manager without a cluster: what it runs on, what only it may be asked, and the handle of one partition.
+//! The standalone API: a manager without a controller, its default interfaces, and the partition
+//! handle.
 
 use std::sync::PoisonError;
 
@@ -14,12 +15,15 @@ use crate::core::PartitionStatus;
 use crate::error::ReplicationError;
 
 impl ReplicationManager {
-    /// A handle of a partition.
+    /// Returns a handle to a partition.
     ///
-    /// A manager on its own ([`ReplicationManager::new`]) opens the log, and with `is_leader` leads a partition that has
-    /// no record yet. Its followers are those that come to [`ReplicationManager::handle_replica_fetch`]; nothing commits
-    /// until `min_isr` replicas are in sync, this one among them. In a cluster the metadata alone says what there is and
-    /// who leads it, and this changes nothing.
+    /// A standalone manager opens the partition's log. With `is_leader` it becomes the leader,
+    /// unless it has already led or followed the partition. Followers join through a
+    /// [`FollowerFetcher`](crate::FollowerFetcher) or [`ReplicationManager::handle_replica_fetch`].
+    /// Nothing commits until `min_isr` replicas, including the leader, are in sync.
+    ///
+    /// With a controller, the metadata alone determines partitions and leaders, and this call
+    /// changes nothing.
     pub fn get_or_create(
         &self,
         partition_id: PartitionId,
@@ -32,7 +36,7 @@ impl ReplicationManager {
         {
             let mut adopt = mailbox.adopt.lock().unwrap_or_else(PoisonError::into_inner);
             *adopt.entry(partition_id).or_insert(false) |= is_leader;
-            // A nudge; a full queue means that the shard is awake anyway.
+            // Wake the shard. A full queue means that it is already awake.
             let _full = shard.try_send(Command::Tick);
         }
         PartitionReplication {
@@ -41,14 +45,16 @@ impl ReplicationManager {
         }
     }
 
-    /// Takes a follower's fetch by call instead of RPC: moves its progress (both its log end and its
-    /// durable end) to `fetch_offset`, with it the high watermark and the in-sync set, and returns the
-    /// records from there on. The caller vouches that the replica holds all records below.
+    /// Handles a follower's fetch as a direct call instead of an RPC. It sets the follower's log
+    /// end and durable end to `fetch_offset`, updates the high watermark and the ISR, and returns
+    /// the records from that offset. The caller guarantees that the replica has stored all earlier
+    /// records.
     ///
     /// # Errors
-    /// [`ReplicationError::InvalidRequest`] in a cluster, where a follower speaks for itself alone;
-    /// [`ReplicationError::UnknownReplica`] if a controller's record does not assign the replica;
-    /// [`ReplicationError::OffsetOutOfRange`] beyond the log. No progress has moved then.
+    /// [`ReplicationError::InvalidRequest`] if the manager has a controller, since followers must
+    /// then fetch over their own connections. [`ReplicationError::UnknownReplica`] if the partition
+    /// state does not allow the replica. [`ReplicationError::OffsetOutOfRange`] beyond the log end.
+    /// No progress is recorded in these cases.
     pub async fn handle_replica_fetch(
         &self,
         partition_id: &PartitionId,
@@ -71,8 +77,8 @@ impl ReplicationManager {
     }
 }
 
-/// Runs loops as tasks of the tokio runtime in whose context it was made. Right for shards, and for loops
-/// over logs that never block (in memory, simulated); those that wait for a real disk need threads.
+/// Runs tasks on the tokio runtime in which it was created. It suits shards, and logs that never
+/// block (in-memory or simulated). Tasks that wait for a real disk need their own threads.
 #[derive(Debug, Clone)]
 pub struct TokioExecutor {
     handle: tokio::runtime::Handle,
@@ -92,12 +98,12 @@ impl TokioExecutor {
 
 impl IoExecutor for TokioExecutor {
     fn spawn(&self, _name: &str, task: BoxFuture<'static, ()>) {
-        // The task ends by itself when its queue closes; nobody waits for it.
+        // The task is detached, and ends when its queue closes.
         drop(self.handle.spawn(task));
     }
 }
 
-/// No peers: every call fails.
+/// A network without peers: every call fails.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NoPeers;
 
@@ -112,7 +118,7 @@ impl PeerRpc for NoPeers {
     }
 }
 
-/// No controller: every proposal fails and stays pending.
+/// Stands in for a missing controller: every proposal fails and stays pending.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NoController;
 
@@ -129,7 +135,7 @@ impl PartitionController for NoController {
     }
 }
 
-/// A handle of one partition of a [`ReplicationManager`].
+/// A handle to one partition of a [`ReplicationManager`].
 #[derive(Debug, Clone)]
 pub struct PartitionReplication {
     pub(super) manager: ReplicationManager,
@@ -142,7 +148,7 @@ impl PartitionReplication {
         self.partition
     }
 
-    /// The latest published state; `None` until the shard has opened the log.
+    /// The latest published status; `None` until the shard has opened the log.
     pub fn status(&self) -> Option<PartitionStatus> {
         self.manager.status(self.partition)
     }

@@ -1,4 +1,4 @@
-//! Long polls: followers' fetches that come by RPC, and consumers' fetches.
+//! Long polls: follower fetches over RPC, and consumer fetches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -21,16 +21,17 @@ use super::session::{Session, SessionError};
 use crate::core::ReplicaFetched;
 use crate::error::ReplicationError;
 
-/// The longest that any fetch is held.
+/// The maximum time that any fetch is held.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-/// How long a consumer that has asked for more than there is waits before all of it is read again.
+/// The minimum pause before re-reading for a consumer that has some records but fewer than
+/// `min_bytes`.
 const READ_AGAIN: Duration = Duration::from_millis(10);
 
 pub(super) fn handle_rpc(inner: &Arc<Inner>, peer: &PeerIdentity, request: RpcRequest) -> Reply {
     if request.kind != RpcKind::REPLICA_FETCH {
         return Reply::Now(Err(RpcError::UnknownKind { kind: request.kind }));
     }
-    // Who fetches is what the handshake has proved, never what a message says.
+    // Identify the follower by the authenticated peer name, never by the message content.
     let broker = {
         let table = inner.brokers.read().unwrap_or_else(PoisonError::into_inner);
         let found = table
@@ -76,12 +77,12 @@ async fn replica_fetch(
     let limit = inner.config.fetch_max_partitions;
     let mut entries = Some(entries);
     let mut named = Vec::new();
-    // What was ready at the last wake and has not been looked at.
+    // How many partitions were ready at the last wake-up and have not been read yet.
     let mut unread = 0;
     loop {
         let mut table = session.table.lock().await;
         if session.is_overtaken(sequence) {
-            // What woke this fetch was meant for the newer one.
+            // The wake-up was meant for the newer fetch, so pass it on.
             session.wake.notify_one();
             return Err(refused(SessionError::Overtaken));
         }
@@ -118,16 +119,16 @@ async fn replica_fetch(
         }
         drop(table);
         if unread > 0 {
-            // Nothing new so far. No wake tells of those behind; each is looked at once per wake, so
-            // that this ends.
+            // Nothing new so far, but no further wake-up will announce the remaining ready
+            // partitions. Each is read once per wake-up, so the loop terminates.
             continue;
         }
-        // Woken or not: what is there is read and answered, or the deadline has come.
+        // Whether woken or timed out, the next iteration reads and responds as needed.
         let _elapsed = tokio::time::timeout_at(deadline, session.wake.notified()).await;
     }
 }
 
-/// Takes a follower's progress outside of any session, and answers at once.
+/// Handles a progress report, which has no session, and responds at once.
 async fn report(
     inner: &Arc<Inner>,
     broker: BrokerId,
@@ -159,7 +160,7 @@ async fn read_replicas(
     read_by_shard(inner, who, Some(session), stands, limits).await
 }
 
-/// Has the shards read, within `limits` of bytes in all and per partition.
+/// Reads from the shards, within the total and per-partition byte limits.
 async fn read_by_shard(
     inner: &Arc<Inner>,
     (broker, node_epoch): (BrokerId, NodeEpoch),
@@ -193,7 +194,7 @@ async fn read_by_shard(
     Ok(answers)
 }
 
-/// What an answer will say.
+/// A response being assembled.
 #[derive(Default)]
 struct Told {
     table: Vec<AnswerEntry>,
@@ -207,16 +208,16 @@ impl Told {
     }
 }
 
-/// Whether a moved high watermark alone is worth an answer.
+/// Whether a changed high watermark alone is included in a response.
 enum NewsOf<'a> {
-    /// It waits for an occasion, since nobody waits for the follower to know it, unless the follower is
-    /// asked where it stands.
+    /// It is deferred, because no write waits for the follower to learn it, unless the leader wants
+    /// the follower's position.
     Session(&'a Session),
     HighWatermark,
 }
 
-/// The answers that tell the follower something: records, a moved log start, or that something is
-/// wrong; and the partitions of which only the high watermark has moved, if that is to wait.
+/// Selects the entries to send: those with records, a new log start or an error. Also returns the
+/// deferred partitions, of which only the high watermark changed.
 fn news(answers: Vec<ReplicaAnswer>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>) {
     let mut told = Told::default();
     let mut quiet = Vec::new();
@@ -233,7 +234,7 @@ fn news(answers: Vec<ReplicaAnswer>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>
                 log_start,
                 bytes: _,
             }) => {
-                // What the follower makes of it: bounded by its own log.
+                // The follower limits the high watermark to the range of its own log.
                 let position = &entry.position;
                 let theirs = high_watermark
                     .min(position.fetch_offset)
@@ -266,7 +267,7 @@ fn news(answers: Vec<ReplicaAnswer>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>
     (told, quiet)
 }
 
-/// Groups requests by shard, shards in the order in which the request first names them.
+/// Groups items by shard. Shards are ordered by their first appearance in the request.
 fn group<T>(
     items: impl Iterator<Item = (usize, T)>,
     shards: usize,
@@ -307,11 +308,11 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
         }
         let complete = answers.len() == wanted.len();
         let waits = complete && answers.values().all(|answer| may_wait(&answer.result));
-        // No answer is larger than `max_bytes`, whatever is waited for.
+        // A response is limited to `max_bytes`, so waiting for more is pointless.
         let least = fetch.min_bytes.min(fetch.max_bytes.max(1));
         let enough = fetch.max_bytes.saturating_sub(left) >= least;
         if !waits || enough || Instant::now() >= deadline {
-            // A shard that has ended gives no answer.
+            // A stopped shard returns no result.
             return wanted
                 .iter()
                 .enumerate()
@@ -323,22 +324,24 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
                 })
                 .collect();
         }
-        // It may be long, and there may be thousands who wait.
+        // Free the records before waiting: they may be large, and thousands of consumers may be
+        // waiting.
         drop(answers);
         if left < fetch.max_bytes {
-            // Each record that comes would have what is there read once more.
+            // Without this pause, each new record would cause all available records to be read
+            // again.
             tokio::time::sleep_until(deadline.min(Instant::now() + READ_AGAIN)).await;
         }
-        // Woken or not: what is there is read and answered, or the deadline has come.
+        // Whether woken or timed out, the next iteration reads and responds as needed.
         let _elapsed = tokio::time::timeout_at(deadline, wake.notified()).await;
     }
 }
 
-/// Whether the consumer need not hear of it at once: the high watermark moves on and wakes the fetch, also
-/// where it is not known or is behind the offset.
+/// Whether the fetch may keep waiting after this result. An advancing high watermark wakes it, also
+/// if that was unknown or below the requested offset.
 const fn may_wait(result: &Result<Fetched, ReplicationError>) -> bool {
     match result {
-        // More than a read returns will not fit into the next one either.
+        // Records that did not fit into this read will not fit into the next one either.
         Ok(fetched) => fetched.preferred_read_replica.is_none() && !fetched.has_more,
         Err(error) => matches!(error, ReplicationError::OffsetNotAvailable),
     }

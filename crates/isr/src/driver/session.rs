@@ -1,11 +1,14 @@
-//! The leader's side of fetch sessions (KIP-227): what each follower has told, and which partitions
-//! have something new for it. A fetch costs what has changed and not what there is.
+//! The leader's side of fetch sessions (KIP-227). A session tracks the follower's positions and the
+//! partitions that have new data, so the cost of a fetch depends on what changed rather than on the
+//! number of partitions.
 //!
-//! A follower names a partition when it stands elsewhere than it last told. The leader reads it at once;
-//! if there is nothing, the partition waits until its log grows, which puts it into the queue of the
-//! ready. The queue is served first in, first out, so that a busy partition cannot starve the others.
-//! What was answered is not read again until the follower names it. Each fetch says which answer arrived
-//! last; what was in a lost one becomes ready again.
+//! A follower includes a partition when its position has changed, and the leader reads it at once.
+//! If there is nothing to send, the partition waits until its log grows and then enters the ready
+//! queue. That queue is first in, first out, so a busy partition cannot starve the others.
+//!
+//! A partition that was in a response is not read again until the follower includes it. Each fetch
+//! identifies the last response that arrived, and the partitions of a lost response become ready
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,39 +20,42 @@ use tokio::sync::Notify;
 use super::command::Stand;
 use super::protocol::{FetchEntry, FetchHeader};
 
-/// Most partitions that one session remembers.
+/// Maximum partitions in one session.
 pub(super) const MAX_SESSION_PARTITIONS: usize = 200_000;
-/// The queue of the ready keeps room for so many after a burst.
+/// The capacity to which the ready queue shrinks after a burst.
 const KEPT_ROOM: usize = 64;
 
-/// A follower's session with this leader. Each broker has one at most: a new one replaces it.
+/// A follower's session with this leader. Each broker has at most one, and a new session replaces
+/// the old.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) broker: BrokerId,
     pub(super) node_epoch: NodeEpoch,
     pub(super) id: u64,
-    /// The newest fetch; older ones that still wait give way.
+    /// The sequence number of the newest fetch. Older fetches that are still waiting are
+    /// superseded.
     newest: Mutex<Option<u64>>,
     polled_at_nanos: AtomicU64,
     ready: Mutex<Ready>,
     /// Woken when a partition becomes ready, or a newer fetch arrives.
     pub(super) wake: Notify,
-    /// Held by the fetch that is being answered.
+    /// Locked by the fetch that is being served.
     pub(super) table: tokio::sync::Mutex<Table>,
 }
 
-/// The partitions with something new.
+/// The partitions that have something to send.
 #[derive(Debug, Default)]
 struct Ready {
     queue: VecDeque<PartitionId>,
     queued: BTreeSet<PartitionId>,
-    /// Those of which only the high watermark has moved: they wait for an occasion.
+    /// Partitions of which only the high watermark changed. They are deferred to a later response.
     quiet: BTreeSet<PartitionId>,
-    /// Those that are answered even if there is nothing new, so that they are named again.
+    /// Partitions to include in the response even if unchanged, so that the follower sends their
+    /// positions again.
     asked: BTreeSet<PartitionId>,
-    /// The follower takes no records: its disk is almost full.
+    /// The follower accepts no records because its disk is almost full.
     is_paused: bool,
-    /// Those with records for it, until it takes some.
+    /// Partitions with records for a paused follower.
     held_back: BTreeSet<PartitionId>,
 }
 
@@ -61,16 +67,16 @@ impl Ready {
     }
 }
 
-/// What the follower has told.
+/// The follower's reported positions.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     slots: PartitionMap<Slot>,
-    /// The last fetch that was answered, and what with.
+    /// The last fetch that got a response. `unheard` lists the partitions in that response.
     last_answered: u64,
     unheard: Vec<PartitionId>,
-    /// What has been taken for reading: if that was broken off, it is ready again.
+    /// The partitions being read. If the fetch is cancelled, they become ready again.
     reading: Vec<PartitionId>,
-    /// When the follower next hears of high watermarks alone.
+    /// When deferred high watermarks are next added to a response.
     next_quiet: MonoTime,
 }
 
@@ -84,13 +90,13 @@ struct Slot {
 enum SlotState {
     /// Read when it becomes ready.
     Waiting,
-    /// Answered; the follower will name it again.
+    /// Included in a response; the follower will send its position again.
     Answered,
-    /// Refused; forgotten once the follower has heard it.
+    /// Rejected; removed once the follower has received the response.
     Refused,
 }
 
-/// Why a fetch of a session is refused; nothing has changed. The follower opens a new session.
+/// Why a fetch in a session is rejected. Nothing changed, and the follower opens a new session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SessionError {
     #[error("the fetch session is not known, or has been replaced")]
@@ -106,8 +112,8 @@ pub(super) enum SessionError {
 pub(super) struct Sessions(Mutex<BTreeMap<BrokerId, Arc<Session>>>);
 
 impl Sessions {
-    /// The session of a fetch, opened if the fetch says so. Whoever opens an older session than the one
-    /// that there is, or names one that is gone, has to begin anew.
+    /// Returns the fetch's session, and opens it if the sequence number is 0. Fails for a session
+    /// that is unknown or older than the current one; the follower must then start a new session.
     pub(super) fn of(
         &self,
         broker: BrokerId,
@@ -138,7 +144,7 @@ impl Sessions {
             table: tokio::sync::Mutex::default(),
         });
         if let Some(before) = sessions.insert(broker, Arc::clone(&session)) {
-            // Whoever still waits in it has been overtaken.
+            // Supersede any fetch that is still waiting in the old session.
             *before.newest() = Some(u64::MAX);
             before.wake.notify_one();
         }
@@ -155,7 +161,8 @@ impl Session {
         self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a fetch has arrived, and makes older ones give way; fails if it is itself an old one.
+    /// Records a fetch's arrival and supersedes older fetches. Fails if this fetch is itself
+    /// superseded.
     pub(super) fn arrive(&self, sequence: u64, now: MonoTime) -> Result<(), SessionError> {
         let mut newest = self.newest();
         if newest.is_some_and(|newest| sequence <= newest) {
@@ -178,13 +185,13 @@ impl Session {
         let _before = self.polled_at_nanos.fetch_max(nanos, Ordering::Relaxed);
     }
 
-    /// When the follower last fetched. It then stood with every partition where it had told.
+    /// When the follower last fetched. All its reported positions were current at that time.
     pub(super) fn polled_at(&self) -> MonoTime {
         let nanos = self.polled_at_nanos.load(Ordering::Relaxed);
         MonoTime::from_origin(std::time::Duration::from_nanos(nanos))
     }
 
-    /// Notes whether the follower takes records. What was held back is ready once it does again.
+    /// Sets whether the follower is paused. When it resumes, the withheld partitions become ready.
     pub(super) fn set_paused(&self, is_paused: bool) {
         let mut ready = self.ready();
         ready.is_paused = is_paused;
@@ -195,20 +202,21 @@ impl Session {
         }
     }
 
-    /// Whether the follower takes no records.
+    /// Whether the follower accepts no records.
     pub(super) fn is_paused(&self) -> bool {
         self.ready().is_paused
     }
 
-    /// A log has grown, or its role has changed.
+    /// Marks a partition as ready because its log grew or its role changed, and wakes the fetch.
     pub(super) fn push(&self, partition: PartitionId) {
         if self.queue(partition) {
             self.wake.notify_one();
         }
     }
 
-    /// There is something for the next fetch. One that takes no records hears of it on occasion: each append would
-    /// have all that waits looked at again. Whether it is for the next one.
+    /// Queues a partition for the next fetch, and returns whether it is ready. For a paused
+    /// follower it is deferred instead, because each append would otherwise cause all waiting
+    /// partitions to be read again.
     pub(super) fn queue(&self, partition: PartitionId) -> bool {
         let mut ready = self.ready();
         let is_ready = !ready.is_paused || ready.asked.contains(&partition);
@@ -220,7 +228,8 @@ impl Session {
         is_ready
     }
 
-    /// There are more records than the answer has: they are for the next fetch that takes some.
+    /// Queues a partition whose records did not all fit into the response, for the next fetch that
+    /// accepts records.
     pub(super) fn queue_rest(&self, partition: PartitionId) {
         let mut ready = self.ready();
         if ready.is_paused {
@@ -230,33 +239,33 @@ impl Session {
         }
     }
 
-    /// The follower is to say anew where it stands.
+    /// Makes the follower send its position again.
     pub(super) fn ask(&self, partition: PartitionId) {
         self.answer_next(partition);
         self.push(partition);
     }
 
-    /// The next look at the partition is answered, whatever it finds.
+    /// Includes the partition in the next response, even if nothing has changed.
     pub(super) fn answer_next(&self, partition: PartitionId) {
         let _new = self.ready().asked.insert(partition);
     }
 
-    /// Whether it is, and notes that it will.
+    /// Returns and clears the mark that `answer_next` set.
     pub(super) fn take_asked(&self, partition: PartitionId) -> bool {
         self.ready().asked.remove(&partition)
     }
 
-    /// A high watermark has moved.
+    /// Defers a partition whose high watermark has changed.
     pub(super) fn push_quiet(&self, partition: PartitionId) {
         let _new = self.ready().quiet.insert(partition);
     }
 
-    /// How many are ready.
+    /// The number of ready partitions.
     pub(super) fn ready_count(&self) -> usize {
         self.ready().queue.len()
     }
 
-    /// The ready, longest waiting first.
+    /// Removes up to `limit` ready partitions, oldest first.
     fn take_ready(&self, limit: usize) -> Vec<PartitionId> {
         let mut ready = self.ready();
         let count = ready.queue.len().min(limit);
@@ -283,7 +292,7 @@ impl Session {
 }
 
 impl Table {
-    /// Takes what a fetch says. Returns the partitions that it names, in its order.
+    /// Records the positions in a fetch. Returns its partitions in request order.
     pub(super) fn take(
         &mut self,
         session: &Session,
@@ -326,7 +335,8 @@ impl Table {
         Ok(named)
     }
 
-    /// What to read now: the ready that still wait, then those that were just named.
+    /// The partitions to read now: first the ready ones that are still waiting, then those in the
+    /// current fetch.
     pub(super) fn take_due(
         &mut self,
         session: &Session,
@@ -342,7 +352,7 @@ impl Table {
         self.waiting(order)
     }
 
-    /// Those of which only the high watermark has moved.
+    /// The deferred partitions, of which only the high watermark changed.
     pub(super) fn quiet(&mut self, session: &Session, limit: usize) -> Vec<Stand> {
         self.waiting(session.take_quiet(limit))
     }
@@ -355,22 +365,22 @@ impl Table {
         stands
     }
 
-    /// Whether an answer should also tell of high watermarks alone.
+    /// Whether a response should include the deferred high watermarks.
     pub(super) fn is_quiet_due(&self, now: MonoTime) -> bool {
         now >= self.next_quiet
     }
 
-    /// Notes that they are told, and when next.
+    /// Records that they were included, and when they are next due.
     pub(super) const fn told_quiet(&mut self, next: MonoTime) {
         self.next_quiet = next;
     }
 
-    /// Notes that what was taken has been read.
+    /// Records that the selected partitions have been read.
     pub(super) fn has_read(&mut self) {
         self.reading = Vec::new();
     }
 
-    /// Notes that a partition is in the answer to come.
+    /// Records that a partition is in the upcoming response.
     pub(super) fn note_answer(&mut self, partition: PartitionId, refused: bool) {
         if let Some(slot) = self.slots.get_mut(&partition) {
             slot.state = if refused {
@@ -382,13 +392,13 @@ impl Table {
         }
     }
 
-    /// Notes that the answer to a fetch is complete.
+    /// Records that the response to a fetch is complete.
     pub(super) const fn finish(&mut self, sequence: u64) {
         self.last_answered = sequence;
     }
 }
 
-/// Tells every session that watches a log, and forgets those that are gone.
+/// Notifies every session that watches a log, and removes closed sessions.
 pub(super) fn tell(watchers: &mut Vec<Weak<Session>>, tell: impl Fn(&Session)) {
     watchers.retain(|watcher| match watcher.upgrade() {
         Some(session) => {
@@ -399,8 +409,8 @@ pub(super) fn tell(watchers: &mut Vec<Weak<Session>>, tell: impl Fn(&Session)) {
     });
 }
 
-/// Has a session watch a log, instead of an earlier session of the same broker. A fetch of the earlier
-/// one may reach the log last: it changes nothing.
+/// Makes a session watch a log, replacing an older session of the same broker. A late fetch of the
+/// older session changes nothing.
 pub(super) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
     let this = Arc::downgrade(session);
     let key = (session.node_epoch, session.id);

@@ -1,4 +1,4 @@
-//! A shard: one loop that owns its partitions and their logs. Nothing else touches them.
+//! A shard: one loop with exclusive ownership of its partitions and their logs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -49,27 +49,29 @@ mod serve;
 mod tails;
 mod write;
 
-/// A log that took less since its last checkpoint is read faster than the checkpoint is written.
+/// A log with fewer new bytes than this gets no checkpoint at shutdown, since reading them is
+/// faster than writing one.
 const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
 
-/// The published states, by partition.
+/// The published statuses, by partition.
 pub(super) type StatusTable = Arc<RwLock<Published>>;
 
-/// What a shard shares with the manager.
+/// The state that a shard shares with the manager.
 #[derive(Debug, Default)]
 pub(super) struct Mailbox {
-    /// Partitions that [`super::ReplicationManager::get_or_create`] named: whether this node leads.
+    /// Partitions requested through [`super::ReplicationManager::get_or_create`], each with whether
+    /// this node leads it.
     pub(super) adopt: Mutex<BTreeMap<PartitionId, bool>>,
     /// Record bytes in the queue.
     pub(super) queued_bytes: AtomicUsize,
-    /// Memory of the writes that wait for the followers to make room.
+    /// Memory used by writes that flow control is holding back.
     pub(super) held_bytes: AtomicUsize,
-    /// Moves with each round, and with each partition of a long one.
+    /// Advances with each round, and with each partition within a round.
     pub(super) progress: Progress,
     pub(super) events: EventQueue,
 }
 
-/// What a shard is made of.
+/// A shard's dependencies.
 pub(super) struct ShardParts {
     pub(super) index: usize,
     pub(super) count: usize,
@@ -83,42 +85,43 @@ pub(super) struct ShardParts {
     pub(super) alters: mpsc::Sender<AlterPartitionProposal>,
     pub(super) statuses: StatusTable,
     pub(super) signals: SignalTable,
-    /// Until when the controller session is good, in nanoseconds of the clock's origin.
+    /// When the controller session expires, in nanoseconds since the clock's origin.
     pub(super) contact_until: Arc<AtomicU64>,
     pub(super) throttles: Arc<Throttles>,
-    /// For work that waits for the disk.
+    /// Runs work that blocks on the disk.
     pub(super) disk: SharedIoExecutor,
-    /// The shard's own.
+    /// The shard's own command queue.
     pub(super) queue: mpsc::WeakSender<Command>,
 }
 
 struct Entry {
     core: PartitionReplica,
     log: Box<dyn ReplicaLog>,
-    /// Tells this opening of the log from an earlier one, for flushes that end late.
+    /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
     instance: u64,
     flushing: bool,
-    /// Bytes cut off when the log was opened, until the store has been told that the broker has
-    /// registered as lossy.
+    /// Bytes truncated when the log was opened. Reset once the broker has registered the loss and
+    /// the store has been notified.
     cut_bytes: u64,
-    /// Whether `cut_bytes` was reported before the registration.
+    /// Whether `cut_bytes` was reported before the broker registered.
     reported: bool,
     is_offline_reported: bool,
-    /// What the leader was last told, in whatever way.
+    /// The position last sent to the leader, in a fetch or in a progress report.
     told: Option<FetchPosition>,
-    /// What it was told in the present session and has not answered.
+    /// The position sent in the current session, until the leader responds to it.
     session_told: Option<FetchPosition>,
-    /// The followers' sessions that wait for news of this log.
+    /// The follower sessions to notify when this log changes.
     watchers: Vec<Weak<Session>>,
 }
 
-/// The partitions that may stand elsewhere than their leader knows.
+/// The partitions whose position may have changed since it was sent to their leader.
 #[derive(Debug, Default)]
 struct Moved {
     for_session: PartitionMap<()>,
-    /// Where nothing is synced there are no reports, and all are here.
+    /// Without syncs there are no progress reports, so all partitions accumulate here.
     for_report: PartitionMap<()>,
-    /// Those that the follower's quota holds back; the session hears of them once it grants something.
+    /// Partitions throttled by the follower quota. They join the session's fetches once the quota
+    /// allows it.
     held: BTreeSet<PartitionId>,
 }
 
@@ -126,7 +129,7 @@ struct Moved {
 #[derive(Debug, Clone)]
 struct OpenFailure {
     reason: String,
-    /// Stored bytes are wrong; the disk works.
+    /// Whether the cause is corruption rather than a disk failure.
     corrupt: bool,
 }
 
@@ -136,46 +139,46 @@ pub(super) struct Shard {
     partitions: PartitionMap<Box<Entry>>,
     /// Logs that could not be opened, and why.
     failed: BTreeMap<PartitionId, OpenFailure>,
-    /// Open logs in which damage was found, and in which life of the broker.
+    /// Open logs found to be corrupt, each with the broker's node epoch at that time.
     damaged: BTreeMap<PartitionId, Option<NodeEpoch>>,
-    /// Damaged replicas that this process has made anew.
+    /// How many corrupt replicas this shard has rebuilt since the process started.
     healed: u32,
-    /// Partitions with bytes that should become durable some time.
+    /// Partitions that need a background flush.
     lazy: BTreeSet<PartitionId>,
     next_lazy_flush: MonoTime,
-    /// The next partition to look at for retention, while a round is under way.
+    /// The partition after which the current retention pass continues, if one is in progress.
     retention: Option<PartitionId>,
     next_retention: MonoTime,
-    /// The partition that was last verified, and whether it keeps its turn.
+    /// The partition that was last verified, and whether the scrubber continues with it.
     scrubbed: Option<(PartitionId, bool)>,
     view: Arc<ClusterView>,
     acks: BTreeMap<AckId, Answer<Produced>>,
     next_ack: AckId,
-    /// What came in this round and is not appended yet.
+    /// Writes that arrived in this round and are not appended yet.
     writes: Vec<QueuedWrite>,
     pacer: Pacer,
     held: Held,
     next_instance: u64,
     outputs: Vec<Output>,
-    /// By leader, the followed partitions that may have moved.
+    /// For each leader, the followed partitions whose position may have changed.
     moved: BTreeMap<BrokerId, Moved>,
-    /// The leaders that partitions followed after the last metadata update, and perhaps former ones.
+    /// The leaders followed after the last metadata update. It may include former leaders.
     leaders: BTreeSet<BrokerId>,
-    /// Partitions whose published state may be old.
+    /// Partitions whose published status may be stale.
     touched: BTreeSet<PartitionId>,
-    /// Partitions with bytes that should become durable.
+    /// Partitions that need a flush now.
     unflushed: BTreeSet<PartitionId>,
-    /// Flushes that have begun and did not fit into the flusher's queue.
+    /// Started flushes that did not fit into the flusher's queue.
     held_flushes: VecDeque<FlushJob>,
-    /// Partitions that have deadlines, and before when none of these is.
+    /// Partitions with deadlines, each with a lower bound on its next deadline.
     hot: BTreeMap<PartitionId, MonoTime>,
     next_sweep: MonoTime,
     hints: Option<BTreeMap<PartitionId, Offset>>,
-    /// Reads for followers that catch up, which wait for the quota.
+    /// Reads for catching-up followers that are waiting for the quota.
     put_off: PutOff,
     read_ahead: ReadAhead,
     tails: Tails,
-    /// The consumers' fetches that wait for a high watermark.
+    /// Consumer fetches that wait for a high watermark to advance.
     consumers: BTreeMap<PartitionId, Vec<Weak<Notify>>>,
     readers: FollowerReaders,
 }
@@ -295,7 +298,7 @@ impl Shard {
             }
             Command::Flushed(all) => all.into_iter().for_each(|done| self.flushed(done)),
             Command::Tick => self.tick(),
-            // Handled by the loop, which ends with it.
+            // Handled by the loop, which then ends.
             Command::Shutdown { .. } => {}
         }
     }
@@ -304,13 +307,13 @@ impl Shard {
         self.parts.clock.now()
     }
 
-    /// Whether the controller session is good.
+    /// Whether the controller session is valid.
     fn contact(&self) -> bool {
         let until = Duration::from_nanos(self.parts.contact_until.load(Ordering::Acquire));
         self.now().since_origin() < until
     }
 
-    /// Runs `step` on a partition's core and does what it asks for.
+    /// Runs `step` on a partition's core and performs the resulting outputs.
     fn drive<R>(
         &mut self,
         partition: PartitionId,
@@ -456,7 +459,7 @@ impl Shard {
         let due = self.hot.iter().filter(|(_, deadline)| now >= **deadline);
         let due: Vec<PartitionId> = due.map(|(partition, _)| *partition).collect();
         for partition in due {
-            // It comes back with its next deadline.
+            // Driving the partition re-inserts it with its next deadline.
             let _known = self.hot.remove(&partition);
             let _open = self.drive(partition, |core, log, view, now, out| {
                 core.tick(now, view, log, out);
@@ -471,7 +474,7 @@ impl Shard {
         self.retain_some(now);
     }
 
-    /// Has every leader look for followers that lag, and drops waiters that are gone.
+    /// Checks every led partition for lagging followers, and removes abandoned waiters.
     fn sweep(&mut self, now: MonoTime) {
         self.read_ahead.sweep();
         self.readers.sweep(now);
@@ -499,15 +502,15 @@ impl Shard {
         metrics::gauge!("rivven_isr_lagging_followers", "shard" => shard).set(f64::from(lagging));
     }
 
-    /// Begins one flush per partition that has something to flush and none under way: whatever was
-    /// appended in this round goes with it.
+    /// Starts a flush for each partition that needs one and has none in flight. It covers
+    /// everything appended in this round.
     fn begin_flushes(&mut self) {
         for partition in std::mem::take(&mut self.unflushed) {
             let Some(entry) = self.partitions.get_mut(&partition) else {
                 continue;
             };
             if entry.flushing {
-                // The end of the flush under way looks again.
+                // The partition is checked again when the flush in flight finishes.
                 continue;
             }
             if let Some(ticket) = entry.log.begin_flush() {
@@ -525,7 +528,7 @@ impl Shard {
             match self.parts.flusher.try_send(FlushWork::Flush(job)) {
                 Ok(()) => {}
                 Err(TrySendError::Full(FlushWork::Flush(job))) => {
-                    // At most one per partition waits here; the next round tries again.
+                    // At most one flush per partition waits here. The next round retries.
                     self.held_flushes.push_front(job);
                     break;
                 }
@@ -555,7 +558,7 @@ impl Shard {
         }
     }
 
-    /// Answers everyone, and makes every log durable.
+    /// Fails all waiting requests and flushes every log.
     fn shut_down(&mut self) {
         self.release_all_held();
         let all: Vec<PartitionId> = self.partitions.keys().collect();
@@ -563,7 +566,7 @@ impl Shard {
             let _known = self.drive(partition, |core, log, view, now, out| {
                 core.fail_waiting(&ReplicationError::Shutdown, out);
                 if let Some(ticket) = log.begin_flush() {
-                    // The loop may block here: it is the last thing that it does.
+                    // Blocking is acceptable here, because the loop ends afterwards.
                     let result = ticket.job.run();
                     let flushed = Flushed {
                         end: ticket.end,
@@ -588,7 +591,7 @@ fn wake(waiters: Option<Vec<Weak<Notify>>>) {
     }
 }
 
-/// Signals the fetcher of `leader`, if there is one.
+/// Signals the fetch loop of `leader`, if there is one.
 pub(super) fn signal(
     table: &SignalTable,
     leader: BrokerId,

@@ -1,5 +1,5 @@
-//! The quotas of the node for replicas that catch up (KIP-73), one for what it sends as a leader and
-//! one for what it fetches as a follower, each shared by all shards.
+//! The node's quotas for replicas that are catching up (KIP-73): one for what it sends as a leader,
+//! and one for what it fetches as a follower. All shards share them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -8,7 +8,7 @@ use rivven_core_types::MonoTime;
 use super::token_bucket::TokenBucket;
 use crate::config::ReplicationConfig;
 
-/// A quota; without a rate it grants everything.
+/// A quota. Without a rate it is unlimited.
 #[derive(Debug)]
 pub(super) struct Throttle {
     side: &'static str,
@@ -41,27 +41,27 @@ impl Throttle {
         Some(bucket.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Whether there is a rate to keep.
+    /// Whether a rate is configured.
     pub(super) const fn is_set(&self) -> bool {
         self.bucket.is_some()
     }
 
-    /// How many bytes may be asked for now.
+    /// How many bytes may be requested now.
     pub(super) fn available(&self, now: MonoTime) -> usize {
         self.bucket().map_or(usize::MAX, |mut b| b.available(now))
     }
 
-    /// When something is granted again, if not now.
+    /// When the quota next allows a transfer; `None` if it does now.
     pub(super) fn not_before(&self, now: MonoTime) -> Option<MonoTime> {
         self.bucket()?.not_before(now)
     }
 
-    /// Notes that a replica has to wait.
+    /// Counts a throttled replica in the metrics.
     pub(super) fn count_wait(&self) {
         metrics::counter!("rivven_isr_throttle_waits_total", "side" => self.side).increment(1);
     }
 
-    /// Takes what was transferred.
+    /// Charges transferred bytes to the quota.
     pub(super) fn spend(&self, now: MonoTime, bytes: usize) {
         if bytes > 0
             && let Some(mut bucket) = self.bucket()

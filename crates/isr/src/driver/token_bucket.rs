@@ -1,26 +1,26 @@
-//! What replicas that catch up may cost, in bytes per second (KIP-73).
+//! The rate limiter of the replication quotas (KIP-73).
 
 use std::time::Duration;
 
 use rivven_core_types::MonoTime;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
-/// What has not been used for longer than this is gone: a pause earns no burst that would crowd out
-/// the replicas in sync.
+/// The bucket holds at most this much time's worth of tokens, so that a burst after an idle period
+/// cannot crowd out the in-sync replicas.
 const BURST: Duration = Duration::from_millis(100);
 
-/// A token bucket of bytes. A batch is never split, so that it may be overdrawn; what was overdrawn is
-/// earned back before anything else is granted, and the rate holds over time whatever the batches are.
+/// A token bucket of bytes. Batches are never split, so the balance may go negative. The deficit is
+/// repaid before anything else is granted, so the long-term rate holds for any batch size.
 #[derive(Debug)]
 pub(super) struct TokenBucket {
     bytes_per_second: u64,
-    /// In bytes x nanoseconds, which makes the sums exact.
+    /// In billionths of a byte, which keeps the arithmetic exact.
     balance: i128,
     at: MonoTime,
 }
 
 impl TokenBucket {
-    /// A bucket that grants so many bytes per second, which must not be zero.
+    /// Creates a bucket with the given rate, which must not be zero.
     pub(super) fn new(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second: bytes_per_second.max(1),
@@ -40,20 +40,20 @@ impl TokenBucket {
             .min(most);
     }
 
-    /// How many bytes may be asked for now.
+    /// How many bytes may be requested now.
     pub(super) fn available(&mut self, now: MonoTime) -> usize {
         self.earn(now);
         usize::try_from(self.balance.max(0) / NANOS_PER_SECOND).unwrap_or(usize::MAX)
     }
 
-    /// Takes what was transferred.
+    /// Charges transferred bytes.
     pub(super) fn spend(&mut self, now: MonoTime, bytes: usize) {
         self.earn(now);
         let spent = i128::try_from(bytes).unwrap_or(i128::MAX / NANOS_PER_SECOND);
         self.balance = self.balance.saturating_sub(spent * NANOS_PER_SECOND);
     }
 
-    /// When something is granted again, if not now.
+    /// When the bucket next grants bytes; `None` if it does now.
     pub(super) fn not_before(&mut self, now: MonoTime) -> Option<MonoTime> {
         if self.available(now) > 0 {
             return None;
@@ -96,7 +96,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever always takes what he gets, in batches of any size, gets the rate.
+        /// A client that always uses its whole allowance gets the configured rate, for any batch
+        /// size.
         #[test]
         fn the_rate_holds_for_every_size_of_batch(
             rate in 1_000u64..100_000_000,

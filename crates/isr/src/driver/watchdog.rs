@@ -1,6 +1,8 @@
-//! Notices a disk that hangs: no call fails then, and no log goes offline, but nothing is acknowledged any more.
+//! Detects a stalled disk, on which no call fails and no log goes offline, but no write is
+//! acknowledged.
 //!
-//! It goes by progress and not by how long one call takes, so that a disk that is only busy is not taken for one.
+//! It measures progress rather than the duration of single calls, so a busy disk does not count as
+//! stalled.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,10 +10,11 @@ use std::time::Duration;
 
 use rivven_core_types::MonoTime;
 
-/// Of the time between two looks no more counts: a process that stood still has not waited for its disk.
+/// Maximum time counted between two checks, so that a paused process is not mistaken for a stalled
+/// disk.
 const LONGEST_STEP: Duration = Duration::from_secs(1);
 
-/// Grows while something makes progress.
+/// A counter that increases while work makes progress.
 #[derive(Debug, Default)]
 pub(super) struct Progress(AtomicU64);
 
@@ -25,7 +28,7 @@ impl Progress {
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
     ended: Progress,
-    /// Those under way for which a write waits.
+    /// The number of flushes in flight that a write is waiting for.
     awaited: AtomicUsize,
 }
 
@@ -37,7 +40,7 @@ impl Flushes {
     }
 }
 
-/// A flush, until it is dropped.
+/// Marks a flush as in flight until it is dropped.
 #[derive(Debug)]
 pub(super) struct UnderWay(Arc<Flushes>, usize);
 
@@ -48,7 +51,7 @@ impl Drop for UnderWay {
     }
 }
 
-/// Remembers what it saw at its last look.
+/// Compares the progress counters with their values at the last check.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     limit: Duration,
@@ -59,7 +62,8 @@ pub(super) struct Watchdog {
 #[derive(Debug, Default)]
 struct Seen {
     at: Option<MonoTime>,
-    /// Of the flushes and then of each shard: its progress, and for how long there has been none.
+    /// For the flushes and then for each shard: the progress counter, and how long it has been
+    /// unchanged.
     watched: Vec<(u64, Duration)>,
     is_stalled: bool,
 }
@@ -73,8 +77,8 @@ impl Watchdog {
         }
     }
 
-    /// Whether flushes that are waited for, or one of the shards, which are never without work, have not moved for the
-    /// limit.
+    /// Whether awaited flushes, or any shard, have made no progress for the limit. A shard always
+    /// has work, because it receives ticks.
     pub(super) fn look<'a>(
         &'a self,
         now: MonoTime,
@@ -113,7 +117,8 @@ impl Watchdog {
 mod tests {
     use super::*;
 
-    /// Looks once per second, five times, and does `meanwhile` before each. Says what the last look has found.
+    /// Checks once per second, five times, and calls `meanwhile` before each check. Returns the
+    /// last result.
     fn finds_a_stall(meanwhile: impl Fn(&Arc<Flushes>, &Progress), flushes: &Arc<Flushes>) -> bool {
         let watchdog = Watchdog::new(Duration::from_secs(3), Arc::clone(flushes));
         let shard = Progress::default();

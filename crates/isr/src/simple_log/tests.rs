@@ -257,6 +257,7 @@ fn timestamps_drive_lookups_and_retention() {
     let store = TestStore::default();
     drop(led(&store));
     let mut log = open(&store);
+    assert_eq!(store.values(ID).len(), 6, "opening syncs the log");
     let found = log.offset_for_timestamp(50, at(6)).unwrap();
     assert_eq!(found.map(|found| found.offset), Some(at(2)));
     let config = LogConfig {

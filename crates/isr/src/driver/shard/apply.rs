@@ -14,7 +14,7 @@ use crate::driver::manager::shard_of;
 use crate::error::ReplicationError;
 
 impl Shard {
-    /// Opens the partition's log unless it is open; a log that cannot be opened is offline.
+    /// Opens the partition's log if it is not open yet. A log that cannot be opened is offline.
     fn open(&mut self, partition: PartitionId) -> Option<&mut Entry> {
         if !self.partitions.contains_key(&partition) {
             if self.failed.contains_key(&partition) {
@@ -67,7 +67,7 @@ impl Shard {
         })
     }
 
-    /// The checkpointed high watermark of a partition: where to start from, nothing more.
+    /// The partition's checkpointed high watermark, used only as the initial value.
     fn hint(&mut self, partition: PartitionId) -> Offset {
         let (logs, index, count) = (&self.parts.logs, self.parts.index, self.parts.count);
         let hints = self.hints.get_or_insert_with(|| {
@@ -81,7 +81,7 @@ impl Shard {
         hints.remove(&partition).unwrap_or(Offset::ZERO)
     }
 
-    /// Opens every log of this shard on disk.
+    /// Opens every stored log of this shard.
     pub(super) fn open_logs(&mut self) -> Result<Vec<LocalLog>, ReplicationError> {
         let (index, count) = (self.parts.index, self.parts.count);
         let on_disk = self
@@ -115,7 +115,7 @@ impl Shard {
         Ok(opened)
     }
 
-    /// Takes up the partitions that were named without a record.
+    /// Opens the partitions requested through the standalone API.
     pub(super) fn adopt(&mut self) {
         let named = {
             let mut adopt = self
@@ -150,8 +150,8 @@ impl Shard {
             }
             self.heal(record);
             if self.open(partition).is_none() {
-                // Damage that shows only as the log is opened, after the record has settled: nothing that
-                // would ask again need ever come.
+                // The corruption appeared only when the log was opened. Rebuild now, because the
+                // partition state may never change again.
                 self.heal(record);
                 if self.open(partition).is_none() {
                     continue;
@@ -171,7 +171,8 @@ impl Shard {
                 updated.touched.extend(leaders);
             }
             if applied == Ok(true) && !record.is_replica(self.parts.me) {
-                // Reassigned away by a committed record: the local copy is nobody's any more.
+                // A committed reassignment has removed this replica, so its log is no longer
+                // needed.
                 self.remove(partition);
             }
         }
@@ -179,7 +180,8 @@ impl Shard {
             self.on_view_changed();
         }
         if only_adds {
-            // A new topic costs as much as its own partitions.
+            // Avoid scanning all partitions, so that adding a topic costs only as much as its own
+            // partitions.
             self.leaders.extend(&updated.touched);
         } else {
             self.leaders = self
@@ -194,7 +196,7 @@ impl Shard {
         updated
     }
 
-    /// Returns the leaders that the partitions followed.
+    /// Removes the partitions, and returns the leaders that they followed.
     pub(super) fn remove_all(&mut self, partitions: &[PartitionId]) -> BTreeSet<BrokerId> {
         let mut leaders = BTreeSet::new();
         for partition in partitions {
@@ -209,8 +211,8 @@ impl Shard {
         self.partitions.get(&partition)?.core.follows()
     }
 
-    /// The leader and epoch that a partition follows, and whether the quota may hold it back: a replica
-    /// that joins the in-sync set is waited for, and fetches at once.
+    /// The leader and epoch that a partition follows, and whether it may be throttled. A replica
+    /// that joins the ISR must fetch at once, because writes wait for it.
     fn following(&self, partition: PartitionId) -> Option<(BrokerId, LeaderEpoch, bool)> {
         let entry = self.partitions.get(&partition)?;
         let core = &entry.core;
@@ -218,9 +220,9 @@ impl Shard {
         Some((core.follows()?, core.record().leader_epoch, held))
     }
 
-    /// A log that was cut is only safe once its broker has registered as lossy. If the cut was
-    /// reported before the registration, the store may forget it; if not, the replica must not take
-    /// part.
+    /// Handles a log whose torn tail was truncated, which is safe only if the broker registered the
+    /// loss. If the loss was reported before the registration, the store may clear its marker.
+    /// Otherwise the replica goes offline.
     fn settle_cut(&mut self, partition: PartitionId) {
         let Some(entry) = self.partitions.get_mut(&partition) else {
             return;
@@ -237,12 +239,12 @@ impl Shard {
         }
         match self.parts.logs.acknowledge_cut(partition) {
             Ok(()) => entry.cut_bytes = 0,
-            // It stays recorded, so that the next start registers as lossy again: safe.
+            // The marker stays, so the next start registers the loss again, which is safe.
             Err(error) => tracing::warn!(%partition, %error, "a cut could not be acknowledged"),
         }
     }
 
-    /// Node epochs and eligibility bear on every partition that this node leads.
+    /// Re-evaluates every led partition after a change of node epochs or eligibility.
     fn on_view_changed(&mut self) {
         let all: Vec<PartitionId> = self.partitions.keys().collect();
         for partition in all {

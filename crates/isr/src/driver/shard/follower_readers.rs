@@ -1,16 +1,17 @@
-//! Which followers of a partition have consumers (KIP-392), as its leader knows.
+//! The leader's record of which followers serve consumers (KIP-392).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, MonoTime, PartitionId};
 
-/// How long a consumer may read where it was sent. Clients ask the leader again after their
-/// `metadata.max.age.ms`, or after five minutes.
+/// How long a redirected consumer may keep reading from a follower. Clients ask the leader again
+/// after their `metadata.max.age.ms`, or after five minutes.
 const LEASE: Duration = Duration::from_secs(360);
 
-/// The followers to which consumers were sent, and until when these may read there. They hear of a moved
-/// high watermark at once. To tell all followers would double their fetches for nothing (KAFKA-9731).
+/// The followers to which consumers were redirected, each with the end of its lease. These
+/// followers get high-watermark changes at once. Doing that for all followers would needlessly
+/// double their fetches (KAFKA-9731).
 #[derive(Debug, Default)]
 pub(super) struct FollowerReaders(BTreeMap<(PartitionId, BrokerId), MonoTime>);
 

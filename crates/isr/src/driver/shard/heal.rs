@@ -1,31 +1,32 @@
-//! A replica whose stored bytes are wrong is made anew from its leader.
+//! Rebuilds a corrupt replica from its leader.
 
 use rivven_core_types::{NodeEpoch, PartitionId, PartitionState};
 
 use super::{OpenFailure, Shard};
 use crate::core::Output;
 
-/// Most replicas that one shard makes anew in the life of its process. A disk that damages more is
-/// not to be trusted: the rest stays offline, and the broker is fenced.
+/// Maximum replicas that one shard rebuilds per process start. A disk that corrupts more is not
+/// trusted: further replicas stay offline, and the broker is fenced.
 const MAX_HEALED: u32 = 64;
 
 impl Shard {
-    /// The life in which this broker acts, as the metadata in force here has it.
+    /// This broker's node epoch in the shard's current metadata.
     fn node_epoch(&self) -> Option<NodeEpoch> {
         self.view.node_epochs.get(&self.parts.me).copied()
     }
 
-    /// Takes note of damage that was found in an open log, and in which life.
+    /// Records that an open log is corrupt, together with the current node epoch.
     pub(super) fn note_damage(&mut self, partition: PartitionId) {
         let found_in = self.node_epoch();
         let _first = self.damaged.entry(partition).or_insert(found_in);
     }
 
-    /// Whether a replica is damaged and nothing that was told of its log counts any more.
+    /// Whether a replica is corrupt and none of the positions that it reported is still valid.
     ///
-    /// What was told in the life in which the damage was found does count: the leader may have proposed
-    /// this replica for the in-sync set since, and would have it there with an empty log. Only a new
-    /// registration makes that proposal void (KIP-903). A log that could not be opened has told nothing.
+    /// Positions reported in the node epoch in which the corruption was found remain valid. The
+    /// leader may have proposed the replica for the ISR since, and would then admit an empty log.
+    /// Only a new registration invalidates that proposal (KIP-903). A log that could not be opened
+    /// has reported nothing.
     fn is_damaged_and_forgotten(&self, partition: PartitionId) -> bool {
         if self.partitions.contains_key(&partition) {
             let found_in = self.damaged.get(&partition);
@@ -35,10 +36,11 @@ impl Shard {
         }
     }
 
-    /// Removes a damaged local replica that nobody counts on, so that it is opened empty and fetches
-    /// everything again. Nobody does while another broker leads and this one is neither in sync nor
-    /// eligible nor about to be: then every committed record is elsewhere, and this copy can never be
-    /// elected. A damaged copy that is the last one is left alone for an operator.
+    /// Removes a corrupt local replica, so that it reopens empty and fetches everything again.
+    ///
+    /// This is safe only while another broker leads and this one is not in the ISR or the eligible
+    /// leader replicas (ELR), nor about to join. Every committed record then exists elsewhere, and
+    /// this copy cannot be elected. A corrupt last copy is left for an operator.
     pub(super) fn heal(&mut self, record: &PartitionState) {
         let (partition, me) = (record.id, self.parts.me);
         let spare = record.leader.is_some_and(|leader| leader != me)

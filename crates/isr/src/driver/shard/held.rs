@@ -1,7 +1,9 @@
-//! Writes that wait for their partition's followers to make room ([`super::pacing`]).
+//! Writes held back by flow control until the followers confirm earlier records
+//! ([`super::pacing`]).
 //!
-//! A partition's writes are appended in the order of their arrival. Partitions share the followers by fair queueing
-//! over bytes, so that a small write does not wait behind the large writes of other partitions.
+//! A partition's writes are appended in arrival order. Partitions share the followers by fair
+//! queueing over bytes, so that a small write does not wait behind the large writes of other
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -14,7 +16,7 @@ use super::write::QueuedWrite;
 use crate::core::Acks;
 use crate::error::ReplicationError;
 
-/// Held writes may take this many times [`crate::ReplicationConfig::shard_queue_bytes`].
+/// Held writes may use this multiple of [`crate::ReplicationConfig::shard_queue_bytes`].
 const QUEUES_HELD: usize = 4;
 /// Memory of a held write besides its batch, in bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -22,8 +24,8 @@ const OVERHEAD_BYTES: usize = 256;
 struct HeldWrite {
     write: QueuedWrite,
     since: MonoTime,
-    /// Before its deadline: a write that is appended later would time out all the same, and its retry would
-    /// duplicate it.
+    /// Earlier than the write's deadline. A write appended later would time out anyway, and its
+    /// retry would duplicate it.
     expires: MonoTime,
     /// Notified by being dropped.
     waiters: Vec<oneshot::Sender<()>>,
@@ -85,7 +87,7 @@ impl Shard {
         let core = self.partitions.get(&partition).map(|entry| &entry.core);
         let credit = core.map(|core| self.pacer.credit(self.now(), core, windows));
         let mut credit = credit.unwrap_or(u64::MAX);
-        // A write that the leader refuses need not wait for that.
+        // A write that the leader will reject need not wait for credit.
         let is_refused = |write: &QueuedWrite| match write.acks {
             Acks::All => core.is_some_and(|core| core.is_under_min_isr()),
             Acks::Leader | Acks::None => !self.contact(),
@@ -126,7 +128,7 @@ impl Shard {
         queue.push_back(held);
     }
 
-    /// Appends the held writes for which the followers have room.
+    /// Appends the held writes that fit into the followers' windows.
     pub(super) fn release_held(&mut self) {
         let mut blocked = Vec::new();
         while let Some((finish, partition)) = self.held.turns.pop_first() {
@@ -178,8 +180,9 @@ impl Shard {
         self.write_row(&writes);
     }
 
-    /// Refuses the writes that have been held for too long; they are not in the log. A write with acks=0 is appended
-    /// instead, with all before it: its producer would not learn of the refusal.
+    /// Rejects the writes that have been held too long; they are not in the log. A write with
+    /// acks=0 is appended instead, together with all writes before it, because its producer would
+    /// not learn of the rejection.
     pub(super) fn expire_held(&mut self, now: MonoTime) {
         if self.held.next_expiry.is_none_or(|next| now < next) {
             return;

@@ -1,4 +1,4 @@
-//! How long records are kept, when lazy ones become durable, and whether old ones are still sound.
+//! Log maintenance: retention, background flushes and scrubbing.
 
 use rivven_core_types::{LogConfig, MonoTime, PartitionId, PartitionState};
 
@@ -6,13 +6,13 @@ use super::{Entry, Shard};
 use crate::driver::command::{ScrubDone, ScrubJob};
 use crate::driver::scrubber::PIECE_BYTES;
 
-/// Most partitions that one tick looks at for retention.
+/// Maximum partitions that one tick checks for retention.
 const RETENTION_PER_TICK: usize = 128;
-/// Most partitions of which one tick removes records: each costs a few synced writes.
+/// Maximum partitions from which one tick deletes records. Each costs a few synced writes.
 const TRIMS_PER_TICK: usize = 2;
 
 impl Shard {
-    /// Hands the topic's settings to the log.
+    /// Passes the topic's settings to the log.
     pub(super) fn configure(&mut self, record: &PartitionState, config: LogConfig) {
         let durability = record.durability;
         let _open = self.drive(record.id, |core, log, _view, _now, out| {
@@ -22,7 +22,7 @@ impl Shard {
         });
     }
 
-    /// From time to time, begins flushes that nobody waits for.
+    /// Periodically schedules the flushes that no write is waiting for.
     pub(super) fn flush_lazily(&mut self, now: MonoTime) {
         if now >= self.next_lazy_flush {
             self.next_lazy_flush = now + self.parts.config.lazy_flush_interval;
@@ -30,13 +30,13 @@ impl Shard {
         }
     }
 
-    /// Whether a tick may remove records, which syncs files.
+    /// Whether a tick may delete records, which syncs files.
     pub(super) fn is_retention_due(&self, now: MonoTime) -> bool {
         self.retention.is_some() || now >= self.next_retention
     }
 
-    /// Goes on with the round of retention, a bounded piece per tick. Logs that nobody has used since the
-    /// last round are put to rest.
+    /// Continues the retention pass, with bounded work per tick. It also closes the files of logs
+    /// that have been idle since the last pass.
     pub(super) fn retain_some(&mut self, now: MonoTime) {
         if !self.is_retention_due(now) {
             return;
@@ -63,8 +63,9 @@ impl Shard {
         }
     }
 
-    /// The next piece of a log to verify. The partitions take turns, each to the end of a segment: by pieces a long log
-    /// among thousands of short ones would take months.
+    /// The next log range to verify. The partitions take turns, each continuing to the end of a
+    /// segment. With one range per turn, a large log among thousands of small ones would take
+    /// months.
     pub(super) fn next_scrub(&mut self) -> Option<ScrubJob> {
         let begin = |(partition, entry): (PartitionId, &mut Box<Entry>)| {
             Some(ScrubJob {
@@ -84,7 +85,7 @@ impl Shard {
     }
 
     pub(super) fn scrubbed(&mut self, done: ScrubDone) {
-        // The last batch of a whole piece may have been that of the log.
+        // A full-size range may still have ended at the end of the log.
         let is_inside_a_segment = done.outcome.as_ref().is_ok_and(|to| to.position > 0);
         if let Some((_, keeps_its_turn)) = &mut self.scrubbed {
             *keeps_its_turn &= is_inside_a_segment;

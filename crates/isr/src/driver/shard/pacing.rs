@@ -1,14 +1,16 @@
 //! Flow control between a leader and its in-sync followers.
 //!
-//! For each follower a shard tracks the *backlog*: the bytes that it has appended, over all its partitions, and that
-//! the follower has not confirmed. A write is appended while the backlog is below the follower's *window*, which is
-//! what the follower confirms in a tenth of the lag time. Other writes wait in [`super::held`].
+//! For each follower a shard tracks the *backlog*: the bytes that it has appended, over all its
+//! partitions, and that the follower has not confirmed. A write is appended while the backlog is
+//! below the follower's *window*, which is what the follower confirms in a tenth of the lag time.
+//! Other writes wait in [`super::held`].
 //!
-//! The leader does not wait for a follower that is slow by itself: one that has stopped, or one that is much slower
-//! than the followers that `min.insync.replicas` needs. Such a follower falls behind and leaves the ISR. Every other
-//! follower counts as caught up whenever it confirms records, since its backlog is the leader's doing.
+//! The leader does not wait for a *slow* follower: one that has stopped, or that is much slower
+//! than the followers needed for `min.insync.replicas`. A slow follower falls behind and leaves the
+//! ISR. Every other follower counts as caught up whenever it confirms records, because the leader
+//! has allowed its backlog.
 //!
-//! Safety does not depend on any of this: the high watermark waits for every member of the ISR.
+//! Safety does not depend on flow control: the high watermark waits for every member of the ISR.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,7 +24,7 @@ use crate::core::PartitionReplica;
 const MIN_WINDOW: u64 = MAX_RECORD_BATCH_BYTES as u64;
 /// Largest window, in bytes. It bounds the backlog when a fast link suddenly becomes slow.
 const MAX_WINDOW: u64 = 128 << 20;
-/// A follower is slow by itself if the reference follower is more than this many times faster.
+/// A follower is slow if the reference follower is more than this many times faster.
 const SLOW_FACTOR: u64 = 4;
 /// Small appends that are this close in time are tracked as one, which bounds the memory of a long backlog.
 const MERGE_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,11 +33,11 @@ const MERGE_BYTES: u64 = 64 << 10;
 /// An append that a follower has not confirmed.
 #[derive(Debug)]
 struct Unconfirmed {
-    /// The log end after it.
+    /// The log end after the append.
     end: Offset,
     at: MonoTime,
     bytes: u64,
-    /// The follower's backlog after it.
+    /// The follower's backlog after the append.
     backlog: u64,
 }
 
@@ -46,7 +48,7 @@ struct Flow {
     window: u64,
     /// When the follower last confirmed records, or when its backlog began if that is later.
     progress_at: MonoTime,
-    /// Recently confirmed bytes, and the time with a backlog that they took.
+    /// Recently confirmed bytes. `busy` is how long a backlog existed while they were confirmed.
     confirmed: u64,
     busy: Duration,
 }
@@ -93,7 +95,7 @@ impl Flow {
     }
 }
 
-/// The bytes that take `to`, if `bytes` take `from`.
+/// Scales `bytes`, transferred in the time `from`, to the time `to`.
 fn scale(bytes: u64, from: Duration, to: Duration) -> u64 {
     let scaled = (u128::from(bytes) * to.as_micros()).checked_div(from.as_micros());
     scaled.map_or(u64::MAX, |s| u64::try_from(s).unwrap_or(u64::MAX))
@@ -104,7 +106,7 @@ fn scale(bytes: u64, from: Duration, to: Duration) -> u64 {
 pub(super) struct Pacer {
     /// How long a full window should take to replicate.
     target: Duration,
-    /// A follower that is silent for this long has stopped.
+    /// A follower that confirms nothing for this long counts as stopped.
     max_silence: Duration,
     flows: BTreeMap<BrokerId, Flow>,
     /// Only partitions with a backlog have an entry.
@@ -139,7 +141,7 @@ impl Pacer {
         credits.min().unwrap_or(u64::MAX)
     }
 
-    /// Whether a follower is slow by itself, compared with the other in-sync followers of a partition.
+    /// Whether a follower is slow compared with the partition's other in-sync followers.
     fn is_slow(&self, now: MonoTime, flow: &Flow, core: &PartitionReplica) -> bool {
         if flow.silence(now) > self.max_silence {
             return true;
@@ -179,8 +181,9 @@ impl Pacer {
         }
     }
 
-    /// Settles the appends that a partition's followers have confirmed, and drops those of followers that have left
-    /// the ISR or of a leadership that has ended. Tells `core` which followers keep up.
+    /// Removes the appends that a partition's followers have confirmed. Also drops those of
+    /// followers that left the ISR, and those of an ended leadership. Reports to `core` which
+    /// followers keep up.
     pub(super) fn observe(&mut self, now: MonoTime, core: &mut PartitionReplica) {
         let partition = core.record().id;
         let Some(followers) = self.unconfirmed.get_mut(&partition) else {
@@ -223,7 +226,8 @@ impl Pacer {
 }
 
 fn push_or_merge(appends: &mut VecDeque<Unconfirmed>, append: Unconfirmed) {
-    // The oldest one keeps its end, so that a follower that is one append behind is seen to make progress.
+    // Never merge into the oldest append, so that a follower that is one append behind still shows
+    // progress.
     let may_merge = appends.len() > 1;
     match appends.back_mut() {
         Some(last)

@@ -1,4 +1,4 @@
-//! What waits for the leader's quota.
+//! Follower reads that are deferred by the leader's quota.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -8,21 +8,21 @@ use rivven_core_types::{BrokerId, MonoTime, PartitionId};
 use crate::driver::session::Session;
 use crate::driver::throttle::Throttle;
 
-/// Most reads that one tick makes ready. The first of them may use up what there is, and the others
-/// are put off again: a tick's work must not grow with the backlog.
+/// Maximum reads that one tick resumes, so that a tick's work does not grow with the backlog. The
+/// first read may use up the quota, and the others are then deferred again.
 const RESUMED_PER_TICK: usize = 64;
 
-/// Reads that were put off, longest waiting first: whoever has had his turn is behind the others.
+/// The deferred reads, oldest first. A read that was served and is deferred again goes to the back.
 #[derive(Debug, Default)]
 pub(super) struct PutOff {
     queue: VecDeque<(PartitionId, BrokerId)>,
-    /// One each, so that this is bounded by what the sessions hold.
+    /// One entry per partition and broker, so the size is bounded by that of the sessions.
     waiting: BTreeMap<(PartitionId, BrokerId), Weak<Session>>,
 }
 
 impl PutOff {
-    /// Puts a read off. A session that has replaced another takes its place, also in the queue.
-    /// Returns whether none of this broker waited.
+    /// Defers a read. A newer session takes over its predecessor's place in the queue. Returns
+    /// whether no read of this broker and partition was already deferred.
     pub(super) fn push(&mut self, partition: PartitionId, session: &Arc<Session>) -> bool {
         let key = (partition, session.broker);
         let before = self.waiting.insert(key, Arc::downgrade(session));
@@ -33,12 +33,12 @@ impl PutOff {
         new
     }
 
-    /// Whether a read of this broker waits.
+    /// Whether this broker has a deferred read of the partition.
     pub(super) fn has(&self, partition: PartitionId, broker: BrokerId) -> bool {
         self.waiting.contains_key(&(partition, broker))
     }
 
-    /// Makes some of them ready again once the quota grants something.
+    /// Resumes some deferred reads once the quota allows it.
     pub(super) fn resume(&mut self, throttle: &Throttle, now: MonoTime) {
         if self.queue.is_empty() || throttle.available(now) == 0 {
             return;
@@ -49,7 +49,7 @@ impl PutOff {
         }
     }
 
-    /// Makes the read of a replica that is not to wait any more ready at once.
+    /// Immediately resumes the read of a replica that is no longer throttled.
     pub(super) fn release(&mut self, partition: PartitionId, broker: BrokerId) {
         let key = (partition, broker);
         if let Some(session) = self.waiting.remove(&key) {

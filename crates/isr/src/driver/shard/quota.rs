@@ -1,4 +1,5 @@
-//! Whom the quotas of KIP-73 hold back: replicas that catch up, until writes wait for them.
+//! Decides which replicas the KIP-73 quotas throttle: those that are catching up, until writes wait
+//! for them.
 
 use rivven_core_types::{BrokerId, MonoTime, PartitionId};
 
@@ -6,15 +7,15 @@ use super::{Shard, signal};
 use crate::core::{FetchReply, ReplicaFetched};
 
 impl Shard {
-    /// Has a replica wait for the quota no longer if what it has just told makes the high watermark
-    /// wait for it: it is proposed for the in-sync set, or keeps up.
+    /// Resumes a replica's deferred read if its latest position makes the high watermark wait for
+    /// it, because it is proposed for the ISR or has caught up.
     pub(super) fn release(&mut self, partition: PartitionId, broker: BrokerId, now: MonoTime) {
         if self.put_off.has(partition, broker) && !self.is_throttled(partition, broker, now) {
             self.put_off.release(partition, broker);
         }
     }
 
-    /// Whether what a follower is sent counts against the leader's quota.
+    /// Whether the records sent to a follower count against the leader's quota.
     pub(super) fn is_throttled(
         &self,
         partition: PartitionId,
@@ -28,8 +29,8 @@ impl Shard {
                 .is_some_and(|entry| entry.core.is_catching_up(broker, now, &*entry.log))
     }
 
-    /// Says anew where a replica stands that the quota may hold back: the leader may have asked for it,
-    /// and a report costs no records.
+    /// Reports the position of a replica that may be throttled. The leader may have requested it,
+    /// and a progress report uses no quota.
     pub(super) fn report_if_held(&mut self, leader: BrokerId, partition: PartitionId) {
         if self.parts.throttles.follower.is_set()
             && let Some(entry) = self.partitions.get_mut(&partition)
@@ -40,7 +41,7 @@ impl Shard {
         }
     }
 
-    /// Counts what came for a replica outside the in-sync set against the follower's quota.
+    /// Charges the records fetched for a replica outside the ISR to the follower's quota.
     pub(super) fn count_fetched(&self, partition: PartitionId, answer: &FetchReply) {
         if let FetchReply::Fetched(ReplicaFetched::Data {
             high_watermark,

@@ -1,5 +1,5 @@
-//! Old records that are not in memory are read by another thread first: meanwhile the shard serves everybody
-//! else. A consumer's fetch comes back into the queue then, a follower's partition becomes ready again.
+//! Loads uncached records on another thread, while the shard serves other requests. Afterwards a
+//! consumer's fetch is queued again, and a follower's partition becomes ready again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -11,17 +11,17 @@ use super::Shard;
 use crate::driver::command::{Command, ConsumerFetch};
 use crate::driver::session::Session;
 
-/// Most threads of one shard that read ahead; further reads wait for the disk themselves.
+/// Maximum read-ahead threads per shard. Further reads block on the disk themselves.
 const MAX_THREADS: usize = 16;
 
-/// What is read ahead.
+/// A shard's read-ahead state.
 #[derive(Debug)]
 pub(super) struct ReadAhead {
     threads: Arc<Semaphore>,
     followers: BTreeMap<(PartitionId, BrokerId), FollowerRead>,
 }
 
-/// A follower's read.
+/// A read-ahead for a follower.
 #[derive(Debug)]
 struct FollowerRead {
     offset: Offset,
@@ -30,7 +30,7 @@ struct FollowerRead {
     job: Weak<Ready>,
 }
 
-/// Makes a partition ready once more when it is dropped, however the job ends.
+/// Marks a partition as ready when it is dropped, however the job ends.
 #[derive(Debug)]
 struct Ready {
     session: Arc<Session>,
@@ -53,14 +53,15 @@ impl Default for ReadAhead {
 }
 
 impl ReadAhead {
-    /// Forgets the reads that nobody has come back for.
+    /// Removes finished reads whose follower has not fetched again.
     pub(super) fn sweep(&mut self) {
         self.followers.retain(|_, read| read.job.strong_count() > 0);
     }
 }
 
 impl Shard {
-    /// Returns a consumer's fetch if it need not wait for the disk. If it need, it comes again.
+    /// Returns a consumer's fetch if it can be served now. Otherwise starts a read-ahead, which
+    /// queues the fetch again.
     pub(super) fn unless_cold(&mut self, mut fetch: ConsumerFetch) -> Option<ConsumerFetch> {
         if fetch.is_read_ahead {
             return Some(fetch);
@@ -88,7 +89,7 @@ impl Shard {
                 if let Some(fetch) = fetch
                     && let Some(queue) = queue.upgrade()
                 {
-                    // The shard has ended: so has whoever waits.
+                    // If the shard has stopped, dropping the fetch notifies its caller.
                     let _gone = queue.send(Command::Read(fetch)).await;
                 }
             }
@@ -96,7 +97,8 @@ impl Shard {
         fetch
     }
 
-    /// Whether a follower's read waits for the disk, and for nothing but that: it is ready again later.
+    /// Whether a follower's read must wait for a read-ahead. The partition becomes ready when that
+    /// finishes.
     pub(super) fn is_cold_for(
         &mut self,
         session: &Arc<Session>,
@@ -110,7 +112,8 @@ impl Shard {
         {
             let is_under_way = read.job.strong_count() > 0;
             if !is_under_way {
-                // Read now, even if the bytes have been dropped again: else this might never end.
+                // Read now, even if the bytes were evicted again. Otherwise this could repeat
+                // forever.
                 let _read = self.read_ahead.followers.remove(&key);
             }
             return is_under_way;
@@ -135,7 +138,8 @@ impl Shard {
         begun
     }
 
-    /// Runs the jobs on a thread, and `then` what they were for; `false` if there are too many threads.
+    /// Runs the jobs on a thread, followed by the future from `then`. Returns `false` at the thread
+    /// limit.
     fn read_with<F>(&self, jobs: Vec<ReadAheadJob>, then: impl FnOnce() -> F) -> bool
     where
         F: Future<Output = ()> + Send + 'static,

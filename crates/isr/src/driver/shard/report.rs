@@ -1,4 +1,4 @@
-//! Turns what happens to a shard's replicas into [`ReplicaEvent`]s.
+//! Reports the truncations and failures of a shard's replicas as [`ReplicaEvent`]s.
 
 use rivven_core_types::{Offset, PartitionId};
 
@@ -6,7 +6,7 @@ use super::Shard;
 use crate::core::{FetchReply, ReplicaFetched};
 use crate::driver::events::{ReplicaEvent, TruncationReason};
 
-/// A log before a leader's response that may truncate it.
+/// A log's offsets before a leader's response that may truncate it.
 pub(super) struct BeforeTruncation {
     reason: TruncationReason,
     start: Offset,
@@ -15,7 +15,7 @@ pub(super) struct BeforeTruncation {
 }
 
 impl Shard {
-    /// `None` if the response cannot remove a record.
+    /// Captures the log's offsets; `None` if the response cannot remove a record.
     pub(super) fn before_truncation(
         &self,
         partition: PartitionId,
@@ -54,7 +54,7 @@ impl Shard {
         });
     }
 
-    /// Reports a replica that is offline, once.
+    /// Reports an offline replica, once.
     pub(super) fn report_offline(&mut self, partition: PartitionId) {
         if let Some(entry) = self.partitions.get_mut(&partition)
             && !std::mem::replace(&mut entry.is_offline_reported, true)

@@ -1,9 +1,10 @@
-//! Where a shard works: as a task among those that ask it, and on a thread of its own while its disk makes
-//! it wait.
+//! Decides where a shard runs each round: as an async task next to its callers, or on its own
+//! thread when it may block on the disk.
 //!
-//! To hand a command to another thread and the answer back costs more than most commands do, and a write
-//! needs a shard six times before it is acknowledged by two brokers. Only what is known to wait for the disk, and
-//! what follows on something that has waited, is worth a thread: it would hold up everybody else's tasks.
+//! Handing a command to another thread and back costs more than most commands do, and a write
+//! passes through a shard six times before two brokers have acknowledged it. The thread is
+//! therefore used only for a round that is known to block, or that follows a slow round. Such a
+//! round would otherwise delay the runtime's other tasks.
 
 use std::time::Duration;
 
@@ -15,19 +16,19 @@ use super::Shard;
 use crate::core::{FetchReply, ReplicaFetched};
 use crate::driver::command::Command;
 
-/// Most commands of one round; after it flushes begin and states are published.
+/// Maximum commands in one round. After each round the shard starts flushes and publishes statuses.
 const MAX_ROUND: usize = 256;
-/// After a round that took longer the next one is the thread's.
+/// After a round that took longer than this, the next one runs on the thread.
 const SLOW_ROUND: Duration = Duration::from_millis(2);
 
-/// A round for the thread, and the way back.
+/// A round to run on the thread, with the channel for its result.
 pub(in crate::driver) struct Errand {
     shard: Box<Shard>,
     round: Vec<Command>,
     back: oneshot::Sender<Worked>,
 }
 
-/// A shard after a round, and whether it goes on.
+/// A shard after a round, and whether it continues.
 struct Worked {
     shard: Box<Shard>,
     round: Vec<Command>,
@@ -43,7 +44,7 @@ impl Errand {
             back,
         } = self;
         let (goes_on, took) = shard.timed_work(&mut round);
-        // The loop is gone only when the whole node is.
+        // The receiver is gone only if the whole node has stopped.
         let _gone = back.send(Worked {
             shard,
             round,
@@ -85,7 +86,7 @@ async fn run_rounds(
         let (goes_on, took) = if was_slow || shard.may_wait(&round) {
             let (back, worked) = oneshot::channel();
             let errand = Errand { shard, round, back };
-            // Without a thread it has to be here.
+            // If the thread is unavailable, run the round here.
             if let Err(SendError(errand)) = thread.send(errand).await {
                 errand.run();
             }
@@ -105,7 +106,7 @@ async fn run_rounds(
 }
 
 impl Shard {
-    /// Whether a round is known to sync files, or to open them.
+    /// Whether a round is known to sync or open files.
     fn may_wait(&self, round: &[Command]) -> bool {
         round.iter().any(|command| match command {
             Command::Apply { .. }
@@ -143,8 +144,8 @@ impl Shard {
         self.held.partitions().any(|p| self.append_may_wait(p))
     }
 
-    /// Whether a leader's answer brings more than records for open files: a new epoch, which is stored durably
-    /// before its first record, a new log start, or a cut.
+    /// Whether a leader's response needs more than an append to open files: a new epoch, which is
+    /// stored durably before its first record, a new log start, or a truncation.
     fn reply_may_wait(&self, partition: PartitionId, reply: &FetchReply) -> bool {
         let Some(entry) = self.partitions.get(&partition) else {
             return false;
@@ -164,14 +165,14 @@ impl Shard {
         }
     }
 
-    /// As [`Shard::work`], and how long it took.
+    /// Runs [`Shard::work`] and measures its duration.
     fn timed_work(&mut self, round: &mut Vec<Command>) -> (bool, Duration) {
         let began = self.now();
         let goes_on = self.work(round);
         (goes_on, self.now().since(began))
     }
 
-    /// Does what it is asked for; `false` once it has shut down.
+    /// Executes one round of commands. Returns `false` once the shard has shut down.
     fn work(&mut self, round: &mut Vec<Command>) -> bool {
         self.parts.mailbox.progress.step();
         self.adopt();

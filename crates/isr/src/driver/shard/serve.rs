@@ -1,4 +1,4 @@
-//! What a shard does for clients and followers.
+//! A shard's handling of consumer requests, follower fetches and fetch responses.
 
 use std::sync::{Arc, Weak};
 
@@ -65,8 +65,9 @@ impl Shard {
         let _gone = fetch.reply.send(answers);
     }
 
-    /// Counts what a follower serves, and has a follower to which a consumer is sent hear of high
-    /// watermarks at once: from now on somebody waits for them there.
+    /// Counts the bytes that a follower serves. When a consumer is redirected to a follower, that
+    /// follower gets high-watermark changes at once from then on, because the consumer waits for
+    /// them.
     fn note_follower_read(&mut self, partition: PartitionId, fetched: &Fetched) {
         let now = self.now();
         let Some(entry) = self.partitions.get_mut(&partition) else {
@@ -165,7 +166,7 @@ impl Shard {
                     self.is_cold_for(session, entry.partition, offset, fetch.max_bytes)
                 });
             if is_cold || !kept.is_empty() {
-                // What it says about itself counts all the same.
+                // Read no records from the log, but still record the follower's progress.
                 fetch.max_bytes = 0;
             }
             let answer = self.answer_replica(entry, &fetch, kept);
@@ -195,7 +196,7 @@ impl Shard {
                             self.parts.throttles.leader.count_wait();
                         }
                     } else {
-                        // The answer is full; it is the next one's turn.
+                        // The response is full, so the records go into the next one.
                         session.queue_rest(entry.partition);
                     }
                 }
@@ -211,7 +212,8 @@ impl Shard {
         let _gone = read.reply.send(answers);
     }
 
-    /// The core's answer. If it finds that the logs agree and reads nothing, the records are `kept`.
+    /// Passes a fetch to the core. If the logs match and the core reads nothing, the response
+    /// carries the cached records in `kept`.
     fn answer_replica(
         &mut self,
         entry: FetchEntry,
@@ -257,12 +259,12 @@ impl Shard {
                 || core.standalone && core.record().is_replica(broker)
         });
         if is_standalone_replica {
-            // Nobody registers it: it has one life.
+            // An in-process follower never registers, so its node epoch is constant.
             let lives = &mut Arc::make_mut(&mut self.view).node_epochs;
             lives.entry(broker).or_insert(NodeEpoch::new(0));
         }
         let answer = self.drive(partition, |core, log, view, now, out| {
-            // The caller vouches for the replica's log: it stands for the same epochs as ours.
+            // The caller guarantees that the replica's log matches, so use the leader's own epochs.
             let position = FetchPosition {
                 fetch_offset: offset,
                 durable_end: offset,
@@ -300,7 +302,7 @@ impl Shard {
         let _gone = reply.send(answer.and_then(|answer| answer));
     }
 
-    /// Where the followers of `leader` stand, but for those whose fetch was just refused.
+    /// The fetch positions of the replicas that follow `leader`, except those in backoff.
     pub(super) fn positions(
         &mut self,
         leader: BrokerId,
@@ -322,7 +324,8 @@ impl Shard {
             }
             Wanted::Session(again) => {
                 for partition in again {
-                    // What another leader was told since is not this one's to forget.
+                    // If the partition has a new leader, keep the position that was sent to that
+                    // leader.
                     let entry = self.partitions.get_mut(partition);
                     if let Some(entry) = entry.filter(|e| e.core.follows() == Some(leader)) {
                         entry.session_told = None;
@@ -334,7 +337,7 @@ impl Shard {
         }
         let report = matches!(wanted, Wanted::Moved);
         let throttle = &self.parts.throttles.follower;
-        // A report asks for no records.
+        // A progress report requests no records, so it is never throttled.
         let held_until = if report {
             None
         } else {
@@ -400,7 +403,7 @@ impl Shard {
         positions
     }
 
-    /// Takes `leader`'s answers to a follower's fetch.
+    /// Handles `leader`'s responses to this node's fetch.
     pub(super) fn fetched(
         &mut self,
         leader: BrokerId,
@@ -411,15 +414,17 @@ impl Shard {
             let told = self
                 .partitions
                 .get_mut(&partition)
-                // An answer without a position is matched with what the present leader was told: a
-                // deposed one's, late, must not be taken for it (KIP-320).
+                // A response without a position is matched to the position sent to the current
+                // leader. A late response from a deposed leader must not be matched to it
+                // (KIP-320).
                 .filter(|entry| entry.core.follows() == Some(leader))
                 .and_then(|entry| match asked {
                     Some(asked) => Some(asked),
-                    // Whatever the answer was, the leader now waits until it hears of the partition.
+                    // After any response, the leader waits for the follower to send this partition
+                    // again.
                     None => entry.session_told.take(),
                 });
-            // A partition that has gone meanwhile, or follows another leader, needs no answer.
+            // Ignore the response if the partition was removed or follows another leader.
             let Some(asked) = told else {
                 continue;
             };
@@ -439,12 +444,13 @@ impl Shard {
     }
 }
 
-/// Whether all that an answer may want is to hear where the follower stands.
+/// Whether a response has no records, so that it may only be a request for the follower's position.
 fn is_without_records(answer: &FetchReply) -> bool {
     matches!(answer, FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty())
 }
 
-/// Registers a long poll. At the bound the poll is not woken, and answers when its wait is over.
+/// Registers a long poll. Beyond the limit the poll is not woken, and responds when its wait
+/// expires.
 fn park(waiters: &mut Vec<Weak<Notify>>, wake: &Arc<Notify>, max: usize) {
     if waiters.len() >= max {
         waiters.retain(|w| w.strong_count() > 0);

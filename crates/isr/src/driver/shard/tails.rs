@@ -1,9 +1,10 @@
-//! What leaders have just appended, kept until it is committed: followers that keep up are sent the bytes as they came
-//! from the producer, without a read of the log and a second check of each.
+//! A cache of the batches that a leader has appended but not yet committed. Caught-up followers get
+//! these bytes as the producer sent them, without a log read or a second validation.
 //!
 //! # Invariants
-//! - A kept batch is what the log holds at its offset. A leader never cuts its log, and its tail goes with its role.
-//! - Nothing relies on a batch being kept: the log has it.
+//! - A cached batch equals the log's batch at that offset. A leader never truncates its log, and a
+//!   role change clears the cache.
+//! - Nothing depends on a batch being cached, because the log has it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,14 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::{LeaderEpoch, MonoTime, Offset, PartitionId, RecordBatch};
 
-/// Most bytes of batches that one shard keeps.
+/// Maximum bytes cached per shard.
 const MAX_BYTES: usize = 16 << 20;
-/// A batch goes after up to twice this time, committed or not: it holds the memory of its whole request.
+/// A batch is evicted after up to twice this time, committed or not, because it pins the memory of
+/// its whole request.
 const MAX_AGE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(super) struct Tails {
-    /// In the order of their offsets, with gaps where there was no room. None is empty.
+    /// Each partition's batches in offset order, with gaps where the cache was full. No queue is
+    /// empty.
     tails: BTreeMap<PartitionId, VecDeque<Kept>>,
     bytes: usize,
     next_expiry: MonoTime,
@@ -29,7 +32,7 @@ struct Kept {
     base: Offset,
     end: Offset,
     since: MonoTime,
-    /// The stamped head, and the rest.
+    /// The header with offset and epoch filled in, and the rest of the batch.
     pieces: [Bytes; 2],
 }
 
@@ -40,7 +43,7 @@ impl Kept {
 }
 
 impl Tails {
-    /// Keeps batches that were appended one behind the other from `base` on, as far as there is room.
+    /// Caches consecutive batches that were appended at `base`, as far as capacity allows.
     pub(super) fn keep<'a>(
         &mut self,
         now: MonoTime,
@@ -66,8 +69,8 @@ impl Tails {
         }
     }
 
-    /// The pieces of whole batches from the one that begins at `from`, up to `max_bytes`; the first batch even if it is
-    /// longer, unless nothing is asked for.
+    /// Returns the chunks of whole batches, starting with the batch at `from`, up to `max_bytes`.
+    /// The first batch is returned even if it is larger, unless `max_bytes` is 0.
     pub(super) fn read(
         &self,
         partition: PartitionId,
@@ -90,7 +93,7 @@ impl Tails {
         pieces
     }
 
-    /// Drops the batches below `end`.
+    /// Evicts the batches below `end`.
     pub(super) fn drop_below(&mut self, partition: PartitionId, end: Offset) {
         if let Some(tail) = self.tails.get_mut(&partition) {
             self.bytes -= drop_first(tail, |kept| kept.end <= end);
@@ -100,7 +103,7 @@ impl Tails {
         }
     }
 
-    /// Drops the batches that have been kept for too long.
+    /// Evicts expired batches.
     pub(super) fn expire(&mut self, now: MonoTime) {
         if now < self.next_expiry {
             return;
@@ -113,7 +116,7 @@ impl Tails {
     }
 }
 
-/// Returns the bytes that have gone.
+/// Removes the leading batches that match, and returns their size in bytes.
 fn drop_first(tail: &mut VecDeque<Kept>, goes: impl Fn(&Kept) -> bool) -> usize {
     let gone = tail.drain(..tail.partition_point(goes));
     gone.map(|kept| kept.len()).sum()

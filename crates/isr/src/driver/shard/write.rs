@@ -1,4 +1,4 @@
-//! Clients' writes: those of a round are appended together, partition by partition.
+//! Client writes. The writes of one round are appended together, partition by partition.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use crate::driver::api::Produced;
 use crate::driver::command::Answer;
 use crate::error::ReplicationError;
 
-/// A write that has come in and is not appended yet.
+/// A write that has arrived and is not appended yet.
 pub(super) struct QueuedWrite {
     id: AckId,
     pub(super) partition: PartitionId,
@@ -27,7 +27,7 @@ impl QueuedWrite {
 }
 
 impl Shard {
-    /// Takes a write in. It is appended or held before anything else is done.
+    /// Queues a write. It is appended or held before the shard runs any other kind of command.
     pub(super) fn queue_write(
         &mut self,
         partition: PartitionId,
@@ -50,13 +50,13 @@ impl Shard {
         });
     }
 
-    /// Appends the writes that have come in, and holds those for which the followers have no room.
+    /// Appends the queued writes, and holds those that exceed the followers' windows.
     pub(super) fn write_queued(&mut self) {
         if self.writes.is_empty() {
             return;
         }
         let mut writes = std::mem::take(&mut self.writes);
-        // Those of one partition keep their order.
+        // The sort is stable, so each partition's writes keep their order.
         writes.sort_by_key(|write| write.partition);
         let mut rest = writes.drain(..);
         while let Some(partition) = rest.as_slice().first().map(|write| write.partition) {
@@ -72,7 +72,7 @@ impl Shard {
         self.writes = writes;
     }
 
-    /// Answers a write that is not appended.
+    /// Fails a write that was not appended.
     pub(super) fn refuse(&mut self, write: &QueuedWrite, error: ReplicationError) {
         if let Some(reply) = self.acks.remove(&write.id) {
             let _gone = reply.send(Err(error));
@@ -85,7 +85,8 @@ impl Shard {
             return;
         };
         let contact = self.contact();
-        // What the followers' parked fetches say: they stand where they stood, and had everything.
+        // Apply the followers' waiting polls first: their positions were unchanged, so they were
+        // caught up until this write.
         let polls = self.polls(partition);
         let done = self.drive(partition, |core, log, view, now, out| {
             for (broker, node_epoch, at) in polls {
@@ -101,7 +102,8 @@ impl Shard {
             let writes: Vec<_> = writes.collect();
             let (base, size) = (log.log_end(), log.size_bytes());
             core.produce(now, &writes, view, log, out);
-            // If one was refused, or a duplicate, only the log knows where the others are.
+            // If a write was rejected or was a duplicate, only the log knows the offsets of the
+            // others.
             let records = row.iter().map(|write| write.batch.record_count()).sum();
             let is_whole = base.checked_add(records) == Some(log.log_end()) && !core.is_offline();
             let is_awaited = core.high_watermark() < log.log_end();
