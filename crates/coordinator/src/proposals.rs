@@ -339,6 +339,7 @@ fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Re
             state.broker(*broker).map(|record| record.info.name.clone())
         }
         Command::CreateTopic { .. }
+        | Command::CreateTopicWithOptions(..)
         | Command::DeleteTopic { .. }
         | Command::RemoveBroker { .. }
         | Command::AlterTopic { .. }
@@ -359,7 +360,7 @@ mod tests {
     use super::*;
     use crate::builds::{Builds, registration};
     use rivven_core_types::{BrokerId, ClusterId, Incarnation, NodeEpoch};
-    use rivven_metadata::{MetadataLevel, TopicAction};
+    use rivven_metadata::{MetadataLevel, TopicAction, TopicOption, TopicSpec};
 
     fn peer() -> PeerIdentity {
         PeerIdentity {
@@ -397,6 +398,9 @@ mod tests {
         let delete = Command::DeleteTopic {
             name: "t".parse().unwrap(),
         };
+        let create = TopicSpec::new("t".parse().unwrap(), vec![vec![broker]]);
+        let create = create.into_command(vec![TopicOption::TimestampAfterMaxMs(Some(1))]);
+        assert_eq!(authorize(&peer(), &create, &state), Ok(()));
         for command in [delete, register("node-2")] {
             assert!(admit(&peer(), &command.encode().unwrap(), &state).is_ok());
         }
