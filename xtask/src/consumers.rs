@@ -30,6 +30,8 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
+/// An example that measures the disk and uses none of our crates.
+const DISK_BENCHMARK: &str = "preallocation";
 /// How long an example may run.
 const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -88,6 +90,9 @@ fn run_examples(
     let mut names = Vec::new();
     for path in files::list(&source.join("examples")) {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        if name == DISK_BENCHMARK {
+            continue;
+        }
         files::write(
             &folder.join(format!("src/bin/{name}.rs")),
             &files::read(&path)?,

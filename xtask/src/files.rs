@@ -15,10 +15,19 @@ pub(crate) fn read(path: &Path) -> Result<String, Failure> {
 
 /// Writes a file, and creates its folder if necessary.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(failure(folder))?;
-    }
+    create_parent(path)?;
     std::fs::write(path, text).map_err(failure(path))
+}
+
+/// Copies a file, and creates the copy's folder if necessary.
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
+    create_parent(to)?;
+    std::fs::copy(from, to).map(drop).map_err(failure(from))
+}
+
+fn create_parent(path: &Path) -> Result<(), Failure> {
+    let folder = path.parent().unwrap_or(path);
+    std::fs::create_dir_all(folder).map_err(failure(folder))
 }
 
 /// Makes `folder` an empty folder.

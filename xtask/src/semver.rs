@@ -7,7 +7,7 @@ use crate::files;
 use crate::process::{cargo, run as run_process, works};
 use crate::released::{RELEASES, unpack};
 use crate::report::Report;
-use crate::workspace::{Package, Workspace};
+use crate::workspace::{self, Package, Workspace};
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
@@ -81,14 +81,10 @@ fn tool(root: &Path) -> Result<PathBuf, Failure> {
 /// One rustdoc run covers the workspace. Left to itself, cargo-semver-checks would compile the
 /// dependencies again for each crate.
 fn describe_api(workspace: &Workspace, target: &Path, label: &str) -> Result<PathBuf, Failure> {
-    let build = target.join("build");
-    // The two trees have the same package names, so cargo would take one's output for the other's.
-    let mut clean = cargo(&workspace.root);
-    clean.args(["clean", "--quiet", "--workspace", "--target-dir"]);
-    run_process(clean.arg(&build))?;
+    let (build, tree) = (target.join("build"), target.join("tree"));
     files::recreate(&build.join("doc"))?;
-
-    let mut doc = cargo(&workspace.root);
+    copy_for_rustdoc(&workspace.root, &tree)?;
+    let mut doc = cargo(&tree);
     doc.args(["doc", "--locked", "--lib", "--no-deps", "--all-features"]);
     for package in workspace.published() {
         doc.args(["--package", &package.name]);
@@ -106,16 +102,33 @@ fn describe_api(workspace: &Workspace, target: &Path, label: &str) -> Result<Pat
     let folder = target.join(label);
     files::recreate(&folder)?;
     for name in workspace.published().map(json_name) {
-        let json = files::read(&build.join("doc").join(&name))?;
-        files::write(&folder.join(name), &without_doc_hidden(&json))?;
+        files::copy(&build.join("doc").join(&name), &folder.join(name))?;
     }
     Ok(folder)
 }
 
-/// Hiding an item from the documentation is allowed, but removing a hidden item is not.
-/// cargo-semver-checks judges both the other way round, so it must not see the attribute.
-fn without_doc_hidden(json: &str) -> String {
-    json.replace(r##""#[doc(hidden)]""##, r##""#[doc(inline)]""##)
+/// Copies a workspace with two changes.
+///
+/// `#[doc(hidden)]` is removed. We allow hiding an item but not removing a hidden one, and
+/// cargo-semver-checks judges both the other way round. The profiles are removed too, so that all
+/// versions share one build of the dependencies.
+fn copy_for_rustdoc(root: &Path, copy: &Path) -> Result<(), Failure> {
+    files::recreate(copy)?;
+    for path in workspace::files(root)? {
+        let (from, to) = (root.join(&path), copy.join(&path));
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            files::write(&to, &files::read(&from)?.replace("#[doc(hidden)]", ""))?;
+        } else if path == Path::new("Cargo.toml") {
+            let manifest = files::read(&from)?;
+            files::write(
+                &to,
+                manifest.split("\n[profile.").next().unwrap_or_default(),
+            )?;
+        } else {
+            files::copy(&from, &to)?;
+        }
+    }
+    Ok(())
 }
 
 fn json_name(package: &Package) -> String {
