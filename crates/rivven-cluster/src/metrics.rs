@@ -1,4 +1,4 @@
-//! The Prometheus recorder for the metrics that all crates feed.
+//! The Prometheus recorder for the metrics of all crates.
 
 pub use metrics_exporter_prometheus::PrometheusHandle;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
@@ -9,11 +9,11 @@ const SECONDS_BUCKETS: [f64; 16] = [
     5.0, 10.0,
 ];
 
-/// Installs the recorder of this process. The handle renders what it has gathered; serving it over
-/// HTTP is the caller's business, and so is calling `run_upkeep` now and then.
+/// Installs the process-wide recorder and returns a handle that renders the metrics. The caller
+/// serves them over HTTP and calls `run_upkeep` periodically.
 ///
 /// # Errors
-/// A recorder is installed already; nothing changed.
+/// A recorder is already installed. It stays in place.
 pub fn install() -> Result<PrometheusHandle, String> {
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS_BUCKETS)

@@ -1,8 +1,9 @@
-//! The API contract: the code of the seed document compiles and does what it says. The lines are its
-//! own; only what it leaves to the reader (addresses, ids) is added around them.
+//! The API contract: the documented snippets compile as written and do what they say. Only the values
+//! that they leave to the reader, such as addresses and ids, are added.
 
 #[cfg(feature = "raft")]
 mod groups;
+mod network;
 
 use std::time::Duration;
 
