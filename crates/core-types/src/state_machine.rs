@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::epochs::{LogIndex, Term};
-use crate::ids::{NodeName, RaftGroupId};
-use crate::rpc::BoxFuture;
+use crate::cluster::epochs::{LogIndex, Term};
+use crate::cluster::ids::{NodeName, RaftGroupId};
+use crate::network::rpc::BoxFuture;
 use crate::wire::WireError;
 
 /// One committed command.

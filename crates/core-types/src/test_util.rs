@@ -8,6 +8,8 @@ pub mod golden;
 #[doc(hidden)]
 pub mod hunt;
 mod mem_vfs;
+#[cfg(test)]
+mod tests;
 
 #[doc(hidden)]
 pub use figure::{Figure, Target};
@@ -17,8 +19,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::clock::{Clock, MonoTime, UnixMillis};
-use crate::entropy::{Entropy, Rng};
+use crate::environment::clock::{Clock, MonoTime, UnixMillis};
+use crate::environment::entropy::{Entropy, Rng};
 
 /// A clock that advances only when the test advances it.
 #[derive(Debug, Default)]

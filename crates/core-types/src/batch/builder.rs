@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{BatchError, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch};
-use crate::ids::{ProducerEpoch, ProducerId};
+use crate::cluster::ids::{ProducerEpoch, ProducerId};
 
 /// Builds an uncompressed [`RecordBatch`] from records.
 #[derive(Debug, Clone)]

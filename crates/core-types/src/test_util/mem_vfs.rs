@@ -11,9 +11,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::file::MemFile;
-use crate::clock::{Clock, UnixMillis};
-use crate::entropy::Rng;
-use crate::vfs::{OpenMode, Vfs, VfsFile};
+use crate::environment::clock::{Clock, UnixMillis};
+use crate::environment::entropy::Rng;
+use crate::storage::vfs::{OpenMode, Vfs, VfsFile};
 
 /// The disk's atomic write unit, in bytes. Writes are torn at multiples of it.
 const SECTOR_BYTES: usize = 512;
@@ -561,6 +561,3 @@ impl Inode {
             .retain(|change| matches!(change, Change::SetLen(_)));
     }
 }
-
-#[cfg(test)]
-mod tests;

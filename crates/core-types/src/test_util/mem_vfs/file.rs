@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::{Change, Disk, DiskFault, Inode, apply, dead, lock};
-use crate::clock::UnixMillis;
-use crate::vfs::VfsFile;
+use crate::environment::clock::UnixMillis;
+use crate::storage::vfs::VfsFile;
 
 #[derive(Debug)]
 pub(super) struct MemFile {

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::clock::UnixMillis;
+use crate::environment::clock::UnixMillis;
 
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -293,7 +293,7 @@ impl Vfs for OsVfs {
 
     fn boot_id(&self) -> Option<[u8; 16]> {
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        crate::ids::parse_uuid(text.trim())
+        crate::cluster::ids::parse_uuid(text.trim())
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::PartitionId;
+use crate::cluster::ids::PartitionId;
 
 /// The number of partitions in a group.
 const GROUP: u32 = u32::BITS;
@@ -209,7 +209,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::ids::TopicId;
+    use crate::cluster::ids::TopicId;
 
     fn id() -> impl Strategy<Value = PartitionId> {
         let index = prop_oneof![0..70_u32, u32::MAX - 2..=u32::MAX];

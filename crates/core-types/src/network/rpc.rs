@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterId, Incarnation, NodeName};
+use crate::cluster::ids::{ClusterId, Incarnation, NodeName};
 
 /// A boxed future, as returned by the traits of this crate.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -56,7 +56,7 @@ macro_rules! rpc_kinds {
             pub const fn name(self) -> &'static str {
                 match self.0 {
                     $($number => $label,)*
-                    _ => crate::rpc_helpers::other_kind_name(self),
+                    _ => crate::network::rpc_kind::other_kind_name(self),
                 }
             }
         }

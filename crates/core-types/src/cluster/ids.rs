@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::entropy::Entropy;
+use crate::environment::entropy::Entropy;
 use crate::limits;
 
 /// Why a string or number is not a valid identifier. Nothing changed, and a retry will fail again.

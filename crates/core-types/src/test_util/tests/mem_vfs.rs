@@ -1,6 +1,10 @@
-//! What the disk in memory keeps and loses.
+//! What the in-memory disk keeps and loses.
 
-use super::*;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::test_util::{DiskFault, MemVfs};
+use crate::{OpenMode, Rng, UnixMillis, Vfs};
 
 fn write(vfs: &MemVfs, path: &str, bytes: &[u8], sync: bool) {
     let file = vfs.open(Path::new(path), OpenMode::Create).unwrap();

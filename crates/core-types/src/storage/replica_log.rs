@@ -10,11 +10,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::batch::{BatchHeader, RecordBatch};
-use crate::clock::UnixMillis;
-use crate::cluster::{Durability, LogConfig};
-use crate::epochs::{LeaderEpoch, Offset};
-use crate::ids::PartitionId;
-use crate::vfs::DiskRoom;
+use crate::cluster::epochs::{LeaderEpoch, Offset};
+use crate::cluster::ids::PartitionId;
+use crate::cluster::partition_state::{Durability, LogConfig};
+use crate::environment::clock::UnixMillis;
+use crate::storage::vfs::DiskRoom;
 
 /// Why a log operation failed.
 #[derive(Debug, thiserror::Error)]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::rpc::{Lane, PeerIdentity, Reply, RpcHandler, RpcKind, RpcRequest, RpcResponse};
+use crate::network::rpc::{
+    Lane, PeerIdentity, Reply, RpcHandler, RpcKind, RpcRequest, RpcResponse,
+};
 
 impl RpcRequest {
     /// The deadline that [`Self::new`] sets.

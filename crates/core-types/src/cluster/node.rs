@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::ids::{InvalidId, NodeName, RackId};
+use crate::cluster::ids::{InvalidId, NodeName, RackId};
 use crate::limits::MAX_ADDRESS_BYTES;
 
 /// A `host:port` address. The host is resolved on use, so a peer may change its IP address. IPv6

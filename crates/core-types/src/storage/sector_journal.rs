@@ -15,7 +15,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::vfs::{OpenMode, Vfs, VfsFile};
+use crate::storage::vfs::{OpenMode, Vfs, VfsFile};
 
 /// The disk's atomic write unit.
 const SECTOR_BYTES: usize = 512;

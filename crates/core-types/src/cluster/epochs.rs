@@ -6,7 +6,7 @@
 //! | [`PartitionEpoch`] | the partition's state changes in any way | concurrent ISR changes (KIP-497) |
 //! | [`NodeEpoch`] | a process registers | requests from a broker's earlier registration (KIP-841, KIP-903) |
 
-use crate::ids::{InvalidId, number_type};
+use crate::cluster::ids::{InvalidId, number_type};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

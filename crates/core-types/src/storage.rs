@@ -1,0 +1,6 @@
+//! The storage interfaces (the file system and partition logs), and the write-ahead journal that
+//! the Raft store and the segment log share.
+
+pub(crate) mod replica_log;
+pub(crate) mod sector_journal;
+pub(crate) mod vfs;
