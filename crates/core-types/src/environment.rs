@@ -2,3 +2,4 @@
 
 pub(crate) mod clock;
 pub(crate) mod entropy;
+pub(crate) mod executor;

@@ -38,11 +38,14 @@ pub use cluster::partition_state::{
 };
 pub use environment::clock::{Clock, MonoTime, SystemClock, UnixMillis};
 pub use environment::entropy::{Entropy, OsEntropy, Rng};
+pub use environment::executor::{BoxFuture, IoExecutor, SharedIoExecutor};
+pub use network::datagram::Datagram;
 pub use network::endpoint::{Bind, BindError, Endpoint};
 pub use network::rpc::{
-    BoxFuture, Datagram, HandshakeRefusal, IoExecutor, Lane, PeerIdentity, PeerRpc, Reply,
-    RpcError, RpcHandler, RpcKind, RpcRequest, RpcResponse, SharedIoExecutor,
+    HandshakeRefusal, Lane, PeerIdentity, PeerRpc, Reply, RpcError, RpcHandler, RpcRequest,
+    RpcResponse,
 };
+pub use network::rpc_kind::RpcKind;
 #[doc(hidden)]
 pub use planted::{PLANTED_BUGS, PlantedBug, planted};
 #[cfg(feature = "planted")]
@@ -52,9 +55,10 @@ pub use state_machine::{
     Admission, ApplyStop, CommittedEntry, FrozenState, ProposeError, Proposed, Proposer,
     RestoreError, StateMachine,
 };
+pub use storage::log_store::{JournalJob, LogStore, OpenedLog, RemovalJob};
 pub use storage::replica_log::{
-    Appended, EpochEnd, FlushJob, FlushTicket, JournalJob, LogError, LogSlice, LogStore, OpenedLog,
-    ReadAheadJob, RemovalJob, ReplicaLog, ScrubOutcome, ScrubTicket, ScrubbedTo, TimestampedOffset,
+    Appended, EpochEnd, FlushJob, FlushTicket, LogError, LogSlice, ReadAheadJob, ReplicaLog,
+    ScrubOutcome, ScrubTicket, ScrubbedTo, TimestampedOffset,
 };
 #[doc(hidden)]
 pub use storage::sector_journal::{JournalError, SectorJournal};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::cluster::epochs::{LogIndex, Term};
 use crate::cluster::ids::{NodeName, RaftGroupId};
-use crate::network::rpc::BoxFuture;
+use crate::environment::executor::BoxFuture;
 use crate::wire::WireError;
 
 /// One committed command.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use crate::cluster::ids::{ClusterId, NodeName};
 use crate::cluster::node::Address;
-use crate::network::rpc::{BoxFuture, PeerIdentity, PeerRpc, RpcHandler};
+use crate::environment::executor::BoxFuture;
+use crate::network::rpc::{PeerIdentity, PeerRpc, RpcHandler};
 
 /// A bound network endpoint that calls peers by name and serves their requests.
 ///

@@ -1,71 +1,133 @@
-//! Constructors for RPC messages, and the names of user-defined request kinds.
+//! The kinds of requests between peers, with their numbers and names.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::fmt;
 
-use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
-use crate::network::rpc::{
-    Lane, PeerIdentity, Reply, RpcHandler, RpcKind, RpcRequest, RpcResponse,
-};
+/// The method that a request calls. The numbers are part of the wire protocol and must never
+/// change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RpcKind(pub u16);
 
-impl RpcRequest {
-    /// The deadline that [`Self::new`] sets.
-    pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
+macro_rules! rpc_kinds {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal;)*) => {
+        impl RpcKind {
+            $($(#[$doc])* pub const $name: Self = Self($number);)*
 
-    /// A request with `body` and an empty `meta`, on [`Lane::Rpc`], with a deadline of 10 seconds.
-    pub fn new(kind: RpcKind, body: impl Into<Bytes>) -> Self {
-        Self {
-            kind,
-            lane: Lane::Rpc,
-            meta: Bytes::new(),
-            body: body.into(),
-            deadline: Self::DEFAULT_DEADLINE,
+            /// A stable lower-case name, for metrics and logs.
+            pub const fn name(self) -> &'static str {
+                match self.0 {
+                    $($number => $label,)*
+                    _ => other_kind_name(self),
+                }
+            }
         }
+    };
+}
+
+rpc_kinds! {
+    /// Raft AppendEntries.
+    RAFT_APPEND = 0x0101, "raft_append";
+    /// Raft RequestVote.
+    RAFT_VOTE = 0x0102, "raft_vote";
+    /// Raft pre-vote (Ongaro's thesis, section 9.6).
+    RAFT_PRE_VOTE = 0x0103, "raft_pre_vote";
+    /// Raft InstallSnapshot.
+    RAFT_SNAPSHOT = 0x0104, "raft_snapshot";
+    /// Raft leadership transfer.
+    RAFT_TRANSFER = 0x0105, "raft_transfer";
+    /// A follower asks the leader for the index that it must have applied before it serves a
+    /// linearizable read (Ongaro's thesis, section 6.4).
+    RAFT_READ_INDEX = 0x0106, "raft_read_index";
+    /// A follower keeps a call to its leader open, to detect immediately when the leader's process
+    /// exits.
+    RAFT_WATCH_LEADER = 0x0107, "raft_watch_leader";
+    /// A member of a Raft group forwards a proposal to the group's leader.
+    RAFT_PROPOSE = 0x0108, "raft_propose";
+    /// The initial members of a Raft group exchange their identities to form the group.
+    RAFT_BOOTSTRAP = 0x0109, "raft_bootstrap";
+    /// A follower's fetch of records from a partition leader.
+    REPLICA_FETCH = 0x0201, "replica_fetch";
+    /// A follower without a controller reports its replica state and learns the leader epoch.
+    REPLICA_STATE = 0x0202, "replica_state";
+    /// A replica registers with a static controller, polls it, or proposes an ISR change.
+    REPLICA_CONTROL = 0x0203, "replica_control";
+    /// A proposal forwarded to the Raft leader.
+    PROPOSE = 0x0301, "propose";
+    /// A broker's heartbeat to the controller, which renews its session.
+    BROKER_HEARTBEAT = 0x0302, "broker_heartbeat";
+    /// An uninitialized node asks whether a peer is uninitialized too.
+    BOOTSTRAP_PROBE = 0x0303, "bootstrap_probe";
+    /// The initializing node announces the cluster id and the first voters.
+    BOOTSTRAP_COMMIT = 0x0304, "bootstrap_commit";
+    /// The controller asks a broker for its log end offsets, to recover a partition that has no
+    /// electable replica.
+    LOG_CLAIMS = 0x0305, "log_claims";
+    /// A node asks to join a cluster.
+    CLUSTER_JOIN = 0x0306, "cluster_join";
+    /// An operator requests the removal of a node from the cluster.
+    CLUSTER_REMOVE = 0x0307, "cluster_remove";
+    /// A liveness probe over a connection, for a member whose datagrams do not arrive.
+    MEMBER_PROBE = 0x0308, "member_probe";
+    /// A node announces the generation of its data directory, and learns which generation the peer
+    /// has recorded.
+    GENERATION = 0x0309, "generation";
+    /// A node that does not replicate Raft group 1 asks for that group's leader.
+    GROUP_LEADER = 0x0401, "group_leader";
+    /// An in-process client calls the group coordinator on another node.
+    CLIENT_GROUP = 0x0501, "client_group";
+    /// An in-process client appends to a partition that another node leads.
+    CLIENT_PRODUCE = 0x0502, "client_produce";
+    /// An in-process client reads from a partition that another node leads.
+    CLIENT_FETCH = 0x0503, "client_fetch";
+}
+
+impl RpcKind {
+    /// A kind for an application's own requests. These 256 kinds never collide with a built-in one.
+    pub const fn user(number: u8) -> Self {
+        Self(0x8000 + number as u16)
     }
 
-    /// Sets the lane that carries the request and its response.
-    #[must_use]
-    pub const fn with_lane(mut self, lane: Lane) -> Self {
-        self.lane = lane;
-        self
+    /// Whether this is a request between the members of a Raft group.
+    pub const fn is_raft(self) -> bool {
+        self.0 >> 8 == 0x01
     }
 
-    /// Sets how long the caller waits for the response, including the time to connect.
-    #[must_use]
-    pub const fn with_deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
-        self
+    /// Whether this is a request between the replicas of a partition.
+    pub const fn is_replication(self) -> bool {
+        self.0 >> 8 == 0x02
     }
 
-    /// Sets the message that is sent in addition to the body, such as an encoded header.
-    #[must_use]
-    pub fn with_meta(mut self, meta: impl Into<Bytes>) -> Self {
-        self.meta = meta.into();
-        self
+    /// Whether a peer that belongs to no cluster yet may send this request to a cluster member.
+    pub const fn is_bootstrap(self) -> bool {
+        matches!(
+            self,
+            Self::BOOTSTRAP_PROBE | Self::BOOTSTRAP_COMMIT | Self::RAFT_BOOTSTRAP
+        )
+    }
+
+    /// Whether a request of this kind is read-only, and therefore safe to replay at any later time,
+    /// even by an attacker who has recorded it. Only such requests may be sent before the handshake
+    /// completes (QUIC 0-RTT; RFC 9001, section 9.2).
+    ///
+    /// A heartbeat is not idempotent, because it extends a session. Neither is a fetch, because it
+    /// reports the follower's position.
+    pub const fn is_idempotent(self) -> bool {
+        matches!(
+            self,
+            Self::RAFT_PRE_VOTE
+                | Self::RAFT_READ_INDEX
+                | Self::BOOTSTRAP_PROBE
+                | Self::LOG_CLAIMS
+                | Self::MEMBER_PROBE
+                | Self::GROUP_LEADER
+        )
     }
 }
 
-impl RpcResponse {
-    /// A response with `body` and an empty `meta`.
-    pub fn new(body: impl Into<Bytes>) -> Self {
-        Self {
-            meta: Bytes::new(),
-            body: body.into(),
-        }
-    }
-
-    /// Sets the message that is sent in addition to the body, such as an encoded header.
-    #[must_use]
-    pub fn with_meta(mut self, meta: impl Into<Bytes>) -> Self {
-        self.meta = meta.into();
-        self
-    }
-}
-
-impl<T: RpcHandler + ?Sized> RpcHandler for Arc<T> {
-    fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
-        T::handle(self, peer, request)
+impl fmt::Debug for RpcKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}({:#06x})", self.name(), self.0)
     }
 }
 
@@ -84,7 +146,7 @@ static USER_NAMES: [[u8; 8]; 256] = {
 };
 
 /// The name of a kind that is not built in.
-pub(crate) const fn other_kind_name(kind: RpcKind) -> &'static str {
+const fn other_kind_name(kind: RpcKind) -> &'static str {
     let [_, number] = kind.0.to_be_bytes();
     match std::str::from_utf8(&USER_NAMES[number as usize]) {
         Ok(name) if kind.0 == RpcKind::user(number).0 => name,

@@ -1,0 +1,110 @@
+//! [`LogStore`], the interface of all partition logs of one node.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use crate::cluster::epochs::Offset;
+use crate::cluster::ids::PartitionId;
+use crate::storage::replica_log::{LogError, ReplicaLog};
+use crate::storage::vfs::DiskRoom;
+
+/// The result of opening a log.
+#[derive(Debug)]
+pub struct OpenedLog {
+    /// The log.
+    pub log: Box<dyn ReplicaLog>,
+    /// The number of bytes of a torn tail that this open truncated, plus those of earlier opens not
+    /// yet acknowledged with [`LogStore::acknowledge_cut`].
+    ///
+    /// A nonzero value means that the replica may have lost acknowledged records. The broker must
+    /// report that when it registers, so that the controller does not treat the replica as
+    /// complete.
+    pub cut_bytes: u64,
+}
+
+/// See [`LogStore::removal_job`].
+pub type RemovalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
+
+/// See [`LogStore::journal_job`].
+pub type JournalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
+
+/// All partition logs of one node. Calls block.
+pub trait LogStore: Debug + Send + Sync + 'static {
+    /// Opens a partition's log, or an empty log if none exists. An empty log does not have to be
+    /// stored before its first batch.
+    fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError>;
+    /// Durably clears the record of a truncation during recovery, after the broker has registered
+    /// the replica as having lost records.
+    ///
+    /// A store must durably record a truncation *before* it truncates, and must keep reporting it
+    /// until this call. A crash between the truncation and the registration then cannot hide the
+    /// loss.
+    fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError>;
+    /// Durably records that the logs are about to be written. Call it after all logs have been
+    /// opened and their losses recorded. From then on, stopping without [`LogStore::mark_stopped`]
+    /// is an unclean shutdown.
+    fn mark_running(&self) -> Result<(), LogError>;
+    /// Durably records a clean shutdown (KIP-966): every log has been flushed and all writes have
+    /// stopped.
+    fn mark_stopped(&self) -> Result<(), LogError>;
+    /// Group commit: makes durable, with one sync, everything that flushes have copied to the
+    /// journal since the last call. Returns `false` if it cannot, in which case each of those logs
+    /// has to sync its own files.
+    fn commit_journal(&self) -> bool {
+        false
+    }
+    /// Returns a journal maintenance job, which may run on any thread. The job creates the journal
+    /// once a flush has tried to use it. It also frees journal space by syncing the files of the
+    /// logs that have entries there.
+    ///
+    /// Returns `None` if there is nothing to do yet, or another job is running. With `early`, the
+    /// job does not wait until the space is needed, so that idle logs can close their files. After
+    /// an error, a later job tries again.
+    fn journal_job(&self, _early: bool) -> Option<JournalJob> {
+        None
+    }
+    /// Writes back all dirty data, so that syncing many logs in sequence is faster. This gives no
+    /// durability guarantee.
+    fn write_back(&self) {}
+    /// The disk space available for logs, or `None` if unknown.
+    fn room(&self) -> Result<Option<DiskRoom>, LogError> {
+        Ok(None)
+    }
+    /// Durably removes a partition's log. The store then behaves as if the log had never existed,
+    /// even after a crash. Its files may remain until the next [`LogStore::removal_job`].
+    fn remove(&self, partition: PartitionId) -> Result<(), LogError>;
+    /// Returns a job that deletes the files of removed logs and segments. Each file may take
+    /// seconds, and the job may run on any thread. Returns `None` if there are no such files, or
+    /// another job is deleting them.
+    ///
+    /// After the first call the store may leave every deletion to this job, so the caller must keep
+    /// requesting it.
+    fn removal_job(&self) -> Option<RemovalJob> {
+        None
+    }
+    /// Recovers a partition's log like [`LogStore::open`], and returns [`OpenedLog::cut_bytes`].
+    /// The store may cache the result for the next `open`.
+    fn recover(&self, partition: PartitionId) -> Result<u64, LogError> {
+        Ok(self.open(partition)?.cut_bytes)
+    }
+    /// Lists the partitions that have data in this store.
+    fn list(&self) -> Result<Vec<PartitionId>, LogError>;
+    /// Returns the partitions that should have data in this store: those present at the last
+    /// [`LogStore::remember_stored`], plus those stored since, minus those removed. Any of them
+    /// that [`LogStore::list`] omits has been lost.
+    ///
+    /// Returns `None` if the set is unknown, in which case any unlisted log may have been lost.
+    fn remembered(&self) -> Result<Option<BTreeSet<PartitionId>>, LogError> {
+        Ok(None)
+    }
+    /// Durably makes the currently stored partitions the set that [`LogStore::remembered`] returns.
+    /// Call it after the lost logs have been recorded elsewhere.
+    fn remember_stored(&self) -> Result<(), LogError> {
+        Ok(())
+    }
+    /// Loads the high-watermark checkpoint. It is only a hint, and must never cause a truncation
+    /// (KIP-101).
+    fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError>;
+    /// Replaces the high-watermark checkpoint atomically.
+    fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError>;
+}
