@@ -372,7 +372,7 @@ mod tests {
             .unwrap()
     }
 
-    /// Recomputes the CRC after `edit`, so that only the lie itself is wrong.
+    /// Recomputes the CRC after `edit`, so that only the edited field is wrong.
     fn forged(edit: impl FnOnce(&mut [u8])) -> Bytes {
         let mut bytes = sample().bytes().to_vec();
         edit(&mut bytes);

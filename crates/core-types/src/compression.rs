@@ -15,11 +15,11 @@ thread_local! {
 
 /// Compresses `plain` into `room`. Returns the compressed length, or `None` if it does not fit.
 pub fn compress_into(plain: &[u8], room: &mut [u8]) -> Option<usize> {
-    COMPRESSOR.with_borrow_mut(|kept| {
-        if kept.is_none() {
-            *kept = Some(Compressor::new(LEVEL).ok()?);
+    COMPRESSOR.with_borrow_mut(|cached| {
+        if cached.is_none() {
+            *cached = Some(Compressor::new(LEVEL).ok()?);
         }
-        kept.as_mut()?.compress_to_buffer(plain, room).ok()
+        cached.as_mut()?.compress_to_buffer(plain, room).ok()
     })
 }
 
@@ -27,11 +27,11 @@ pub fn compress_into(plain: &[u8], room: &mut [u8]) -> Option<usize> {
 /// invalid or has another size. At most `length` bytes are allocated and written, regardless of the
 /// size in the block's header.
 pub fn decompress(block: &[u8], length: usize) -> Option<Vec<u8>> {
-    let plain = DECOMPRESSOR.with_borrow_mut(|kept| {
-        if kept.is_none() {
-            *kept = Decompressor::new().ok();
+    let plain = DECOMPRESSOR.with_borrow_mut(|cached| {
+        if cached.is_none() {
+            *cached = Decompressor::new().ok();
         }
-        kept.as_mut()?.decompress(block, length).ok()
+        cached.as_mut()?.decompress(block, length).ok()
     });
     plain.filter(|plain| plain.len() == length)
 }

@@ -1,8 +1,9 @@
 //! Bugs that can be switched on, to prove that the tests detect them.
 //!
-//! A passing test proves little until it is known to fail on a real bug. The code under test calls
-//! [`planted`] where a known mistake could be made, and makes the mistake if the call returns
-//! `true`:
+//! A passing test proves little until it is known to fail on a real bug. Production code contains
+//! no such bugs and never calls [`planted`]. The bugs are search-and-replace entries in the
+//! repository's `tests/planted` folder, which `cargo xtask soak planted` applies to a scratch copy
+//! of the sources. Each replacement makes its mistake if [`planted`] returns `true`:
 //!
 //! ```
 //! # fn truncate_to(_: u64) {}
@@ -13,9 +14,9 @@
 //! truncate_to(end);
 //! ```
 //!
-//! Without the `planted` feature, the call is the constant `false` and the compiler removes the
-//! branch. With the feature, a test plants one bug at a time by its name in [`PLANTED_BUGS`]. The
-//! bug affects only that test's thread.
+//! One build of that copy therefore contains all bugs. With the `planted` feature, a test plants
+//! one bug at a time by its name in [`PLANTED_BUGS`], and the bug affects only that test's thread.
+//! Without the feature, the call is the constant `false`.
 
 /// A bug that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,11 +37,11 @@ const fn bug(name: &'static str, breaks: &'static str) -> PlantedBug {
 pub const PLANTED_BUGS: &[PlantedBug] = &[
     bug(
         "coordinator.lead-groups-with-old-topics",
-        "a node that has just started coordinates groups before it has heard of all topics",
+        "a node that has just started coordinates groups before it knows all topics",
     ),
     bug(
         "coordinator.missing-log-not-told",
-        "D9: a broker whose log directory is gone registers as if it held its records",
+        "a broker whose log directory is missing registers without reporting lost records",
     ),
     bug(
         "coordinator.producer-id-given-twice",
@@ -52,31 +53,31 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "isr.commits-under-min-isr",
-        "KIP-966: the high watermark moves while the in-sync set is under min ISR",
+        "KIP-966: the high watermark advances while the ISR is smaller than min ISR",
     ),
     bug(
         "isr.counts-what-is-not-synced",
-        "D5: the end that counts is that of the page cache, not the durable one",
+        "a replica counts records as replicated before they are durable",
     ),
     bug(
         "isr.divergence-not-told",
-        "KIP-279: the leader does not tell a follower where their logs part",
+        "KIP-279: the leader does not report to a follower where their logs diverge",
     ),
     bug(
         "isr.duplicate-acked-at-once",
-        "a repeated batch is acknowledged before its first copy is committed",
+        "a duplicate batch is acknowledged before its first copy is committed",
     ),
     bug(
         "isr.equal-epoch-settles-a-proposal",
-        "KIP-497: metadata of the same partition epoch ends the proposal under way, and nobody else waits for the joiner",
+        "KIP-497: metadata with an unchanged partition epoch ends the proposal in flight, so the high watermark stops waiting for the joining replica",
     ),
     bug(
         "isr.expands-by-message-lag",
-        "KIP-16: a follower joins the ISR that lacks a few committed records",
+        "KIP-16: a follower joins the ISR although it lacks a few committed records",
     ),
     bug(
         "isr.follower-serves-its-log-end",
-        "KIP-392: a follower gives consumers what it has beyond its high watermark",
+        "KIP-392: a follower serves consumers records above its high watermark",
     ),
     bug(
         "isr.high-watermark-ignores-followers",
@@ -84,47 +85,47 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "isr.joiner-does-not-count",
-        "KIP-497: the replica proposed for the in-sync set does not hold the high watermark",
+        "KIP-497: the high watermark does not wait for a replica that is proposed for the ISR",
     ),
     bug(
         "isr.joins-without-the-epochs-records",
-        "KAFKA-7286: a replica joins before it has reached the start of the leader's epoch",
+        "KAFKA-7286: a replica joins the ISR before it has reached the start of the leader's epoch",
     ),
     bug(
         "isr.leads-an-epoch-twice",
-        "a restarted leader writes a second history under its old epoch",
+        "a restarted leader writes different records in its old epoch",
     ),
     bug(
         "isr.new-leader-takes-all-for-in-sync",
-        "a new leader begins with all replicas as its in-sync set",
+        "a new leader starts with all replicas as its ISR",
     ),
     bug(
         "isr.proposed-shrink-counts",
-        "KIP-497: the high watermark moves over a smaller ISR that is not committed",
+        "KIP-497: the high watermark advances on a smaller ISR that is not yet committed",
     ),
     bug(
         "isr.refused-proposal-is-forgotten",
-        "KIP-841: after a refusal a copy of the proposal under way is taken for void, and nobody else waits for the joiner",
+        "KIP-841: after a rejection the leader ignores that a copy of the proposal may still commit, so the high watermark stops waiting for the joining replica",
     ),
     bug(
         "isr.remembers-producers-of-a-cut-log",
-        "KIP-98: a truncated batch is still taken for a duplicate",
+        "KIP-98: the retry of a truncated batch is treated as a duplicate",
     ),
     bug(
         "isr.takes-overtaken-progress",
-        "D5, KIP-903: a fetch that was overtaken, by a later one or by a later life, moves a follower's progress",
+        "KIP-903: a fetch that is older than the last one, or from an older node epoch, updates a follower's progress",
     ),
     bug(
         "isr.truncate-to-high-watermark",
-        "KIP-101: a follower cuts its log at its high watermark instead of the epoch's end",
+        "KIP-101: a follower truncates its log to its high watermark instead of the epoch's end",
     ),
     bug(
         "isr.visible-end-goes-back",
-        "KIP-207: a new leader shows its own high watermark before it is known",
+        "KIP-207: a new leader exposes its high watermark before it has caught up with the previous leader's",
     ),
     bug(
         "metadata.another-life-may-join",
-        "KIP-903: an earlier life of a broker is taken into the in-sync set",
+        "KIP-903: a broker is added to the ISR with a stale node epoch",
     ),
     bug(
         "metadata.election-keeps-the-epoch",
@@ -132,63 +133,63 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "metadata.eligible-for-ever",
-        "KIP-966: eligible leaders are not forgotten when the in-sync set is large enough again",
+        "KIP-966: the eligible leader replicas are not cleared when the ISR reaches min ISR again",
     ),
     bug(
         "metadata.lossy-stays-eligible",
-        "KIP-966: a replica that lost records stays in sync and eligible",
+        "KIP-966: a replica that lost records stays in the ISR and eligible for leadership",
     ),
     bug(
         "metadata.producer-ids-twice",
-        "KIP-730: a block of producer ids is handed out twice",
+        "KIP-730: a block of producer ids is allocated twice",
     ),
     bug(
         "metadata.recovers-by-length-alone",
-        "D9: the longest log wins, whatever epoch its end has",
+        "unclean recovery elects the longest log, regardless of its last leader epoch",
     ),
     bug(
         "metadata.recovers-without-everybody",
-        "D9: a partition without electable replicas recovers before all that may hold records are back",
+        "unclean recovery starts before all replicas that may hold committed records are back",
     ),
     bug(
         "metadata.takes-an-old-in-sync-set",
-        "KIP-497: an in-sync set for an older partition epoch is accepted",
+        "KIP-497: an ISR change for an older partition epoch is accepted",
     ),
     bug(
         "raft-store.answers-before-the-sync",
-        "Raft section 5: entries and votes are answered before they are on stable storage",
+        "Raft section 5: entries and votes are acknowledged before they are on stable storage",
     ),
     bug(
         "raft-store.committed-beyond-the-log",
-        "openraft: the saved committed index may lie beyond the durable log",
+        "openraft: the saved commit index may lie beyond the durable log",
     ),
     bug(
         "raft-store.core-death-not-noticed",
-        "D1: the supervisor judges a core by its running state, which a panic does not change, and builds no other",
+        "the supervisor checks only a Raft core's running state, which a panic does not change, and so never restarts it",
     ),
     bug(
         "raft-store.dead-core-acknowledges",
-        "Raft section 8: a command whose core has died is taken for applied, though nobody knows",
+        "Raft section 8: a command whose Raft core has died is reported as applied, although its outcome is unknown",
     ),
     bug(
         "raft-store.leader-restored",
-        "openraft: a restarted leader goes on in its term without its unsynced tail",
+        "openraft: a restarted leader continues in its term without its unsynced entries",
     ),
     bug(
         "raft-store.lease-outlives-the-promise",
-        "a leader reads on its lease for longer than its voters elect nobody else",
+        "a leader's read lease lasts longer than its voters' promise not to elect another leader",
     ),
     bug(
         "raft-store.promise-forgotten",
-        "a voter that has restarted elects another leader while the last one relies on its word",
+        "a restarted voter votes for a new leader while the old leader's lease is still valid",
     ),
     bug(
         "raft-store.snapshot-without-barrier",
-        "openraft: a snapshot is answered before what it covers is durable",
+        "openraft: a snapshot is acknowledged before the state that it covers is durable",
     ),
     bug(
         "raft-store.truncation-not-stored",
-        "Raft section 5.3: conflicting entries are cut in memory only",
+        "Raft section 5.3: conflicting entries are truncated in memory only",
     ),
     bug(
         "raft-store.vote-not-stored",
@@ -196,7 +197,7 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "segment-log.cut-not-recorded",
-        "D9: a torn tail is cut without a word to the broker's registration",
+        "recovery truncates a torn tail without recording the loss for the broker's registration",
     ),
     bug(
         "segment-log.flush-does-not-sync",
@@ -204,7 +205,7 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "segment-log.flush-outlives-a-cut",
-        "a flush begun before a truncation makes what replaced the records durable",
+        "a flush that started before a truncation marks the replacing records as durable",
     ),
     bug(
         "segment-log.journal-does-not-sync",
@@ -212,19 +213,19 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "segment-log.journal-outlives-a-cut",
-        "what a log had in the journal before a truncation is written into it again after a crash",
+        "journal entries from before a truncation are replayed into the log after a crash",
     ),
     bug(
         "segment-log.knows-replaced-records",
-        "what an index tells of records that a truncation removed is taken for what replaced them",
+        "the index of truncated records is used for the records that replaced them",
     ),
     bug(
         "segment-log.torn-batch-is-served",
-        "recovery does not check the CRC of what lies above the durable mark",
+        "recovery does not check the CRC of batches above the durable mark",
     ),
     bug(
         "swim.believes-hearsay",
-        "a death that another observer holds is believed without a suspicion of one's own",
+        "a member is declared dead on another observer's report, without a local suspicion",
     ),
     bug(
         "swim.does-not-refute",
@@ -232,19 +233,19 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "swim.gives-up-the-lost",
-        "nobody looks for dead members and seeds: a partition never heals",
+        "dead members and seeds are never contacted again, so a network partition never heals",
     ),
     bug(
         "swim.never-compares",
-        "anti-entropy: what gossip missed stays missed",
+        "anti-entropy never runs, so updates that gossip missed are never repaired",
     ),
     bug(
         "swim.no-time-to-refute",
-        "SWIM section 4.2: a suspected member is dead at once",
+        "SWIM section 4.2: a suspected member is declared dead at once",
     ),
     bug(
         "swim.raises-anothers-incarnation",
-        "SWIM section 4.2: an accuser raises the incarnation of whom it accuses",
+        "SWIM section 4.2: an accuser raises the incarnation of the member that it suspects",
     ),
     bug(
         "swim.rises-from-the-dead",
@@ -252,15 +253,15 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     ),
     bug(
         "swim.takes-replays",
-        "RFC 4303 section 3.4.3: a datagram counts as often as it comes",
+        "RFC 4303 section 3.4.3: a replayed datagram is accepted",
     ),
     bug(
         "swim.takes-wrong-tags",
-        "a datagram is taken although its tag is wrong",
+        "a datagram is accepted although its authentication tag is wrong",
     ),
     bug(
         "swim.tells-for-ever",
-        "SWIM section 4.1: a piece of news is told without end",
+        "SWIM section 4.1: a gossip update is retransmitted without limit",
     ),
 ];
 
@@ -362,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_in_order_without_doubles_and_says_what_breaks() {
+    fn the_list_is_sorted_and_unique_and_says_what_breaks() {
         assert!(PLANTED_BUGS.windows(2).all(|w| w[0].name < w[1].name));
         for bug in PLANTED_BUGS {
             let (part, what) = bug.name.split_once('.').unwrap();

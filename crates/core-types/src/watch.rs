@@ -16,7 +16,7 @@ use std::task::{Context, Poll, Waker};
 #[error("every sender of the watched value is gone")]
 pub struct Closed;
 
-fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -25,11 +25,11 @@ struct Shared<T> {
     value: RwLock<T>,
     /// The number of changes. It is updated only under the value's write lock.
     version: AtomicU64,
-    ends: Mutex<Ends>,
+    handles: Mutex<Handles>,
 }
 
 #[derive(Debug, Default)]
-struct Ends {
+struct Handles {
     senders: usize,
     receivers: usize,
     next_id: u64,
@@ -61,7 +61,7 @@ impl<T> Shared<T> {
 
     /// Wakes all waiting receivers, without holding a lock.
     fn wake(&self) {
-        let waiting = std::mem::take(&mut guard(&self.ends).waiting);
+        let waiting = std::mem::take(&mut lock(&self.handles).waiting);
         waiting.into_values().for_each(Waker::wake);
     }
 }
@@ -72,9 +72,9 @@ impl<T> Sender<T> {
         Self(Arc::new(Shared {
             value: RwLock::new(value),
             version: AtomicU64::new(0),
-            ends: Mutex::new(Ends {
+            handles: Mutex::new(Handles {
                 senders: 1,
-                ..Ends::default()
+                ..Handles::default()
             }),
         }))
     }
@@ -98,7 +98,7 @@ impl<T> Sender<T> {
 
     /// The number of receivers.
     pub fn receiver_count(&self) -> usize {
-        guard(&self.0.ends).receivers
+        lock(&self.0.handles).receivers
     }
 
     /// Changes the value in place, and notifies the receivers if `change` returns `true`. Returns
@@ -128,7 +128,7 @@ impl<T> Sender<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        guard(&self.0.ends).senders += 1;
+        lock(&self.0.handles).senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
@@ -136,9 +136,9 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let last = {
-            let mut ends = guard(&self.0.ends);
-            ends.senders -= 1;
-            ends.senders == 0
+            let mut handles = lock(&self.0.handles);
+            handles.senders -= 1;
+            handles.senders == 0
         };
         if last {
             self.0.wake();
@@ -148,11 +148,11 @@ impl<T> Drop for Sender<T> {
 
 impl<T> Receiver<T> {
     fn attach(shared: &Arc<Shared<T>>, seen: u64) -> Self {
-        let mut ends = guard(&shared.ends);
-        ends.receivers += 1;
-        let id = ends.next_id;
-        ends.next_id += 1;
-        drop(ends);
+        let mut handles = lock(&shared.handles);
+        handles.receivers += 1;
+        let id = handles.next_id;
+        handles.next_id += 1;
+        drop(handles);
         Self {
             shared: Arc::clone(shared),
             id,
@@ -191,7 +191,7 @@ impl<T> Clone for Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        guard(&self.shared.ends).receivers -= 1;
+        lock(&self.shared.handles).receivers -= 1;
     }
 }
 
@@ -203,7 +203,7 @@ impl<T> Future for Changed<'_, T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let receiver = &mut *self.0;
-        let mut ends = guard(&receiver.shared.ends);
+        let mut handles = lock(&receiver.shared.handles);
         // A sender increments the version before it takes the list of waiters. A receiver that sees
         // the old version and adds itself to the list is therefore woken.
         let version = receiver.shared.version();
@@ -211,14 +211,14 @@ impl<T> Future for Changed<'_, T> {
             receiver.seen = version;
             return Poll::Ready(Ok(()));
         }
-        if ends.senders == 0 {
+        if handles.senders == 0 {
             return Poll::Ready(Err(Closed));
         }
-        let known = ends.waiting.get(&receiver.id);
+        let known = handles.waiting.get(&receiver.id);
         if !known.is_some_and(|waker| waker.will_wake(cx.waker())) {
-            let old = ends.waiting.insert(receiver.id, cx.waker().clone());
+            let old = handles.waiting.insert(receiver.id, cx.waker().clone());
             // Drop the waker outside the lock, because dropping a task's last waker drops the task.
-            drop(ends);
+            drop(handles);
             drop(old);
         }
         Poll::Pending
@@ -227,7 +227,7 @@ impl<T> Future for Changed<'_, T> {
 
 impl<T> Drop for Changed<'_, T> {
     fn drop(&mut self) {
-        let waker = guard(&self.0.shared.ends).waiting.remove(&self.0.id);
+        let waker = lock(&self.0.shared.handles).waiting.remove(&self.0.id);
         // Drop the waker outside the lock, as in `poll`.
         drop(waker);
     }
@@ -247,9 +247,9 @@ mod tests {
         let mut receiver = sender.subscribe();
         let mut waiting = receiver.changed();
         assert!(poll(&mut waiting).is_pending());
-        assert_eq!(guard(&sender.0.ends).waiting.len(), 1);
+        assert_eq!(lock(&sender.0.handles).waiting.len(), 1);
         drop(waiting);
-        assert!(guard(&sender.0.ends).waiting.is_empty());
+        assert!(lock(&sender.0.handles).waiting.is_empty());
         drop(receiver);
         assert_eq!(sender.receiver_count(), 0);
         let mut late = sender.subscribe();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn each_value_is_news_once() {
+    fn each_value_is_reported_once() {
         let sender = Sender::new(0);
         let mut receiver = sender.subscribe();
         assert!(poll(&mut receiver.changed()).is_pending(), "not the first");

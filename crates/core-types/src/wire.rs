@@ -93,7 +93,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_lie_about_the_envelope_is_named() {
+    fn each_invalid_envelope_has_its_own_error() {
         let bytes = encode(3, &(7u32, "abc"), 100).unwrap();
         assert_eq!(
             decode::<(u32, String)>(3, &bytes, 100),

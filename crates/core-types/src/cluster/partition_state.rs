@@ -47,12 +47,12 @@ impl LogConfig {
 
     /// Returns the Kafka name and the allowed range of the first setting that is out of range.
     pub fn out_of_range(&self) -> Option<(&'static str, &'static str)> {
-        let most = i64::MAX.unsigned_abs();
-        let beyond = |value: Option<u64>| value.is_some_and(|value| value > most);
+        let max = i64::MAX.unsigned_abs();
+        let beyond = |value: Option<u64>| value.is_some_and(|value| value > max);
         let segments = Self::MIN_SEGMENT_BYTES..=Self::MAX_SEGMENT_BYTES;
         if !segments.contains(&self.segment_bytes) {
             Some(("segment.bytes", "1048576..=2147483647"))
-        } else if !(Self::MIN_SEGMENT_MS..=most).contains(&self.segment_ms) {
+        } else if !(Self::MIN_SEGMENT_MS..=max).contains(&self.segment_ms) {
             Some(("segment.ms", "1000..=9223372036854775807"))
         } else if beyond(self.retention_ms) {
             Some(("retention.ms", "-1..=9223372036854775807"))

@@ -45,7 +45,7 @@ pub struct SectorJournal {
     key: u32,
     half_bytes: usize,
     /// The start of the half that is being written.
-    begin: usize,
+    start: usize,
     /// The position of the next frame.
     end: usize,
     last: u64,
@@ -86,7 +86,7 @@ impl SectorJournal {
             file,
             key,
             half_bytes,
-            begin: 0,
+            start: 0,
             end: 0,
             last,
             sectors: Vec::new(),
@@ -103,12 +103,12 @@ impl SectorJournal {
     /// writing, if the frame would end beyond the first `most` bytes of the current half.
     pub fn write(&mut self, frame: &[u8], most: usize) -> io::Result<bool> {
         let end = self.end + frame.len().div_ceil(BODY_BYTES) * SECTOR_BYTES;
-        if end > self.begin + most.min(self.half_bytes) {
+        if end > self.start + most.min(self.half_bytes) {
             return Ok(false);
         }
         self.last += 1;
         self.sectors.clear();
-        lay_out(self.key, self.end, self.last, frame, &mut self.sectors);
+        encode_frame(self.key, self.end, self.last, frame, &mut self.sectors);
         self.file.write_all_at(&self.sectors, self.end as u64)?;
         self.end = end;
         Ok(true)
@@ -121,8 +121,8 @@ impl SectorJournal {
 
     /// Switches to the other half for the next frame. All frames in that half must be settled.
     pub const fn turn(&mut self) {
-        self.begin = self.half_bytes - self.begin;
-        self.end = self.begin;
+        self.start = self.half_bytes - self.start;
+        self.end = self.start;
     }
 }
 
@@ -144,15 +144,15 @@ fn checksum(key: u32, at: usize, sector: &[u8]) -> u32 {
 }
 
 /// Appends to `out` the sectors of a frame that starts at position `at`.
-fn lay_out(key: u32, mut at: usize, number: u64, frame: &[u8], out: &mut Vec<u8>) {
+fn encode_frame(key: u32, mut at: usize, number: u64, frame: &[u8], out: &mut Vec<u8>) {
     let length = frame.len() as u64;
     for body in frame.chunks(BODY_BYTES) {
-        let begin = out.len();
+        let start = out.len();
         out.extend_from_slice(&number.to_le_bytes());
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(body);
-        out.resize(begin + SECTOR_BYTES - 4, 0);
-        let sum = checksum(key, at, out.get(begin..).unwrap_or_default());
+        out.resize(start + SECTOR_BYTES - 4, 0);
+        let sum = checksum(key, at, out.get(start..).unwrap_or_default());
         out.extend_from_slice(&sum.to_le_bytes());
         at += SECTOR_BYTES;
     }
@@ -183,10 +183,10 @@ fn read_frame(
     number: u64,
 ) -> Result<Option<Vec<u8>>, String> {
     let sectors = sectors.get(at..).unwrap_or_default();
-    let damaged = || format!("a sector of frame {number} is damaged");
+    let corrupt = || format!("a sector of frame {number} is damaged");
     let first = match sectors.first() {
         None => return Ok(None),
-        Some(first) => first.ok_or_else(damaged)?,
+        Some(first) => first.ok_or_else(corrupt)?,
     };
     if first.frame != number {
         return Ok(None);
@@ -203,7 +203,7 @@ fn read_frame(
     }
     let mut frame = Vec::with_capacity(sectors.len() * BODY_BYTES);
     for sector in sectors {
-        frame.extend_from_slice(sector.ok_or_else(damaged)?.body);
+        frame.extend_from_slice(sector.ok_or_else(corrupt)?.body);
     }
     frame.truncate(first.length);
     Ok(Some(frame))
@@ -220,12 +220,12 @@ fn read_frames(
     let sectors: Vec<_> = sectors
         .map(|(number, sector)| read_sector(key, number * SECTOR_BYTES, sector))
         .collect();
-    let (mut frames, mut next, mut behind) = (Vec::new(), settled + 1, 0);
+    let (mut frames, mut next, mut following) = (Vec::new(), settled + 1, 0);
     // Each frame directly follows the previous one, or starts a half.
     'frames: loop {
-        for at in [behind, 0, half_bytes / SECTOR_BYTES] {
+        for at in [following, 0, half_bytes / SECTOR_BYTES] {
             if let Some(frame) = read_frame(&sectors, at, next)? {
-                behind = at + frame.len().div_ceil(BODY_BYTES);
+                following = at + frame.len().div_ceil(BODY_BYTES);
                 frames.push(frame);
                 next += 1;
                 continue 'frames;
@@ -262,11 +262,11 @@ mod tests {
     fn journal(is_written: impl Fn(usize) -> bool) -> Vec<u8> {
         let mut old = Vec::new();
         for number in 1..=20 {
-            lay_out(KEY, old.len(), number, &frame(number, 1), &mut old);
+            encode_frame(KEY, old.len(), number, &frame(number, 1), &mut old);
         }
         let mut new = Vec::new();
         for (number, sectors) in (21..).zip(SIZES) {
-            lay_out(KEY, new.len(), number, &frame(number, sectors), &mut new);
+            encode_frame(KEY, new.len(), number, &frame(number, sectors), &mut new);
         }
         let written = (0..new.len()).filter(|byte| is_written(byte / SECTOR_BYTES));
         written.for_each(|byte| old[byte] = new[byte]);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_frame_that_the_power_cut_short_is_dropped_and_nothing_else() {
+    fn only_a_torn_last_frame_is_dropped() {
         for mask in 0..16 {
             let file = journal(|sector| sector < 6 || mask & (1 << (sector - 6)) != 0);
             let (frames, newest) = read_frames(KEY, &file, HALF_BYTES, 20).unwrap();
@@ -301,7 +301,7 @@ mod tests {
         let mut file = vec![0; 2 * HALF_BYTES];
         let mut write = |at: usize, number| {
             let mut sectors = Vec::new();
-            lay_out(KEY, at, number, &frame(number, 2), &mut sectors);
+            encode_frame(KEY, at, number, &frame(number, 2), &mut sectors);
             file[at..at + sectors.len()].copy_from_slice(&sectors);
         };
         for (at, number) in (0..).step_by(2 * SECTOR_BYTES).zip(10..=19) {
@@ -314,10 +314,10 @@ mod tests {
             write(at, number);
         }
         for settled in [19, 22, 25] {
-            let behind: Vec<_> = (settled + 1..=25).map(|number| frame(number, 2)).collect();
+            let following: Vec<_> = (settled + 1..=25).map(|number| frame(number, 2)).collect();
             assert_eq!(
                 read_frames(KEY, &file, HALF_BYTES, settled),
-                Ok((behind, 25))
+                Ok((following, 25))
             );
         }
         // The first half was overwritten, so none of its old frames may still be needed.
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_frame_that_is_not_whole_is_damage() {
+    fn an_incomplete_earlier_frame_is_corruption() {
         for lost in 0..6 {
             let file = journal(|sector| sector != lost);
             let refused = read_frames(KEY, &file, HALF_BYTES, 20).unwrap_err();
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_that_turns_over_in_a_frame_is_damage_and_never_the_end_of_the_journal() {
+    fn a_flipped_bit_is_corruption_and_never_the_end_of_the_journal() {
         let mut file = journal(|_| true);
         for byte in 0..SIZES.iter().sum::<usize>() * SECTOR_BYTES {
             file[byte] ^= 1 << (byte % 8);
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn the_journal_of_another_store_and_a_sector_in_a_wrong_place_are_damage() {
+    fn a_foreign_journal_and_a_misplaced_sector_are_corruption() {
         let file = journal(|_| true);
         assert!(read_frames(KEY + 1, &file, HALF_BYTES, 20).is_err());
         let mut swapped = file;

@@ -238,7 +238,7 @@ impl Vfs for OsVfs {
         // Without `NOATIME`, the first read after each write updates the access time. Only the
         // file's owner may set the flag, so ignore a failure.
         #[cfg(target_os = "linux")]
-        let _quiet = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
+        let _ignored = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
         Ok(Arc::new(OsFile(file)))
     }
 
@@ -284,10 +284,10 @@ impl Vfs for OsVfs {
 
     #[cfg(target_os = "linux")]
     fn room(&self, path: &Path) -> io::Result<Option<DiskRoom>> {
-        let room = rustix::fs::statvfs(path)?;
+        let stat = rustix::fs::statvfs(path)?;
         Ok(Some(DiskRoom {
-            free: room.f_bavail.saturating_mul(room.f_frsize),
-            total: room.f_blocks.saturating_mul(room.f_frsize),
+            free: stat.f_bavail.saturating_mul(stat.f_frsize),
+            total: stat.f_blocks.saturating_mul(stat.f_frsize),
         }))
     }
 
@@ -358,7 +358,7 @@ impl VfsFile for OsFile {
     fn preallocate(&self, bytes: Range<u64>) {
         let length = bytes.end.saturating_sub(bytes.start);
         let beyond_the_end = rustix::fs::FallocateFlags::KEEP_SIZE;
-        let _only_faster = rustix::fs::fallocate(&self.0, beyond_the_end, bytes.start, length);
+        let _ignored = rustix::fs::fallocate(&self.0, beyond_the_end, bytes.start, length);
     }
 
     #[cfg(target_os = "linux")]

@@ -22,13 +22,13 @@ pub fn assert_found<T>(bugs: &[&str], cases: Range<u64>, play: impl Fn(u64) -> T
     };
     let mut missed = Vec::new();
     for name in bugs {
-        let guard = plant(name).expect("a bug that is listed, and no other");
+        let guard = plant(name).expect("the bug is listed, and no other is planted");
         let found = cases.clone().find(|case| {
             let before = guard.hits();
             fails(*case) && guard.hits() > before
         });
         println!(
-            "{name}: found by {found:?}, made {} times in all",
+            "{name}: found by {found:?}, triggered {} times in all",
             guard.hits()
         );
         drop(guard);

@@ -47,7 +47,7 @@ struct Inode {
     /// The number of times that unsynced writes have been lost.
     losses: u64,
     /// The positions of bytes that have a flipped bit and have not been overwritten since.
-    damaged: BTreeSet<usize>,
+    corrupt_bytes: BTreeSet<usize>,
     /// Whether a read would wait for the disk, because the file has not been read since the caches
     /// were dropped.
     cold: bool,
@@ -73,18 +73,18 @@ struct Disk {
     directories: BTreeSet<PathBuf>,
     durable_directories: BTreeSet<PathBuf>,
     faults: Vec<(String, DiskFault)>,
-    life: u64,
+    process: u64,
     /// The number of reboots, which is the number of power losses.
     boots: u64,
     syncs: u64,
     digest: u64,
     /// The number of writes and syncs that still succeed before the power fails.
-    fuse: Option<u64>,
+    operations_until_crash: Option<u64>,
     /// The number of syncs that still succeed before the power fails.
-    sync_fuse: Option<u64>,
+    syncs_until_crash: Option<u64>,
     open_files: usize,
     /// Maximum number of files open at a time.
-    descriptors: Option<usize>,
+    descriptor_limit: Option<usize>,
     /// A path substring, and the number of syncs of matching files that succeed before one fails.
     failing_sync: Option<(String, u64)>,
     failed_syncs: u64,
@@ -95,7 +95,7 @@ struct Disk {
 #[derive(Debug, Clone, Default)]
 pub struct MemVfs {
     disk: Arc<Mutex<Disk>>,
-    life: u64,
+    process: u64,
 }
 
 fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
@@ -120,12 +120,12 @@ impl MemVfs {
     #[must_use]
     pub fn restart_process(&self) -> Self {
         let mut disk = lock(&self.disk);
-        disk.life += 1;
-        disk.fuse = None;
-        disk.sync_fuse = None;
+        disk.process += 1;
+        disk.operations_until_crash = None;
+        disk.syncs_until_crash = None;
         Self {
             disk: Arc::clone(&self.disk),
-            life: disk.life,
+            process: disk.process,
         }
     }
 
@@ -137,9 +137,9 @@ impl MemVfs {
     #[must_use]
     pub fn lose_power(&self, rng: &mut Rng) -> Self {
         let mut disk = lock(&self.disk);
-        disk.life += 1;
-        disk.fuse = None;
-        disk.sync_fuse = None;
+        disk.process += 1;
+        disk.operations_until_crash = None;
+        disk.syncs_until_crash = None;
         disk.boots += 1;
         disk.lose_directories();
         disk.names = disk.durable_names.clone();
@@ -147,15 +147,15 @@ impl MemVfs {
         disk.inodes.retain(|inode, _| live.contains(inode));
         for inode in disk.inodes.values_mut() {
             let changes = std::mem::take(&mut inode.since_sync);
-            let fate = rng.below(3);
+            let outcome = rng.below(3);
             for change in &changes {
-                let keep = match fate {
+                let keep = match outcome {
                     0 => false,
                     1 => true,
                     _ => rng.below(2) == 0,
                 };
                 if keep {
-                    let torn = fate == 2 && rng.below(4) == 0;
+                    let torn = outcome == 2 && rng.below(4) == 0;
                     apply(&mut inode.synced, change, torn.then_some(&mut *rng));
                 }
             }
@@ -166,7 +166,7 @@ impl MemVfs {
         }
         Self {
             disk: Arc::clone(&self.disk),
-            life: disk.life,
+            process: disk.process,
         }
     }
 
@@ -175,7 +175,7 @@ impl MemVfs {
     pub fn copy(&self) -> Self {
         Self {
             disk: Arc::new(Mutex::new(lock(&self.disk).clone())),
-            life: self.life,
+            process: self.process,
         }
     }
 
@@ -212,17 +212,17 @@ impl MemVfs {
     /// simulates a power loss in the middle of an operation. Call [`MemVfs::lose_power`]
     /// afterwards.
     pub fn blow_after(&self, operations: u64) {
-        lock(&self.disk).fuse = Some(operations);
+        lock(&self.disk).operations_until_crash = Some(operations);
     }
 
     /// Lets `syncs` more file and directory syncs succeed. The power fails at the next one.
     pub fn blow_after_syncs(&self, syncs: u64) {
-        lock(&self.disk).sync_fuse = Some(syncs);
+        lock(&self.disk).syncs_until_crash = Some(syncs);
     }
 
     /// Whether [`MemVfs::blow_after`] or [`MemVfs::blow_after_syncs`] has taken effect.
     pub fn is_blown(&self) -> bool {
-        lock(&self.disk).fuse == Some(0)
+        lock(&self.disk).operations_until_crash == Some(0)
     }
 
     /// Removes all injected faults.
@@ -230,8 +230,8 @@ impl MemVfs {
         let mut disk = lock(&self.disk);
         disk.faults.clear();
         disk.failing_sync = None;
-        disk.fuse = None;
-        disk.sync_fuse = None;
+        disk.operations_until_crash = None;
+        disk.syncs_until_crash = None;
     }
 
     /// How many files are open.
@@ -241,7 +241,7 @@ impl MemVfs {
 
     /// Makes opening a file fail with `EMFILE` while `most` files are open.
     pub fn limit_descriptors(&self, most: Option<usize>) {
-        lock(&self.disk).descriptors = most;
+        lock(&self.disk).descriptor_limit = most;
     }
 
     /// Flips one bit of a file's contents, both on disk and in the page cache.
@@ -254,7 +254,7 @@ impl MemVfs {
                 *byte ^= 1 << (bit & 7);
             }
         }
-        inode.damaged.insert(byte);
+        inode.corrupt_bytes.insert(byte);
         Ok(())
     }
 
@@ -264,7 +264,7 @@ impl MemVfs {
         let mut files = disk.names.iter().filter(|(name, _)| name.starts_with(path));
         files.any(|(_, inode)| {
             let inode = disk.inodes.get(inode);
-            inode.is_some_and(|inode| !inode.damaged.is_empty())
+            inode.is_some_and(|inode| !inode.corrupt_bytes.is_empty())
         })
     }
 
@@ -294,7 +294,7 @@ impl MemVfs {
 
     fn alive(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = lock(&self.disk);
-        if disk.life == self.life {
+        if disk.process == self.process {
             Ok(disk)
         } else {
             Err(dead())
@@ -337,7 +337,7 @@ fn write_into(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 
 /// Whether this is a top-level directory such as `/data`, which is assumed to be durable without a
 /// sync.
-fn is_given(directory: &Path) -> bool {
+fn is_preexisting(directory: &Path) -> bool {
     directory.ancestors().count() <= 2
 }
 
@@ -345,31 +345,34 @@ impl Disk {
     /// Drops every directory whose entry in its parent is not durable, together with its contents.
     fn lose_directories(&mut self) {
         let durable = &self.durable_directories;
-        let stays = |path: &Path| path.ancestors().all(|d| is_given(d) || durable.contains(d));
-        self.directories.retain(|directory| stays(directory));
+        let survives = |path: &Path| {
+            path.ancestors()
+                .all(|d| is_preexisting(d) || durable.contains(d))
+        };
+        self.directories.retain(|directory| survives(directory));
         self.durable_names
-            .retain(|name, _| name.parent().is_some_and(stays));
+            .retain(|name, _| name.parent().is_some_and(survives));
     }
 
     fn digest(&mut self, operation: u8, path: &Path, detail: [u64; 2]) {
         let mut crc = crc32c::crc32c(&[operation]);
         crc = crc32c::crc32c_append(crc, path.as_os_str().as_encoded_bytes());
-        for word in detail {
-            crc = crc32c::crc32c_append(crc, &word.to_le_bytes());
+        for number in detail {
+            crc = crc32c::crc32c_append(crc, &number.to_le_bytes());
         }
         self.digest = Rng::new(self.digest ^ u64::from(crc)).next_u64();
     }
 
     fn fault(&mut self, path: &Path, faults: &[DiskFault]) -> io::Result<()> {
-        if let Some(left) = self.sync_fuse
+        if let Some(left) = self.syncs_until_crash
             && faults.contains(&DiskFault::FailSync)
         {
-            self.sync_fuse = left.checked_sub(1);
+            self.syncs_until_crash = left.checked_sub(1);
             if left == 0 {
-                self.fuse = Some(0);
+                self.operations_until_crash = Some(0);
             }
         }
-        if let Some(left) = &mut self.fuse {
+        if let Some(left) = &mut self.operations_until_crash {
             if *left == 0 {
                 return Err(dead());
             }
@@ -398,7 +401,10 @@ impl Disk {
 impl Vfs for MemVfs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>> {
         let mut disk = self.alive()?;
-        if disk.descriptors.is_some_and(|most| disk.open_files >= most) {
+        if disk
+            .descriptor_limit
+            .is_some_and(|most| disk.open_files >= most)
+        {
             return Err(io::Error::from_raw_os_error(EMFILE));
         }
         let found = disk.names.get(path).copied();
@@ -425,10 +431,12 @@ impl Vfs for MemVfs {
         Ok(Arc::new(MemFile {
             disk: Arc::clone(&self.disk),
             inode,
-            life: self.life,
+            process: self.process,
             path: path.to_owned(),
             writable: mode != OpenMode::Read,
-            heard: AtomicU64::new(disk.inodes.get(&inode).map_or(0, |inode| inode.losses)),
+            reported_losses: AtomicU64::new(
+                disk.inodes.get(&inode).map_or(0, |inode| inode.losses),
+            ),
         }))
     }
 
@@ -496,7 +504,7 @@ impl Vfs for MemVfs {
             if disk.fault_of(&path, &[DiskFault::FailSync]).is_some()
                 && let Some(inode) = disk.inodes.get_mut(&inode)
             {
-                inode.lose();
+                inode.lose_unsynced();
             }
         }
     }
@@ -537,25 +545,25 @@ impl Inode {
     }
 
     /// Clears the corruption in the bytes that a change replaces.
-    fn mend(&mut self, change: &Change) {
+    fn overwrite_corruption(&mut self, change: &Change) {
         match change {
             Change::Write { offset, bytes } => {
                 let written = *offset..*offset + bytes.len();
-                self.damaged.retain(|byte| !written.contains(byte));
+                self.corrupt_bytes.retain(|byte| !written.contains(byte));
             }
-            Change::SetLen(length) => self.damaged.retain(|byte| byte < length),
+            Change::SetLen(length) => self.corrupt_bytes.retain(|byte| byte < length),
         }
     }
 
     /// Simulates a failed write-back of all unsynced changes.
-    fn lose(&mut self) {
+    fn lose_unsynced(&mut self) {
         self.losses += u64::from(!self.since_sync.is_empty());
         self.since_sync.clear();
     }
 
     /// Simulates a failed write-back of the data. Length changes are metadata, so the next sync
     /// still stores them.
-    fn lose_data(&mut self) {
+    fn lose_unsynced_data(&mut self) {
         self.losses += 1;
         self.since_sync
             .retain(|change| matches!(change, Change::SetLen(_)));

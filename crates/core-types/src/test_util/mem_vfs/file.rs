@@ -13,11 +13,11 @@ use crate::storage::vfs::VfsFile;
 pub(super) struct MemFile {
     pub(super) disk: Arc<Mutex<Disk>>,
     pub(super) inode: u64,
-    pub(super) life: u64,
+    pub(super) process: u64,
     pub(super) path: PathBuf,
     pub(super) writable: bool,
     /// The number of the file's write losses that this handle has reported, or that predate it.
-    pub(super) heard: AtomicU64,
+    pub(super) reported_losses: AtomicU64,
 }
 
 impl Drop for MemFile {
@@ -37,7 +37,7 @@ impl MemFile {
         run: impl FnOnce(&mut Inode) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut disk = lock(&self.disk);
-        if disk.life != self.life {
+        if disk.process != self.process {
             return Err(dead());
         }
         disk.fault(&self.path, faults)?;
@@ -67,7 +67,7 @@ impl MemFile {
             disk.clock.as_ref().map(|clock| clock.0.wall())
         };
         self.with(&[DiskFault::FailWrite, DiskFault::Full], |inode| {
-            inode.mend(&change);
+            inode.overwrite_corruption(&change);
             apply(&mut inode.cache, &change, None);
             inode.since_sync.push(change);
             inode.modified = now;
@@ -78,7 +78,7 @@ impl MemFile {
     /// Loses the unsynced writes if this is the sync that `fail_sync_after` waits for.
     fn fail_sync_if_due(&self) -> io::Result<()> {
         let disk = &mut *lock(&self.disk);
-        if disk.life == self.life
+        if disk.process == self.process
             && let Some((pattern, syncs)) = &mut disk.failing_sync
             && self.path.to_string_lossy().contains(pattern.as_str())
             && let Some(inode) = disk.inodes.get_mut(&self.inode)
@@ -88,8 +88,8 @@ impl MemFile {
                 *syncs = left;
                 return Ok(());
             }
-            inode.lose_data();
-            self.heard.store(inode.losses, Ordering::Relaxed);
+            inode.lose_unsynced_data();
+            self.reported_losses.store(inode.losses, Ordering::Relaxed);
             disk.failing_sync = None;
             disk.failed_syncs += 1;
             return Err(lost());
@@ -138,7 +138,7 @@ impl VfsFile for MemFile {
         self.fail_sync_if_due()?;
         self.with(&[DiskFault::FailSync], |inode| {
             inode.sync();
-            if self.heard.swap(inode.losses, Ordering::Relaxed) < inode.losses {
+            if self.reported_losses.swap(inode.losses, Ordering::Relaxed) < inode.losses {
                 return Err(lost());
             }
             Ok(())

@@ -68,7 +68,7 @@ fn the_power_goes_after_so_many_syncs_and_no_write_counts() {
 }
 
 #[test]
-fn a_blown_fuse_fails_everything_until_the_power_is_back() {
+fn every_operation_fails_between_the_crash_and_the_restart() {
     let vfs = MemVfs::new();
     vfs.create_dir_all(Path::new("/d")).unwrap();
     let file = vfs.open(Path::new("/d/f"), OpenMode::Create).unwrap();
@@ -194,7 +194,7 @@ fn a_directory_is_lost_with_all_below_unless_the_one_above_was_synced() {
 }
 
 #[test]
-fn a_flipped_bit_is_damage_until_it_is_written_anew_or_gone() {
+fn a_flipped_bit_is_corruption_until_it_is_overwritten_or_removed() {
     let vfs = MemVfs::new();
     let path = Path::new("/d/f");
     vfs.create_dir_all(Path::new("/d")).unwrap();
