@@ -144,7 +144,7 @@ pub enum RpcError {
         peer: NodeName,
     },
     /// No response arrived before the deadline. Maybe executed.
-    #[error("no answer from {peer} within {waited:?}")]
+    #[error("no response from {peer} within {waited:?}")]
     Timeout {
         /// The peer.
         peer: NodeName,
@@ -193,7 +193,7 @@ pub enum RpcError {
     /// The peer accepted the request but could not respond. Its handler panicked, the response
     /// exceeds the lane's limit, or a call that the peer made in turn has an unknown outcome. Maybe
     /// executed.
-    #[error("{peer} could not answer: {reason}")]
+    #[error("{peer} could not respond: {reason}")]
     AnswerFailed {
         /// The peer.
         peer: NodeName,

@@ -31,7 +31,7 @@ pub enum JournalError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// Durable frames are missing or corrupt. Nothing changed, and a retry will fail again.
-    #[error("the journal is damaged: {0}")]
+    #[error("the journal is corrupt: {0}")]
     Damaged(String),
 }
 
@@ -183,7 +183,7 @@ fn read_frame(
     number: u64,
 ) -> Result<Option<Vec<u8>>, String> {
     let sectors = sectors.get(at..).unwrap_or_default();
-    let corrupt = || format!("a sector of frame {number} is damaged");
+    let corrupt = || format!("a sector of frame {number} is corrupt");
     let first = match sectors.first() {
         None => return Ok(None),
         Some(first) => first.ok_or_else(corrupt)?,
@@ -340,7 +340,7 @@ mod tests {
         for byte in 0..SIZES.iter().sum::<usize>() * SECTOR_BYTES {
             file[byte] ^= 1 << (byte % 8);
             let refused = read_frames(KEY, &file, HALF_BYTES, 20).unwrap_err();
-            assert!(refused.contains("is damaged"), "{byte}: {refused}");
+            assert!(refused.contains("is corrupt"), "{byte}: {refused}");
             file[byte] ^= 1 << (byte % 8);
         }
         assert_eq!(read_frames(KEY, &file, HALF_BYTES, 20), Ok((whole(), 23)));
