@@ -8,12 +8,15 @@ pub mod golden;
 #[doc(hidden)]
 pub mod hunt;
 mod mem_vfs;
+mod percentile;
 #[cfg(test)]
 mod tests;
 
 #[doc(hidden)]
 pub use figure::{Figure, Target};
 pub use mem_vfs::{DiskFault, MemVfs};
+#[doc(hidden)]
+pub use percentile::{median, percentile};
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
