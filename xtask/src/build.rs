@@ -36,7 +36,11 @@ fn program(message: &str) -> Option<(String, PathBuf)> {
 /// Builds a program such as `sim`, `chaos` or `fuzz` and returns its path. The profile and the
 /// features are those of `cargo xtask test`, so the two share one build.
 pub(crate) fn test_tool(name: &str) -> Result<PathBuf, Failure> {
-    let mut build = cargo(&root()?);
+    test_tool_with(cargo(&root()?), name)
+}
+
+/// Like [`test_tool`], in the workspace in which `build`, a bare `cargo` command, runs.
+pub(crate) fn test_tool_with(mut build: Process, name: &str) -> Result<PathBuf, Failure> {
     build.args(["build", "--workspace", "--profile", "test", "--bin", name]);
     Programs::build(&mut build)?.path(name)
 }

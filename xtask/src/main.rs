@@ -22,6 +22,7 @@ mod fuzz;
 mod json;
 mod lint;
 mod mutants;
+mod planted;
 mod process;
 mod readme;
 mod regressions;

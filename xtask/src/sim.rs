@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::Command as Process;
 
 use crate::args::Args;
-use crate::build::test_tool;
-use crate::process::{cargo, run as run_process, run_lines};
+use crate::build::{test_tool, test_tool_with};
+use crate::planted::{HUNT, PatchedBuild};
+use crate::process::{run as run_process, run_lines};
 use crate::report::Report;
-use crate::test::run_counted;
 use crate::workspace::root;
 use crate::{Command, Failure, regressions};
 
@@ -20,9 +20,9 @@ pub(crate) const COMMAND: Command = Command {
         --seed S, --seeds N, --minutes M, --secs T, --jobs J, --replay S, --only A,B, --marks, --dense, --members, --moves, --calm,\n\
         --boundaries, --every E, --json; `cargo xtask sim -- --help` says more.\n\
         --meta     plays the seeds in two fresh processes and compares their traces\n\
-        --planted  plants each known bug and counts the seeds until the swarm finds it; then runs the\n\
-                   tests of the crates that find the others\n\
-        --bug NAME with --planted: this bug alone; with --replay: plays with it",
+        --planted  applies the bugs in tests/planted to a copy of the tree and builds it. Fails unless the\n           \
+        simulator or a test finds every bug (default: --seeds 40 --secs 60)\n\
+        --bug NAME with --planted: runs only the simulator, with this bug; with --replay: replays with it",
     passes_on: true,
     run,
 };
@@ -34,8 +34,6 @@ const GATE_MODES: [&str; 2] = [
     "--seed 1 --seeds 2 --secs 60 --moves",
     "--seed 1 --seeds 10 --every 5 --secs 20 --boundaries",
 ];
-/// How many crates have tests that plant bugs: isr, metadata, raft-store, segment-log and swim.
-const PLANTING_CRATES: usize = 5;
 
 /// The simulator, ready to run.
 pub(crate) struct Simulator(PathBuf);
@@ -43,6 +41,11 @@ pub(crate) struct Simulator(PathBuf);
 impl Simulator {
     pub(crate) fn build() -> Result<Self, Failure> {
         test_tool("sim").map(Self)
+    }
+
+    /// Builds the simulator of the workspace in which `cargo` runs.
+    pub(crate) fn build_with(cargo: Process) -> Result<Self, Failure> {
+        test_tool_with(cargo, "sim").map(Self)
     }
 
     /// The command that runs it with these arguments, separated by spaces.
@@ -92,21 +95,24 @@ impl Simulator {
     }
 }
 
-/// The tests that plant bugs in a single part. A filter that finds no test proves nothing.
-pub(crate) fn planting_tests() -> Result<bool, Failure> {
-    let mut tests = cargo(&root()?);
-    tests.args(["test", "--quiet", "--workspace", "--lib", "--", "planted"]);
-    let (ok, counts) = run_counted(tests.arg("--include-ignored"))?;
-    Ok(ok && counts.passed >= PLANTING_CRATES)
-}
-
 fn run(args: &Args) -> Result<Report, Failure> {
     let has = |wanted: &str| args.rest.iter().any(|word| word == wanted);
     let is_ours = |word: &&str| matches!(*word, "--meta" | "--");
     let words = args.rest.iter().map(String::as_str);
     let arguments = words.filter(|w| !is_ours(w)).collect::<Vec<_>>().join(" ");
-    let sim = Simulator::build()?;
     let mut report = Report::new("sim");
+    if has("--planted") || has("--bug") {
+        let patched = PatchedBuild::new()?;
+        let defaults = if has("--planted") { HUNT } else { "" };
+        let arguments = format!("{defaults} {arguments}");
+        if has("--bug") || has("--help") {
+            report.check("sim", patched.sim.play(&arguments)?);
+        } else {
+            patched.find_all(&arguments, &mut report)?;
+        }
+        return Ok(report);
+    }
+    let sim = Simulator::build()?;
     if has("--meta") {
         compare(
             &mut report,
@@ -116,9 +122,6 @@ fn run(args: &Args) -> Result<Report, Failure> {
         return Ok(report);
     }
     report.check("sim", sim.play(&arguments)?);
-    if has("--planted") && !has("--bug") {
-        report.check("tests that plant bugs", planting_tests()?);
-    }
     Ok(report)
 }
 

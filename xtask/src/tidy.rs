@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         ),
         manifests::check_top_level(&entries(&workspace.root)?),
         sources::check(&sources),
-        planted::check(&sources),
+        planted::check(&workspace.root, &sources)?,
         docs::check_readme(&read_optional_at(&workspace, "README.md"), &workspace),
         examples::check(&workspace),
         docs::check_invariants(

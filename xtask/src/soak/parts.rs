@@ -6,10 +6,11 @@ use super::Options;
 use super::budget::Budget;
 use crate::args::Args;
 use crate::build::test_tool;
+use crate::planted::{HUNT, PatchedBuild};
 use crate::process::{cargo, run as run_process, run_lines};
 use crate::released::{RELEASES, build_node};
 use crate::report::Report;
-use crate::sim::{Simulator, planting_tests};
+use crate::sim::Simulator;
 use crate::test::{PROPERTY_SEED, run_counted};
 use crate::workspace::root;
 use crate::{Failure, chaos, consumers, demo, deny, features, regressions, semver};
@@ -38,7 +39,7 @@ pub(super) const PARTS: [Part; 15] = [
     },
     Part {
         name: "planted",
-        about: "plants each known bug; the simulator or a test must find it",
+        about: "patches each known bug into a copy of the tree; the simulator or a test must find it",
         run: planted,
     },
     Part {
@@ -148,19 +149,12 @@ fn boundaries(options: Options) -> Result<Report, Failure> {
 }
 
 fn planted(options: Options) -> Result<Report, Failure> {
-    build_tests()?;
-    let mut hunt = Simulator::build()?.command("--planted --seeds 40 --secs 60");
-    let budget = Budget::start(options.minutes);
+    let limit = options
+        .minutes
+        .map(|minutes| format!("--minutes {minutes}"));
+    let arguments = format!("{HUNT} {}", limit.unwrap_or_default());
     let mut report = Report::new("soak");
-    report.check("tests that plant bugs", planting_tests()?);
-    if let Some(left) = budget.left() {
-        hunt.args(["--minutes", &left.as_secs().div_ceil(60).to_string()]);
-    }
-    let ok = run_lines(&mut hunt, |line| {
-        let skipped = line.strip_prefix("SKIPPED ");
-        report.skipped.extend(skipped.map(str::to_owned));
-    })?;
-    report.check("the simulator finds its bugs", ok);
+    PatchedBuild::new()?.find_all(&arguments, &mut report)?;
     Ok(report)
 }
 

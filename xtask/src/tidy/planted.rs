@@ -1,42 +1,27 @@
-//! Bugs that can be planted: the list and the places in the code name the same ones.
+//! The catalogue of planted bugs matches the code, and production code contains none of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::Finding;
 use super::sources::Source;
+use crate::Failure;
+use crate::planted::catalogue::{self, FOLDER, LIST};
 
-/// Where the list is.
-const LIST: &str = "crates/core-types/src/planted.rs";
 const RULE: &str = "planted-bug";
 
-pub(super) fn check(sources: &[Source]) -> Vec<Finding> {
-    let mut listed = BTreeSet::new();
-    let mut sites = BTreeMap::new();
-    for source in sources {
-        if source.path == LIST {
-            listed.extend(
-                source
-                    .strings_after("bug(")
-                    .into_iter()
-                    .map(|(_, name)| name),
-            );
-        } else {
-            for (line, name) in source.strings_after("planted(") {
-                sites.insert(name, format!("{}:{}", source.path, line + 1));
-            }
-        }
+pub(super) fn check(root: &Path, sources: &[Source]) -> Result<Vec<Finding>, Failure> {
+    let problems = catalogue::load(root)?.problems.into_iter();
+    let problems = problems.map(|(place, text)| Finding::new(RULE, place, text));
+    Ok(problems.chain(sources.iter().flat_map(calls)).collect())
+}
+
+fn calls(source: &Source) -> Vec<Finding> {
+    if source.path == LIST || !source.path.starts_with("crates/") {
+        return Vec::new();
     }
-    let unlisted = sites.iter().filter(|(name, _)| !listed.contains(*name));
-    let unlisted = unlisted.map(|(name, place)| {
-        Finding::new(
-            RULE,
-            place,
-            format!("{name:?} is not in the list of {LIST}"),
-        )
-    });
-    let idle = listed.iter().filter(|name| !sites.contains_key(*name));
-    let idle = idle.map(|name| Finding::new(RULE, LIST, format!("no code asks for {name:?}")));
-    unlisted.chain(idle).collect()
+    let text = format!("production code calls `planted`; move the bug to {FOLDER}");
+    let lines = source.production_calls("planted(");
+    lines.map(|n| source.finding(RULE, n, &text)).collect()
 }
 
 #[cfg(test)]
@@ -44,18 +29,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_and_the_places_must_agree() {
-        let list =
-            "const L: &[B] = &[bug(\n    \"isr.a\",\n    \"breaks\",\n), bug(\"isr.b\", \"too\")];";
-        let list = Source::new(LIST, list);
-        let user = |text: &str| Source::new("crates/isr/src/a.rs", text);
-        let both = user("fn f() { if planted(\"isr.a\") || planted(\n\"isr.b\") {} }");
-        assert!(check(&[list.clone(), both]).is_empty());
-        let one = user("fn f() { planted(\"isr.a\"); }\n// planted(\"isr.c\")");
-        assert_eq!(check(&[list.clone(), one]).len(), 1);
-        let strange = user("fn f() { planted(\"isr.a\"); planted(\"isr.b\"); planted(\"isr.d\") }");
-        let found = check(&[list, strange]);
-        assert_eq!(found.len(), 1);
-        assert!(found[0].text.contains("isr.d"));
+    fn only_tests_may_call_planted() {
+        let count = |text| calls(&Source::new("crates/isr/src/a.rs", text)).len();
+        assert_eq!(count("fn f() { planted(\"a\"); x::planted(B); }"), 2);
+        assert_eq!(count("// planted(\"a\")\nfn is_planted() {}"), 0);
+        assert_eq!(count("#[cfg(test)]\nmod t { fn f() { planted(B); } }"), 0);
     }
 }

@@ -49,31 +49,25 @@ impl Source {
         mask.get(..at).unwrap_or_default().matches('\n').count()
     }
 
-    fn finding(&self, rule: &'static str, line: usize, text: impl Into<String>) -> Finding {
+    pub(super) fn finding(
+        &self,
+        rule: &'static str,
+        line: usize,
+        text: impl Into<String>,
+    ) -> Finding {
         Finding::new(rule, format!("{}:{}", self.path, line + 1), text)
     }
 
-    /// The first argument of each call outside tests that begins with `call`, if it is a literal
-    /// string, with its line.
-    pub(super) fn strings_after(&self, call: &str) -> Vec<(usize, String)> {
-        let lines: Vec<&str> = self.text.lines().collect();
-        let mut found = Vec::new();
-        for (line, code) in self.masks.code.lines().enumerate() {
-            if !code.contains(call) || is_test_line(self, line) {
-                continue;
-            }
-            let rest = lines.get(line..).unwrap_or_default();
-            let text = rest.iter().take(2).copied().collect::<Vec<_>>().join("\n");
-            let first = text.lines().next().map_or(0, str::len);
-            for (at, call) in text.match_indices(call).filter(|(at, _)| *at < first) {
-                let argument = text.get(at + call.len()..).unwrap_or_default();
-                let literal = argument.trim_start().strip_prefix('"');
-                if let Some((name, _)) = literal.and_then(|rest| rest.split_once('"')) {
-                    found.push((line, name.to_owned()));
-                }
-            }
-        }
-        found
+    /// The zero-based line of each occurrence of `call` outside tests.
+    pub(super) fn production_calls(&self, call: &str) -> impl Iterator<Item = usize> {
+        let code = &self.masks.code;
+        let starts = code.match_indices(call).map(|(at, _)| at);
+        starts
+            .filter(|at| {
+                let before = code.get(..*at).unwrap_or_default();
+                !self.is_test(*at) && !before.ends_with(|c: char| c.is_alphanumeric() || c == '_')
+            })
+            .map(|at| self.line_of(code, at))
     }
 
     /// The names of the functions in test code.
@@ -329,6 +323,8 @@ mod tests {
         for bad in ["#[ignore]\nfn f() {}", "#[ignore = \"slow\"]\nfn f() {}"] {
             assert_eq!(rules(PATH, bad), ["ignored-test"]);
         }
+        let planted = "#[ignore = \"runs in cargo xtask soak planted\"]\nfn f() {}";
+        assert!(rules(PATH, planted).is_empty());
         assert!(rules(PATH, "#[ignore = \"run by cargo xtask chaos\"]\nfn f() {}").is_empty());
     }
 

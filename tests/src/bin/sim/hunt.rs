@@ -42,7 +42,7 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
         .partition(|bug| named.is_none() && suite_of(bug.name).is_some());
     for bug in &elsewhere {
         let suite = suite_of(bug.name).unwrap_or_default();
-        println!("planted {}: `cargo test -p {suite} planted`", bug.name);
+        println!("planted {}: left to the tests of {suite}", bug.name);
     }
     let next = AtomicUsize::new(0);
     let started = Instant::now();
@@ -71,7 +71,7 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
                 None => format!("NOT FOUND in {} seeds", result.seeds),
             };
             println!(
-                "planted {}: {verdict} (made {} times, {} ms)",
+                "planted {}: {verdict} (triggered {} times, {} ms)",
                 result.bug.name, result.hits, result.wall_millis
             );
             found.push(result);
@@ -86,16 +86,15 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
     counts.sort_unstable();
     let median = counts.get(counts.len() / 2).copied();
     println!(
-        "sim: {} of {} planted bugs found, median {} seeds, most {}; {} more by the tests of their crates",
+        "sim: {} of {} planted bugs found, median {} seeds, most {}; {} more are left to the tests of their crates",
         counts.len(),
         found.len(),
         median.unwrap_or(0),
         counts.last().copied().unwrap_or(0),
         elsewhere.len()
     );
-    if found.len() < bugs.len() {
-        let left = bugs.len() - found.len();
-        println!("SKIPPED {left} planted bugs: the time is up");
+    for bug in bugs.iter().skip(found.len()) {
+        println!("SKIPPED {}: the time is up", bug.name);
     }
     let all = counts.len() == found.len();
     if arguments.json {

@@ -24,6 +24,10 @@ use totals::Totals;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Whether this program was built from the tree that `tests/planted` has been applied to. `xtask`
+/// changes this line in that tree.
+const CATALOGUE_APPLIED: bool = false;
+
 fn main() -> ExitCode {
     let arguments = match Arguments::parse(std::env::args().skip(1)) {
         Ok(Some(arguments)) => arguments,
@@ -36,6 +40,13 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if (arguments.task == Task::Planted || arguments.bug.is_some()) && !CATALOGUE_APPLIED {
+        eprintln!(
+            "this build contains no planted bugs, so --planted and --bug would have no effect; \
+             `cargo xtask sim` with the same arguments builds a copy that contains them"
+        );
+        return ExitCode::from(2);
+    }
     let done = match arguments.task {
         Task::Play => play(&arguments),
         Task::Replay => replay(&arguments),
@@ -43,7 +54,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "planted")]
         Task::Planted => hunt::hunt(&arguments),
         #[cfg(not(feature = "planted"))]
-        Task::Planted => Err("bugs are planted in builds with the feature planted".to_owned()),
+        Task::Planted => Err("--planted needs the cargo feature `planted`".to_owned()),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

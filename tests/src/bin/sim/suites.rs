@@ -41,14 +41,11 @@ mod tests {
 
     use super::SUITES;
 
-    /// The sources of a crate's tests.
+    /// The sources of a crate. Only its tests contain the names of bugs.
     fn tests_of(package: &str) -> String {
         let part = package.trim_start_matches("rivven-");
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
-        let mut folders = vec![
-            root.join(part).join("src/tests"),
-            root.join(part).join("src/core/tests"),
-        ];
+        let mut folders = vec![root.join(part).join("src")];
         let mut text = String::new();
         while let Some(folder) = folders.pop() {
             let found = std::fs::read_dir(folder).into_iter().flatten();

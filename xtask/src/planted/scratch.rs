@@ -1,0 +1,140 @@
+//! The patched copy of the tree and its build, both under `target/planted`.
+//!
+//! The copy has its own target directory. Cargo gives a workspace crate the same file names wherever
+//! the workspace lies, so in a shared directory it could take a patched crate for the real one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command as Process;
+
+use super::catalogue;
+use crate::workspace::{self, Workspace};
+use crate::{Failure, files, process};
+
+pub(super) struct Scratch {
+    folder: PathBuf,
+    bugs: BTreeSet<String>,
+}
+
+impl Scratch {
+    /// Brings the copy up to date with the checkout and the catalogue.
+    pub(super) fn update() -> Result<Self, Failure> {
+        let workspace = Workspace::load()?;
+        let patched = catalogue::load(&workspace.root)?;
+        if let Some((place, text)) = patched.problems.first() {
+            return Err(Failure::new(format!(
+                "{place}: {text}\n`cargo xtask tidy` lists every fault of the catalogue"
+            )));
+        }
+        let folder = workspace.root.join("target/planted");
+        mirror(&workspace.root, &folder.join("tree"), &patched.files)?;
+        let (normal, build) = (workspace.root.join("target"), folder.join("build"));
+        if !build.exists() {
+            copy_dependencies(&workspace, &normal.join("debug"), &build.join("debug"))?;
+        }
+        let bugs = patched.bugs;
+        Ok(Self { folder, bugs })
+    }
+
+    /// `cargo` in the copy. It also reads the checkout's `.cargo/config.toml`, which lies above it.
+    pub(super) fn cargo(&self) -> Process {
+        let mut cargo = process::cargo(&self.folder.join("tree"));
+        let build = self.folder.join("build");
+        cargo.env("CARGO_TARGET_DIR", &build);
+        // A user's `build.build-dir` setting would otherwise be shared with the normal build.
+        cargo.env("CARGO_BUILD_BUILD_DIR", &build);
+        cargo
+    }
+
+    /// The names of all bugs.
+    pub(super) fn bugs(&self) -> &BTreeSet<String> {
+        &self.bugs
+    }
+
+    pub(super) fn trigger_log(&self) -> PathBuf {
+        self.folder.join("triggered.txt")
+    }
+}
+
+/// Makes `copy` equal to `root`, except for the `patched` files. Writes only the files that differ,
+/// because cargo rebuilds by modification time.
+fn mirror(root: &Path, copy: &Path, patched: &BTreeMap<String, String>) -> Result<(), Failure> {
+    let mut paths = workspace::files(root)?;
+    // In a git worktree `.git` is a file.
+    paths.retain(|path| path != Path::new(".git"));
+    if copy.exists() {
+        for stale in workspace::files(copy)? {
+            if paths.binary_search(&stale).is_err() {
+                files::remove(&copy.join(stale))?;
+            }
+        }
+    }
+    for path in paths {
+        let content = match patched.get(path.to_string_lossy().as_ref()) {
+            Some(text) => text.clone().into_bytes(),
+            None => files::read_bytes(&root.join(&path))?,
+        };
+        let target = copy.join(path);
+        if !files::read_bytes(&target).is_ok_and(|old| old == content) {
+            files::write_bytes(&target, &content)?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies the compiled third-party crates from the normal build, and nothing of the workspace. This
+/// only saves time: cargo checks each fingerprint and rebuilds what is stale or missing.
+fn copy_dependencies(workspace: &Workspace, from: &Path, to: &Path) -> Result<(), Failure> {
+    let fingerprints = files::list(&from.join(".fingerprint"));
+    let units = fingerprints.iter().filter_map(|path| unit_of(path));
+    let third_party = units.filter(|(package, _)| workspace.package(package).is_none());
+    let hashes: BTreeSet<&str> = third_party.map(|(_, hash)| hash).collect();
+    // Fingerprints come last, so that an interrupted copy never marks a partial file as fresh.
+    for folder in ["deps", "build", ".fingerprint"] {
+        for path in files::list(&from.join(folder)) {
+            if unit_of(&path).is_some_and(|(_, hash)| hashes.contains(hash)) {
+                let name = path.file_name().unwrap_or_default();
+                files::copy_tree(&path, &to.join(folder).join(name))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Splits a file name of cargo's, `NAME-HASH` with an optional extension, into name and hash.
+fn unit_of(path: &Path) -> Option<(&str, &str)> {
+    path.file_stem()?.to_str()?.rsplit_once('-')
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn the_copy_follows_the_tree_and_keeps_unchanged_files() {
+        let root = std::env::temp_dir().join(format!("xtask-{}-mirror", std::process::id()));
+        let copy = root.join("target/tree");
+        files::recreate(&root).unwrap();
+        for name in ["same.rs", "src/patched.rs", "gone.rs"] {
+            files::write(&root.join(name), "real").unwrap();
+        }
+        let patched = BTreeMap::from([("src/patched.rs".to_owned(), "bug".to_owned())]);
+        mirror(&root, &copy, &patched).unwrap();
+        let open = |name| std::fs::File::open(copy.join(name)).unwrap();
+        for name in ["same.rs", "src/patched.rs"] {
+            open(name).set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        files::remove(&root.join("gone.rs")).unwrap();
+        mirror(&root, &copy, &patched).unwrap();
+        for name in ["same.rs", "src/patched.rs"] {
+            let modified = open(name).metadata().unwrap().modified().unwrap();
+            assert_eq!(modified, SystemTime::UNIX_EPOCH, "{name}");
+        }
+        assert!(!copy.join("gone.rs").exists());
+        assert_eq!(files::read(&copy.join("src/patched.rs")).unwrap(), "bug");
+        assert_eq!(files::read(&root.join("src/patched.rs")).unwrap(), "real");
+        std::fs::remove_dir_all(root).unwrap();
+    }
+}
