@@ -4,10 +4,12 @@ mod docs;
 mod edges;
 mod examples;
 mod lexer;
+mod links;
 mod manifests;
 mod planted;
 mod sources;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::args::Args;
@@ -20,9 +22,9 @@ pub(crate) const COMMAND: Command = Command {
     name: "tidy",
     about: "checks the rules of the workspace that no compiler knows",
     help: "Usage: cargo xtask tidy [--json]\n\n\
-        Layers (who may depend on whom), manifests, profiles, file lengths, forbidden words, sleeps\n\
-        and ignored tests, commands named in README.md, the crates' READMEs and examples,\n\
-        invariants in docs/architecture.md, planted bugs.\n\
+        Checks dependencies between crates, manifests, profiles, file lengths, forbidden words, the\n\
+        test layout, sleeps and ignored tests, cargo commands in the READMEs and CONTRIBUTING.md,\n\
+        examples, links in Markdown files, crates/*/INVARIANTS.md, and the catalogue of planted bugs.\n\
         A test may sleep if a comment beside it says `sleep-ok: <why>`: a poll with a deadline, or a\n\
         simulated delay on a paused clock that another file pauses.",
     passes_on: false,
@@ -50,17 +52,19 @@ impl Finding {
 }
 
 /// The rules, in the order in which they are reported.
-const RULES: [&str; 13] = [
+const RULES: [&str; 15] = [
     "layers",
     "package-name",
     "manifest",
     "profile",
     "file-length",
     "forbidden-word",
+    "test-layout",
     "sleep",
     "ignored-test",
     "readme-command",
     "crate-readme",
+    "link",
     "invariant-test",
     "planted-bug",
     "top-level",
@@ -73,6 +77,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
     let workspace = Workspace::load()?;
     let sources = load_sources(&workspace.root)?;
+    let documents = load_documents(&workspace.root)?;
     let read = |path: &str| read(&workspace.root.join(path));
     let findings = [
         edges::check(&workspace.packages),
@@ -84,12 +89,9 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         manifests::check_top_level(&entries(&workspace.root)?),
         sources::check(&sources),
         planted::check(&workspace.root, &sources)?,
-        docs::check_readme(&read_optional_at(&workspace, "README.md"), &workspace),
+        docs::check(&documents, &workspace, &sources),
+        links::check(&documents, |path| workspace.root.join(path).exists()),
         examples::check(&workspace),
-        docs::check_invariants(
-            &read_optional_at(&workspace, "docs/architecture.md"),
-            &sources,
-        ),
     ]
     .concat();
     Ok(report(&findings, sources.len()))
@@ -151,6 +153,15 @@ fn entries(folder: &Path) -> Result<Vec<String>, Failure> {
     }
     names.sort();
     Ok(names)
+}
+
+/// The text of every Markdown file, by path relative to the root.
+fn load_documents(root: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let paths = files(root)?.into_iter();
+    paths
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| Ok((path.display().to_string(), read(&root.join(path))?)))
+        .collect()
 }
 
 /// All Rust files of the workspace, by path relative to the root.

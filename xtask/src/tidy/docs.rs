@@ -1,19 +1,49 @@
 //! Documents that must not drift from the code.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
 use super::sources::Source;
 use crate::COMMANDS;
 use crate::workspace::Workspace;
 
+const INVARIANT_RULE: &str = "invariant-test";
+
 /// The cargo commands besides `xtask` that a reader may be told to run.
 const CARGO_COMMANDS: [&str; 8] = [
     "add", "build", "clippy", "doc", "fmt", "install", "run", "test",
 ];
 
-/// Every `cargo` line in a code block of README.md must be one that works.
-pub(super) fn check_readme(readme: &str, workspace: &Workspace) -> Vec<Finding> {
+/// Checks `documents`, the text of each Markdown file by path.
+pub(super) fn check(
+    documents: &BTreeMap<String, String>,
+    workspace: &Workspace,
+    sources: &[Source],
+) -> Vec<Finding> {
+    let tests: BTreeSet<&str> = sources.iter().flat_map(Source::test_functions).collect();
+    let mut findings = Vec::new();
+    let mut invariant_files = 0;
+    for (path, text) in documents {
+        match path.rsplit('/').next() {
+            Some("README.md" | "CONTRIBUTING.md") => {
+                findings.extend(check_commands(path, text, workspace));
+            }
+            Some("INVARIANTS.md") => {
+                invariant_files += 1;
+                findings.extend(check_invariants(path, text, &tests));
+            }
+            _ => {}
+        }
+    }
+    if invariant_files == 0 {
+        let place = "crates/*/INVARIANTS.md";
+        findings.push(Finding::new(INVARIANT_RULE, place, "no such file exists"));
+    }
+    findings
+}
+
+/// Every `cargo` line in a code block must name a command, package and target that exist.
+fn check_commands(path: &str, readme: &str, workspace: &Workspace) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut in_block = false;
     for (number, line) in readme.lines().enumerate() {
@@ -26,15 +56,15 @@ pub(super) fn check_readme(readme: &str, workspace: &Workspace) -> Vec<Finding> 
             continue;
         }
         let words: Vec<&str> = command.split_whitespace().collect();
-        if let Some(why) = what_is_wrong(&words, workspace) {
-            let place = format!("README.md:{}", number + 1);
+        if let Some(why) = command_fault(&words, workspace) {
+            let place = format!("{path}:{}", number + 1);
             findings.push(Finding::new("readme-command", place, why));
         }
     }
     findings
 }
 
-fn what_is_wrong(words: &[&str], workspace: &Workspace) -> Option<String> {
+fn command_fault(words: &[&str], workspace: &Workspace) -> Option<String> {
     let cargo = words.get(1).copied().unwrap_or_default();
     if cargo == "xtask" {
         let name = words.get(2).copied().unwrap_or_default();
@@ -42,7 +72,7 @@ fn what_is_wrong(words: &[&str], workspace: &Workspace) -> Option<String> {
         return (!known).then(|| format!("cargo xtask has no command {name:?}"));
     }
     if !CARGO_COMMANDS.contains(&cargo) {
-        return Some(format!("cargo {cargo} is not a command that a reader has"));
+        return Some(format!("cargo {cargo} is not a standard cargo command"));
     }
     let end = words.iter().position(|w| *w == "--" || w.starts_with('#'));
     let words = words.get(..end.unwrap_or(words.len())).unwrap_or_default();
@@ -64,25 +94,20 @@ fn what_is_wrong(words: &[&str], workspace: &Workspace) -> Option<String> {
     None
 }
 
-/// Every line of the architecture that states an invariant names, in backticks, a test that holds it.
-pub(super) fn check_invariants(document: &str, sources: &[Source]) -> Vec<Finding> {
-    const RULE: &str = "invariant-test";
-    const PATH: &str = "docs/architecture.md";
-    if document.is_empty() {
-        return vec![Finding::new(RULE, PATH, "is missing")];
-    }
-    let tests: BTreeSet<&str> = sources.iter().flat_map(Source::test_functions).collect();
+/// Every line that states an invariant must name, in backticks, a test that checks it. Such a line
+/// contains the word "Invariant" and is neither a heading nor the plural.
+fn check_invariants(path: &str, document: &str, tests: &BTreeSet<&str>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in document.lines().enumerate() {
-        if !line.contains("Invariant") || line.starts_with('#') {
+        if !line.replace("Invariants", "").contains("Invariant") || line.starts_with('#') {
             continue;
         }
-        // Every second part of the line stands in backticks.
+        // Every second part of the line is in backticks.
         let mut quoted = line.split('`').skip(1).step_by(2);
         if !quoted.any(|word| tests.contains(word)) {
-            let place = format!("{PATH}:{}", number + 1);
-            let text = "names no test of the tree in backticks";
-            findings.push(Finding::new(RULE, place, text));
+            let place = format!("{path}:{}", number + 1);
+            let text = "names no existing test in backticks";
+            findings.push(Finding::new(INVARIANT_RULE, place, text));
         }
     }
     findings
@@ -110,7 +135,7 @@ mod tests {
 
     fn found(command: &str) -> usize {
         let readme = format!("cargo nonsense in prose\n```bash\n{command}\n```\n");
-        check_readme(&readme, &workspace()).len()
+        check_commands("README.md", &readme, &workspace()).len()
     }
 
     #[test]
@@ -142,7 +167,9 @@ mod tests {
     fn an_invariant_without_its_test_is_found() {
         let text = "#[cfg(test)]\nmod tests { fn acks_are_kept() {} }\nfn helper() {}";
         let sources = [Source::new("crates/isr/src/lib.rs", text)];
-        let check = |line: &str| check_invariants(line, &sources).len();
+        let document = |line: &str| [("crates/isr/INVARIANTS.md".to_owned(), line.to_owned())];
+        assert_eq!(check(&BTreeMap::new(), &workspace(), &sources).len(), 1);
+        let check = |line: &str| check(&document(line).into(), &workspace(), &sources).len();
         assert_eq!(
             check("**Invariant:** kept (`Isr`, test `acks_are_kept`)."),
             0
@@ -151,6 +178,5 @@ mod tests {
         assert_eq!(check("**Invariant:** kept."), 1);
         assert_eq!(check("**Invariant:** kept (`no_such_test`)."), 1);
         assert_eq!(check("**Invariant:** kept (`helper`)."), 1);
-        assert_eq!(check(""), 1);
     }
 }

@@ -54,7 +54,7 @@ fn check_package(package: &Package, toml: &str) -> Vec<Finding> {
         ("package", "version.workspace=true"),
     ] {
         if !says(toml, table, line) {
-            let text = format!("[{table}] does not say {line}");
+            let text = format!("[{table}] lacks {line}");
             findings.push(Finding::new("manifest", &package.name, text));
         }
     }
@@ -81,7 +81,7 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
         let unwinds =
             says(root, &profile, "panic=\"unwind\"") || says(config, &profile, "panic=\"unwind\"");
         if !unwinds {
-            find(format!("[{profile}] does not say panic = \"unwind\""));
+            find(format!("[{profile}] lacks panic = \"unwind\""));
         }
     }
     findings
@@ -89,7 +89,8 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
 
 /// Nothing lies at the top but what a newcomer expects there.
 pub(super) fn check_top_level(entries: &[String]) -> Vec<Finding> {
-    const ALLOWED: [&str; 11] = [
+    const ALLOWED: [&str; 12] = [
+        "CONTRIBUTING.md",
         "Cargo.toml",
         "Cargo.lock",
         "LICENSE",
@@ -107,7 +108,7 @@ pub(super) fn check_top_level(entries: &[String]) -> Vec<Finding> {
         .iter()
         .filter(|name| !name.starts_with('.') && !is_build_output(name))
         .filter(|name| !ALLOWED.contains(&name.as_str()))
-        .map(|name| Finding::new("top-level", name, "does not belong at the top"))
+        .map(|name| Finding::new("top-level", name, "does not belong in the top folder"))
         .collect();
     for name in ALLOWED {
         if !entries.iter().any(|entry| entry == name) {
@@ -183,9 +184,10 @@ mod tests {
     }
 
     #[test]
-    fn strangers_at_the_top_are_found_and_so_is_what_is_missing() {
+    fn unexpected_and_missing_top_level_entries_are_found() {
         let mut entries: Vec<String> = [
             ".git/",
+            "CONTRIBUTING.md",
             "Cargo.lock",
             "Cargo.toml",
             "LICENSE",

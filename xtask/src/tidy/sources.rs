@@ -124,6 +124,7 @@ pub(super) fn check(sources: &[Source]) -> Vec<Finding> {
         .flat_map(|source| {
             [
                 check_length(source),
+                check_layout(source),
                 check_words(source),
                 check_sleeps(source),
                 check_ignored(source),
@@ -142,6 +143,20 @@ fn check_length(source: &Source) -> Vec<Finding> {
     let mut finding = Finding::new("file-length", &source.path, text);
     finding.is_warning = lines <= MAX_LINES;
     vec![finding]
+}
+
+/// A module is `foo.rs` beside `foo/`. A `tests.rs` holds only `mod` lines and shared fixtures.
+fn check_layout(source: &Source) -> Vec<Finding> {
+    let (path, code) = (&source.path, &source.masks.code);
+    let has_tests = code.contains("#[test]") || code.contains("#[tokio::test");
+    let text = if path.ends_with("/mod.rs") {
+        "use `foo.rs` beside `foo/`, not `foo/mod.rs`"
+    } else if path.contains("/src/") && path.ends_with("/tests.rs") && has_tests {
+        "tests belong in an inline `mod tests` or in a file of their topic in `tests/`"
+    } else {
+        return Vec::new();
+    };
+    vec![Finding::new("test-layout", path, text)]
 }
 
 fn check_words(source: &Source) -> Vec<Finding> {
@@ -244,6 +259,15 @@ mod tests {
         let warned = check(&[Source::new(PATH, &"\n".repeat(WARN_LINES + 1))]);
         assert!(warned[0].is_warning);
         assert!(rules(PATH, &"\n".repeat(WARN_LINES)).is_empty());
+    }
+
+    #[test]
+    fn the_test_layout_is_enforced() {
+        let test = "#[test]\nfn f() {}";
+        assert_eq!(rules("crates/swim/src/a/mod.rs", ""), ["test-layout"]);
+        assert_eq!(rules("crates/swim/src/a/tests.rs", test), ["test-layout"]);
+        assert!(rules("crates/swim/src/tests.rs", "mod topic;").is_empty());
+        assert!(rules("crates/swim/src/tests/topic.rs", test).is_empty());
     }
 
     #[test]
