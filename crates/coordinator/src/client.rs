@@ -31,8 +31,8 @@ pub use fetch::FetchedRecords;
 pub(crate) use fetch::await_remote_replicas;
 pub use record::{NewRecord, Record, RecordPosition};
 
-use crate::coordinator::ClusterCoordinator;
 use crate::error::CoordinatorError;
+use crate::node::ClusterCoordinator;
 use crate::topics::NewTopic;
 use routing::Deadline;
 

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_consumer_groups::GroupConfig;
+use rivven_consumer_groups::{DEFAULT_MAX_STATE_BYTES, GroupConfig};
 use rivven_core_types::{Address, NodeInfo, NodeName};
 use rivven_isr::ReplicationConfig;
 use rivven_placement::{Limits, PlacementConfig};
@@ -141,4 +141,28 @@ pub struct CoordinatorConfig {
     pub placement: PlacementConfig,
     /// Limits on the replica moves that the controller runs at a time.
     pub move_limits: Limits,
+}
+
+/// Limits on the size of the replicated state. See
+/// [`crate::ClusterCoordinator::start_with_limits`].
+///
+/// The node that receives a request checks it against its own limits, so all nodes should have the
+/// same limits. State that already exceeds a limit stays usable but cannot grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StateLimits {
+    /// The maximum number of partitions of all topics together. Default: 100,000.
+    pub max_partitions: usize,
+    /// The maximum size of all consumer groups, with their members and offsets, in bytes. Default:
+    /// 256 MiB.
+    pub max_group_state_bytes: usize,
+}
+
+impl Default for StateLimits {
+    fn default() -> Self {
+        Self {
+            max_partitions: 100_000,
+            max_group_state_bytes: DEFAULT_MAX_STATE_BYTES,
+        }
+    }
 }

@@ -2,6 +2,11 @@
 //! whose session expires. The state machine elects new partition leaders as part of the fencing
 //! command.
 
+pub(crate) mod layout;
+pub(crate) mod log_sizes;
+pub(crate) mod rebalancer;
+mod sessions;
+
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -15,13 +20,13 @@ use rivven_raft_store::{Member, RaftHandle, RaftState, RaftStatus};
 use rivven_swim::{MemberState, Membership};
 
 use crate::config::SessionConfig;
-use crate::formation::Former;
+use crate::controller::log_sizes::{LogSizes, SizeReport};
+use crate::controller::sessions::Sessions;
+use crate::formation::bootstrapper::Former;
 use crate::groups::GroupService;
-use crate::log_sizes::{LogSizes, SizeReport};
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
-use crate::proposals;
-use crate::sessions::Sessions;
-use crate::state::StateWatch;
+use crate::raft::proposals;
+use crate::raft::state_watch::StateWatch;
 
 /// How often the sessions are checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -247,7 +252,7 @@ mod tests {
     use rivven_metadata::MetadataLevel;
 
     use super::*;
-    use crate::builds::{Builds, range};
+    use crate::tests::builds::{Builds, range};
 
     fn members(ids: &[u64]) -> Vec<Member> {
         let member = |id: &u64| Member {

@@ -10,12 +10,12 @@ use serde::de::DeserializeOwned;
 use crate::client::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, ProduceReply, ProduceRequest, Refusal,
 };
-use crate::generation::messages::{Announcement, Report};
 use crate::messages::{
     ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, FirstVoter, GroupLeaderReply,
     HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, ProbeReply, ProbeRequest,
     ProposeReply, ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
 };
+use crate::recovery::generation::messages::{Announcement, Report};
 
 const DECODERS: [fn(&[u8]) -> bool; 23] = [
     is::<Announcement>,

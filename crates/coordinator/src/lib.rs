@@ -2,52 +2,27 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 
-mod administration;
-mod blocking;
-mod bootstrap;
+mod admin;
 mod broker;
-#[cfg(test)]
-mod builds;
 mod client;
 mod config;
 mod controller;
-mod coordinator;
+mod environment;
 mod error;
-mod follower_contact;
 mod formation;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-mod generation;
 mod groups;
-mod health;
-mod layout;
-mod log_sizes;
-#[cfg(test)]
-mod lone_node;
-pub mod lost_quorum;
-mod member_probe;
-mod members;
+mod membership;
 mod messages;
-mod network;
-mod operations;
-mod partition_events;
-mod partitioner;
-mod partitions;
-mod producer_ids;
-mod proposals;
-mod reassignments;
-mod rebalancer;
+mod node;
+mod raft;
 mod recovery;
-mod router;
-mod sessions;
 pub mod settings;
-mod startup;
-mod state;
-mod state_limits;
-mod storage_fault;
+#[cfg(test)]
+mod tests;
 mod topics;
-mod voters;
 
 /// The consumer group types that [`ClusterCoordinator::groups`] uses.
 pub use rivven_consumer_groups as consumer_groups;
@@ -70,27 +45,29 @@ pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 /// The on-disk partition logs, for tools that inspect a stopped node.
 pub use rivven_segment_log as segment_log;
 
-pub use broker::SessionStatus;
+pub use admin::placement::PlacementStatus;
+pub use admin::queries::{PartitionInfo, TopicState};
+pub use admin::reassignments::ReassignTo;
+pub use broker::session::SessionStatus;
 pub use client::{
     Client, ClientError, Consumer, FetchedRecords, NewRecord, Record, RecordPosition,
 };
 pub use config::{
-    ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, TopicDefaults,
+    ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, StateLimits,
+    TopicDefaults,
 };
-pub use coordinator::{ClusterCoordinator, CoordinatorPorts};
-pub use coordinator::{CoordinatorBuilder, CoordinatorState, PartitionInfo, TopicState};
-pub use error::CoordinatorError;
-pub use groups::GroupService;
-pub use health::{ClusterHealth, HealthState};
-pub use members::{ClusterNode, MemberRole};
-pub use network::{
+pub use environment::network::{
     BoundNetwork, ClusterNetwork, NetworkFactory, NetworkIdentity, SharedEntropy, SocketNetwork,
 };
-pub use operations::PlacementStatus;
-pub use partitioner::partition_for_key;
-pub use reassignments::ReassignTo;
-pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};
+pub use error::CoordinatorError;
+pub use groups::GroupService;
+pub use membership::changes::{ClusterNode, MemberRole};
+pub use node::health::{ClusterHealth, HealthState};
+pub use node::{ClusterCoordinator, CoordinatorPorts};
+pub use node::{CoordinatorBuilder, CoordinatorState};
 #[doc(hidden)]
-pub use state::StateWatch;
-pub use state_limits::StateLimits;
+pub use raft::state_watch::StateWatch;
+pub use recovery::lost_quorum;
+pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};
 pub use topics::NewTopic;
+pub use topics::partitioner::partition_for_key;

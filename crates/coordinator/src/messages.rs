@@ -189,7 +189,7 @@ impl ProposeReply {
 }
 
 /// `BROKER_HEARTBEAT`: keeps the sender's session with the controller alive. The body holds log
-/// sizes ([`crate::log_sizes::SizeReport`]).
+/// sizes ([`crate::controller::log_sizes::SizeReport`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HeartbeatRequest {
     pub(crate) broker: BrokerId,

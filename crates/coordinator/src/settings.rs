@@ -10,7 +10,6 @@ mod memory_limit;
 mod origin;
 mod resolve;
 mod secret_file;
-mod secret_reload;
 mod sections;
 mod security;
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Places the replicas of new topics and of added partitions.
 
+pub(crate) mod partitioner;
+pub(crate) mod quota;
+
 use std::collections::BTreeMap;
 
 use rivven_core_types::{BrokerId, Durability, LogConfig, NodeName, TopicName};
@@ -7,8 +10,8 @@ use rivven_metadata::{ClusterState, TopicRecord};
 use rivven_placement::{PartitionPlacer, PlacementConfig, PlacementError};
 
 use crate::config::TopicDefaults;
+use crate::controller::layout::populate;
 use crate::error::CoordinatorError;
-use crate::layout::populate;
 
 /// The settings of a topic to create. Fields that are `None` use the node's [`TopicDefaults`].
 #[derive(Debug, Clone)]

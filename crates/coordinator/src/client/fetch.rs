@@ -12,7 +12,7 @@ use super::messages::{FetchFrom, FetchReply, FetchRequest, FetchedSlice, Refusal
 use super::record::{self, Record};
 use super::routing::{self, Deadline, Leader, NO_LEADER};
 use super::{Client, ClientError, MAX_TIMEOUT, serve, topic_name};
-use crate::coordinator::ClusterCoordinator;
+use crate::node::ClusterCoordinator;
 
 /// Decoding of a response stops once its records take this much memory. The rest is fetched again.
 pub(super) const MAX_DECODED_BYTES: usize = 32 << 20;

@@ -7,7 +7,7 @@ use rivven_consumer_groups::{GroupConnection, GroupError, MemberRequest, MemberR
 use rivven_core_types::{BoxFuture, Lane, NodeName, RpcError, RpcKind, RpcRequest};
 
 use super::{Client, ClientError, routing, serve};
-use crate::coordinator::ClusterCoordinator;
+use crate::node::ClusterCoordinator;
 
 /// How often a request in flight checks whether the coordinator has moved.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);

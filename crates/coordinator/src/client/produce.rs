@@ -27,8 +27,8 @@ use super::record::{NewRecord, RecordPosition};
 use super::routing::{self, Deadline, Leader, NO_LEADER, NO_RESPONSE};
 use super::slots::Slots;
 use super::{Client, ClientError, serve, topic_name};
-use crate::coordinator::ClusterCoordinator;
-use crate::partitioner::partition_for_key;
+use crate::node::ClusterCoordinator;
+use crate::topics::partitioner::partition_for_key;
 
 /// Maximum size of the records of one batch, in bytes.
 const MAX_PAYLOAD_BYTES: usize = MAX_RECORD_BATCH_BYTES - HEADER_BYTES;

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Client, ClientError};
-use crate::coordinator::ClusterCoordinator;
 use crate::messages;
+use crate::node::ClusterCoordinator;
 
 /// The first pause before a retry. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_millis(10);

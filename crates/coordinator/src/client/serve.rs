@@ -15,8 +15,8 @@ use super::messages::{
     ProduceRequest, Refusal,
 };
 use super::slots::Slots;
-use crate::coordinator::ClusterCoordinator;
 use crate::messages;
+use crate::node::ClusterCoordinator;
 
 /// Maximum time for which a leader holds one request.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);

@@ -8,8 +8,7 @@ use rivven_transport::{Compression, Security, TransportLimits};
 use super::addresses::Endpoint;
 use super::secret_file::SecretFiles;
 use super::{ClusterConfig, CompressionKind, ConfigError, security, tuning};
-use crate::config::{ClusterMode, CoordinatorConfig};
-use crate::state_limits::StateLimits;
+use crate::config::{ClusterMode, CoordinatorConfig, StateLimits};
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/rivven";
 const MIB: usize = 1024 * 1024;

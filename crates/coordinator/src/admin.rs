@@ -1,0 +1,10 @@
+//! The methods of [`crate::ClusterCoordinator`] for operators and tools: they look up, create and
+//! change topics, move replicas and remove nodes. They work on any node.
+
+mod new_replicas;
+mod nodes;
+pub(crate) mod placement;
+pub(crate) mod queries;
+pub(crate) mod reassignments;
+mod topic_creation;
+mod topics;

@@ -1,0 +1,77 @@
+//! Operator requests that list and remove nodes and move the controller.
+
+use std::time::Duration;
+
+use rivven_core_types::{LogIndex, NodeName};
+use rivven_raft_store::RaftStoreError;
+use rivven_swim::Membership;
+
+use crate::error::CoordinatorError;
+use crate::membership::changes::{self, ClusterNode};
+use crate::messages::RemoveTarget;
+use crate::node::ClusterCoordinator;
+
+impl ClusterCoordinator {
+    /// The SWIM failure detector. `None` in standalone mode and until the node belongs to a
+    /// cluster. Its view is only a hint: the metadata decides which brokers are active.
+    pub fn membership(&self) -> Option<Membership> {
+        self.inner.membership.get().cloned()
+    }
+
+    /// Lists every node that is a Raft member or has ever registered, sorted by name, according to
+    /// this node's metadata.
+    ///
+    /// # Errors
+    /// [`CoordinatorError::RaftStore`] while the Raft core is not running.
+    pub fn nodes(&self) -> Result<Vec<ClusterNode>, CoordinatorError> {
+        let inner = &self.inner;
+        let membership = inner.raft.membership()?;
+        let status = inner.raft.status();
+        let last_log = status.last_log.unwrap_or(LogIndex::new(0));
+        let state = inner.state.current();
+        Ok(changes::list(
+            &state,
+            &membership,
+            status.leader.as_ref(),
+            last_log,
+        ))
+    }
+
+    /// Removes a node permanently: its incarnation can never rejoin. Any node accepts this call. If
+    /// the node is a voter, a learner replaces it if there is one. Its replicas stay assigned to
+    /// it, out of sync, until they are reassigned or a new incarnation of the same name has copied
+    /// them from their leaders.
+    ///
+    /// # Errors
+    /// - [`CoordinatorError::Rejected`]: the node is active and holds replicas, or it holds the
+    ///   only copy of a partition and `accept_loss` is false. Nothing changed.
+    /// - [`CoordinatorError::InvalidRequest`]: no node has this name. Nothing changed.
+    /// - [`CoordinatorError::Rpc`]: the removal did not finish within `deadline`. It may still
+    ///   complete, and retrying is safe.
+    pub async fn remove_node(
+        &self,
+        name: NodeName,
+        accept_loss: bool,
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
+        let target = RemoveTarget { name, accept_loss };
+        self.inner.members.remove(target, deadline).await
+    }
+
+    /// Transfers the leadership of the metadata Raft group, and so the controller role, to the
+    /// voter `to`. Returns once the transfer has been requested.
+    ///
+    /// # Errors
+    /// [`CoordinatorError::RaftStore`] if this node is not the leader (the error names the leader)
+    /// or `to` is not a voter. Nothing changed.
+    pub async fn transfer_controller(&self, to: &NodeName) -> Result<(), CoordinatorError> {
+        let own = &self.inner.former.own.name;
+        match self.inner.raft.leader() {
+            Some((leader, _)) if leader != *own => {
+                let leader = Some(leader);
+                Err(RaftStoreError::NotLeader { leader }.into())
+            }
+            _ => Ok(self.inner.raft.transfer_leadership(to).await?),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Topic creation: checks the partition limit, places the replicas, then commits one command.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_core_types::{BrokerId, TopicId, limits};
+use rivven_metadata::{CommandResult, Rejection, TopicOption, TopicPlacement, TopicSpec};
+
+use crate::environment::blocking;
+use crate::error::CoordinatorError;
+use crate::node::ClusterCoordinator;
+use crate::topics::quota::Reserved;
+use crate::topics::{self, NewTopic};
+
+/// Placement of more partitions than this runs on an I/O thread, so that it does not block the
+/// caller's runtime.
+const MAX_PLACED_INLINE: usize = 1_000;
+
+/// The replicas of each partition.
+type Placed = Result<Vec<Vec<BrokerId>>, CoordinatorError>;
+
+impl ClusterCoordinator {
+    /// Creates a topic. Returns once this node has applied it and the partition leaders accept
+    /// records.
+    ///
+    /// The wait for the leaders takes at most 5 seconds or half of the remaining `deadline`. The
+    /// call succeeds even if a leader is down, is slower than that, or runs an older version.
+    ///
+    /// # Errors
+    /// [`CoordinatorError::Rejected`], [`CoordinatorError::Placement`] and
+    /// [`CoordinatorError::TooManyPartitions`] changed nothing. After [`CoordinatorError::Propose`]
+    /// the topic may still be created.
+    pub async fn create_topic(
+        &self,
+        topic: &NewTopic,
+        deadline: Duration,
+    ) -> Result<TopicId, CoordinatorError> {
+        self.create_topic_with_options(topic, Vec::new(), deadline)
+            .await
+    }
+
+    /// Like [`Self::create_topic`], with topic options. Options need metadata level 3.
+    pub async fn create_topic_with_options(
+        &self,
+        topic: &NewTopic,
+        options: Vec<TopicOption>,
+        deadline: Duration,
+    ) -> Result<TopicId, CoordinatorError> {
+        let (config, end) = (self.config(), self.now() + deadline);
+        let reserved = self.reserve_topic(topic)?;
+        let placing = topic.clone();
+        let replicas = self.run_placement(self.partitions_of(topic), move |this| {
+            this.place_topic(&placing)
+        });
+        let replicas = tokio::time::timeout(deadline, replicas)
+            .await
+            .map_err(|_| CoordinatorError::NotYet)??;
+        let factor = u32::try_from(replicas.first().map_or(0, Vec::len)).unwrap_or(u32::MAX);
+        let id = TopicId::random(self.inner.ports.entropy.as_ref());
+        let spec = TopicSpec {
+            name: topic.name.clone(),
+            id,
+            replicas,
+            min_isr: topic
+                .min_isr
+                .unwrap_or_else(|| config.replication.min_isr.min(factor)),
+            durability: topic.durability,
+            log: topic.log,
+            placement: topic.assignment.is_none().then(|| TopicPlacement {
+                strategy: config.placement.strategy.to_string(),
+                algorithm_version: rivven_placement::ALGORITHM_VERSION,
+            }),
+        };
+        let command = spec.into_command(options);
+        let committed = self
+            .proposer()
+            .commit(&command, end.since(self.now()))
+            .await;
+        let id = match committed.map(|committed| committed.result) {
+            Ok(CommandResult::TopicCreated { id }) => Ok(id),
+            Ok(other) => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
+            // A retry of this node's own command, whose first response was lost.
+            Err(CoordinatorError::Rejected(Rejection::TopicExists { .. }))
+                if self.cluster_state().topic_by_id(&id).is_some() =>
+            {
+                Ok(id)
+            }
+            Err(error) => Err(error),
+        }?;
+        drop(reserved);
+        self.wait_for_leaders(id, 0, end.since(self.now())).await;
+        Ok(id)
+    }
+
+    /// Validates a topic as [`Self::create_topic`] would, without creating it. Returns the replicas
+    /// that each partition would get now.
+    pub fn check_topic(&self, topic: &NewTopic) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
+        if self.cluster_state().topic(&topic.name).is_some() {
+            let name = topic.name.clone();
+            return Err(Rejection::TopicExists { name }.into());
+        }
+        drop(self.reserve_topic(topic)?);
+        self.place_topic(topic)
+    }
+
+    /// Like [`Self::check_topic`], but places a large topic on another thread.
+    pub async fn validate_topic(
+        &self,
+        topic: NewTopic,
+    ) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
+        self.run_placement(self.partitions_of(&topic), move |this| {
+            this.check_topic(&topic)
+        })
+        .await
+    }
+
+    fn place_topic(&self, topic: &NewTopic) -> Placed {
+        let config = self.config();
+        topics::place(
+            topic,
+            &config.topic_defaults,
+            &config.placement,
+            &self.cluster_state(),
+        )
+    }
+
+    fn partitions_of(&self, topic: &NewTopic) -> usize {
+        let count = topic
+            .partitions
+            .unwrap_or_else(|| self.config().topic_defaults.partitions);
+        topic.assignment.as_ref().map_or(count as usize, Vec::len)
+    }
+
+    /// Reserves the topic's partitions in the quota. A topic that exists or is too large reserves
+    /// nothing, so that it is later refused for that reason.
+    fn reserve_topic(&self, topic: &NewTopic) -> Result<Option<Reserved<'_>>, CoordinatorError> {
+        let count = self.partitions_of(topic);
+        let is_refused = count > limits::MAX_PARTITIONS_PER_TOPIC as usize
+            || self.cluster_state().topic(&topic.name).is_some();
+        (!is_refused)
+            .then(|| self.reserve_partitions(count))
+            .transpose()
+    }
+
+    pub(crate) fn reserve_partitions(
+        &self,
+        count: usize,
+    ) -> Result<Reserved<'_>, CoordinatorError> {
+        self.inner
+            .partition_quota
+            .reserve(&self.cluster_state(), count)
+    }
+
+    /// Runs `place`, on an I/O thread if the number of `partitions` is large.
+    pub(crate) async fn run_placement(
+        &self,
+        partitions: usize,
+        place: impl FnOnce(&Self) -> Placed + Send + 'static,
+    ) -> Placed {
+        if partitions <= MAX_PLACED_INLINE {
+            return place(self);
+        }
+        let turn = Arc::clone(&self.inner.placing).lock_owned().await;
+        let this = self.clone();
+        let placed = blocking::run(&self.inner.ports.io, "rivven-plan", move || {
+            let _turn = turn;
+            place(&this)
+        });
+        placed.await?
+    }
+}

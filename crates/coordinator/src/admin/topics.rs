@@ -1,0 +1,93 @@
+//! Operator requests that delete and configure topics, and unclean elections.
+
+use std::time::Duration;
+
+use rivven_core_types::{PartitionId, PartitionState, TopicId, TopicName};
+use rivven_metadata::{Command, Rejection, TopicAction, TopicChange, TopicOption};
+
+use crate::error::CoordinatorError;
+use crate::node::ClusterCoordinator;
+
+impl ClusterCoordinator {
+    /// Deletes a topic and its records on all nodes, and waits until this node has applied the
+    /// deletion. `id` protects a newer topic of the same name.
+    ///
+    /// # Errors
+    /// [`CoordinatorError::Rejected`] if there is no such topic; nothing changed. After
+    /// [`CoordinatorError::Propose`] the topic may still be deleted.
+    pub async fn delete_topic(
+        &self,
+        name: &TopicName,
+        id: TopicId,
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
+        let command = self.for_topic(name, id, TopicAction::Delete);
+        let is_gone = |refusal: &Rejection| matches!(refusal, Rejection::UnknownTopic { .. });
+        let proposer = self.proposer();
+        proposer.commit_once(&command, deadline, is_gone).await
+    }
+
+    /// Changes a topic's settings, and waits until this node has applied the change. `id` protects
+    /// a newer topic of the same name.
+    ///
+    /// # Errors
+    /// [`CoordinatorError::Rejected`] changed nothing. After [`CoordinatorError::Propose`] the
+    /// change may still be applied.
+    pub async fn alter_topic(
+        &self,
+        name: &TopicName,
+        id: TopicId,
+        change: TopicChange,
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
+        let command = self.for_topic(name, id, TopicAction::Alter(change));
+        self.proposer().commit(&command, deadline).await.map(drop)
+    }
+
+    /// Like [`Self::alter_topic`], and sets `options` in the same command. Options need metadata
+    /// level 3.
+    pub async fn configure_topic(
+        &self,
+        name: &TopicName,
+        id: TopicId,
+        (change, options): (TopicChange, Vec<TopicOption>),
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
+        if options.is_empty() {
+            return self.alter_topic(name, id, change, deadline).await;
+        }
+        let command = self.for_topic(name, id, TopicAction::Configure(change, options));
+        self.proposer().commit(&command, deadline).await.map(drop)
+    }
+
+    fn for_topic(&self, name: &TopicName, id: TopicId, action: TopicAction) -> Command {
+        Command::for_topic(self.cluster_state().level(), name.clone(), id, action)
+    }
+
+    /// Elects the active replica with the longest intact log as leader of a leaderless partition,
+    /// although it may lack committed records. Use this only when the other replicas are lost for
+    /// good. The elected node logs and counts the election.
+    ///
+    /// # Errors
+    /// - [`CoordinatorError::Rejected`]: the partition has a leader, or no active replica has an
+    ///   intact log. Nothing changed.
+    /// - [`CoordinatorError::NotYet`]: a replica did not report its log end in time. Nothing
+    ///   changed.
+    /// - [`CoordinatorError::Propose`]: the election may still happen.
+    pub async fn elect_unclean(
+        &self,
+        partition: PartitionId,
+        deadline: Duration,
+    ) -> Result<PartitionState, CoordinatorError> {
+        let (recovery, began) = (self.recovery(), self.now());
+        let asked = tokio::time::timeout(deadline, recovery.unclean_election(partition));
+        let command = asked.await.map_err(|_| CoordinatorError::NotYet)??;
+        let left = deadline.saturating_sub(self.now().since(began));
+        let has_leader =
+            |refusal: &Rejection| matches!(refusal, Rejection::ElectionNotNeeded { .. });
+        let proposer = self.proposer();
+        proposer.commit_once(&command, left, has_leader).await?;
+        let elected = self.cluster_state().partition(&partition).cloned();
+        Ok(elected.ok_or(Rejection::UnknownPartition { partition })?)
+    }
+}

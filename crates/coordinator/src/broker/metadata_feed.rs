@@ -1,0 +1,350 @@
+//! Passes metadata changes to replication, and ISR proposals from replication to the controller.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_core_types::watch;
+use rivven_core_types::{
+    AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId,
+    LogIndex, NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState, TopicId,
+};
+use rivven_isr::{
+    ControllerError, LocalBroker, MetadataUpdate, PartitionController, ReplicationManager,
+};
+use rivven_metadata::{ClusterState, Command, CommandResult, Rejection};
+
+use crate::error::CoordinatorError;
+use crate::raft::proposals::MetadataProposer;
+use crate::raft::state_watch::StateWatch;
+
+/// Timeout of one batch of ISR proposals. The batch is retried afterwards.
+const ALTER_DEADLINE: Duration = Duration::from_secs(5);
+/// Pause before retrying a metadata update that the replication manager refused.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of new partitions in one update. Shards serve no records while they apply an
+/// update, and followers list each new partition in their next fetch. A very large topic is
+/// therefore applied in steps.
+const NEW_PARTITIONS_PER_STEP: usize = 1_000;
+/// The pause after such a step, as a multiple of the step's duration.
+const STEP_PAUSE_FACTOR: u32 = 3;
+
+/// Sends ISR proposals to the controller, with this broker's id and epoch.
+pub(crate) struct AlterPartitions {
+    pub(crate) proposer: MetadataProposer,
+    pub(crate) local: watch::Receiver<Option<LocalBroker>>,
+}
+
+impl PartitionController for AlterPartitions {
+    fn alter_partitions(
+        &self,
+        proposals: Vec<AlterPartitionProposal>,
+    ) -> BoxFuture<'static, Result<Vec<AlterPartitionOutcome>, ControllerError>> {
+        let proposer = self.proposer.clone();
+        let local = *self.local.borrow();
+        Box::pin(async move {
+            let unavailable = |reason: String| ControllerError { reason };
+            let local = local.ok_or_else(|| unavailable("not registered yet".to_owned()))?;
+            let partitions: Vec<_> = proposals.iter().map(|p| p.partition).collect();
+            let (broker, node_epoch) = (local.id, local.node_epoch);
+            let command = Command::AlterPartitions {
+                broker,
+                node_epoch,
+                proposals,
+            };
+            match proposer
+                .commit(&command, ALTER_DEADLINE)
+                .await
+                .map(|c| c.result)
+            {
+                Ok(CommandResult::PartitionsAltered { outcomes }) => Ok(outcomes),
+                Ok(other) => Err(unavailable(format!("unexpected answer {other:?}"))),
+                Err(CoordinatorError::Rejected(
+                    Rejection::StaleNodeEpoch { .. } | Rejection::UnknownBroker { .. },
+                )) => Ok(all_stale(&partitions)),
+                Err(error) => Err(unavailable(error.to_string())),
+            }
+        })
+    }
+}
+
+fn all_stale(partitions: &[PartitionId]) -> Vec<AlterPartitionOutcome> {
+    let result = || Err(AlterPartitionError::StaleNodeEpoch);
+    let outcome = |partition: &PartitionId| AlterPartitionOutcome {
+        partition: *partition,
+        result: result(),
+    };
+    partitions.iter().map(outcome).collect()
+}
+
+/// How much of the metadata [`feed`] has passed to replication.
+#[derive(Debug, Default)]
+pub(crate) struct FeedProgress {
+    applied: Option<LogIndex>,
+    /// The topics with new partitions that a later step will pass on.
+    incomplete: BTreeSet<TopicId>,
+}
+
+impl FeedProgress {
+    /// Whether replication has all local replicas of `topic` as of the metadata at `index`.
+    pub(crate) fn covers(&self, topic: TopicId, index: LogIndex) -> bool {
+        self.applied >= Some(index) && !self.incomplete.contains(&topic)
+    }
+}
+
+/// Passes each metadata change to replication, until the metadata channel closes.
+pub(crate) async fn feed(
+    state: StateWatch,
+    mut local: watch::Receiver<Option<LocalBroker>>,
+    replication: ReplicationManager,
+    on_disk: Vec<PartitionId>,
+    progress: watch::Sender<FeedProgress>,
+) {
+    let mut states = state.subscribe();
+    let mut applied: Option<(LocalBroker, Arc<ClusterState>)> = None;
+    // New partitions that have not been passed to replication yet.
+    let mut deferred = BTreeSet::new();
+    loop {
+        let mut pause = None;
+        let current = Arc::clone(&states.borrow_and_update());
+        let registered = *local.borrow_and_update();
+        // A broker must not act on metadata before its own registration is applied. Until then the
+        // metadata describes its previous node epoch.
+        let ready = registered.filter(|l| is_current(*l, &current));
+        if let Some(local) = ready {
+            let update = match &applied {
+                Some((before, earlier)) if *before == local => {
+                    changes(local, earlier, &current, &mut deferred)
+                }
+                earlier => {
+                    deferred.clear();
+                    let earlier = earlier.as_ref().map(|(_, state)| state.as_ref());
+                    everything(local, &current, &on_disk, earlier)
+                }
+            };
+            let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
+            report_unclean_elections(&update, earlier);
+            let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
+            let began = tokio::time::Instant::now();
+            match replication.apply(update).await {
+                Ok(()) => {
+                    for id in &given {
+                        deferred.remove(id);
+                    }
+                    progress.send_replace(FeedProgress {
+                        applied: Some(current.applied()),
+                        incomplete: deferred.iter().map(|id| id.topic).collect(),
+                    });
+                    applied = Some((local, current));
+                    pause = (!deferred.is_empty()).then(|| began.elapsed() * STEP_PAUSE_FACTOR);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "replication could not take the metadata; again");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            }
+        }
+        let changed = tokio::select! {
+            biased;
+            changed = states.changed() => changed.is_ok(),
+            changed = local.changed() => changed.is_ok(),
+            () = async { tokio::time::sleep(pause.unwrap_or_default()).await }, if pause.is_some() => true,
+        };
+        if !changed {
+            return;
+        }
+    }
+}
+
+/// Logs and counts unclean elections on the new leader. The requester may never receive the result,
+/// but the leader always sees it: the partition stays in recovery until that leader reports
+/// otherwise.
+fn report_unclean_elections(update: &MetadataUpdate, earlier: Option<&ClusterState>) {
+    let recovers_here = |p: &PartitionState| {
+        p.recovery == RecoveryState::Recovering && p.leader == Some(update.local.id)
+    };
+    for record in update.changed.iter().filter(|p| recovers_here(p)) {
+        let before = earlier.and_then(|state| state.partition(&record.id));
+        if !before.is_some_and(recovers_here) {
+            metrics::counter!("rivven_unclean_elections_total").increment(1);
+            tracing::warn!(
+                partition = %record.id, leader_epoch = %record.leader_epoch,
+                "unclean election: committed records that this leader lacks are lost"
+            );
+        }
+    }
+}
+
+fn is_current(local: LocalBroker, state: &ClusterState) -> bool {
+    state
+        .broker(local.id)
+        .is_some_and(|record| record.node_epoch == local.node_epoch)
+}
+
+/// The full update for a new node epoch. `on_disk` lists the logs found at process start. `earlier`
+/// is the last applied metadata, under which more logs may have been created.
+fn everything(
+    local: LocalBroker,
+    state: &ClusterState,
+    on_disk: &[PartitionId],
+    earlier: Option<&ClusterState>,
+) -> MetadataUpdate {
+    let mine = state.partitions_of(local.id);
+    let changed = mine.filter_map(|p| state.shared_partition(&p.id)).collect();
+    // Removes topics that were deleted while this node was down. Topic ids are never reused
+    // (KIP-516).
+    let gone = |id: &PartitionId| state.partition(id).is_none_or(|p| !p.is_replica(local.id));
+    let held = earlier.into_iter().flat_map(|s| s.partitions_of(local.id));
+    let had: BTreeSet<PartitionId> = held.map(|p| p.id).chain(on_disk.iter().copied()).collect();
+    let removed = had.into_iter().filter(gone).collect();
+    update(local, state, changed, removed)
+}
+
+/// The changes since `earlier`, plus the next step of the `deferred` partitions. New partitions are
+/// added to `deferred`. The caller removes the update's partitions from it once the update is
+/// applied.
+fn changes(
+    local: LocalBroker,
+    earlier: &ClusterState,
+    state: &ClusterState,
+    deferred: &mut BTreeSet<PartitionId>,
+) -> MetadataUpdate {
+    let mut changed = Vec::new();
+    let mut removed = Vec::new();
+    for id in state.changed_since(earlier) {
+        let Some(partition) = state.shared_partition(&id) else {
+            deferred.remove(&id);
+            removed.push(id);
+            continue;
+        };
+        let is_held = partition.is_replica(local.id);
+        if is_held && (earlier.partition(&id).is_none() || deferred.contains(&id)) {
+            deferred.insert(id);
+        } else if is_held || is_replica(earlier, &id, local.id) {
+            // If the partition was reassigned away, this record makes replication delete the local
+            // replica.
+            changed.push(partition);
+        }
+    }
+    let step = deferred.iter().take(NEW_PARTITIONS_PER_STEP);
+    changed.extend(step.filter_map(|id| state.shared_partition(id)));
+    update(local, state, changed, removed)
+}
+
+fn is_replica(state: &ClusterState, id: &PartitionId, broker: BrokerId) -> bool {
+    state.partition(id).is_some_and(|p| p.is_replica(broker))
+}
+
+fn update(
+    local: LocalBroker,
+    state: &ClusterState,
+    changed: Vec<Arc<PartitionState>>,
+    removed: Vec<PartitionId>,
+) -> MetadataUpdate {
+    let brokers: BTreeMap<BrokerId, (NodeName, NodeEpoch)> = state
+        .brokers()
+        .map(|b| (b.id, (b.info.name.clone(), b.node_epoch)))
+        .collect();
+    let ineligible: BTreeSet<BrokerId> = state
+        .brokers()
+        .filter(|b| !b.is_active())
+        .map(|b| b.id)
+        .collect();
+    let topics = changed.iter().map(|p| p.id.topic);
+    let log_configs = topics
+        .filter_map(|id| Some((id, state.topic_by_id(&id)?.log)))
+        .collect();
+    MetadataUpdate {
+        local,
+        brokers,
+        ineligible,
+        log_configs,
+        changed,
+        removed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::{Durability, LogConfig, TopicName};
+
+    use super::*;
+    use crate::tests::builds::Builds;
+
+    fn one_broker() -> (Builds, LocalBroker) {
+        let mut builds = Builds::new();
+        builds.register(1, 1, 1);
+        let broker = builds.state().brokers().next().unwrap();
+        let local = LocalBroker {
+            id: broker.id,
+            node_epoch: broker.node_epoch,
+        };
+        builds.apply(&Command::UnfenceBroker {
+            broker: local.id,
+            node_epoch: local.node_epoch,
+        });
+        (builds, local)
+    }
+
+    fn create(
+        builds: &mut Builds,
+        local: LocalBroker,
+        n: u8,
+        partitions: usize,
+    ) -> (TopicName, TopicId) {
+        let (name, id) = (
+            TopicName::new(format!("t{n}")).unwrap(),
+            TopicId::from_bytes([n; 16]),
+        );
+        builds.apply(&Command::CreateTopic {
+            name: name.clone(),
+            id,
+            replicas: vec![vec![local.id]; partitions],
+            min_isr: 1,
+            durability: Durability::Fsync,
+            log: LogConfig::default(),
+            placement: None,
+        });
+        (name, id)
+    }
+
+    #[test]
+    fn a_huge_topic_is_handed_over_in_steps_and_other_changes_do_not_wait_for_it() {
+        let (mut builds, local) = one_broker();
+        let (name, small) = create(&mut builds, local, 9, 1);
+        let mut earlier = builds.state().clone();
+        let (_, huge) = create(&mut builds, local, 1, NEW_PARTITIONS_PER_STEP * 5 / 2);
+        let (mut deferred, mut given) = (BTreeSet::new(), Vec::new());
+        let mut step = |state: &ClusterState| {
+            let update = changes(local, &earlier, state, &mut deferred);
+            earlier = state.clone();
+            given.extend(update.changed.iter().map(|record| record.id));
+            deferred.retain(|id| given.binary_search(id).is_err());
+            (update.changed.len(), update.removed)
+        };
+        assert_eq!(step(builds.state()), (NEW_PARTITIONS_PER_STEP, vec![]));
+        builds.apply(&Command::DeleteTopic { name });
+        let removed = vec![PartitionId::new(small, 0)];
+        assert_eq!(step(builds.state()), (NEW_PARTITIONS_PER_STEP, removed));
+        assert_eq!(step(builds.state()), (NEW_PARTITIONS_PER_STEP / 2, vec![]));
+        assert_eq!(step(builds.state()), (0, vec![]));
+        let all = builds.state().topic_by_id(&huge).unwrap().partition_ids();
+        assert!(all.eq(given));
+    }
+
+    /// A log that was never written has no directory when the process starts.
+    #[test]
+    fn what_was_deleted_before_a_new_registration_is_removed_though_it_was_not_on_disk_at_the_start()
+     {
+        let (mut builds, local) = one_broker();
+        let (name, id) = create(&mut builds, local, 7, 1);
+        let before = builds.state().clone();
+        builds.apply(&Command::DeleteTopic { name });
+        builds.register(1, 1, 1);
+        let old = PartitionId::new(TopicId::from_bytes([6; 16]), 3);
+        let told = everything(local, builds.state(), &[old], Some(&before));
+        assert_eq!(told.removed, [old, PartitionId::new(id, 0)]);
+        assert!(told.changed.is_empty());
+    }
+}

@@ -1,0 +1,419 @@
+//! The broker's side of its session: registers with the controller, then sends heartbeats.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rivven_core_types::watch;
+use rivven_core_types::{
+    BrokerId, Clock, Incarnation, Lane, LogDirId, LogStore, NodeInfo, PartitionId, PartitionState,
+    PeerRpc, RaftNodeId, RpcError, RpcKind, RpcRequest, SharedIoExecutor,
+};
+use rivven_isr::{LocalBroker, ReplicationManager};
+use rivven_metadata::{ClusterState, Command, CommandResult, LevelRange, Registration};
+use rivven_raft_store::{RaftHandle, RaftState};
+
+use crate::broker::partition_events;
+use crate::broker::storage_fault::{FaultLog, StorageFault};
+use crate::config::SessionConfig;
+use crate::controller::Controller;
+use crate::controller::log_sizes::{Reporter, SizeReport};
+use crate::environment::blocking;
+use crate::error::CoordinatorError;
+use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
+use crate::raft::proposals::MetadataProposer;
+use crate::raft::state_watch::StateWatch;
+
+/// Timeout of one registration attempt.
+const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
+/// Maximum number of logs with lost records in one registration. A command is limited to 4 MiB.
+const MAX_LOSSY: usize = 100_000;
+/// Pause after a failed heartbeat or registration.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Maximum pause after a refused registration. Each attempt adds an entry to the Raft log.
+const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// The pause after `refusals` consecutive refused registrations. `refusals` is 0 if the attempt did
+/// not reach the controller.
+fn register_pause(refusals: u32) -> Duration {
+    let doubled = 2u32.saturating_pow(refusals.saturating_sub(1));
+    RETRY_PAUSE.saturating_mul(doubled).min(MAX_REFUSED_PAUSE)
+}
+
+/// The registration command, or an error if the cluster's metadata level excludes this build.
+fn announcement(
+    registration: &Registration,
+    state: &ClusterState,
+) -> Result<Command, CoordinatorError> {
+    state.check_build(&registration.info.name, registration.levels)?;
+    Ok(registration.clone().into_command())
+}
+
+/// The logs found on disk when the process started.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DiskInventory {
+    /// Every partition that has a log on this node.
+    pub(crate) partitions: Vec<PartitionId>,
+    /// The partitions whose logs have lost bytes or cannot be read.
+    pub(crate) lossy: Vec<PartitionId>,
+    /// Every partition that should have a log on this node; `None` if the disk has no such list.
+    pub(crate) remembered: Option<BTreeSet<PartitionId>>,
+}
+
+impl DiskInventory {
+    /// The partitions whose log directory was deleted while the node was down: the metadata says
+    /// that `broker` holds their records, and the disk's list says that they were written. A
+    /// deleted log shows no truncation, so only the metadata reveals the loss. A log that was never
+    /// written has lost nothing, and its replica may lead immediately.
+    pub(crate) fn missing(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
+        let holds = |p: &&PartitionState| {
+            [&p.isr, &p.elr, &p.last_known_isr]
+                .iter()
+                .any(|list| list.contains(&broker))
+        };
+        let here: BTreeSet<_> = self.partitions.iter().collect();
+        let held = state.partitions_of(broker).filter(holds).map(|p| p.id);
+        let written = |id: &PartitionId| self.remembered.as_ref().is_none_or(|r| r.contains(id));
+        held.filter(|id| !here.contains(id) && written(id))
+            .collect()
+    }
+}
+
+/// Opens every log once, so that log recovery has finished before the broker reports its losses.
+pub(crate) async fn take_inventory(
+    io: &SharedIoExecutor,
+    logs: &Arc<dyn LogStore>,
+) -> Result<DiskInventory, CoordinatorError> {
+    let logs = Arc::clone(logs);
+    let inventory = blocking::run(io, "rivven-recovery", move || {
+        let partitions = logs.list()?;
+        let mut lossy = Vec::new();
+        for partition in &partitions {
+            match logs.recover(*partition) {
+                Ok(0) => {}
+                Ok(bytes) => {
+                    tracing::warn!(%partition, bytes, "cut a torn tail off a log");
+                    lossy.push(*partition);
+                }
+                Err(error) => {
+                    tracing::error!(%partition, %error, "a log cannot be opened: registered as lossy");
+                    lossy.push(*partition);
+                }
+            }
+        }
+        let remembered = logs.remembered()?;
+        // Each log has now recorded its own loss, so the store can be marked as running.
+        logs.mark_running()?;
+        Ok::<_, CoordinatorError>(DiskInventory {
+            partitions,
+            lossy,
+            remembered,
+        })
+    });
+    inventory.await?
+}
+
+/// The state of a broker's session with the controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SessionStatus {
+    /// The broker id and node epoch of the current registration.
+    pub local: Option<LocalBroker>,
+    /// Whether the controller has fenced this broker, so that it cannot lead partitions.
+    pub fenced: bool,
+    /// Whether the controller has approved this broker's request to shut down.
+    pub may_stop: bool,
+    /// Whether no controller has responded for a whole session timeout. The broker may have been
+    /// fenced or removed.
+    pub is_lost: bool,
+}
+
+impl SessionStatus {
+    /// The status before the first registration.
+    pub(crate) const NONE: Self = Self {
+        local: None,
+        fenced: true,
+        may_stop: false,
+        is_lost: false,
+    };
+
+    /// Whether this broker may lead partitions.
+    pub fn is_active(&self) -> bool {
+        self.local.is_some() && !self.fenced && !self.is_lost
+    }
+}
+
+/// The session of this broker.
+pub(crate) struct BrokerSession {
+    pub(crate) info: NodeInfo,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) raft_id: RaftNodeId,
+    pub(crate) log_dir: LogDirId,
+    pub(crate) config: SessionConfig,
+    pub(crate) raft: RaftHandle,
+    pub(crate) rpc: Arc<dyn PeerRpc>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) state: StateWatch,
+    pub(crate) proposer: MetadataProposer,
+    pub(crate) controller: Arc<Controller>,
+    pub(crate) stopping: Arc<AtomicBool>,
+    pub(crate) local: watch::Sender<Option<LocalBroker>>,
+    pub(crate) status: watch::Sender<SessionStatus>,
+}
+
+enum Beat {
+    Alive { fenced: bool, may_stop: bool },
+    StaleEpoch,
+    NoController,
+}
+
+impl BrokerSession {
+    /// Registers the broker, retrying until it succeeds, and publishes the registration.
+    pub(crate) async fn register(&self, lossy: &[PartitionId]) -> LocalBroker {
+        let mut parts = lossy.chunks(MAX_LOSSY);
+        let mut local = self.announce(parts.next().unwrap_or_default()).await;
+        // A broker is not elected before its first heartbeat, so it can report the rest in further
+        // registrations.
+        for more in parts {
+            local = self.announce(more).await;
+        }
+        local
+    }
+
+    async fn announce(&self, lossy: &[PartitionId]) -> LocalBroker {
+        let registration = Registration {
+            info: self.info.clone(),
+            incarnation: self.incarnation,
+            raft_id: self.raft_id,
+            log_dir: self.log_dir,
+            lossy: lossy.to_vec(),
+            levels: LevelRange::SUPPORTED,
+        };
+        let (mut failures, mut refusals) = (0u32, 0u32);
+        loop {
+            let outcome = match announcement(&registration, &self.state.current()) {
+                Ok(command) => self.proposer.commit(&command, REGISTER_DEADLINE).await,
+                Err(refused) => Err(refused),
+            };
+            match outcome.map(|committed| committed.result) {
+                Ok(CommandResult::Registered { broker, node_epoch }) => {
+                    let local = LocalBroker {
+                        id: broker,
+                        node_epoch,
+                    };
+                    tracing::info!(%broker, %node_epoch, lossy = lossy.len(), "registered");
+                    self.local.send_replace(Some(local));
+                    self.update_status(|s| (s.local, s.fenced) = (Some(local), true));
+                    return local;
+                }
+                Ok(other) => tracing::error!(?other, "unexpected answer to a registration"),
+                Err(error) => {
+                    failures += 1;
+                    refusals = match &error {
+                        CoordinatorError::Rejected(reason) if !reason.is_retriable() => {
+                            refusals + 1
+                        }
+                        _ => 0,
+                    };
+                    if failures.is_power_of_two() {
+                        tracing::warn!(%error, failures, "cannot register yet");
+                    }
+                }
+            }
+            tokio::time::sleep(register_pause(refusals)).await;
+        }
+    }
+
+    /// Keeps the session alive and reports partition events. Never returns.
+    ///
+    /// `lossy` lists the logs that the registration has already reported as having lost records.
+    pub(crate) async fn run(
+        &self,
+        local: LocalBroker,
+        replication: ReplicationManager,
+        lossy: &[PartitionId],
+    ) {
+        let events =
+            partition_events::run(local.id, &self.state, &replication, &*self.clock, lossy);
+        tokio::join!(self.keep_alive(local, &replication, lossy), events);
+    }
+
+    /// Sends heartbeats, and registers again when the controller requires it.
+    async fn keep_alive(
+        &self,
+        mut local: LocalBroker,
+        replication: &ReplicationManager,
+        lossy: &[PartitionId],
+    ) {
+        let mut told: BTreeSet<PartitionId> = lossy.iter().copied().collect();
+        let mut sizes = Reporter::default();
+        let mut faults = FaultLog::default();
+        let mut session_ends = self.clock.now() + self.config.timeout;
+        loop {
+            let failed = replication.failed_logs();
+            let damaged: Vec<_> = failed.iter().filter(|(_, c)| *c).map(|(p, _)| *p).collect();
+            if damaged.iter().any(|partition| !told.contains(partition)) {
+                // Newly found corruption. Registering these replicas as having lost records stops
+                // the cluster from relying on them. They are then rebuilt.
+                tracing::error!(logs = damaged.len(), "damaged logs: registering as lossy");
+                self.update_status(|status| status.fenced = true);
+                local = self.register(&damaged).await;
+                told = damaged.into_iter().collect();
+            } else {
+                // A log that is not open yet is not known to be intact.
+                told.retain(|p| damaged.contains(p) || replication.status(*p).is_none());
+            }
+            let sent = self.clock.now();
+            let is_disk_low = !replication.takes_records();
+            let report = sizes.due(sent, is_disk_low, || replication.led_sizes());
+            let fault = self.storage_fault(replication);
+            faults.update(fault, &self.state.current(), replication);
+            let pause = match self.beat(local, fault.is_none(), &report).await {
+                Beat::Alive { fenced, may_stop } => {
+                    session_ends = sent + self.config.timeout;
+                    replication.controller_contact(session_ends);
+                    self.update_status(|status| {
+                        (status.fenced, status.may_stop) = (fenced, may_stop);
+                        status.is_lost = false;
+                    });
+                    // A fenced broker serves no clients, so it sends heartbeats faster to get
+                    // unfenced.
+                    if fenced {
+                        RETRY_PAUSE
+                    } else {
+                        self.config.heartbeat_interval
+                    }
+                }
+                Beat::StaleEpoch => {
+                    tracing::warn!("the controller does not know this registration; again");
+                    self.update_status(|status| status.fenced = true);
+                    // The process and its logs are unchanged, so only the losses already reported
+                    // apply.
+                    let lossy: Vec<_> = told.iter().copied().collect();
+                    local = self.register(&lossy).await;
+                    RETRY_PAUSE
+                }
+                Beat::NoController => {
+                    let is_lost = self.clock.now() > session_ends;
+                    self.update_status(|status| status.is_lost = is_lost);
+                    RETRY_PAUSE
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn update_status(&self, update: impl FnOnce(&mut SessionStatus)) {
+        self.status.send_if_modified(|status| {
+            let before = *status;
+            update(status);
+            before != *status
+        });
+    }
+
+    async fn beat(&self, local: LocalBroker, disk_healthy: bool, sizes: &SizeReport) -> Beat {
+        let request = HeartbeatRequest {
+            broker: local.id,
+            node_epoch: local.node_epoch,
+            applied: self.state.current().applied(),
+            disk_healthy,
+            wants_shutdown: self.stopping.load(Ordering::Relaxed),
+        };
+        let Some((leader, _)) = self.raft.leader() else {
+            return Beat::NoController;
+        };
+        let reply = if leader == self.info.name {
+            let own = &self.info.name;
+            Ok(self.controller.heartbeat(own, &request, sizes))
+        } else {
+            self.call(&leader, &request, sizes).await
+        };
+        match reply {
+            Ok(HeartbeatReply::Alive { fenced, may_stop }) => Beat::Alive { fenced, may_stop },
+            Ok(HeartbeatReply::StaleEpoch) => Beat::StaleEpoch,
+            Ok(HeartbeatReply::NotController { .. }) => Beat::NoController,
+            Err(error) => {
+                tracing::debug!(controller = %leader, %error, "heartbeat failed");
+                Beat::NoController
+            }
+        }
+    }
+
+    /// Why this broker asks to be fenced, if it does. A failed log or a stalled disk moves all its leaderships to
+    /// replicas that work, as KIP-112 takes a whole log directory offline. A few corrupt logs do not: they are fetched
+    /// again from their leaders.
+    fn storage_fault(&self, replication: &ReplicationManager) -> Option<StorageFault> {
+        let is_raft_failed = self.raft.status().state == RaftState::Failed;
+        let is_stalled = replication.is_disk_stalled();
+        StorageFault::find(&replication.failed_logs(), is_stalled, is_raft_failed)
+    }
+
+    async fn call(
+        &self,
+        leader: &rivven_core_types::NodeName,
+        request: &HeartbeatRequest,
+        sizes: &SizeReport,
+    ) -> Result<HeartbeatReply, RpcError> {
+        let request = RpcRequest {
+            kind: RpcKind::BROKER_HEARTBEAT,
+            lane: Lane::Control,
+            meta: messages::encode(request)?,
+            body: sizes.encode()?,
+            deadline: self.config.heartbeat_interval * 2,
+        };
+        let response = self.rpc.call(leader, request).await?;
+        messages::decode(&response.meta)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_metadata::Rejection;
+
+    use super::*;
+    use crate::tests::builds::{Builds, registration};
+
+    /// Each refused registration would be an entry of the log, twenty in a second and for ever.
+    #[test]
+    fn a_build_that_the_cluster_would_refuse_is_not_announced() {
+        let mut builds = Builds::new();
+        let fits = announcement(&registration(1, 1, 2), builds.state()).unwrap();
+        assert_eq!(fits, registration(1, 1, 2).into_command());
+        builds.apply(&fits);
+        builds.raise(1, 2);
+        for (min, max) in [(1, 1), (3, 4)] {
+            let refused = announcement(&registration(2, min, max), builds.state());
+            assert!(
+                matches!(
+                    &refused,
+                    Err(CoordinatorError::Rejected(Rejection::LevelUnsupported { level, .. }))
+                        if level.get() == 2
+                ),
+                "{refused:?}"
+            );
+        }
+        announcement(&registration(2, 2, 4), builds.state()).unwrap();
+    }
+
+    /// Builds that do not know the command by which levels are told are in the cluster as well.
+    #[test]
+    fn this_build_tells_its_levels_only_if_there_is_something_to_tell() {
+        let builds = Builds::new();
+        let own = Registration {
+            levels: LevelRange::SUPPORTED,
+            ..registration(1, 1, 1)
+        };
+        let command = announcement(&own, builds.state()).unwrap();
+        let is_plain = matches!(command, Command::RegisterBroker { .. });
+        assert_eq!(is_plain, LevelRange::SUPPORTED == LevelRange::UNSAID);
+    }
+
+    #[test]
+    fn a_refused_registration_is_tried_ever_more_seldom() {
+        let pauses: Vec<_> = (0..=3).map(register_pause).collect();
+        let expected = [1, 1, 2, 4].map(|times| RETRY_PAUSE * times);
+        assert_eq!(pauses, expected);
+        assert_eq!(register_pause(u32::MAX), MAX_REFUSED_PAUSE);
+    }
+}

@@ -1,0 +1,331 @@
+//! The controller's background moves. It drains brokers, rebalances on request, restores preferred
+//! leaders, and moves leaderships away from full disks.
+//!
+//! The goals are stored in the metadata, so a new controller continues where the previous one
+//! stopped. Each round plans from the current metadata and starts as many moves as the limits
+//! allow. No other state is kept between rounds. Planning a large cluster is slow, so it runs on an
+//! I/O thread and never delays Raft or broker sessions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use rivven_core_types::{
+    BrokerId, FencedState, MonoTime, PartitionId, Proposer, RaftGroupId, SharedIoExecutor, TopicId,
+    limits,
+};
+use rivven_metadata::{
+    BrokerRecord, ClusterState, Command, CommandResult, PlacementCommand, ReplicaTarget,
+    TopicRecord,
+};
+use rivven_placement::{
+    Goals, LeaderMove, Limits, Move, Phase, PlacementConfig, PlacementStrategy, Plan,
+};
+use rivven_raft_store::{RaftHandle, RaftState};
+use std::sync::Arc;
+
+use crate::controller::layout::{
+    Sizes, in_flight, led_by_another, plan_for, still_draining, waits_for_absent,
+};
+use crate::controller::log_sizes::{LogSizes, unknown_size};
+use crate::environment::blocking;
+use crate::raft::proposals;
+use crate::raft::state_watch::StateWatch;
+use rivven_core_types::Clock;
+
+/// How often the metadata is checked for work.
+const ROUND: Duration = Duration::from_secs(1);
+/// How often preferred leaders are restored. The interval is long, so that a flapping broker does
+/// not keep taking leaderships.
+const LEADER_ROUND: Duration = Duration::from_secs(30);
+/// Maximum number of leaderships that a broker gains per round, so that its clients do not all
+/// arrive at once.
+const MAX_LEADERS_PER_BROKER: usize = 100;
+/// Maximum number of concurrent proposals.
+const MAX_PROPOSALS: usize = 500;
+/// Timeout of one command.
+const COMMAND_DEADLINE: Duration = Duration::from_secs(2);
+
+pub(crate) struct Rebalancer {
+    pub(crate) raft: RaftHandle,
+    pub(crate) state: StateWatch,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) io: SharedIoExecutor,
+    pub(crate) config: PlacementConfig,
+    pub(crate) limits: Limits,
+    pub(crate) log_sizes: Arc<LogSizes>,
+}
+
+impl Rebalancer {
+    /// Runs until the caller aborts it at shutdown.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut leaders_due: Option<MonoTime> = None;
+        loop {
+            tokio::time::sleep(ROUND).await;
+            if self.raft.status().state != RaftState::Leader {
+                leaders_due = None;
+                continue;
+            }
+            if let Some(goals) = goals(&self.state.current(), &self.config) {
+                self.carry_out(move |this, state| {
+                    let sizes = this.log_sizes.snapshot(state, unknown_size(&this.limits));
+                    next_steps(state, &goals, &this.limits, &sizes)
+                })
+                .await;
+            }
+            let low = self.log_sizes.low_disks(&self.state.current());
+            if !low.is_empty() {
+                self.carry_out(move |_, state| leave_low_disks(state, &low))
+                    .await;
+                // Preferred leaders are not restored until all disks have free space.
+                continue;
+            }
+            let now = self.clock.now();
+            // A new controller first waits a full interval.
+            let due = *leaders_due.get_or_insert(now + LEADER_ROUND);
+            if now >= due {
+                leaders_due = Some(now + LEADER_ROUND);
+                self.carry_out(|this, state| even_leaders(state, &this.config))
+                    .await;
+                self.carry_out(|_, state| bring_leaders_back(state).into_iter().collect())
+                    .await;
+            }
+        }
+    }
+
+    /// Runs `find` on an I/O thread with the current metadata, and commits the commands that it
+    /// returns.
+    async fn carry_out(
+        self: &Arc<Self>,
+        find: impl FnOnce(&Self, &ClusterState) -> Vec<PlacementCommand> + Send + 'static,
+    ) {
+        let this = Arc::clone(self);
+        let found = blocking::run(&self.io, "rivven-plan", move || {
+            find(&this, &this.state.current())
+        });
+        match found.await {
+            Ok(commands) => {
+                let commit = |command| self.commit(command);
+                stream::iter(commands)
+                    .for_each_concurrent(MAX_PROPOSALS, commit)
+                    .await;
+            }
+            Err(error) => tracing::error!(%error, "cannot plan"),
+        }
+    }
+
+    async fn commit(&self, command: PlacementCommand) {
+        let command = Command::Place(command);
+        let bytes = match proposals::encode(&command, &self.state.current()) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                tracing::error!(%error, "a placement command cannot be proposed");
+                return;
+            }
+        };
+        let proposal = self
+            .raft
+            .propose(RaftGroupId::METADATA, bytes, COMMAND_DEADLINE);
+        match proposal
+            .await
+            .map(|proposed| CommandResult::decode(&proposed.result))
+        {
+            Ok(Ok(CommandResult::Placed { partitions_changed })) => {
+                metrics::counter!("rivven_placement_partitions_changed_total")
+                    .increment(u64::from(partitions_changed));
+                tracing::info!(partitions_changed, "placement changed");
+            }
+            // The metadata changed in the meantime. The next round plans from the new state.
+            Ok(Ok(result)) => tracing::debug!(?result, "the placement command came too late"),
+            Ok(Err(error)) => tracing::error!(%error, "unreadable result"),
+            Err(error) => tracing::debug!(%error, "cannot commit a placement command"),
+        }
+    }
+}
+
+/// The current placement goals, if a drain or a rebalance is in progress.
+fn goals(state: &ClusterState, config: &PlacementConfig) -> Option<Goals> {
+    let rebalancing = state.is_rebalancing();
+    let wanted = rebalancing || !still_draining(state).is_empty();
+    wanted.then(|| Goals {
+        racks: rebalancing,
+        balance: rebalancing,
+        leaders: rebalancing,
+        ..Goals::of(config)
+    })
+}
+
+/// The commands to propose in this round.
+fn next_steps(
+    state: &ClusterState,
+    goals: &Goals,
+    limits: &Limits,
+    sizes: &Sizes,
+) -> Vec<PlacementCommand> {
+    let mut plan = plan_for(state, goals, sizes);
+    let planned = plan.moves.len();
+    // A requested reassignment is not overridden merely for balance. This is checked here because a
+    // reassignment that only removes replicas is not a move, so the wave does not see it.
+    let mut awaited = false;
+    plan.moves.retain(|step| {
+        let urgent = matches!(step.phase, Phase::Repair | Phase::Drain);
+        let free = urgent || state.reassignment(&step.partition).is_none();
+        awaited |= !free && !waits_for_absent(state, &step.partition);
+        free
+    });
+    let under_min_isr = state.partitions().any(|p| p.is_under_min_isr());
+    let in_flight = in_flight(state, sizes);
+    metrics::gauge!("rivven_placement_moves_in_flight").set(count(in_flight.len()));
+    metrics::gauge!("rivven_placement_moves_planned").set(count(planned));
+    let wave = plan.next_wave(&in_flight, limits, under_min_isr);
+    if !wave.is_empty() {
+        let begin = |step: &Move| change(state, step.partition, |now| step.apply(now));
+        return wave.iter().filter_map(begin).collect();
+    }
+    // Balancing leaders now would move some back to a full disk.
+    let at_rest = plan.moves.is_empty() && in_flight.is_empty() && sizes.low_disks.is_empty();
+    if goals.balance && at_rest && !awaited {
+        return finish(state, &plan);
+    }
+    Vec::new()
+}
+
+/// Builds the command that changes one partition's replicas. Each partition has its own command, so
+/// that a stale one does not fail the others.
+fn change(
+    state: &ClusterState,
+    id: PartitionId,
+    apply: impl FnOnce(&[BrokerId]) -> Vec<BrokerId>,
+) -> Option<PlacementCommand> {
+    let partition = state.partition(&id)?;
+    let change = ReplicaTarget {
+        partition: id,
+        partition_epoch: partition.partition_epoch,
+        target: Some(apply(state.settled_replicas(partition))),
+    };
+    Some(PlacementCommand::Reassign {
+        changes: vec![change],
+    })
+}
+
+/// The last phase of a rebalance: the replicas are in place, so balance the leaders, which copies
+/// no data.
+fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
+    // A reassignment that waits for an absent broker has already chosen the partition's preferred
+    // leader.
+    let free = |step: &&LeaderMove| state.reassignment(&step.partition).is_none();
+    let moves = plan.leader_moves.iter().filter(free);
+    let mut commands: Vec<PlacementCommand> = moves
+        .take(limits::MAX_PARTITIONS_PER_REQUEST)
+        .filter_map(|step| change(state, step.partition, |now| step.apply(now)))
+        .collect();
+    if commands.is_empty() {
+        commands.extend(bring_leaders_back(state));
+    }
+    if commands.is_empty() {
+        commands.push(PlacementCommand::SetRebalancing { rebalancing: false });
+    }
+    commands
+}
+
+/// Returns a filter that accepts a broker until it has reached this round's limit of new
+/// leaderships.
+fn paced() -> impl FnMut(BrokerId) -> bool {
+    let mut given: BTreeMap<BrokerId, usize> = BTreeMap::new();
+    move |broker| {
+        let count = given.entry(broker).or_default();
+        *count += 1;
+        *count <= MAX_LEADERS_PER_BROKER
+    }
+}
+
+fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
+    let mut admits = paced();
+    let due = led_by_another(state).filter(|p| p.replicas.first().is_some_and(|b| admits(*b)));
+    let partitions: Vec<PartitionId> = due
+        .map(|partition| partition.id)
+        .take(limits::MAX_PARTITIONS_PER_REQUEST)
+        .collect();
+    (!partitions.is_empty()).then_some(PlacementCommand::ElectPreferred { partitions })
+}
+
+/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. The
+/// replica first becomes the preferred one, and is elected in the next round.
+fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<PlacementCommand> {
+    let has_room = |b: &BrokerId| state.is_active(*b) && !state.is_draining(*b) && !low.contains(b);
+    let (mut commands, mut preferred) = (Vec::new(), Vec::new());
+    let stuck = state.partitions().filter(|partition| {
+        let is_low = partition.leader.is_some_and(|leader| low.contains(&leader));
+        is_low && state.reassignment(&partition.id).is_none()
+    });
+    for partition in stuck {
+        let Some(heir) = partition.isr.iter().copied().find(has_room) else {
+            continue;
+        };
+        let first = partition.replicas.first();
+        if first.is_some_and(|first| has_room(first) && partition.isr.contains(first)) {
+            preferred.push(partition.id);
+        } else {
+            commands.extend(change(state, partition.id, |now| {
+                let others = now.iter().copied().filter(|b| *b != heir);
+                std::iter::once(heir).chain(others).collect()
+            }));
+        }
+        if commands.len().max(preferred.len()) >= limits::MAX_PARTITIONS_PER_REQUEST {
+            break;
+        }
+    }
+    if !preferred.is_empty() {
+        let partitions = preferred;
+        commands.push(PlacementCommand::ElectPreferred { partitions });
+    }
+    commands
+}
+
+/// Balances the preferred leaders of the topics placed by [`PlacementStrategy::Balanced`]. Topic
+/// creation cannot keep them balanced when nodes are added and topics deleted later. No data is
+/// copied. This runs only in a stable cluster, because an absent broker regains its leaderships
+/// when it returns.
+fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<PlacementCommand> {
+    let balanced = PlacementStrategy::Balanced.to_string();
+    let placed_so = |topic: &&TopicRecord| {
+        let placement = topic.placement.as_ref();
+        placement.is_some_and(|placement| placement.strategy == balanced)
+    };
+    let topics: BTreeSet<TopicId> = state.topics().filter(placed_so).map(|t| t.id).collect();
+    let present = |b: &BrokerRecord| b.is_active() || b.state == FencedState::Removed;
+    // A drained broker keeps its draining flag, even after removal, so only brokers that still have
+    // replicas count.
+    let at_rest = !state.is_rebalancing()
+        && still_draining(state).is_empty()
+        && state.reassignments().next().is_none()
+        && state.brokers().all(present);
+    if topics.is_empty() || !at_rest {
+        return Vec::new();
+    }
+    let goals = Goals {
+        racks: false,
+        balance: false,
+        leaders_of: Some(topics),
+        ..Goals::of(config)
+    };
+    let plan = plan_for(state, &goals, &Sizes::default());
+    // Lost replicas are replaced only when an operator requests it.
+    if !plan.moves.is_empty() {
+        return Vec::new();
+    }
+    let mut admits = paced();
+    let moves = plan.leader_moves.iter().filter(|step| admits(step.to));
+    moves
+        .take(limits::MAX_PARTITIONS_PER_REQUEST)
+        .filter_map(|step| change(state, step.partition, |now| step.apply(now)))
+        .collect()
+}
+
+/// Converts a count to a gauge value.
+fn count(n: usize) -> f64 {
+    f64::from(u32::try_from(n).unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests;

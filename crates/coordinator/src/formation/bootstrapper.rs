@@ -1,0 +1,517 @@
+//! Forms or joins a cluster: probes the other members, announces the cluster id and initializes
+//! Raft. [`crate::formation::decision`] makes the decisions.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::{
+    Address, ClusterId, Entropy, FencedState, Incarnation, Lane, LogDirId, NodeName, PeerIdentity,
+    Reply, RpcError, RpcKind, RpcRequest, RpcResponse, SharedIoExecutor,
+};
+use rivven_metadata::LevelRange;
+use rivven_raft_store::{Identity, RaftHandle, RaftStoreError, Voter};
+
+use crate::config::ClusterMember;
+use crate::environment::blocking;
+use crate::environment::network::ClusterNetwork;
+use crate::error::CoordinatorError;
+use crate::formation::decision::{self, Decision, OwnView};
+use crate::messages::{
+    self, CommitReply, CommitRequest, FirstVoter, Formation, JoinReply, JoinRequest, KnownAs,
+    ProbeReply, ProbeRequest,
+};
+use crate::raft::state_watch::StateWatch;
+
+/// Pause between two rounds of probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a probe or an announcement may take.
+const CALL_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a request to join may take.
+const JOIN_DEADLINE: Duration = Duration::from_secs(10);
+/// How often a node without an active session checks whether it is still a member.
+const STANDING_INTERVAL: Duration = Duration::from_secs(2);
+/// How often, and how many times at most, a restarted node asks the seeds where its peers are.
+const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+const REDISCOVERY_ROUNDS: u32 = 20;
+/// How many members a node without an active session asks to readmit it in each round. They forward
+/// the request to the controller.
+const MAX_ASKED: usize = 3;
+/// How often the log reports what the node waits for, in rounds.
+const REPORT_INTERVAL_ROUNDS: u32 = 25;
+
+/// Bootstraps this node into a cluster.
+pub(crate) struct Former {
+    pub(crate) identity: Mutex<Identity>,
+    pub(crate) own: FirstVoter,
+    pub(crate) members: Vec<ClusterMember>,
+    pub(crate) raft: RaftHandle,
+    pub(crate) groups: RaftHandle,
+    pub(crate) network: Arc<dyn ClusterNetwork>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) io: SharedIoExecutor,
+    pub(crate) state: StateWatch,
+    /// The names of all nodes that are to form the cluster. Empty until all are known.
+    pub(crate) names: Mutex<Vec<NodeName>>,
+    pub(crate) progress: Mutex<Progress>,
+}
+
+/// What `ClusterCoordinator::ready` needs to know about formation.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// Why the last round did not form or join a cluster.
+    reasons: Vec<String>,
+    /// Why the last probe of each address failed.
+    probe_errors: BTreeMap<Address, String>,
+    /// The first voters, if this process took part in forming the cluster and has not been ready yet.
+    founders: Vec<NodeName>,
+}
+
+impl Former {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Describes why this node has not formed or joined a cluster yet.
+    pub(crate) fn waiting_for(&self) -> Vec<String> {
+        let progress = self.progress();
+        if progress.reasons.is_empty() {
+            let pending =
+                |member: &ClusterMember| format!("{} has not replied yet", member.address);
+            return self.peers().map(pending).collect();
+        }
+        let errors = progress.probe_errors.iter();
+        let errors = errors.map(|(address, error)| format!("probing {address} failed: {error}"));
+        progress.reasons.iter().cloned().chain(errors).collect()
+    }
+
+    pub(crate) fn founders(&self) -> Vec<NodeName> {
+        self.progress().founders.clone()
+    }
+
+    pub(crate) fn forget_founders(&self) {
+        self.progress().founders.clear();
+    }
+
+    fn identity(&self) -> Identity {
+        self.identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// The cluster id in this node's identity, if it has one.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .cluster_id
+    }
+
+    /// The id of this node's log directory.
+    pub(crate) fn log_dir_id(&self) -> LogDirId {
+        self.identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .log_dir_id
+    }
+
+    fn formation(&self) -> Formation {
+        match self.cluster_id() {
+            None => Formation::Blank,
+            Some(cluster) if self.raft.is_initialized() => Formation::Member(cluster),
+            Some(cluster) => Formation::Announced(cluster),
+        }
+    }
+
+    /// Makes the cluster id durable and passes it to the network.
+    pub(crate) async fn join_cluster(&self, cluster: ClusterId) -> Result<(), CoordinatorError> {
+        let mut identity = self.identity();
+        let identity = blocking::run(&self.io, "rivven-identity", move || {
+            identity.set_cluster_id(cluster).map(|()| identity)
+        })
+        .await??;
+        *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity;
+        self.network.set_cluster_id(cluster);
+        Ok(())
+    }
+
+    /// Returns once the Raft log has a membership, either initialized here or replicated from the
+    /// leader.
+    pub(crate) async fn run(&self) -> Result<(), CoordinatorError> {
+        let mut status = self.raft.watch_status();
+        for round in 0u32.. {
+            if self.raft.is_initialized() {
+                return Ok(());
+            }
+            let mut replies = self.probe_all(self.seeds()).await;
+            let mut own = self.own_view();
+            decision::remove_aliases(&mut own, &mut replies);
+            if let Some(names) = decision::member_names(&own, &replies) {
+                *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
+            }
+            match decision::decide(&own, &replies) {
+                Decision::Wait(reasons) => {
+                    if round % REPORT_INTERVAL_ROUNDS == REPORT_INTERVAL_ROUNDS - 1 {
+                        tracing::warn!(waiting_for = %reasons.join("; "), "cluster not formed yet");
+                    }
+                    self.progress().reasons = reasons;
+                }
+                Decision::Initialize { announced, voters } => {
+                    if let Err(error) = self.initialize(announced, voters).await {
+                        tracing::warn!(%error, "forming the cluster failed; trying again");
+                        self.progress().reasons = vec![format!("forming it failed: {error}")];
+                    }
+                }
+                Decision::Join { cluster, members } => {
+                    let report = round % REPORT_INTERVAL_ROUNDS == REPORT_INTERVAL_ROUNDS - 1;
+                    let asked: Vec<_> = members.iter().map(Address::to_string).collect();
+                    let asked = format!("it has asked [{}] to admit it", asked.join(", "));
+                    // Keep the previous refusal while the next request is in flight.
+                    if !self
+                        .progress()
+                        .reasons
+                        .iter()
+                        .any(|r| r.starts_with(&asked))
+                    {
+                        self.progress().reasons = vec![asked.clone()];
+                    }
+                    if let Some(reason) = self.join(cluster, &members).await? {
+                        if report {
+                            tracing::warn!(%cluster, %reason, "not admitted to the cluster yet");
+                        }
+                        self.progress().reasons = vec![format!("{asked}: {reason}")];
+                    }
+                }
+                Decision::NameTaken { by, known } => return Err(self.name_taken(by, known)),
+                Decision::Removed { by } => return Err(self.removed(by)),
+            }
+            // The leader's first message ends the wait early.
+            let changed = tokio::time::timeout(PROBE_INTERVAL, status.changed()).await;
+            if matches!(changed, Ok(Err(_))) {
+                return Err(CoordinatorError::Shutdown);
+            }
+        }
+        Ok(())
+    }
+
+    fn name_taken(&self, by: NodeName, known: Incarnation) -> CoordinatorError {
+        CoordinatorError::NameTaken {
+            name: self.own.name.clone(),
+            by,
+            known,
+            found: self.own.incarnation,
+        }
+    }
+
+    fn removed(&self, by: NodeName) -> CoordinatorError {
+        let name = self.own.name.clone();
+        CoordinatorError::Removed { name, by }
+    }
+
+    /// Asks the members of a cluster to admit this node. Returns the reason if none has admitted it
+    /// yet.
+    async fn join(
+        &self,
+        cluster: ClusterId,
+        members: &[Address],
+    ) -> Result<Option<String>, CoordinatorError> {
+        // Store the cluster id first: once admitted, this node must never join another cluster.
+        self.join_cluster(cluster).await?;
+        let refused = self.ask_to_join(members).await?;
+        if refused.is_none() {
+            tracing::info!(%cluster, "admitted to the cluster");
+        }
+        Ok(refused)
+    }
+
+    /// Like [`Former::join`], for a node that already has the cluster id. An existing member keeps
+    /// its role.
+    async fn ask_to_join(&self, members: &[Address]) -> Result<Option<String>, CoordinatorError> {
+        let mut reason = String::new();
+        for address in members {
+            let request = JoinRequest {
+                node: self.own.clone(),
+                forwarded: false,
+            };
+            let request = RpcRequest {
+                deadline: JOIN_DEADLINE,
+                ..request_of(RpcKind::CLUSTER_JOIN, &request)?
+            };
+            let answer = self.network.call_address(address, request).await;
+            match answer.and_then(|(peer, r)| Ok((peer, messages::decode(&r.meta)?))) {
+                Ok((_, JoinReply::Accepted)) => return Ok(None),
+                Ok((peer, JoinReply::NameTaken { known })) => {
+                    return Err(self.name_taken(peer.name, known));
+                }
+                Ok((peer, JoinReply::Removed)) => return Err(self.removed(peer.name)),
+                Ok((_, JoinReply::Retry { reason: text })) => reason = text,
+                Err(error) => reason = error.to_string(),
+            }
+        }
+        Ok(Some(reason))
+    }
+
+    /// Returns when peers report that this incarnation was removed, or that another incarnation has
+    /// its name.
+    ///
+    /// It probes only while this node has no active session. Raft does not notify a removed member,
+    /// so a node that was down has no other way to learn of its removal.
+    ///
+    /// The node also asks to be readmitted in two cases. If it is not a voter, the leader that
+    /// admitted it may have failed before replicating that, leaving it unknown to the cluster. If a
+    /// peer reports its name as taken, that peer may have stale metadata, and only the leader can
+    /// decide.
+    pub(crate) async fn watch_standing(
+        &self,
+        is_in_session: impl Fn() -> bool,
+    ) -> CoordinatorError {
+        loop {
+            tokio::time::sleep(STANDING_INTERVAL).await;
+            if is_in_session() || !self.raft.is_initialized() {
+                continue;
+            }
+            let status = self.raft.status();
+            let votes = status.voters.iter().any(|m| m.name == self.own.name);
+            let mut addresses = self.seeds();
+            let others = status.voters.into_iter().chain(status.learners);
+            addresses.extend(
+                others
+                    .filter(|m| m.name != self.own.name)
+                    .map(|m| m.address),
+            );
+            addresses.sort_unstable();
+            addresses.dedup();
+            let own = self.own_view();
+            let replies = self.probe_all(addresses).await;
+            self.learn_addresses(&replies);
+            let mut is_taken = false;
+            for reply in replies.values() {
+                match decision::refusal(&own, reply) {
+                    Some(Decision::Removed { by }) => return self.removed(by),
+                    Some(_) => is_taken = true,
+                    None => {}
+                }
+            }
+            let some: Vec<Address> = replies.into_keys().take(MAX_ASKED).collect();
+            if (!votes || is_taken)
+                && let Err(error) = self.ask_to_join(&some).await
+            {
+                return error;
+            }
+        }
+    }
+
+    /// Asks the seeds where the peers are until this node is in session. Once is not enough: replaying the
+    /// metadata after a restart brings back addresses from before a move.
+    pub(crate) async fn rediscover_peers(&self, is_in_session: impl Fn() -> bool) {
+        for _ in 0..REDISCOVERY_ROUNDS {
+            tokio::time::sleep(REDISCOVERY_INTERVAL).await;
+            if is_in_session() {
+                return;
+            }
+            if self.raft.is_initialized() {
+                self.learn_addresses(&self.probe_all(self.seeds()).await);
+            }
+        }
+    }
+
+    /// Passes the current addresses of the members that responded to the network. After all nodes
+    /// have moved, the seeds are the only way to find them.
+    fn learn_addresses(&self, replies: &BTreeMap<Address, ProbeReply>) {
+        let status = self.raft.status();
+        for node in replies.values().map(|reply| &reply.node) {
+            let mut members = status.voters.iter().chain(&status.learners);
+            if node.name != self.own.name && members.any(|m| m.raft_id == node.raft_id) {
+                self.network
+                    .add_peer(node.name.clone(), node.address.clone());
+            }
+        }
+    }
+
+    /// The configured members without this node, which may be unable to reach its own advertised address.
+    fn peers(&self) -> impl Iterator<Item = &ClusterMember> {
+        let own = &self.own;
+        let members = self.members.iter();
+        members.filter(|m| m.name.as_ref() != Some(&own.name) && m.address != own.address)
+    }
+
+    fn seeds(&self) -> Vec<Address> {
+        self.peers().map(|m| m.address.clone()).collect()
+    }
+
+    fn own_view(&self) -> OwnView {
+        let others = self
+            .peers()
+            .map(|m| (m.address.clone(), m.name.clone()))
+            .collect();
+        OwnView {
+            node: self.own.clone(),
+            formation: self.formation(),
+            levels: LevelRange::SUPPORTED,
+            others,
+        }
+    }
+
+    async fn probe_all(&self, addresses: Vec<Address>) -> BTreeMap<Address, ProbeReply> {
+        let mut calls = tokio::task::JoinSet::new();
+        for address in addresses {
+            let request = ProbeRequest {
+                name: self.own.name.clone(),
+            };
+            let Ok(request) = request_of(RpcKind::BOOTSTRAP_PROBE, &request) else {
+                continue;
+            };
+            let call = self.network.call_address(&address, request);
+            calls.spawn(async move { (address, call.await) });
+        }
+        let (mut replies, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        while let Some(joined) = calls.join_next().await {
+            let Ok((address, outcome)) = joined else {
+                continue;
+            };
+            match outcome.and_then(|(peer, r)| Ok((peer, ProbeReply::from_response(&r)?))) {
+                // A reply counts only if its name matches the one authenticated in the handshake.
+                Ok((peer, reply)) if peer.name == reply.node.name => {
+                    replies.insert(address, reply);
+                }
+                Ok((peer, reply)) => {
+                    tracing::warn!(%address, peer = %peer.name, said = %reply.node.name, "lying peer");
+                }
+                Err(error @ RpcError::Handshake { .. }) => {
+                    tracing::warn!(%address, %error, "a member refuses this node");
+                    errors.insert(address, error.to_string());
+                }
+                Err(error) => {
+                    tracing::debug!(%address, %error, "a member does not answer");
+                    errors.insert(address, error.to_string());
+                }
+            }
+        }
+        self.progress().probe_errors = errors;
+        replies
+    }
+
+    async fn initialize(
+        &self,
+        announced: Option<ClusterId>,
+        voters: Vec<FirstVoter>,
+    ) -> Result<(), CoordinatorError> {
+        let cluster = announced.unwrap_or_else(|| ClusterId::random(self.entropy.as_ref()));
+        self.join_cluster(cluster).await?;
+        for voter in voters.iter().filter(|voter| voter.name != self.own.name) {
+            let commit = CommitRequest {
+                cluster,
+                voters: voters.clone(),
+            };
+            let request = request_of(RpcKind::BOOTSTRAP_COMMIT, &commit)?;
+            let (_, response) = self.network.call_address(&voter.address, request).await?;
+            if let CommitReply::Refused(reason) = messages::decode(&response.meta)? {
+                let refused = format!("{} refuses cluster {cluster}: {reason}", voter.name);
+                return Err(RpcError::Refused(refused).into());
+            }
+        }
+        self.progress().founders = voters.iter().map(|v| v.name.clone()).collect();
+        let voters: Vec<Voter> = voters
+            .into_iter()
+            .map(|v| Voter {
+                raft_id: v.raft_id,
+                name: v.name,
+                address: v.address,
+            })
+            .collect();
+        self.raft.initialize(voters.clone()).await?;
+        // If this fails or the process stops first, the controller initializes the group later.
+        if let Err(error) = self.groups.initialize(voters).await {
+            tracing::debug!(%error, "the consumer groups are formed later");
+        }
+        tracing::info!(%cluster, "cluster formed");
+        Ok(())
+    }
+
+    /// Handles `BOOTSTRAP_PROBE`.
+    pub(crate) fn answer_probe(&self, peer: &PeerIdentity) -> Reply {
+        let known = self
+            .state
+            .current()
+            .broker_by_name(&peer.name)
+            .map(|b| KnownAs {
+                incarnation: b.incarnation,
+                removed: b.state == FencedState::Removed,
+            });
+        let reply = ProbeReply {
+            node: self.own.clone(),
+            formation: self.formation(),
+            members: self
+                .names
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone(),
+            known_as: known,
+            levels: LevelRange::SUPPORTED,
+        };
+        Reply::Now(reply.into_response())
+    }
+
+    /// Handles `BOOTSTRAP_COMMIT`.
+    pub(crate) fn answer_commit(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+        let commit: CommitRequest = match messages::decode(meta) {
+            Ok(commit) => commit,
+            Err(e) => return Reply::Now(Err(e)),
+        };
+        let (this, from) = (Arc::clone(self), peer.name.clone());
+        Reply::Later(Box::pin(async move {
+            let reply = match this.accept(&from, &commit).await {
+                Ok(()) => CommitReply::Accepted,
+                Err(reason) => CommitReply::Refused(reason),
+            };
+            Ok(RpcResponse {
+                meta: messages::encode(&reply)?,
+                body: Bytes::new(),
+            })
+        }))
+    }
+
+    async fn accept(&self, from: &NodeName, commit: &CommitRequest) -> Result<(), String> {
+        let named: Vec<_> = commit.voters.iter().map(|v| v.name.clone()).collect();
+        let ours = self
+            .names
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        if named != ours {
+            return Err(format!(
+                "{} does not want to form a cluster with these",
+                self.own.name
+            ));
+        }
+        if named.first() != Some(from) {
+            return Err(format!("{from} is not the member that initializes"));
+        }
+        let me = |v: &&FirstVoter| v.name == self.own.name && v.raft_id == self.own.raft_id;
+        if !commit.voters.iter().any(|v| me(&v)) {
+            return Err(format!("{} has another raft id by now", self.own.name));
+        }
+        match self.join_cluster(commit.cluster).await {
+            Ok(()) => {
+                self.progress().founders = named;
+                Ok(())
+            }
+            Err(CoordinatorError::RaftStore(RaftStoreError::ForeignCluster { ours, .. })) => {
+                Err(format!("{} belongs to cluster {ours}", self.own.name))
+            }
+            Err(e) => Err(e.to_string()),
+        }
+    }
+}
+
+fn request_of<T: serde::Serialize>(kind: RpcKind, message: &T) -> Result<RpcRequest, RpcError> {
+    Ok(RpcRequest {
+        kind,
+        lane: Lane::Rpc,
+        meta: messages::encode(message)?,
+        body: Bytes::new(),
+        deadline: CALL_DEADLINE,
+    })
+}

@@ -1,0 +1,5 @@
+//! The members of a running cluster: joins, voter changes and removals, and SWIM's view of which
+//! members are alive.
+
+pub(crate) mod changes;
+pub(crate) mod probe;

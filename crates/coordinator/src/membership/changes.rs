@@ -1,0 +1,558 @@
+//! Cluster membership: joins, voter changes and removals. The leader of the metadata group makes
+//! the changes, by the rules in [`crate::raft::voters`].
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::{
+    BrokerId, Clock, FencedState, Incarnation, Lane, LogIndex, MonoTime, NodeName, PeerIdentity,
+    PeerRpc, RaftNodeId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+};
+use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
+use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
+
+use crate::error::CoordinatorError;
+use crate::groups::GroupService;
+use crate::messages::{
+    self, FirstVoter, JoinReply, JoinRequest, RemoveReply, RemoveRequest, RemoveTarget,
+};
+use crate::raft::proposals::MetadataProposer;
+use crate::raft::state_watch::StateWatch;
+use crate::raft::voters::{self, Standing, Step, View};
+
+/// How often the leader checks whether a change is needed.
+const TICK: Duration = Duration::from_millis(200);
+/// Timeout of one membership change.
+const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
+/// Timeout of a read barrier.
+const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
+/// A voter without a session for this long is replaced by a learner, if there is one. This is
+/// longer than any restart should take.
+const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(60);
+/// Pause before a request to the leader is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum time that this node spends on a forwarded request.
+const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
+
+/// Manages the cluster's membership. It acts only while this node leads the metadata group.
+pub(crate) struct Members {
+    pub(crate) own: FirstVoter,
+    pub(crate) target_voters: usize,
+    pub(crate) raft: RaftHandle,
+    pub(crate) groups: GroupService,
+    pub(crate) state: StateWatch,
+    pub(crate) proposer: MetadataProposer,
+    pub(crate) rpc: Arc<dyn PeerRpc>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// The time at which each voter was first seen without a session.
+    pub(crate) away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
+}
+
+/// The cluster's record of a node name.
+enum Known<'a> {
+    Nobody,
+    /// The name is registered to the same incarnation.
+    Same(&'a BrokerRecord),
+    Other(&'a BrokerRecord),
+}
+
+fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> Known<'a> {
+    match state.broker_by_name(&node.name) {
+        None => Known::Nobody,
+        Some(record) if record.incarnation == node.incarnation => Known::Same(record),
+        Some(record) => Known::Other(record),
+    }
+}
+
+impl Members {
+    /// Runs until the caller aborts it at shutdown.
+    pub(crate) async fn run(&self) {
+        let mut status = self.raft.watch_status();
+        loop {
+            if self.raft.is_leader() {
+                self.act().await;
+            } else {
+                self.away_since().clear();
+            }
+            if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
+                return;
+            }
+        }
+    }
+
+    fn away_since(&self) -> std::sync::MutexGuard<'_, BTreeMap<RaftNodeId, MonoTime>> {
+        self.away_since
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until this node has applied all committed metadata, and returns whether it has. A new
+    /// leader knows the Raft members from its log immediately, but their broker records only after
+    /// this. Until then, the new incarnation of a removed node appears to have taken another node's
+    /// name.
+    pub(crate) async fn is_current(&self) -> bool {
+        self.raft.read_barrier(CONFIRM_DEADLINE).await.is_ok()
+    }
+
+    async fn act(&self) {
+        if self.due(None).is_none() || !self.is_current().await {
+            return;
+        }
+        let Some(step) = self.due(None) else { return };
+        let outcome = match &step {
+            Step::SetVoters(voters) => self.raft.set_voters(voters, CHANGE_DEADLINE).await,
+            Step::Remove(id) => self.release(*id).await,
+            Step::HandOver(heir) => self.raft.transfer_leadership(heir).await,
+        };
+        match outcome {
+            Ok(()) => {
+                tracing::info!(?step, "the members of the metadata group have changed");
+                metrics::counter!("rivven_raft_membership_changes_total").increment(1);
+            }
+            // Another change is in progress, or this node was just elected or deposed.
+            Err(
+                error @ (RaftStoreError::MembershipRefused(_) | RaftStoreError::NotLeader { .. }),
+            ) => {
+                tracing::debug!(%error, ?step, "not now");
+            }
+            Err(error) => tracing::warn!(%error, ?step, "cannot change the members"),
+        }
+    }
+
+    /// Removes a member from the metadata group. It loses its vote first, and is removed only after
+    /// Raft group 1 has removed it. Group 1 follows membership changes with a delay, and would lose
+    /// its majority permanently if two voters were shut down before it had caught up. With this
+    /// order, an operator may stop the next node as soon as a removal is reported. Nothing else
+    /// waits for group 1, because the metadata group must be able to recover without it.
+    async fn release(&self, id: RaftNodeId) -> Result<(), RaftStoreError> {
+        let mut voters = self.raft.membership()?.voter_ids();
+        if id != self.own.raft_id && voters.remove(&id) {
+            self.raft.set_voters(&voters, CHANGE_DEADLINE).await?;
+        }
+        if !self.groups.has_let_go(id).await {
+            let text = "the consumer groups' Raft group has not let it go yet";
+            return Err(RaftStoreError::MembershipRefused(text.to_owned()));
+        }
+        self.raft.remove_member(id, CHANGE_DEADLINE).await
+    }
+
+    /// The next membership change, assuming that `leaving` has been removed.
+    fn due(&self, leaving: Option<RaftNodeId>) -> Option<Step> {
+        let state = self.state.current();
+        // No broker is registered before the cluster's first command.
+        state.cluster_id()?;
+        let membership = self.raft.membership().ok()?;
+        let now = self.clock.now();
+        let mut away = self.away_since();
+        away.retain(|id, _| membership.members().any(|m| m.raft_id == *id));
+        let mut standings = BTreeMap::new();
+        for member in membership.members() {
+            standings.insert(member.raft_id, standing(&state, member, now, &mut away));
+        }
+        drop(away);
+        standings.extend(leaving.map(|id| (id, Standing::Removed)));
+        let view = View {
+            own: self.own.raft_id,
+            membership: &membership,
+            last_log: self.raft.status().last_log.unwrap_or(LogIndex::new(0)),
+            target: self.target_voters,
+        };
+        voters::next_step(&view, |member| {
+            let standing = standings.get(&member.raft_id).copied();
+            standing.unwrap_or(Standing::Unknown)
+        })
+    }
+
+    /// Handles `CLUSTER_JOIN`.
+    pub(crate) fn answer_join(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+        let request: JoinRequest = match messages::decode(meta) {
+            Ok(request) => request,
+            Err(error) => return Reply::Now(Err(error)),
+        };
+        // A node may only ask for itself, but a member may forward a request.
+        let own_words =
+            request.node.name == peer.name && request.node.incarnation == peer.incarnation;
+        if !own_words && !request.forwarded {
+            let text = format!("{} must not ask for {}", peer.name, request.node.name);
+            return Reply::Now(Err(RpcError::Refused(text)));
+        }
+        let this = Arc::clone(self);
+        Reply::Later(Box::pin(async move {
+            let reply = this.join(request).await;
+            Ok(RpcResponse {
+                meta: messages::encode(&reply)?,
+                body: Bytes::new(),
+            })
+        }))
+    }
+
+    async fn join(&self, request: JoinRequest) -> JoinReply {
+        let retry = |reason: String| JoinReply::Retry { reason };
+        if self.raft.is_leader() {
+            return self.admit(request.node).await;
+        }
+        let Some((leader, _)) = self.raft.leader().filter(|_| !request.forwarded) else {
+            return retry(format!("{} knows no controller", self.own.name));
+        };
+        let forwarded = JoinRequest {
+            forwarded: true,
+            ..request
+        };
+        let answer = self.call(&leader, RpcKind::CLUSTER_JOIN, &forwarded, CHANGE_DEADLINE);
+        match answer.await {
+            Ok(reply) => reply,
+            Err(error) => retry(format!("{leader}: {error}")),
+        }
+    }
+
+    /// Adds a node as a learner. Runs on the leader.
+    async fn admit(&self, node: FirstVoter) -> JoinReply {
+        if !self.is_current().await {
+            let reason = format!("no quorum follows {} now", self.own.name);
+            return JoinReply::Retry { reason };
+        }
+        let state = self.state.current();
+        match known(&state, &node) {
+            Known::Same(record) if record.state == FencedState::Removed => {
+                return JoinReply::Removed;
+            }
+            Known::Other(record) if record.state != FencedState::Removed => {
+                let known = record.incarnation;
+                return JoinReply::NameTaken { known };
+            }
+            // The new node inherits the removed node's broker id, but not its request to drain.
+            Known::Other(record) if state.is_draining(record.id) => {
+                let undrain = Command::Place(PlacementCommand::SetDraining {
+                    broker: record.id,
+                    draining: false,
+                });
+                if let Err(error) = self.proposer.commit(&undrain, CHANGE_DEADLINE).await {
+                    let reason = error.to_string();
+                    return JoinReply::Retry { reason };
+                }
+            }
+            Known::Nobody | Known::Same(_) | Known::Other(_) => {}
+        }
+        let learner = Member {
+            raft_id: node.raft_id,
+            name: node.name.clone(),
+            address: node.address,
+        };
+        match self.raft.add_learner(learner, CHANGE_DEADLINE).await {
+            Ok(()) => {
+                tracing::info!(node = %node.name, raft_id = %node.raft_id, "joins as a learner");
+                JoinReply::Accepted
+            }
+            Err(error) => JoinReply::Retry {
+                reason: error.to_string(),
+            },
+        }
+    }
+
+    /// Asks the current leader to remove a node. Returns once the node is in neither Raft group, so
+    /// that the next node may be stopped.
+    ///
+    /// # Errors
+    /// [`CoordinatorError::Rejected`] and [`CoordinatorError::InvalidRequest`] changed nothing.
+    /// [`CoordinatorError::Rpc`] means that no leader completed the removal in time; retrying is
+    /// safe.
+    pub(crate) async fn remove(
+        &self,
+        target: RemoveTarget,
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
+        let started = self.clock.now();
+        loop {
+            let left = deadline.saturating_sub(self.clock.now().since(started));
+            let reply = match self.raft.leader() {
+                None => RemoveReply::Retry {
+                    reason: "no controller is known".to_owned(),
+                },
+                Some((leader, _)) if leader == self.own.name => {
+                    self.remove_here(&target, left).await
+                }
+                Some((leader, _)) => {
+                    let request = RemoveRequest {
+                        target: target.clone(),
+                        deadline_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+                    };
+                    let answer = self.call(&leader, RpcKind::CLUSTER_REMOVE, &request, left);
+                    answer.await.unwrap_or_else(|error| RemoveReply::Retry {
+                        reason: format!("{leader}: {error}"),
+                    })
+                }
+            };
+            let reason = match reply {
+                RemoveReply::Removed => return Ok(()),
+                RemoveReply::Rejected(rejection) => return Err(rejection.into()),
+                RemoveReply::Unknown => {
+                    let text = format!("no node called {} is known", target.name);
+                    return Err(CoordinatorError::InvalidRequest(text));
+                }
+                RemoveReply::Retry { reason } => reason,
+            };
+            if self.clock.now().since(started) + RETRY_PAUSE >= deadline {
+                let text = format!("{} is not removed yet: {reason}", target.name);
+                return Err(RpcError::Refused(text).into());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Handles `CLUSTER_REMOVE`.
+    pub(crate) fn answer_remove(self: &Arc<Self>, meta: &[u8]) -> Reply {
+        let request: RemoveRequest = match messages::decode(meta) {
+            Ok(request) => request,
+            Err(error) => return Reply::Now(Err(error)),
+        };
+        let this = Arc::clone(self);
+        let deadline = Duration::from_millis(request.deadline_ms).min(MAX_FORWARDED_DEADLINE);
+        Reply::Later(Box::pin(async move {
+            let reply = this.remove_here(&request.target, deadline).await;
+            Ok(RpcResponse {
+                meta: messages::encode(&reply)?,
+                body: Bytes::new(),
+            })
+        }))
+    }
+
+    /// Removes a node. Runs on the leader. The removal is first recorded in the metadata, so that
+    /// any later leader can complete it, and then applied to the Raft group.
+    async fn remove_here(&self, target: &RemoveTarget, deadline: Duration) -> RemoveReply {
+        let retry = |reason: String| RemoveReply::Retry { reason };
+        if !self.is_current().await {
+            return retry(format!("no quorum follows {} now", self.own.name));
+        }
+        let state = self.state.current();
+        let record = state.broker_by_name(&target.name);
+        let members = match self.raft.membership() {
+            Ok(membership) => membership,
+            Err(error) => return retry(error.to_string()),
+        };
+        let Some(record) = record else {
+            return self.remove_unregistered(target, &members).await;
+        };
+        if record.state != FencedState::Removed {
+            let leads = record.raft_id == self.own.raft_id;
+            if leads && self.due(Some(record.raft_id)).is_none() {
+                let text = "it is the only one that holds the cluster's metadata; no other node has caught up yet";
+                return retry(text.to_owned());
+            }
+            let command = Command::RemoveBroker {
+                broker: record.id,
+                node_epoch: record.node_epoch,
+                accept_loss: target.accept_loss,
+            };
+            match self.proposer.commit(&command, deadline).await {
+                Ok(_) => tracing::warn!(node = %target.name, "removed by an operator"),
+                // The node has just registered again, so retry with its new epoch.
+                Err(CoordinatorError::Rejected(stale @ Rejection::StaleNodeEpoch { .. })) => {
+                    return retry(stale.to_string());
+                }
+                Err(CoordinatorError::Rejected(rejection)) => {
+                    return RemoveReply::Rejected(rejection);
+                }
+                Err(error) => return retry(error.to_string()),
+            }
+        }
+        self.until_gone(record.raft_id, deadline).await
+    }
+
+    /// Removes a node that joined but never registered. Only the Raft group knows of it.
+    async fn remove_unregistered(
+        &self,
+        target: &RemoveTarget,
+        membership: &RaftMembership,
+    ) -> RemoveReply {
+        let Some(member) = membership.members().find(|m| m.name == target.name) else {
+            return RemoveReply::Unknown;
+        };
+        match self.release(member.raft_id).await {
+            Ok(()) => RemoveReply::Removed,
+            Err(error) => RemoveReply::Retry {
+                reason: error.to_string(),
+            },
+        }
+    }
+
+    /// Waits until `run` has removed the member from both Raft groups. The metadata group is last.
+    async fn until_gone(&self, raft_id: RaftNodeId, deadline: Duration) -> RemoveReply {
+        let mut status = self.raft.watch_status();
+        let gone = async {
+            loop {
+                drop(status.borrow_and_update());
+                let membership = self.raft.membership()?;
+                if !membership.members().any(|m| m.raft_id == raft_id) {
+                    return Ok::<_, RaftStoreError>(());
+                }
+                if self.raft.status().state != RaftState::Leader {
+                    let leader = self.raft.leader().map(|(leader, _)| leader);
+                    return Err(RaftStoreError::NotLeader { leader });
+                }
+                status.changed().await?;
+            }
+        };
+        match tokio::time::timeout(deadline, gone).await {
+            Ok(Ok(())) => RemoveReply::Removed,
+            Ok(Err(error)) => RemoveReply::Retry {
+                reason: error.to_string(),
+            },
+            Err(_) => RemoveReply::Retry {
+                reason:
+                    "the Raft groups of the metadata and of the consumer groups have not let it go \
+                         yet; each needs a majority of its voters"
+                        .to_owned(),
+            },
+        }
+    }
+
+    async fn call<M, A>(
+        &self,
+        peer: &NodeName,
+        kind: RpcKind,
+        message: &M,
+        deadline: Duration,
+    ) -> Result<A, RpcError>
+    where
+        M: serde::Serialize,
+        A: serde::de::DeserializeOwned,
+    {
+        let request = RpcRequest {
+            kind,
+            lane: Lane::Rpc,
+            meta: messages::encode(message)?,
+            body: Bytes::new(),
+            deadline,
+        };
+        messages::decode(&self.rpc.call(peer, request).await?.meta)
+    }
+}
+
+/// Derives a Raft member's status from its broker record.
+fn standing(
+    state: &ClusterState,
+    member: &Member,
+    now: MonoTime,
+    away: &mut BTreeMap<RaftNodeId, MonoTime>,
+) -> Standing {
+    let Some(record) = state.broker_by_name(&member.name) else {
+        return Standing::Unknown;
+    };
+    if record.raft_id != member.raft_id {
+        // Either this member was removed and another incarnation has registered, or this member is
+        // a new incarnation that has not registered yet.
+        return if record.state == FencedState::Removed {
+            Standing::Unknown
+        } else {
+            Standing::Removed
+        };
+    }
+    match record.state {
+        FencedState::Removed => Standing::Removed,
+        FencedState::Active => {
+            away.remove(&member.raft_id);
+            Standing::Active
+        }
+        FencedState::Fenced | FencedState::ShuttingDown => {
+            let since = *away.entry(member.raft_id).or_insert(now);
+            if now.since(since) > VOTER_REPLACED_AFTER {
+                Standing::Lost
+            } else {
+                Standing::Away
+            }
+        }
+    }
+}
+
+/// A node's role in the metadata Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MemberRole {
+    /// The leader, which is the controller.
+    Leader,
+    /// A follower that votes.
+    Voter,
+    /// A member that replicates the metadata but does not vote.
+    Learner,
+    /// Not a member: the node was removed or has not joined yet.
+    None,
+}
+
+/// A node of the cluster, as listed by [`crate::ClusterCoordinator::nodes`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterNode {
+    /// The node's name.
+    pub name: NodeName,
+    /// The node's Raft id.
+    pub raft_id: RaftNodeId,
+    /// The node's role in the metadata Raft group.
+    pub role: MemberRole,
+    /// The broker id and state, once the node has registered.
+    pub broker: Option<(BrokerId, FencedState)>,
+    /// The incarnation of its data directory, once the node has registered.
+    pub incarnation: Option<Incarnation>,
+    /// The address at which peers reach the node.
+    pub address: rivven_core_types::Address,
+    /// The number of replicas assigned to the node, and how many of them are leaders.
+    pub replicas: (usize, usize),
+    /// How many entries its metadata log lags behind the leader's. Only the controller knows this.
+    pub behind: Option<u64>,
+}
+
+/// Lists every Raft member and every broker that has ever registered, sorted by name.
+pub(crate) fn list(
+    state: &ClusterState,
+    membership: &RaftMembership,
+    leader: Option<&NodeName>,
+    last_log: LogIndex,
+) -> Vec<ClusterNode> {
+    let role = |member: &Member, is_voter: bool| match (is_voter, leader) {
+        (true, Some(leader)) if *leader == member.name => MemberRole::Leader,
+        (true, _) => MemberRole::Voter,
+        (false, _) => MemberRole::Learner,
+    };
+    let voters = membership.voters.iter().chain(&membership.outgoing);
+    let members = voters
+        .map(|m| (m, role(m, true)))
+        .chain(membership.learners.iter().map(|m| (m, role(m, false))));
+    let mut nodes: Vec<ClusterNode> = members
+        .map(|(member, role)| {
+            let record = state.broker_by_raft_id(member.raft_id);
+            let matched = membership.matched.get(&member.raft_id);
+            ClusterNode {
+                name: member.name.clone(),
+                raft_id: member.raft_id,
+                role,
+                broker: record.map(|r| (r.id, r.state)),
+                incarnation: record.map(|r| r.incarnation),
+                address: record
+                    .map_or(&member.address, |r| &r.info.cluster_addr)
+                    .clone(),
+                replicas: record.map_or((0, 0), |r| replicas(state, r.id)),
+                behind: matched.map(|at| last_log.get().saturating_sub(at.get())),
+            }
+        })
+        .collect();
+    let others = state
+        .brokers()
+        .filter(|r| !membership.members().any(|m| m.raft_id == r.raft_id));
+    nodes.extend(others.map(|record| ClusterNode {
+        name: record.info.name.clone(),
+        raft_id: record.raft_id,
+        role: MemberRole::None,
+        broker: Some((record.id, record.state)),
+        incarnation: Some(record.incarnation),
+        address: record.info.cluster_addr.clone(),
+        replicas: replicas(state, record.id),
+        behind: None,
+    }));
+    nodes.sort_by(|a, b| (&a.name, a.raft_id).cmp(&(&b.name, b.raft_id)));
+    nodes
+}
+
+fn replicas(state: &ClusterState, broker: BrokerId) -> (usize, usize) {
+    let leads = |p: &&rivven_core_types::PartitionState| p.leader == Some(broker);
+    let held = state.partitions_of(broker).count();
+    (held, state.partitions_of(broker).filter(leads).count())
+}

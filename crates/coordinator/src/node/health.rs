@@ -1,0 +1,88 @@
+//! The health of the cluster as this node sees it.
+
+use rivven_metadata::ClusterState;
+use rivven_raft_store::{RaftState, RaftStatus};
+
+use crate::broker::session::SessionStatus;
+
+/// The overall health of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HealthState {
+    /// There is a controller, every broker is active, and every partition is fully replicated.
+    Healthy,
+    /// The cluster serves requests, but a broker is not active or a partition is under-replicated.
+    Degraded,
+    /// There is no controller, or a partition has no leader.
+    Unhealthy,
+}
+
+/// A summary of the cluster's health.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClusterHealth {
+    /// The overall health.
+    pub state: HealthState,
+    /// Whether this node is the controller.
+    pub is_leader: bool,
+    /// Whether a controller is known and has responded within the session timeout.
+    pub has_controller: bool,
+    /// Whether this broker is active, which means that it may lead partitions.
+    pub is_active: bool,
+    /// The number of registered brokers, excluding removed ones.
+    pub node_count: usize,
+    /// The number of active brokers.
+    pub healthy_nodes: usize,
+    /// The number of topics.
+    pub topic_count: usize,
+    /// The number of partitions.
+    pub partition_count: usize,
+    /// Partitions without a leader.
+    pub offline_partitions: usize,
+    /// Partitions with fewer in-sync replicas than replicas.
+    pub under_replicated_partitions: usize,
+    /// Partitions with fewer in-sync replicas than `min.insync.replicas`.
+    pub under_min_isr_partitions: usize,
+    /// Partition logs of this node that have failed (disk error or corruption).
+    pub failed_local_logs: usize,
+}
+
+impl ClusterHealth {
+    pub(crate) fn new(
+        state: &ClusterState,
+        raft: &RaftStatus,
+        session: SessionStatus,
+        failed_local_logs: usize,
+    ) -> Self {
+        let removed = rivven_core_types::FencedState::Removed;
+        let node_count = state.brokers().filter(|b| b.state != removed).count();
+        let healthy_nodes = state.brokers().filter(|b| b.is_active()).count();
+        let offline_partitions = state.leaderless().count();
+        let (mut under_replicated_partitions, mut under_min_isr_partitions) = (0, 0);
+        for partition in state.partitions() {
+            under_replicated_partitions +=
+                usize::from(partition.isr.len() < partition.replicas.len());
+            under_min_isr_partitions += usize::from(partition.is_under_min_isr());
+        }
+        let has_controller = raft.leader.is_some() && !session.is_lost;
+        let verdict = if !has_controller || offline_partitions > 0 {
+            HealthState::Unhealthy
+        } else if healthy_nodes < node_count || under_replicated_partitions > 0 {
+            HealthState::Degraded
+        } else {
+            HealthState::Healthy
+        };
+        Self {
+            state: verdict,
+            is_leader: raft.state == RaftState::Leader,
+            has_controller,
+            is_active: session.is_active(),
+            node_count,
+            healthy_nodes,
+            topic_count: state.topic_count(),
+            partition_count: state.partition_count(),
+            offline_partitions,
+            under_replicated_partitions,
+            under_min_isr_partitions,
+            failed_local_logs,
+        }
+    }
+}

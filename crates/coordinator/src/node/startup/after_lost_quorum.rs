@@ -1,0 +1,183 @@
+//! The steps that a surviving node takes at its first start after a quorum recovery. See
+//! [`crate::lost_quorum`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
+use rivven_core_types::{BrokerId, FencedState, LogStore, PartitionId, PartitionState};
+use rivven_metadata::{BrokerRecord, ClusterState, Command};
+
+use crate::environment::blocking;
+use crate::error::CoordinatorError;
+use crate::node::{ClusterCoordinator, Inner};
+use crate::recovery::quorum_record::RecoveryFile;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Number of producer id blocks to skip. The lost nodes may have allocated blocks that the
+/// survivors do not know of, and the batches of a second producer with the same id would be dropped
+/// as duplicates.
+const SKIPPED_PRODUCER_BLOCKS: usize = 100;
+/// Maximum number of concurrent unclean elections.
+const MAX_ELECTIONS: usize = 64;
+
+/// Completes a recovery, if one is pending. Must return before this node's controller fences any broker.
+pub(crate) async fn resume(
+    inner: &Inner,
+    logs: &Arc<dyn LogStore>,
+) -> Result<(), CoordinatorError> {
+    if !inner.generations.recovery().is_pending() {
+        return Ok(());
+    }
+    while !(inner.generations.gate().is_open() && inner.members.is_current().await) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    fence_non_members(inner).await;
+    while let Err(error) = skip_producer_ids(inner).await {
+        tracing::warn!(%error, "cannot skip producer ids yet");
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    let file = Arc::clone(inner.generations.recovery());
+    let (logs, state) = (Arc::clone(logs), inner.state.current());
+    let name = inner.config.node.name.clone();
+    let finish = move || {
+        if let Some(own) = state.broker_by_name(&name) {
+            let is_alone = |partition: &&PartitionState| {
+                let mut others = partition.replicas.iter().filter(|b| **b != own.id);
+                others.all(|other| is_lost(*other, &state, &file))
+            };
+            let alone = state.partitions_of(own.id).filter(is_alone);
+            raise_high_watermarks(&*logs, alone.map(|partition| partition.id).collect())?;
+        }
+        file.finish_fencing()
+    };
+    blocking::run(&inner.ports.io, "rivven-recovery", finish).await?
+}
+
+fn is_lost(broker: BrokerId, state: &ClusterState, file: &RecoveryFile) -> bool {
+    state
+        .broker(broker)
+        .is_some_and(|b| file.is_lost(b.raft_id))
+}
+
+/// Commits the whole log of each partition that has no other replica left, so that no leader can
+/// truncate it. The checkpoint lags, and the high watermark does not advance below min ISR. Without
+/// this, consumers would not see acknowledged records until new nodes have joined.
+fn raise_high_watermarks(
+    logs: &dyn LogStore,
+    partitions: BTreeSet<PartitionId>,
+) -> Result<(), CoordinatorError> {
+    // Errors are ignored: the checkpoint is only a hint, and registration reports logs that cannot
+    // be opened.
+    let checkpoint = logs.load_checkpoint().unwrap_or_default();
+    let mut checkpoint: BTreeMap<_, _> = checkpoint.into_iter().collect();
+    for partition in logs.list()?.into_iter().filter(|p| partitions.contains(p)) {
+        if let Ok(opened) = logs.open(partition) {
+            checkpoint.insert(partition, opened.log.log_end());
+        }
+    }
+    Ok(logs.save_checkpoint(&Vec::from_iter(checkpoint))?)
+}
+
+/// Fences the brokers that are not members of the metadata Raft group. Such brokers exist only
+/// after a forced membership change. This node's metadata must be current.
+pub(crate) async fn fence_non_members(inner: &Inner) {
+    loop {
+        let state = inner.state.current();
+        let Ok(membership) = inner.raft.membership() else {
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        let is_due = |broker: &&BrokerRecord| {
+            matches!(
+                broker.state,
+                FencedState::Active | FencedState::ShuttingDown
+            ) && membership.members().all(|m| m.raft_id != broker.raft_id)
+        };
+        let Some(lost) = state.brokers().find(is_due) else {
+            return;
+        };
+        let command = Command::FenceBroker {
+            broker: lost.id,
+            node_epoch: lost.node_epoch,
+        };
+        let node = &lost.info.name;
+        match inner.proposer.commit(&command, DEADLINE).await {
+            Ok(_) => tracing::warn!(%node, "fenced a broker that was lost with the quorum"),
+            Err(error) => {
+                tracing::warn!(%node, %error, "cannot fence a lost broker yet");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn skip_producer_ids(inner: &Inner) -> Result<(), CoordinatorError> {
+    let state = inner.state.current();
+    let Some(own) = state.broker_by_name(&inner.config.node.name) else {
+        return Ok(());
+    };
+    let command = Command::AllocateProducerIds {
+        broker: own.id,
+        node_epoch: own.node_epoch,
+    };
+    let blocks = (0..SKIPPED_PRODUCER_BLOCKS).map(|_| inner.proposer.commit(&command, DEADLINE));
+    let mut results = join_all(blocks).await.into_iter();
+    results.try_for_each(|result| result.map(drop))
+}
+
+/// Runs the unclean elections that the operator requested, once every survivor can report its logs.
+pub(crate) async fn elect_accepting_loss(node: ClusterCoordinator) {
+    let file = Arc::clone(node.inner.generations.recovery());
+    while !(survivors_serve(&node).await && elect_all(&node).await) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    let finish = move || file.finish_elections();
+    let finished = blocking::run(&node.inner.ports.io, "rivven-identity", finish).await;
+    if let Err(error) = finished.and_then(|result| result) {
+        node.inner.failure.send_replace(Some(Arc::new(error)));
+    }
+}
+
+async fn survivors_serve(node: &ClusterCoordinator) -> bool {
+    let (state, recovery) = (node.cluster_state(), node.recovery());
+    let file = node.inner.generations.recovery();
+    let survivors = state
+        .brokers()
+        .filter(|b| file.is_survivor(b.raft_id) && b.state != FencedState::Removed);
+    let serving = join_all(survivors.map(|broker| recovery.is_serving(broker, &state))).await;
+    serving.into_iter().all(|is_serving| is_serving)
+}
+
+/// Returns false if an election must be retried.
+async fn elect_all(node: &ClusterCoordinator) -> bool {
+    let state = node.cluster_state();
+    let is_lost = |id: &BrokerId| is_lost(*id, &state, node.inner.generations.recovery());
+    let is_due = |partition: &&PartitionState| {
+        partition.isr.iter().chain(&partition.elr).all(is_lost)
+            && partition.replicas.iter().any(is_lost)
+            && partition.replicas.iter().any(|b| state.is_active(*b))
+    };
+    let due: Vec<PartitionId> = state.leaderless().filter(is_due).map(|p| p.id).collect();
+    let elections = stream::iter(due).map(|partition| elect(node, partition));
+    let settled: Vec<bool> = elections.buffer_unordered(MAX_ELECTIONS).collect().await;
+    settled.into_iter().all(|is_settled| is_settled)
+}
+
+async fn elect(node: &ClusterCoordinator, partition: PartitionId) -> bool {
+    let Err(error) = node.elect_unclean(partition, DEADLINE).await else {
+        return true;
+    };
+    let state = node.cluster_state();
+    if state
+        .partition(&partition)
+        .is_none_or(|p| p.leader.is_some())
+    {
+        return true;
+    }
+    tracing::warn!(%partition, %error, "an unclean election has failed");
+    matches!(error, CoordinatorError::Rejected(reason) if !reason.is_retriable())
+}

@@ -1,0 +1,150 @@
+//! Starts a node on real sockets, files and threads.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rivven_core_types::{Address, BoxFuture, OsEntropy, OsVfs, SystemClock};
+use rivven_raft_store::{RuntimeHooks, ThreadExecutor};
+use rivven_transport::TransportRuntimes;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+
+use crate::environment::network::{BoundNetwork, NetworkFactory, NetworkIdentity, SocketNetwork};
+use crate::error::CoordinatorError;
+use crate::node::{ClusterCoordinator, CoordinatorPorts};
+use crate::settings::Resolved;
+
+/// Worker threads of the control runtime.
+const CONTROL_THREADS: usize = 1;
+
+impl CoordinatorPorts {
+    /// Uses the operating system's clock, randomness, file system and threads. `control` runs
+    /// consensus, membership and sessions, and `data` runs record I/O.
+    pub fn production(network: impl NetworkFactory, control: Handle, data: Handle) -> Self {
+        Self {
+            vfs: Arc::new(OsVfs),
+            clock: Arc::new(SystemClock::default()),
+            entropy: Arc::new(OsEntropy),
+            io: Arc::new(ThreadExecutor),
+            network: Arc::new(network),
+            control,
+            runtime: RuntimeHooks::Production,
+            data,
+        }
+    }
+}
+
+/// Runtimes that were created for one node.
+#[derive(Default)]
+struct OwnedRuntimes(Vec<Runtime>);
+
+impl OwnedRuntimes {
+    fn add(&mut self, name: &str, threads: usize) -> Result<Handle, CoordinatorError> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(threads)
+            .thread_name(name)
+            .enable_all()
+            .build()
+            .map_err(CoordinatorError::Runtime)?;
+        let handle = runtime.handle().clone();
+        self.0.push(runtime);
+        Ok(handle)
+    }
+}
+
+impl Drop for OwnedRuntimes {
+    fn drop(&mut self) {
+        // A plain drop blocks, which panics inside an async task.
+        self.0.drain(..).for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Keeps the runtimes alive for as long as the node holds its network factory.
+struct HostedNetwork {
+    sockets: SocketNetwork,
+    _runtimes: Arc<OwnedRuntimes>,
+}
+
+impl NetworkFactory for HostedNetwork {
+    fn bind(
+        &self,
+        identity: NetworkIdentity,
+    ) -> BoxFuture<'static, Result<BoundNetwork, CoordinatorError>> {
+        self.sockets.bind(identity)
+    }
+}
+
+/// Starts a node on `runtimes`, or on new ones.
+pub(super) async fn start(
+    resolved: Resolved,
+    runtimes: Option<TransportRuntimes>,
+) -> Result<ClusterCoordinator, CoordinatorError> {
+    let mut owned = OwnedRuntimes::default();
+    let runtimes = match runtimes {
+        Some(runtimes) => runtimes,
+        None => {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            TransportRuntimes {
+                control: owned.add("rivven-control", CONTROL_THREADS)?,
+                data: owned.add("rivven-data", cores.saturating_sub(CONTROL_THREADS).max(1))?,
+            }
+        }
+    };
+    let owned = Arc::new(owned);
+    let (done, outcome) = oneshot::channel();
+    // Raft spawns its tasks on the current runtime, so the node must start on the control runtime.
+    runtimes.control.clone().spawn(async move {
+        let started = start_here(resolved, runtimes, Arc::clone(&owned)).await;
+        // If the caller was cancelled, no handle is left that could stop the node.
+        if let Err(Ok(node)) = done.send(started) {
+            node.abandon().await;
+        }
+    });
+    let lost = |_| io::Error::other("the control runtime stopped while the node started");
+    outcome.await.map_err(|e| CoordinatorError::Task(lost(e)))?
+}
+
+async fn start_here(
+    resolved: Resolved,
+    runtimes: TransportRuntimes,
+    owned: Arc<OwnedRuntimes>,
+) -> Result<ClusterCoordinator, CoordinatorError> {
+    let listen = lookup(&resolved.cluster_listen).await?;
+    let sockets = SocketNetwork::new(listen, resolved.security.clone(), runtimes.clone())
+        .with_compression(resolved.compression)
+        .with_limits(resolved.transport_limits);
+    #[cfg(feature = "quic")]
+    let sockets = match resolved.quic {
+        Some(quic) => sockets.with_quic(rivven_transport::QuicListen {
+            listen: lookup(&quic.listen).await?,
+            advertised: Some(quic.advertised),
+            config: rivven_transport::QuicConfig {
+                early_data: quic.early_data,
+                ..rivven_transport::QuicConfig::default()
+            },
+        }),
+        None => sockets,
+    };
+    let network = HostedNetwork {
+        sockets,
+        _runtimes: owned,
+    };
+    let ports = CoordinatorPorts::production(network, runtimes.control, runtimes.data);
+    let (config, limits) = (resolved.coordinator, resolved.state_limits);
+    let node = ClusterCoordinator::start_with_limits(config, ports, limits).await?;
+    if let Some(files) = resolved.secrets {
+        node.spawn_control(files.reload(resolved.security, node.clone()));
+    }
+    Ok(node)
+}
+
+async fn lookup(address: &Address) -> Result<SocketAddr, CoordinatorError> {
+    let found = tokio::net::lookup_host((address.host(), address.port())).await;
+    let none = || io::Error::other("the name has no address");
+    let first = found.and_then(|mut found| found.next().ok_or_else(none));
+    first.map_err(|source| CoordinatorError::Resolve {
+        address: address.clone(),
+        source,
+    })
+}

@@ -1,0 +1,52 @@
+//! A broker's first registration after a start. It reports the replicas that have lost records.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rivven_core_types::{LogStore, PartitionId, planted};
+use rivven_isr::LocalBroker;
+
+use super::after_lost_quorum;
+use crate::broker::session::{BrokerSession, DiskInventory};
+use crate::environment::blocking;
+use crate::error::CoordinatorError;
+use crate::node::Inner;
+
+pub(crate) async fn register(
+    inner: &Inner,
+    session: &BrokerSession,
+    inventory: &DiskInventory,
+    logs: &Arc<dyn LogStore>,
+) -> Result<LocalBroker, CoordinatorError> {
+    let is_stale = inner.generations.wait_until_checked().await;
+    after_lost_quorum::fence_non_members(inner).await;
+    let mut lossy: BTreeSet<PartitionId> = inventory.lossy.iter().copied().collect();
+    let state = inner.state.current();
+    if is_stale && let Some(own) = state.broker_by_name(&inner.config.node.name) {
+        lossy.extend(state.partitions_of(own.id).map(|partition| partition.id));
+    }
+    let mut lossy: Vec<PartitionId> = lossy.into_iter().collect();
+    let mut local = session.register(&lossy).await;
+    // A broker is not elected before its first heartbeat, so it can still correct its registration.
+    let missing = inventory.missing(local.id, &inner.state.current());
+    if !missing.is_empty() && !planted("coordinator.missing-log-not-told") {
+        tracing::error!(
+            logs = missing.len(),
+            "logs that this broker should hold are gone"
+        );
+        lossy.extend(missing);
+        local = session.register(&lossy).await;
+    }
+    if is_stale {
+        inner.generations.finish_restore().await?;
+    }
+    // The controller now knows of every loss, so the log store can clear its markers.
+    let (logs, truncated) = (Arc::clone(logs), inventory.lossy.clone());
+    let acknowledge = move || {
+        logs.remember_stored()?;
+        let mut truncated = truncated.into_iter();
+        truncated.try_for_each(|partition| logs.acknowledge_cut(partition))
+    };
+    blocking::run(&inner.ports.io, "rivven-recovery", acknowledge).await??;
+    Ok(local)
+}

@@ -1,0 +1,480 @@
+//! Commits metadata commands from any node, and handles the proposals that peers forward.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::{
+    Clock, Lane, LogIndex, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposed, Proposer,
+    RaftGroupId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+};
+use rivven_metadata::{ClusterState, Command, CommandResult, LevelCommand, Rejection};
+use rivven_raft_store::RaftHandle;
+
+use crate::error::CoordinatorError;
+use crate::messages::{self, ProposeReply, ProposeRequest};
+use crate::raft::state_watch::StateWatch;
+
+/// Pause before a proposal is retried while the leader is unknown or unreachable.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Time allowed for the network in addition to the proposal's deadline.
+const NETWORK_SLACK: Duration = Duration::from_millis(50);
+/// Maximum time that this node spends on a forwarded proposal.
+const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(30);
+
+/// A committed command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Committed {
+    pub(crate) index: LogIndex,
+    pub(crate) result: CommandResult,
+}
+
+/// The leader's response to a proposal.
+struct Answered {
+    proposed: Proposed,
+    /// The time left until the deadline.
+    left: Duration,
+    /// Whether an earlier attempt may have been executed.
+    is_repeated: bool,
+}
+
+/// Proposes metadata commands: locally if this node is the Raft leader, otherwise by forwarding.
+#[derive(Clone)]
+pub(crate) struct MetadataProposer {
+    own_name: NodeName,
+    raft: RaftHandle,
+    rpc: Arc<dyn PeerRpc>,
+    clock: Arc<dyn Clock>,
+    state: StateWatch,
+}
+
+impl MetadataProposer {
+    pub(crate) fn new(
+        own_name: NodeName,
+        raft: RaftHandle,
+        rpc: Arc<dyn PeerRpc>,
+        clock: Arc<dyn Clock>,
+        state: StateWatch,
+    ) -> Self {
+        Self {
+            own_name,
+            raft,
+            rpc,
+            clock,
+            state,
+        }
+    }
+
+    /// Commits `command` and waits until this node has applied it, so that the caller reads its own
+    /// write. Transient failures are retried until `deadline`. That is safe because every command
+    /// carries the epochs that it expects, so a second execution is refused or has no effect. If
+    /// the command's metadata level is not active on this node yet, this waits for it until
+    /// `deadline`.
+    pub(crate) async fn commit(
+        &self,
+        command: &Command,
+        deadline: Duration,
+    ) -> Result<Committed, CoordinatorError> {
+        let answered = self.propose(command, deadline).await?;
+        self.applied_here(answered.proposed, answered.left).await
+    }
+
+    /// Like [`Self::commit`], for a command whose second execution is refused. `is_done` recognises
+    /// that refusal. It counts as success if an earlier attempt had an unknown outcome.
+    pub(crate) async fn commit_once(
+        &self,
+        command: &Command,
+        deadline: Duration,
+        is_done: impl FnOnce(&Rejection) -> bool,
+    ) -> Result<(), CoordinatorError> {
+        let answered = self.propose(command, deadline).await?;
+        let (index, left) = (answered.proposed.index, answered.left);
+        match self.applied_here(answered.proposed, left).await {
+            Err(CoordinatorError::Rejected(refusal))
+                if answered.is_repeated && is_done(&refusal) =>
+            {
+                self.raft.wait_applied(index, left).await?;
+                Ok(())
+            }
+            outcome => outcome.map(drop),
+        }
+    }
+
+    async fn propose(
+        &self,
+        command: &Command,
+        deadline: Duration,
+    ) -> Result<Answered, CoordinatorError> {
+        let started = self.clock.now();
+        let bytes = encode_when_active(command, &self.state, deadline).await?;
+        let mut is_repeated = false;
+        loop {
+            let left = deadline.saturating_sub(self.clock.now().since(started));
+            let error = match self.propose_once(bytes.clone(), left).await {
+                Ok(proposed) => {
+                    return Ok(Answered {
+                        proposed,
+                        left,
+                        is_repeated,
+                    });
+                }
+                Err(
+                    error @ (ProposeError::TooLarge { .. } | ProposeError::NotUnderstood { .. }),
+                ) => return Err(error.into()),
+                Err(error) => error,
+            };
+            if self.clock.now().since(started) + RETRY_PAUSE >= deadline {
+                return Err(error.into());
+            }
+            is_repeated |= matches!(error, ProposeError::Unknown { .. });
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn applied_here(
+        &self,
+        proposed: Proposed,
+        deadline: Duration,
+    ) -> Result<Committed, CoordinatorError> {
+        let result = CommandResult::decode(&proposed.result)
+            .map_err(|e| CoordinatorError::UnexpectedAnswer(e.to_string()))?;
+        let result = result.into_result();
+        // Other refusals imply no change that this node would have to wait for.
+        if result.as_ref().err().is_none_or(may_follow_own_attempt) {
+            self.raft.wait_applied(proposed.index, deadline).await?;
+        }
+        let result = result?;
+        Ok(Committed {
+            index: proposed.index,
+            result,
+        })
+    }
+
+    async fn propose_once(
+        &self,
+        command: Bytes,
+        deadline: Duration,
+    ) -> Result<Proposed, ProposeError> {
+        match self
+            .raft
+            .propose(RaftGroupId::METADATA, command.clone(), deadline)
+            .await
+        {
+            Err(ProposeError::NotLeader {
+                leader: Some(leader),
+            }) if leader != self.own_name => self.forward(&leader, command, deadline).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn forward(
+        &self,
+        leader: &NodeName,
+        command: Bytes,
+        deadline: Duration,
+    ) -> Result<Proposed, ProposeError> {
+        let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
+        let request = ProposeRequest {
+            group: RaftGroupId::METADATA,
+            deadline_ms,
+        };
+        let failed = |e: RpcError| {
+            let reason = format!("forwarding to {leader}: {e}");
+            if e.maybe_executed() {
+                ProposeError::Unknown { reason }
+            } else {
+                ProposeError::Unavailable { reason }
+            }
+        };
+        let request = RpcRequest {
+            kind: RpcKind::PROPOSE,
+            lane: Lane::Rpc,
+            meta: messages::encode(&request).map_err(failed)?,
+            body: command,
+            deadline: deadline + NETWORK_SLACK,
+        };
+        let response = self.rpc.call(leader, request).await.map_err(failed)?;
+        let reply: ProposeReply = messages::decode(&response.meta).map_err(failed)?;
+        match reply {
+            ProposeReply::Committed { index } => Ok(Proposed {
+                index,
+                result: response.body,
+            }),
+            ProposeReply::NotLeader { leader } => Err(ProposeError::NotLeader { leader }),
+            ProposeReply::NotInitialized => Err(ProposeError::NotInitialized),
+            ProposeReply::Overloaded => Err(ProposeError::Overloaded),
+            ProposeReply::TooLarge { length, max } => Err(ProposeError::TooLarge {
+                length: usize::try_from(length).unwrap_or(usize::MAX),
+                max: usize::try_from(max).unwrap_or(usize::MAX),
+            }),
+            ProposeReply::NotUnderstood { reason } => Err(ProposeError::NotUnderstood { reason }),
+            ProposeReply::Unknown { reason } => Err(ProposeError::Unknown { reason }),
+            ProposeReply::Unavailable { reason } | ProposeReply::Forbidden { reason } => {
+                Err(ProposeError::Unavailable { reason })
+            }
+        }
+    }
+
+    /// Handles a proposal that a peer forwarded.
+    pub(crate) fn answer(
+        &self,
+        peer: &PeerIdentity,
+        request: RpcRequest,
+        state: &ClusterState,
+    ) -> Reply {
+        let asked: ProposeRequest = match messages::decode(&request.meta) {
+            Ok(asked) => asked,
+            Err(e) => return Reply::Now(Err(e)),
+        };
+        if let Err(refusal) = admit(peer, &request.body, state) {
+            tracing::warn!(peer = %peer.name, ?refusal, "refused a forwarded proposal");
+            return Reply::Now(respond(&refusal, Bytes::new()));
+        }
+        let deadline = Duration::from_millis(asked.deadline_ms).min(MAX_FORWARDED_DEADLINE);
+        let outcome = self.raft.propose(asked.group, request.body, deadline);
+        Reply::Later(Box::pin(async move {
+            match outcome.await {
+                Ok(proposed) => respond(&ProposeReply::committed(&proposed), proposed.result),
+                Err(e) => respond(&refusal(e), Bytes::new()),
+            }
+        }))
+    }
+}
+
+/// Whether a repeat of an already applied command gets this refusal. The proposer detects that case
+/// from this node's metadata, so the node must first apply the log up to the refusal.
+const fn may_follow_own_attempt(refusal: &Rejection) -> bool {
+    matches!(
+        refusal,
+        Rejection::TopicExists { .. }
+            | Rejection::InvalidPartitionCount { .. }
+            | Rejection::NoReassignment { .. }
+    )
+}
+
+/// Checks and encodes a command. Every proposal passes through this function or [`admit`].
+///
+/// # Errors
+/// [`CoordinatorError::Rejected`] if the command's metadata level is not active.
+/// [`CoordinatorError::InvalidRequest`] if the command is too large.
+pub(crate) fn encode(command: &Command, state: &ClusterState) -> Result<Bytes, CoordinatorError> {
+    state.check_level(command)?;
+    command
+        .encode()
+        .map_err(|e| CoordinatorError::InvalidRequest(e.to_string()))
+}
+
+/// Like [`encode`], but waits for the level, because this node may lag behind the node that raised
+/// it.
+async fn encode_when_active(
+    command: &Command,
+    state: &StateWatch,
+    deadline: Duration,
+) -> Result<Bytes, CoordinatorError> {
+    let mut changes = state.subscribe();
+    let active = async {
+        loop {
+            match encode(command, &state.current()) {
+                Err(CoordinatorError::Rejected(Rejection::LevelTooLow { .. })) => {}
+                outcome => return outcome,
+            }
+            if changes.changed().await.is_err() {
+                return Err(CoordinatorError::Shutdown);
+            }
+        }
+    };
+    match tokio::time::timeout(deadline, active).await {
+        Ok(outcome) => outcome,
+        Err(_) => encode(command, &state.current()),
+    }
+}
+
+fn respond(reply: &ProposeReply, body: Bytes) -> Result<RpcResponse, RpcError> {
+    Ok(RpcResponse {
+        meta: messages::encode(reply)?,
+        body,
+    })
+}
+
+fn refusal(error: ProposeError) -> ProposeReply {
+    match error {
+        ProposeError::NotLeader { leader } => ProposeReply::NotLeader { leader },
+        ProposeError::NotInitialized => ProposeReply::NotInitialized,
+        ProposeError::Overloaded => ProposeReply::Overloaded,
+        ProposeError::TooLarge { length, max } => ProposeReply::TooLarge {
+            length: length as u64,
+            max: max as u64,
+        },
+        ProposeError::NotUnderstood { reason } => ProposeReply::NotUnderstood { reason },
+        ProposeError::Unknown { reason } => ProposeReply::Unknown { reason },
+        ProposeError::Unavailable { reason } => ProposeReply::Unavailable { reason },
+        other => ProposeReply::Unavailable {
+            reason: other.to_string(),
+        },
+    }
+}
+
+/// Checks whether a peer may propose this command. A command that this build cannot decode gets its
+/// own refusal, so that the sender does not retry it.
+fn admit(peer: &PeerIdentity, command: &[u8], state: &ClusterState) -> Result<(), ProposeReply> {
+    let command = Command::decode(command).map_err(|e| ProposeReply::NotUnderstood {
+        reason: e.to_string(),
+    })?;
+    authorize(peer, &command, state).map_err(|reason| ProposeReply::Forbidden { reason })?;
+    let early = |e: Rejection| ProposeReply::Unavailable {
+        reason: e.to_string(),
+    };
+    state.check_level(&command).map_err(early)
+}
+
+/// A peer may propose broker commands only for itself. Only the controller may propose session
+/// commands.
+fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Result<(), String> {
+    let sender = match command {
+        Command::RegisterBroker { info, .. } => Some(info.name.clone()),
+        Command::Level(LevelCommand::Register(registration)) => {
+            Some(registration.info.name.clone())
+        }
+        Command::AlterPartitions { broker, .. } | Command::AllocateProducerIds { broker, .. } => {
+            state.broker(*broker).map(|record| record.info.name.clone())
+        }
+        Command::CreateTopic { .. }
+        | Command::CreateTopicWithOptions(..)
+        | Command::DeleteTopic { .. }
+        | Command::RemoveBroker { .. }
+        | Command::AlterTopic { .. }
+        | Command::Topic { .. }
+        | Command::ElectUnclean { .. }
+        | Command::ElectLongest { .. }
+        | Command::Place(_) => Some(peer.name.clone()),
+        _ => None,
+    };
+    if sender.as_ref() == Some(&peer.name) {
+        return Ok(());
+    }
+    Err(format!("{} must not propose this command", peer.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::builds::{Builds, registration};
+    use rivven_core_types::{BrokerId, ClusterId, Incarnation, NodeEpoch};
+    use rivven_metadata::{MetadataLevel, TopicAction, TopicOption, TopicSpec};
+
+    fn peer() -> PeerIdentity {
+        PeerIdentity {
+            name: NodeName::new("node-2").unwrap(),
+            incarnation: Incarnation::from_bytes([2; 16]),
+            cluster: None,
+        }
+    }
+
+    #[test]
+    fn a_peer_may_speak_for_itself_only_and_never_for_the_controller() {
+        let state = ClusterState::default();
+        let (broker, node_epoch) = (BrokerId::new(1), NodeEpoch::new(1));
+        let fence = Command::FenceBroker { broker, node_epoch };
+        let form = Command::FormCluster {
+            cluster_id: ClusterId::from_bytes([1; 16]),
+        };
+        let of_another = Command::AllocateProducerIds { broker, node_epoch };
+        let (from, to) = (MetadataLevel::FIRST, MetadataLevel::new(2));
+        let raise = Command::Level(LevelCommand::Raise { from, to });
+        let register = |name: &str| {
+            let mut registration = registration(3, 1, 2);
+            registration.info.name = NodeName::new(name).unwrap();
+            registration.into_command()
+        };
+        for command in [fence, form, of_another, raise, register("node-3")] {
+            assert!(
+                matches!(
+                    admit(&peer(), &command.encode().unwrap(), &state),
+                    Err(ProposeReply::Forbidden { .. })
+                ),
+                "{command:?}"
+            );
+        }
+        let delete = Command::DeleteTopic {
+            name: "t".parse().unwrap(),
+        };
+        let create = TopicSpec::new("t".parse().unwrap(), vec![vec![broker]]);
+        let create = create.into_command(vec![TopicOption::TimestampAfterMaxMs(Some(1))]);
+        assert_eq!(authorize(&peer(), &create, &state), Ok(()));
+        for command in [delete, register("node-2")] {
+            assert!(admit(&peer(), &command.encode().unwrap(), &state).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_command_of_another_version_is_not_understood_rather_than_forbidden() {
+        let state = ClusterState::default();
+        let delete = Command::DeleteTopic {
+            name: "t".parse().unwrap(),
+        };
+        let mut later = delete.encode().unwrap().to_vec();
+        later[0] += 1;
+        for bytes in [&later[..], b"junk"] {
+            let refused = admit(&peer(), bytes, &state);
+            assert!(matches!(refused, Err(ProposeReply::NotUnderstood { .. })));
+        }
+    }
+
+    fn later_command() -> Command {
+        Command::Topic {
+            name: "t".parse().unwrap(),
+            id: rivven_core_types::TopicId::from_bytes([1; 16]),
+            action: TopicAction::Delete,
+        }
+    }
+
+    fn too_early<T: std::fmt::Debug>(outcome: Result<T, CoordinatorError>) {
+        assert!(
+            matches!(
+                outcome,
+                Err(CoordinatorError::Rejected(Rejection::LevelTooLow { .. }))
+            ),
+            "{outcome:?}"
+        );
+    }
+
+    /// In the log, such a command would stop the nodes that cannot decode it.
+    #[test]
+    fn a_command_of_a_later_level_is_proposed_by_nobody_until_the_level_is_active() {
+        let mut builds = Builds::new();
+        builds.register(1, 1, 2);
+        let bytes = later_command().encode().unwrap();
+        too_early(encode(&later_command(), builds.state()));
+        let forwarded = admit(&peer(), &bytes, builds.state());
+        // The sender retries until its deadline.
+        assert!(
+            matches!(&forwarded, Err(ProposeReply::Unavailable { reason })
+                if reason.contains("metadata level 2 is needed")),
+            "{forwarded:?}"
+        );
+        builds.raise(1, 2);
+        assert_eq!(encode(&later_command(), builds.state()).unwrap(), bytes);
+        assert!(admit(&peer(), &bytes, builds.state()).is_ok());
+    }
+
+    /// The leader has applied the new level, but this node has not.
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_lags_behind_the_raise_waits_for_it_until_the_deadline() {
+        let deadline = Duration::from_secs(3);
+        let (state, command) = (StateWatch::default(), later_command());
+        let mut builds = Builds::new();
+        builds.register(1, 1, 2);
+        state.publish(Arc::new(builds.state().clone()));
+        let started = tokio::time::Instant::now();
+        too_early(encode_when_active(&command, &state, deadline).await);
+        assert!(started.elapsed() >= deadline);
+
+        builds.raise(1, 2);
+        let raised = async {
+            tokio::task::yield_now().await;
+            state.publish(Arc::new(builds.state().clone()));
+        };
+        let (encoded, ()) = tokio::join!(encode_when_active(&command, &state, deadline), raised);
+        assert_eq!(encoded.unwrap(), command.encode().unwrap());
+    }
+}

@@ -1,0 +1,621 @@
+//! Announces this node's generation to the voters, handles their announcements, and takes a stale
+//! node through its quarantine. The survivors of a lost quorum go through the same quarantine,
+//! which elects the most up-to-date log among them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rivven_core_types::{
+    Address, Incarnation, Lane, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind,
+    RpcRequest, RpcResponse, SharedIoExecutor,
+};
+use rivven_raft_store::RaftHandle;
+
+use super::gate::{Access, GROUPS, SharedGate};
+use super::messages::{Announcement, Generation, GroupReport, Leadership, Report};
+use super::quarantine::{LocalView, Quarantine};
+use super::record::{Condition, RecordFile};
+use crate::config::CoordinatorConfig;
+use crate::environment::blocking;
+use crate::environment::network::ClusterNetwork;
+use crate::error::CoordinatorError;
+use crate::messages;
+use crate::node::CoordinatorPorts;
+use crate::raft::state_watch::StateWatch;
+use crate::recovery::quorum_record::RecoveryFile;
+
+/// How often a node advances and announces its generation.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two attempts to reach a voter after a start, and between a stale node's rounds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const CALL_DEADLINE: Duration = Duration::from_secs(1);
+/// A process that is running announces a new generation within this time.
+const CLONE_CHECK: Duration = Duration::from_millis(2_500);
+/// How long a peer's earlier process gets to respond when a new one appears at another address.
+const ORIGINAL_DEADLINE: Duration = Duration::from_millis(500);
+/// How often a stale node logs that it is waiting, in rounds.
+const REPORT_ROUNDS: u32 = 50;
+/// A stale node skips this many generations, which exceeds any generation that a stopped peer can
+/// have stored for it.
+const SKIPPED_GENERATIONS: u64 = 1 << 32;
+/// If there are fewer other voters than this, learners also store this node's generation.
+const MIN_WITNESSES: usize = 2;
+
+struct Progress {
+    announced: Generation,
+    /// A peer that has seen a later generation of this data directory, and that generation.
+    contradiction: Option<(NodeName, Generation)>,
+    /// Whether every voter has responded or failed to respond at least once.
+    has_asked_all: bool,
+    /// Whether the broker has decided which replicas to register as having lost records.
+    is_registering: bool,
+    /// The peers to which the last announcement failed, with the error.
+    unresponsive: BTreeMap<NodeName, String>,
+}
+
+/// One node's side of the exchange.
+pub(crate) struct Generations {
+    name: NodeName,
+    address: Address,
+    incarnation: Incarnation,
+    file: Arc<RecordFile>,
+    recovery: Arc<RecoveryFile>,
+    gate: SharedGate,
+    progress: Mutex<Progress>,
+    rafts: [RaftHandle; GROUPS],
+    /// A leader counts as confirmed if a quorum has acknowledged it within this time.
+    lease: Duration,
+    state: StateWatch,
+    network: Arc<dyn ClusterNetwork>,
+    io: SharedIoExecutor,
+}
+
+impl Generations {
+    /// Opens the gate for all peers but the voters, unless the node starts in quarantine. The Raft
+    /// nodes must have started.
+    pub(crate) fn new(
+        (config, ports): (&CoordinatorConfig, &CoordinatorPorts),
+        incarnation: Incarnation,
+        (file, recovery, gate): (RecordFile, Arc<RecoveryFile>, SharedGate),
+        rafts: [RaftHandle; GROUPS],
+        state: StateWatch,
+        network: Arc<dyn ClusterNetwork>,
+    ) -> Self {
+        let at_start = file.record().generation;
+        let progress = Progress {
+            announced: Generation {
+                process: ports.entropy.next_u64(),
+                at_start,
+                current: at_start,
+            },
+            contradiction: None,
+            has_asked_all: false,
+            is_registering: false,
+            unresponsive: BTreeMap::new(),
+        };
+        let this = Self {
+            name: config.node.name.clone(),
+            address: config.node.cluster_addr.clone(),
+            incarnation,
+            file: Arc::new(file),
+            recovery,
+            gate,
+            progress: Mutex::new(progress),
+            rafts,
+            lease: Duration::from_millis(config.raft.election_timeout_max_ms),
+            state,
+            network,
+            io: Arc::clone(&ports.io),
+        };
+        let (voters, is_quarantined) = (this.other_voters(), this.is_quarantined());
+        let mut gate = this.gate.lock();
+        gate.unchecked = voters;
+        if !is_quarantined {
+            gate.set_all(&Access::Open);
+        }
+        drop(gate);
+        this
+    }
+
+    pub(crate) const fn gate(&self) -> &SharedGate {
+        &self.gate
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) const fn recovery(&self) -> &Arc<RecoveryFile> {
+        &self.recovery
+    }
+
+    fn is_quarantined(&self) -> bool {
+        self.file.is_stale() || self.recovery.awaits_survivors()
+    }
+
+    /// Whether this node's logs may lack committed records because it was restored.
+    pub(crate) fn was_restored(&self) -> bool {
+        self.file.record().condition != Condition::Current
+    }
+
+    /// Describes why this node may not vote or lead yet, if its data directory is the cause.
+    pub(crate) fn quarantine_reason(&self) -> Option<&'static str> {
+        if self.recovery.awaits_survivors() {
+            Some("it waits for all other survivors of the lost quorum")
+        } else if self.file.is_stale() || self.progress().contradiction.is_some() {
+            Some("its data directory is an older copy, and it must catch up from the other voters")
+        } else {
+            None
+        }
+    }
+
+    /// Describes the voters that did not respond to the last announcement.
+    pub(crate) fn unresponsive_peers(&self) -> Vec<String> {
+        let (voters, progress) = (self.other_voters(), self.progress());
+        let describe = |peer: &NodeName| {
+            let error = progress.unresponsive.get(peer)?;
+            Some(format!("{peer} does not respond: {error}"))
+        };
+        voters.iter().filter_map(describe).collect()
+    }
+
+    fn other_voters(&self) -> BTreeSet<NodeName> {
+        let voters = self.rafts.iter().flat_map(|raft| raft.status().voters);
+        let names = voters.map(|voter| voter.name);
+        names.filter(|name| *name != self.name).collect()
+    }
+
+    /// The peers that store this node's generation.
+    fn witnesses(&self) -> BTreeSet<NodeName> {
+        let mut witnesses = self.other_voters();
+        for learner in self.rafts[0].status().learners {
+            if witnesses.len() < MIN_WITNESSES && learner.name != self.name {
+                witnesses.insert(learner.name);
+            }
+        }
+        witnesses
+    }
+
+    async fn save(&self) -> Result<u64, CoordinatorError> {
+        let file = Arc::clone(&self.file);
+        let saved = blocking::run(&self.io, "rivven-identity", move || file.save()).await?;
+        saved.map_err(CoordinatorError::DataDir)
+    }
+
+    /// Makes the next generation durable, together with the known generations of the peers.
+    async fn advance(&self) {
+        {
+            let mut record = self.file.record();
+            record.generation = record.generation.saturating_add(1);
+        }
+        match self.save().await {
+            Ok(saved) => {
+                let announced = &mut self.progress().announced;
+                announced.current = announced.current.max(saved);
+            }
+            // The previous generation stays in force. The stores report a failed disk.
+            Err(error) => tracing::debug!(%error, "cannot advance the generation"),
+        }
+    }
+
+    async fn announce(&self, peer: &NodeName, sent: &Announcement) -> Result<Report, RpcError> {
+        let request = RpcRequest {
+            kind: RpcKind::GENERATION,
+            lane: Lane::Rpc,
+            meta: messages::encode(sent)?,
+            body: Bytes::new(),
+            deadline: CALL_DEADLINE,
+        };
+        let response = self.network.call(peer, request).await;
+        let response = response.inspect_err(|error| self.gate.note_failure(peer, error))?;
+        let mut report: Report = messages::decode(&response.meta)?;
+        if !response.body.is_empty() {
+            report.cohort = Some(messages::decode(&response.body)?);
+        }
+        let mut record = self.file.record();
+        record.observe(peer, report.incarnation, report.generation);
+        Ok(report)
+    }
+
+    /// Compares generations with a peer, and opens the gate to it if they agree.
+    async fn compare_with(&self, peer: &NodeName) -> Option<Report> {
+        let generation = self.progress().announced;
+        let sent = Announcement {
+            generation,
+            address: self.address.clone(),
+            is_stale: self.is_quarantined(),
+            asks_to_advance: false,
+        };
+        let report = match self.announce(peer, &sent).await {
+            Ok(report) => report,
+            // The peer runs an earlier release, which stores no generations.
+            Err(RpcError::UnknownKind { .. }) => {
+                self.gate.lock().unchecked.remove(peer);
+                return None;
+            }
+            Err(error) => {
+                let error = error.to_string();
+                self.progress().unresponsive.insert(peer.clone(), error);
+                return None;
+            }
+        };
+        let mut progress = self.progress();
+        progress.unresponsive.remove(peer);
+        let own = progress.announced;
+        if let Some(seen) = report.seen.filter(|seen| own.is_older_copy_than(*seen)) {
+            self.gate.lock().set_all(&Access::Closed);
+            progress
+                .contradiction
+                .get_or_insert_with(|| (peer.clone(), seen));
+        } else if generation.has_advanced() {
+            self.gate.lock().unchecked.remove(peer);
+        }
+        Some(report)
+    }
+
+    /// The reports of those `peers` that respond.
+    async fn compare_with_all(&self, peers: &BTreeSet<NodeName>) -> BTreeMap<NodeName, Report> {
+        let compare = async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
+        let reports = join_all(peers.iter().cloned().map(compare)).await;
+        reports.into_iter().flatten().collect()
+    }
+
+    /// Compares generations with every voter as soon as it can be reached.
+    pub(crate) async fn check_voters(&self) {
+        let is_unchecked = |voter: &NodeName| self.gate.lock().unchecked.contains(voter);
+        let check = async |voter: NodeName| {
+            while is_unchecked(&voter) && self.other_voters().contains(&voter) {
+                // The first generation is advanced only once a peer has responded. Otherwise an isolated
+                // copy could overtake the original by restarting.
+                if self.compare_with(&voter).await.is_some() && self.needs_first_advance() {
+                    self.advance().await;
+                    self.compare_with(&voter).await;
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            self.gate.lock().unchecked.remove(&voter);
+        };
+        let voters = self.gate.lock().unchecked.clone();
+        join_all(voters.into_iter().map(check)).await;
+    }
+
+    fn needs_first_advance(&self) -> bool {
+        let progress = self.progress();
+        progress.contradiction.is_none() && !progress.announced.has_advanced()
+    }
+
+    /// Runs until the node must stop, and returns the reason.
+    pub(crate) async fn run(&self) -> CoordinatorError {
+        let mut quarantines: [Quarantine; GROUPS] = Default::default();
+        let mut leaders = BTreeSet::new();
+        let mut round = 0u32;
+        loop {
+            let peers = &self.witnesses() | &leaders;
+            let mut reports = self.compare_with_all(&peers).await;
+            let excluded_by = self.gate.lock().excluded_by.clone();
+            if let Some(by) = excluded_by {
+                let name = self.name.clone();
+                return CoordinatorError::Excluded { name, by };
+            }
+            self.progress().has_asked_all = true;
+            let contradiction = self.progress().contradiction.clone();
+            if let Some((witness, seen)) = contradiction {
+                if let Some(by) = self.find_original((&witness, seen), &reports).await {
+                    let name = self.name.clone();
+                    return CoordinatorError::Cloned { name, by };
+                }
+                if let Err(error) = self.become_stale(witness, seen).await {
+                    return error;
+                }
+            } else if self.gate.lock().is_open() {
+                leaders.clear();
+                // Only while a peer responds, for the same reason as in `check_voters`.
+                if !reports.is_empty() {
+                    self.tidy_record();
+                    self.advance().await;
+                }
+                tokio::time::sleep(INTERVAL).await;
+            } else {
+                reports.retain(|peer, report| !self.disagrees_on_recovery(peer, report));
+                leaders = self.learn_leaders(&reports);
+                self.steer(&mut quarantines, &reports);
+                round = round.wrapping_add(1);
+                if round.is_multiple_of(REPORT_ROUNDS) {
+                    let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));
+                    let silent: Vec<&str> = silent.map(NodeName::as_str).collect();
+                    if self.recovery.awaits_survivors() {
+                        tracing::warn!(
+                            ?silent,
+                            "waiting for the other survivors; each must run, after recover-quorum with the same --survivors"
+                        );
+                    } else {
+                        tracing::warn!(?silent, "the restored node waits for the other voters");
+                    }
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Whether the peer is lost, or was not part of the same recovery as this node. Its log is then
+    /// not comparable.
+    fn disagrees_on_recovery(&self, peer: &NodeName, report: &Report) -> bool {
+        let id = RaftNodeId::derive(peer, &report.incarnation);
+        self.recovery.awaits_survivors()
+            && (self.recovery.is_lost(id)
+                || self.recovery.is_survivor(id)
+                    && report.cohort.as_ref() != Some(self.recovery.cohort()))
+    }
+
+    /// Distinguishes a clone from a restored backup. Returns a peer that sees another process
+    /// advance this node's generation. A missing response proves nothing, so it waits until a peer
+    /// has responded twice.
+    async fn find_original(
+        &self,
+        (witness, seen): (&NodeName, Generation),
+        reports: &BTreeMap<NodeName, Report>,
+    ) -> Option<NodeName> {
+        let own = self.progress().announced.process;
+        let of_original = |report: &Report| {
+            let seen = report.seen.filter(|seen| seen.process != own);
+            seen.map(|seen| seen.current)
+        };
+        let earlier = reports.iter();
+        let mut earlier: BTreeMap<_, _> = earlier
+            .map(|(peer, r)| (peer.clone(), of_original(r)))
+            .collect();
+        earlier.entry(witness.clone()).or_insert(Some(seen.current));
+        let mut peers = self.witnesses();
+        peers.insert(witness.clone());
+        loop {
+            tokio::time::sleep(CLONE_CHECK).await;
+            let mut is_decided = false;
+            for (peer, report) in self.compare_with_all(&peers).await {
+                let latest = of_original(&report);
+                match earlier.insert(peer.clone(), latest) {
+                    Some(before) if latest > before => return Some(peer),
+                    Some(_) => is_decided = true,
+                    None => {}
+                }
+            }
+            if is_decided {
+                return None;
+            }
+        }
+    }
+
+    /// Records that this node is stale.
+    async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
+        let name = self.name.clone();
+        let skipped = {
+            let mut record = self.file.record();
+            let last = record.generation.max(seen.current);
+            record.generation = last.saturating_add(SKIPPED_GENERATIONS);
+            record.condition = Condition::Stale;
+            record.generation
+        };
+        self.save().await?;
+        let mut progress = self.progress();
+        if progress.is_registering {
+            return Err(CoordinatorError::StaleDataDir { name, by });
+        }
+        tracing::warn!(
+            witness = %by, found = progress.announced.at_start, expected = seen.current,
+            "the data directory is an older copy; this node neither votes nor leads until it has caught up"
+        );
+        metrics::counter!("rivven_cluster_stale_data_dir_total").increment(1);
+        (progress.announced.at_start, progress.announced.current) = (skipped - 1, skipped);
+        progress.contradiction = None;
+        Ok(())
+    }
+
+    /// Passes the addresses of the leaders that peers have reported to the network, and returns
+    /// their names.
+    fn learn_leaders(&self, reports: &BTreeMap<NodeName, Report>) -> BTreeSet<NodeName> {
+        let groups = reports.values().flat_map(|report| &report.groups);
+        let leaders = groups.filter_map(|group| group.leader.clone());
+        let leaders: BTreeMap<_, _> = leaders.filter(|(name, _)| *name != self.name).collect();
+        for (name, address) in &leaders {
+            if !reports.contains_key(name) {
+                self.network.add_peer(name.clone(), address.clone());
+            }
+        }
+        leaders.into_keys().collect()
+    }
+
+    /// Sets the gate of each group that is still in quarantine.
+    fn steer(&self, quarantines: &mut [Quarantine; GROUPS], reports: &BTreeMap<NodeName, Report>) {
+        for (index, (raft, quarantine)) in self.rafts.iter().zip(quarantines).enumerate() {
+            let status = raft.status();
+            let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
+            if other_voters.is_empty() {
+                // The copy is older than this node's membership in the group.
+                other_voters.extend(self.other_voters());
+            }
+            other_voters.retain(|name| *name != self.name);
+            let local = LocalView {
+                term: status.term,
+                last_log: raft.last_log_id(),
+                applied: status.applied,
+                other_voters,
+            };
+            let of_group = reports.iter();
+            let of_group = of_group.filter_map(|(name, r)| Some((name, r.groups.get(index)?)));
+            let decided = quarantine.decide(&local, &of_group.collect());
+            let access = &mut self.gate.lock().access[index];
+            if *access != Access::Open {
+                *access = decided;
+            }
+        }
+    }
+
+    /// Drops the generations of former members. Clears the `Restored` condition once all partitions
+    /// of this node have leaders.
+    fn tidy_record(&self) {
+        let status = self.rafts[0].status();
+        let members = status.voters.iter().chain(&status.learners);
+        let members: BTreeSet<&NodeName> = members.map(|member| &member.name).collect();
+        let state = self.state.current();
+        let mut record = self.file.record();
+        record.peers.retain(|name, _| members.contains(name));
+        if record.condition == Condition::Restored
+            && self.progress().is_registering
+            && let Some(own) = state.broker_by_name(&self.name)
+            && own.is_active()
+            && state.partitions_of(own.id).all(|p| p.leader.is_some())
+        {
+            record.condition = Condition::Current;
+        }
+    }
+
+    /// Waits until every voter has been asked and any quarantine is over. Unlike
+    /// [`Self::wait_until_checked`] it needs no quorum.
+    pub(crate) async fn wait_until_uncontradicted(&self) {
+        while !(self.progress().has_asked_all && self.gate.lock().is_open()) {
+            tokio::time::sleep(RETRY_INTERVAL / 2).await;
+        }
+    }
+
+    /// Waits until every voter has been asked, any quarantine is over, and the metadata is current.
+    /// Returns true if the node is stale. All its replicas must then be registered as having lost
+    /// records.
+    pub(crate) async fn wait_until_checked(&self) -> bool {
+        loop {
+            // The barrier passes the gate, so its leader has compared generations.
+            if self.rafts[0].read_barrier(CALL_DEADLINE).await.is_ok() {
+                let mut progress = self.progress();
+                if progress.has_asked_all && self.gate.lock().is_open() {
+                    progress.is_registering = true;
+                    break;
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL / 2).await;
+        }
+        self.file.is_stale()
+    }
+
+    /// Records that the stale node has registered its replicas as having lost records.
+    pub(crate) async fn finish_restore(&self) -> Result<(), CoordinatorError> {
+        self.file.record().condition = Condition::Restored;
+        self.save().await.map(drop)
+    }
+
+    /// Exchanges final generations before a controlled shutdown. Each side can then detect every
+    /// earlier copy of the other's data directory.
+    pub(crate) async fn exchange_last(&self) {
+        let witnesses = self.witnesses();
+        if witnesses.is_empty() || !self.progress().announced.has_advanced() {
+            return;
+        }
+        let exchange = async {
+            self.advance().await;
+            let sent = self.request_to_advance();
+            join_all(witnesses.iter().map(|peer| self.announce(peer, &sent))).await;
+            self.advance().await;
+        };
+        if tokio::time::timeout(CALL_DEADLINE * 2, exchange)
+            .await
+            .is_err()
+        {
+            tracing::debug!("stopping without a last exchange of generations");
+        }
+    }
+
+    fn request_to_advance(&self) -> Announcement {
+        Announcement {
+            generation: self.progress().announced,
+            address: self.address.clone(),
+            is_stale: false,
+            asks_to_advance: true,
+        }
+    }
+
+    /// A clone that starts right after it was copied has the original's latest generation. Before a
+    /// new process at a new address is accepted, the earlier process is therefore asked to advance.
+    /// If it still runs, the new process becomes an older copy.
+    async fn let_original_advance(&self, peer: &PeerIdentity, sent: &Announcement) {
+        let seen = self.file.record().seen(&peer.name, peer.incarnation);
+        let is_successor = seen.is_some_and(|seen| {
+            seen.process != sent.generation.process && !sent.generation.is_older_copy_than(seen)
+        });
+        let state = self.state.current();
+        let registered = state.broker_by_name(&peer.name);
+        let has_moved = registered.is_some_and(|broker| broker.info.cluster_addr != sent.address);
+        if is_successor && has_moved && !sent.asks_to_advance {
+            let request = self.request_to_advance();
+            // The call fails if the node has really moved.
+            drop(
+                tokio::time::timeout(ORIGINAL_DEADLINE, self.announce(&peer.name, &request)).await,
+            );
+        }
+    }
+
+    /// Handles `GENERATION`.
+    pub(crate) fn answer(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+        let (this, peer, sent) = (Arc::clone(self), peer.clone(), messages::decode(meta));
+        Reply::Later(Box::pin(async move {
+            let report = this.report(&peer, sent?).await;
+            let body = report.cohort.as_ref().map(messages::encode).transpose()?;
+            Ok(RpcResponse {
+                meta: messages::encode(&report)?,
+                body: body.unwrap_or_default(),
+            })
+        }))
+    }
+
+    async fn report(&self, peer: &PeerIdentity, sent: Announcement) -> Report {
+        self.let_original_advance(peer, &sent).await;
+        let (is_new_process, seen) = {
+            let mut record = self.file.record();
+            let is_new = record.observe(&peer.name, peer.incarnation, sent.generation);
+            (is_new, record.seen(&peer.name, peer.incarnation))
+        };
+        // A clone must not take over the original's address.
+        if seen.is_some_and(|seen| seen.process == sent.generation.process) {
+            self.network.add_peer(peer.name.clone(), sent.address);
+        }
+        if sent.asks_to_advance && self.progress().announced.has_advanced() {
+            self.advance().await;
+        } else if (is_new_process || sent.asks_to_advance)
+            && let Err(error) = self.save().await
+        {
+            tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");
+        }
+        let mut groups = Vec::new();
+        if sent.is_stale {
+            let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
+            for raft in &self.rafts {
+                groups.push(self.report_group(raft, member).await);
+            }
+        }
+        Report {
+            incarnation: self.incarnation,
+            generation: self.progress().announced,
+            seen,
+            groups,
+            cohort: sent.is_stale.then(|| self.recovery.cohort().clone()),
+        }
+    }
+
+    async fn report_group(&self, raft: &RaftHandle, member: RaftNodeId) -> GroupReport {
+        // Fails unless this node leads and the peer is a member.
+        let may_revert = raft.allow_log_reversion(member).await.is_ok();
+        let membership = raft.membership().ok();
+        let confirmed = membership.filter(|_| raft.is_followed(self.lease));
+        let leadership = confirmed.map(|membership| Leadership {
+            is_member: membership.members().any(|m| m.raft_id == member),
+            matched: membership.matched.get(&member).copied(),
+        });
+        let (status, state) = (raft.status(), self.state.current());
+        let leader = status.leader.and_then(|name| state.broker_by_name(&name));
+        GroupReport {
+            term: status.term,
+            last_log: raft.last_log_id(),
+            leader: leader.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())),
+            leadership: leadership.filter(|leadership| may_revert || !leadership.is_member),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Decides which Raft messages may pass between this node and a peer.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rivven_core_types::{
+    BoxFuture, NodeName, PeerRpc, RaftGroupId, RpcError, RpcKind, RpcRequest, RpcResponse,
+};
+use rivven_raft_store::raft_group_of;
+
+use crate::recovery::quorum_record::is_exclusion;
+
+/// The metadata group and the group of the consumer offsets.
+pub(super) const GROUPS: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Inbound,
+    Outbound,
+}
+
+/// How this node takes part in one Raft group.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) enum Access {
+    #[default]
+    Closed,
+    /// The node votes for this peer and accepts its entries, but does not campaign.
+    Follow(NodeName),
+    Open,
+}
+
+/// Filters Raft messages. It starts closed.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    pub(super) access: [Access; GROUPS],
+    /// The voters that have not yet compared generations with this process.
+    pub(super) unchecked: BTreeSet<NodeName>,
+    /// A peer that was recovered from a lost quorum without this node. The gate then stays closed.
+    pub(super) excluded_by: Option<NodeName>,
+}
+
+impl Gate {
+    pub(super) fn set_all(&mut self, access: &Access) {
+        self.access.fill(access.clone());
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.excluded_by.is_none() && self.access.iter().all(|access| *access == Access::Open)
+    }
+
+    fn admits(&self, peer: &NodeName, group: RaftGroupId, kind: RpcKind, way: Direction) -> bool {
+        match &self.access[usize::from(group == RaftGroupId::GROUPS)] {
+            _ if self.excluded_by.is_some() => false,
+            Access::Closed => false,
+            Access::Open => !self.unchecked.contains(peer),
+            Access::Follow(trusted) if trusted != peer => false,
+            // A leadership transfer would start a campaign.
+            Access::Follow(_) if way == Direction::Inbound => kind != RpcKind::RAFT_TRANSFER,
+            Access::Follow(_) => kind == RpcKind::RAFT_READ_INDEX,
+        }
+    }
+}
+
+/// The gate, shared by the Raft nodes, the router and the exchange of generations.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SharedGate(Arc<Mutex<Gate>>);
+
+impl SharedGate {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Gate> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.lock().is_open()
+    }
+
+    /// Closes the gate permanently if `peer` rejected a request because a recovery excluded this
+    /// node.
+    pub(super) fn note_failure(&self, peer: &NodeName, error: &RpcError) {
+        if is_exclusion(error) {
+            self.lock().excluded_by = Some(peer.clone());
+        }
+    }
+
+    /// Rejects a Raft request that may not pass.
+    pub(crate) fn check(
+        &self,
+        peer: &NodeName,
+        request: &RpcRequest,
+        way: Direction,
+    ) -> Result<(), RpcError> {
+        let group = raft_group_of(request)?;
+        if self.lock().admits(peer, group, request.kind, way) {
+            return Ok(());
+        }
+        let text = "the node has not yet confirmed that its data directory is current";
+        Err(RpcError::Refused(text.to_owned()))
+    }
+}
+
+/// The network of the Raft nodes, filtered by the gate.
+pub(crate) struct GatedRpc {
+    pub(crate) gate: SharedGate,
+    pub(crate) rpc: Arc<dyn PeerRpc>,
+}
+
+impl PeerRpc for GatedRpc {
+    fn call(
+        &self,
+        peer: &NodeName,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        if let Err(refused) = self.gate.check(peer, &request, Direction::Outbound) {
+            return Box::pin(std::future::ready(Err(refused)));
+        }
+        let call = self.rpc.call(peer, request);
+        let (gate, peer) = (self.gate.clone(), peer.clone());
+        Box::pin(async move { call.await.inspect_err(|e| gate.note_failure(&peer, e)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Direction::{Inbound, Outbound};
+    use super::*;
+
+    #[test]
+    fn a_stale_node_follows_one_peer_and_never_campaigns() {
+        let [a, b] = ["a", "b"].map(|name| NodeName::new(name).unwrap());
+        let mut gate = Gate::default();
+        gate.access[0] = Access::Follow(a.clone());
+        let admits = |peer, kind, way| gate.admits(peer, RaftGroupId::METADATA, kind, way);
+        assert!(admits(&a, RpcKind::RAFT_VOTE, Inbound));
+        assert!(admits(&a, RpcKind::RAFT_APPEND, Inbound));
+        assert!(!admits(&b, RpcKind::RAFT_VOTE, Inbound));
+        assert!(!admits(&b, RpcKind::RAFT_APPEND, Inbound));
+        assert!(!admits(&a, RpcKind::RAFT_TRANSFER, Inbound));
+        assert!(!admits(&a, RpcKind::RAFT_PRE_VOTE, Outbound));
+        assert!(!gate.admits(&a, RaftGroupId::GROUPS, RpcKind::RAFT_APPEND, Inbound));
+
+        gate.set_all(&Access::Open);
+        gate.unchecked.insert(b.clone());
+        for way in [Inbound, Outbound] {
+            assert!(gate.admits(&a, RaftGroupId::GROUPS, RpcKind::RAFT_VOTE, way));
+            assert!(!gate.admits(&b, RaftGroupId::GROUPS, RpcKind::RAFT_VOTE, way));
+        }
+    }
+}

@@ -1,0 +1,138 @@
+use std::path::Path;
+use std::time::Duration;
+
+use crate::settings::*;
+use crate::{ClusterCoordinator, MetadataCommand};
+
+/// The documented configuration, exactly as published.
+const DOCUMENTED: &str = r#"cluster:
+  node_id: "node-1"
+  mode: cluster  # or "standalone"
+  rack: "rack-1"
+  
+  client_addr: "0.0.0.0:9092"
+  cluster_addr: "0.0.0.0:9093"
+  
+  seeds:
+    - "node-2:9093"
+    - "node-3:9093"
+  
+  swim:
+    ping_interval_ms: 100
+    ping_timeout_ms: 50
+    indirect_probes: 3
+    suspicion_multiplier: 3
+    
+  raft:
+    heartbeat_interval_ms: 50
+    election_timeout_min_ms: 150
+    election_timeout_max_ms: 300
+    snapshot_threshold: 10000
+    
+  replication:
+    min_isr: 2
+    replica_lag_max_messages: 1000
+    replica_lag_max_time_secs: 10
+    fetch_interval_ms: 50
+    
+  topic_defaults:
+    partitions: 6
+    replication_factor: 3
+"#;
+
+#[test]
+fn the_documented_yaml_loads_and_one_error_names_all_that_is_missing() {
+    let mut config = ClusterConfig::from_yaml(DOCUMENTED).unwrap();
+    assert_eq!(config.raft.snapshot_threshold, Some(10_000));
+    let text = config.validate().unwrap_err().to_string();
+    for part in [
+        "2 problems",
+        "cluster.advertised_cluster_addr is missing",
+        "cluster.security is missing",
+        ".secret(..)",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    config.advertised_cluster_addr = Some("node-1:9093".into());
+    let secret = Some(b"sixteen bytes!!!".as_slice());
+    let resolved = config.resolve(Host::Embedded { secret }, None).unwrap();
+    let options = resolved.coordinator;
+    assert_eq!(options.node.client_addr.to_string(), "node-1:9092");
+    assert_eq!(options.members.len(), 2);
+    assert_eq!(options.data_dir, Path::new("/var/lib/rivven"));
+
+    config.security = Some(SecuritySettings::insecure_dev());
+    let both = config.resolve(Host::Embedded { secret }, None).unwrap_err();
+    assert!(both.to_string().contains("only one of them"), "{both}");
+}
+
+#[test]
+fn an_error_has_a_line_only_if_the_value_came_from_the_text() {
+    let error = ClusterConfig::from_yaml(&DOCUMENTED.replace("min_isr: 2", "min_isr: 0"));
+    assert_eq!(
+        error.unwrap_err().to_string(),
+        "line 26, column 14: cluster.replication.min_isr: 0 is not within 1..=15"
+    );
+    let text = "cluster:\n  node_id: a\n  security: { mode: insecure_dev }\n  seeds:\n    - b\n    - c:1\n";
+    let mut config = ClusterConfig::from_yaml_at(text, "a.yaml").unwrap();
+    let text = config.validate().unwrap_err().to_string();
+    assert!(text.starts_with("a.yaml:5:7: cluster.seeds: "), "{text}");
+    config.seeds = vec!["d".into()];
+    let text = config.validate().unwrap_err().to_string();
+    assert!(text.starts_with("cluster.seeds: "), "{text}");
+}
+
+#[test]
+fn serde_takes_the_section_or_the_whole_file_and_writes_no_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("key"), "correct horse battery staple").unwrap();
+    let rest =
+        "  advertised_cluster_addr: a:1\n  security: { mode: shared_secret, secret_file: key }\n";
+    let path = dir.path().join("node.yaml");
+    std::fs::write(&path, format!("{DOCUMENTED}{rest}")).unwrap();
+    let config = ClusterConfig::load(&path).unwrap();
+    config.validate().unwrap();
+    let section = serde_json::to_string(&config).unwrap();
+    assert!(!format!("{section} {config:?}").contains("horse"));
+    for json in [section.clone(), format!(r#"{{"cluster": {section}}}"#)] {
+        let copy: ClusterConfig = serde_json::from_str(&json).unwrap();
+        copy.validate().unwrap();
+        assert_eq!(serde_json::to_string(&copy).unwrap(), section);
+    }
+    let direct: ClusterConfig = serde_saphyr::from_str(DOCUMENTED).unwrap();
+    assert_eq!(direct.seeds, config.seeds);
+    let misspelt = serde_json::from_str::<ClusterConfig>(r#"{"nodeid": "a"}"#);
+    assert!(misspelt.unwrap_err().to_string().contains("nodeid"));
+}
+
+#[tokio::test]
+async fn three_nodes_start_from_the_documented_yaml() {
+    const DEADLINE: Duration = Duration::from_secs(60);
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "a secret for this test\n").unwrap();
+    let addresses = [17510, 17511, 17512].map(|port| format!("127.0.0.1:{port}"));
+    let mut nodes = Vec::new();
+    for (n, address) in addresses.iter().enumerate() {
+        let mut config = ClusterConfig::from_yaml(DOCUMENTED).unwrap();
+        config.node_id = format!("node-{n}");
+        config.data_dir = Some(dir.path().join(&config.node_id));
+        config.cluster_addr = Some(address.clone());
+        config.seeds = addresses.to_vec();
+        config.security = Some(SecuritySettings::shared_secret(&secret));
+        // Spawning checks that the futures are `Send`.
+        let started = tokio::spawn(ClusterCoordinator::from_config(config));
+        nodes.push(started.await.unwrap().unwrap());
+    }
+    for node in nodes.clone() {
+        let ready = tokio::spawn(async move { node.ready(DEADLINE).await.map(|()| node) });
+        let node = ready.await.unwrap().unwrap();
+        assert_eq!(node.health().healthy_nodes, 3);
+        // Two of the three nodes forward the command.
+        let stop = rivven_metadata::PlacementCommand::SetRebalancing { rebalancing: false };
+        node.propose(MetadataCommand::Place(stop), DEADLINE)
+            .await
+            .unwrap();
+    }
+    futures_util::future::join_all(nodes.iter().map(ClusterCoordinator::abandon)).await;
+}

@@ -1,0 +1,4 @@
+//! Fixtures that the tests of several folders share.
+
+pub(crate) mod builds;
+pub(crate) mod lone_node;
