@@ -22,7 +22,7 @@ use rivven_swim::{MemberState, Membership};
 use crate::config::SessionConfig;
 use crate::controller::log_sizes::{LogSizes, SizeReport};
 use crate::controller::sessions::Sessions;
-use crate::formation::bootstrapper::Former;
+use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
 use crate::raft::proposals;
@@ -42,8 +42,8 @@ pub(crate) struct Controller {
     pub(crate) config: SessionConfig,
     /// Maximum age of the last quorum acknowledgement. Beyond it, the controller stops extending
     /// sessions.
-    pub(crate) quorum_patience: Duration,
-    pub(crate) former: Arc<Former>,
+    pub(crate) quorum_timeout: Duration,
+    pub(crate) bootstrapper: Arc<Bootstrapper>,
     pub(crate) groups: GroupService,
     pub(crate) rpc: Arc<dyn PeerRpc>,
     pub(crate) membership: Arc<OnceLock<Membership>>,
@@ -56,13 +56,13 @@ pub(crate) struct Controller {
 /// it will apply the new commands. A member that has not registered has not reported its levels.
 fn level_due(state: &ClusterState, raft: &RaftStatus) -> Option<Command> {
     let (from, to) = (state.level(), state.next_level()?);
-    let has_said = |member: &Member| {
+    let has_reported_levels = |member: &Member| {
         let broker = state.broker_by_raft_id(member.raft_id);
         broker.is_some_and(|b| b.state != FencedState::Removed)
     };
     let mut members = raft.voters.iter().chain(&raft.learners);
     members
-        .all(has_said)
+        .all(has_reported_levels)
         .then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
@@ -71,33 +71,33 @@ fn level_due(state: &ClusterState, raft: &RaftStatus) -> Option<Command> {
 /// any broker registers. All founding members have the same minimum.
 fn first_level_due(state: &ClusterState, own: LevelRange) -> Option<Command> {
     let (from, to) = (state.level(), own.min);
-    let nobody = state.brokers().all(|b| b.state == FencedState::Removed);
-    (nobody && from < to).then_some(Command::Level(LevelCommand::Raise { from, to }))
+    let has_no_brokers = state.brokers().all(|b| b.state == FencedState::Removed);
+    (has_no_brokers && from < to).then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
 /// Whether SWIM considers a majority of the voters dead. A Raft leader has a majority, so this
 /// means that a partition has healed and SWIM's view is stale. Acting on it would fence live
 /// brokers.
-fn is_behind(voters: &[Member], is_dead: impl Fn(&NodeName) -> bool) -> bool {
-    let living = voters.iter().filter(|voter| !is_dead(&voter.name)).count();
-    living * 2 <= voters.len()
+fn is_swim_stale(voters: &[Member], is_dead: impl Fn(&NodeName) -> bool) -> bool {
+    let alive = voters.iter().filter(|voter| !is_dead(&voter.name)).count();
+    alive * 2 <= voters.len()
 }
 
 impl Controller {
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
         let mut status = self.raft.watch_status();
-        let mut stood_still = false;
-        let mut doubts_swim_until = self.clock.now();
+        let mut was_paused = false;
+        let mut distrusts_swim_until = self.clock.now();
         loop {
-            self.follow_leadership(stood_still);
+            self.follow_leadership(was_paused);
             // SWIM rediscovers members one by one, so it is trusted again only after a full session
             // timeout. Followers track this too, because they may be elected in the meantime.
             let now = self.clock.now();
-            if stood_still || is_behind(&self.raft.status().voters, |name| self.is_dead(name)) {
-                doubts_swim_until = now + self.config.timeout;
+            if was_paused || is_swim_stale(&self.raft.status().voters, |name| self.is_dead(name)) {
+                distrusts_swim_until = now + self.config.timeout;
             }
-            self.act(now >= doubts_swim_until).await;
+            self.act(now >= distrusts_swim_until).await;
             let metadata = self.raft.status();
             if metadata.state == RaftState::Leader {
                 self.groups.form(&metadata, &self.rpc).await;
@@ -107,13 +107,13 @@ impl Controller {
             if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
                 return;
             }
-            stood_still = self.clock.now().since(slept) > self.quorum_patience;
+            was_paused = self.clock.now().since(slept) > self.quorum_timeout;
         }
     }
 
-    /// Resets or drops the session table as leadership changes. `stood_still` is true if this
+    /// Resets or drops the session table as leadership changes. `was_paused` is true if this
     /// process was paused.
-    fn follow_leadership(&self, stood_still: bool) {
+    fn follow_leadership(&self, was_paused: bool) {
         let status = self.raft.status();
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let held = sessions.as_ref().map(|(term, _)| *term);
@@ -132,7 +132,7 @@ impl Controller {
         }
         // Restart all sessions. Brokers are not at fault for heartbeats that this node refused or
         // missed while it was partitioned or paused.
-        if is_new || stood_still || !self.raft.is_followed(self.quorum_patience) {
+        if is_new || was_paused || !self.raft.is_followed(self.quorum_timeout) {
             let table = Sessions::new(self.config.clone(), self.clock.now());
             *sessions = Some((status.term, table));
         }
@@ -180,7 +180,7 @@ impl Controller {
         let Some((_, sessions)) = sessions.as_ref() else {
             return Vec::new();
         };
-        match (state.cluster_id(), self.former.cluster_id()) {
+        match (state.cluster_id(), self.bootstrapper.cluster_id()) {
             (None, Some(cluster_id)) => std::iter::once(Command::FormCluster { cluster_id })
                 .chain(first_level_due(&state, LevelRange::SUPPORTED))
                 .collect(),
@@ -217,7 +217,7 @@ impl Controller {
         // would keep serving partitions that other brokers now lead. A leader that has applied no
         // entry of its term may not know the registration yet.
         let leads =
-            |term: &Term| self.raft.term() == *term && self.raft.is_followed(self.quorum_patience);
+            |term: &Term| self.raft.term() == *term && self.raft.is_followed(self.quorum_timeout);
         let Some((_, sessions)) = sessions.as_mut().filter(|(term, _)| leads(term)) else {
             return HeartbeatReply::NotController {
                 leader: self.raft.leader().map(|(l, _)| l),
@@ -232,8 +232,8 @@ impl Controller {
     }
 
     /// Handles `BROKER_HEARTBEAT`.
-    pub(crate) fn answer(&self, peer: &PeerIdentity, request: &RpcRequest) -> Reply {
-        let answer = || -> Result<RpcResponse, RpcError> {
+    pub(crate) fn handle_heartbeat(&self, peer: &PeerIdentity, request: &RpcRequest) -> Reply {
+        let respond = || -> Result<RpcResponse, RpcError> {
             let sizes = SizeReport::decode(&request.body)?;
             let request: HeartbeatRequest = messages::decode(&request.meta)?;
             let reply = self.heartbeat(&peer.name, &request, &sizes);
@@ -242,7 +242,7 @@ impl Controller {
                 body: Bytes::new(),
             })
         };
-        Reply::Now(answer())
+        Reply::Now(respond())
     }
 }
 
@@ -278,7 +278,7 @@ mod tests {
             let voters = members(&ids);
             let behind = |lost: usize| {
                 let lost = &voters[..lost];
-                is_behind(&voters, |name| lost.iter().any(|m| m.name == *name))
+                is_swim_stale(&voters, |name| lost.iter().any(|m| m.name == *name))
             };
             assert!(!behind(bearable));
             assert!(behind(bearable + 1));
@@ -307,7 +307,7 @@ mod tests {
     /// In a new cluster, the first broker to register says nothing about the others. If they run an
     /// older build, they would stop at the raised level.
     #[test]
-    fn the_level_rises_only_once_every_member_of_the_group_has_said_what_it_understands() {
+    fn the_level_rises_only_after_every_member_has_reported_its_levels() {
         let (from, to) = (MetadataLevel::new(1), MetadataLevel::new(2));
         let raise = Some(Command::Level(LevelCommand::Raise { from, to }));
         let mut builds = Builds::new();

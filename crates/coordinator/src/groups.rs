@@ -49,7 +49,7 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
 /// How long the coordinator reported by peers is cached, unless that broker is fenced first.
-const TOLD_FOR: Duration = Duration::from_secs(1);
+const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The consumer group service of a node. Clones refer to the same service.
 #[derive(Debug, Clone)]
@@ -59,24 +59,24 @@ pub struct GroupService {
     coordinator: ConsumerCoordinator,
     state: GroupsWatch,
     topics: StateWatch,
-    entropy: Entropies,
+    entropy: DebugEntropy,
     /// The Raft term in which this node is the coordinator, if it is.
     leading: watch::Sender<Option<Term>>,
-    told: Arc<Mutex<Option<Told>>>,
+    cached: Arc<Mutex<Option<CachedLeader>>>,
 }
 
 /// The coordinator that peers last reported.
 #[derive(Debug)]
-struct Told {
+struct CachedLeader {
     at: Instant,
     leader: Option<NodeName>,
 }
 
 /// A source of entropy that implements `Debug`.
 #[derive(Clone)]
-struct Entropies(Arc<dyn Entropy>);
+struct DebugEntropy(Arc<dyn Entropy>);
 
-impl std::fmt::Debug for Entropies {
+impl std::fmt::Debug for DebugEntropy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Entropy")
     }
@@ -104,9 +104,9 @@ impl GroupService {
             coordinator: ConsumerCoordinator::new(config, ports),
             state,
             topics,
-            entropy: Entropies(entropy),
+            entropy: DebugEntropy(entropy),
             leading: watch::Sender::new(None),
-            told: Arc::default(),
+            cached: Arc::default(),
         }
     }
 
@@ -150,16 +150,16 @@ impl GroupService {
             return Box::pin(self.coordinator.call(request));
         }
         let refusal = request.refusal(GroupError::NotCoordinator);
-        let mut answer = Box::pin(self.coordinator.call_when_leading(request));
+        let mut response = Box::pin(self.coordinator.call_when_leading(request));
         let this = self.clone();
         Box::pin(async move {
             tokio::select! {
                 biased;
-                answer = &mut answer => return answer,
+                response = &mut response => return response,
                 () = this.wait_until_ready() => {}
             }
             if this.is_coordinator() {
-                answer.await
+                response.await
             } else {
                 refusal
             }
@@ -243,21 +243,21 @@ impl GroupService {
             }
         }
         let asked = Instant::now();
-        let mut told = self.told.lock().await;
+        let mut cached = self.cached.lock().await;
         let state = self.topics.current();
-        let holds = |told: &Told| {
-            let broker = told.leader.as_ref().and_then(|l| state.broker_by_name(l));
+        let holds = |cached: &CachedLeader| {
+            let broker = cached.leader.as_ref().and_then(|l| state.broker_by_name(l));
             let is_good = broker.is_some_and(BrokerRecord::is_active);
             // A caller that waited for another caller's lookup uses its result, even a negative
             // one.
-            told.at >= asked || is_good && told.at.elapsed() < TOLD_FOR
+            cached.at >= asked || is_good && cached.at.elapsed() < LEADER_CACHE_TTL
         };
-        if !told.as_ref().is_some_and(holds) {
+        if !cached.as_ref().is_some_and(holds) {
             let leader = self.ask_voters(metadata, rpc).await;
             let at = Instant::now();
-            *told = Some(Told { at, leader });
+            *cached = Some(CachedLeader { at, leader });
         }
-        told.as_ref()?.leader.clone()
+        cached.as_ref()?.leader.clone()
     }
 
     /// The coordinator, as far as this node knows. A partitioned Raft leader still reports itself
@@ -281,7 +281,7 @@ impl GroupService {
     }
 
     /// Handles `GROUP_LEADER`.
-    pub(crate) fn answer_leader(&self) -> Reply {
+    pub(crate) fn handle_leader_query(&self) -> Reply {
         let leader = self.leader();
         let formed = self.raft.is_initialized();
         let reply = messages::encode(&GroupLeaderReply { leader, formed });
@@ -296,14 +296,14 @@ impl GroupService {
         tokio::join!(
             self.coordinator.run(),
             self.follow_leadership(&metadata),
-            self.resign_when_cut_off()
+            self.resign_without_quorum()
         );
     }
 
     /// Resigns when no quorum confirms the leadership. An openraft leader does not step down when
     /// it is partitioned. It would keep acknowledging heartbeats while the new coordinator expires
     /// the same members and reassigns their partitions.
-    async fn resign_when_cut_off(&self) {
+    async fn resign_without_quorum(&self) {
         let mut leading = self.leading.subscribe();
         let mut failed = 0;
         loop {
@@ -458,7 +458,7 @@ impl GroupService {
     }
 
     /// Whether the removal of this member from Raft group 1 is committed, as confirmed by a quorum.
-    pub(crate) async fn has_let_go(&self, id: RaftNodeId) -> bool {
+    pub(crate) async fn has_removed(&self, id: RaftNodeId) -> bool {
         if self.raft.read_barrier(CONFIRM_DEADLINE).await.is_err() {
             return false;
         }
@@ -631,7 +631,7 @@ mod tests {
         );
         assert_eq!(*asked.lock().unwrap(), [name(1), name(2), name(3)]);
         assert_eq!((find().await, count()), (Some(name(3)), 3));
-        tokio::time::advance(TOLD_FOR).await;
+        tokio::time::advance(LEADER_CACHE_TTL).await;
         assert_eq!((find().await, count()), (Some(name(3)), 6));
 
         // Its session is lost: the answer is worth nothing any more.

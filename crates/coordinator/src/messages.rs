@@ -27,7 +27,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Formation {
     /// Uninitialized: the node has no cluster id.
-    Blank,
+    Uninitialized,
     /// The node has a cluster id, but its Raft log is still empty.
     Announced(ClusterId),
     /// The node is a member: its Raft log has entries.
@@ -61,11 +61,11 @@ pub(crate) struct ProbeReply {
     pub(crate) known_as: Option<KnownAs>,
     /// The metadata levels that the responder's build supports. They are sent in the body, because
     /// builds that know only level 1 neither send nor expect them.
-    #[serde(skip, default = "unsaid")]
+    #[serde(skip, default = "unreported_levels")]
     pub(crate) levels: LevelRange,
 }
 
-const fn unsaid() -> LevelRange {
+const fn unreported_levels() -> LevelRange {
     LevelRange::UNSAID
 }
 

@@ -45,7 +45,7 @@ use crate::controller::log_sizes::LogSizes;
 use crate::controller::rebalancer::Rebalancer;
 use crate::environment::network::{BoundNetwork, NetworkFactory, NetworkIdentity};
 use crate::error::CoordinatorError;
-use crate::formation::bootstrapper::Former;
+use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::probe::MemberProbe;
@@ -61,7 +61,7 @@ use startup::data_dir::{self, rpc_of};
 use startup::{after_lost_quorum, registration};
 
 /// How often a starting node checks whether its metadata is current.
-const INFORMED_INTERVAL: Duration = Duration::from_millis(50);
+const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The interfaces through which a node reaches its environment. The simulator replaces them.
 #[derive(Clone)]
@@ -117,7 +117,7 @@ pub(crate) struct Inner {
     groups_node: tokio::sync::Mutex<RaftNode>,
     pub(crate) state: StateWatch,
     log_sizes: Arc<LogSizes>,
-    pub(crate) former: Arc<Former>,
+    pub(crate) bootstrapper: Arc<Bootstrapper>,
     generations: Arc<Generations>,
     pub(crate) members: Arc<Members>,
     proposer: MetadataProposer,
@@ -179,7 +179,7 @@ impl ClusterCoordinator {
             data_dir::open_groups_raft(&config, &ports, &identity, &gated, &groups_state).await?;
         let recovery = data_dir::load_recovery(&config, &ports).await?;
         let logs = data_dir::open_log_store(&config, &ports).await?;
-        let boot = data_dir::next_boot_id(&config, &ports).await?;
+        let boot_id = data_dir::next_boot_id(&config, &ports).await?;
         let generations = data_dir::load_generations(&config, &ports).await?;
         raft_node.start().await?;
         groups_node.start().await?;
@@ -211,7 +211,7 @@ impl ClusterCoordinator {
             state,
             generations,
         );
-        this.serve_and_run(logs, boot);
+        this.serve_and_run(logs, boot_id);
         Ok(this)
     }
 
@@ -232,7 +232,7 @@ impl ClusterCoordinator {
             raft_id: identity.raft_id,
             address: config.node.cluster_addr.clone(),
         };
-        let former = Arc::new(Former {
+        let bootstrapper = Arc::new(Bootstrapper {
             identity: Mutex::new(identity),
             own,
             members: config.members.clone(),
@@ -253,7 +253,7 @@ impl ClusterCoordinator {
             state.clone(),
         );
         let members = Arc::new(Members {
-            own: former.own.clone(),
+            own: bootstrapper.own.clone(),
             target_voters: config.raft.voters,
             raft: raft.clone(),
             groups: groups.clone(),
@@ -275,7 +275,7 @@ impl ClusterCoordinator {
             groups_node: tokio::sync::Mutex::new(groups_node),
             state,
             log_sizes: Arc::default(),
-            former,
+            bootstrapper,
             generations: Arc::new(generations),
             members,
             proposer,
@@ -298,7 +298,7 @@ impl ClusterCoordinator {
         }
     }
 
-    fn serve_and_run(&self, logs: Arc<dyn LogStore>, boot: u64) {
+    fn serve_and_run(&self, logs: Arc<dyn LogStore>, boot_id: u64) {
         let inner = &self.inner;
         let controller = Arc::new(Controller {
             own_name: inner.config.node.name.clone(),
@@ -306,8 +306,8 @@ impl ClusterCoordinator {
             state: inner.state.clone(),
             clock: Arc::clone(&inner.ports.clock),
             config: inner.config.session.clone(),
-            quorum_patience: quorum_patience(&inner.config),
-            former: Arc::clone(&inner.former),
+            quorum_timeout: quorum_timeout(&inner.config),
+            bootstrapper: Arc::clone(&inner.bootstrapper),
             groups: inner.groups.clone(),
             rpc: rpc_of(&inner.network),
             membership: Arc::clone(&inner.membership),
@@ -319,7 +319,7 @@ impl ClusterCoordinator {
             raft: inner.raft.clone(),
             groups_raft: inner.groups_raft.clone(),
             groups: inner.groups.clone(),
-            former: Arc::clone(&inner.former),
+            bootstrapper: Arc::clone(&inner.bootstrapper),
             generations: Arc::clone(&inner.generations),
             controller: Arc::clone(&controller),
             members: Arc::clone(&inner.members),
@@ -328,7 +328,7 @@ impl ClusterCoordinator {
             state: inner.state.clone(),
             replication: Arc::clone(&inner.replication),
             follower_contact: Arc::clone(&inner.follower_contact),
-            boot_id: boot,
+            boot_id,
             node: self.downgrade(),
         }));
         let raft = inner.raft.clone();
@@ -344,13 +344,13 @@ impl ClusterCoordinator {
         });
         self.spawn_control(rebalancer.run());
         let this = self.clone();
-        let life = async move {
-            if let Err(error) = this.live(controller, logs, boot).await {
+        let run = async move {
+            if let Err(error) = this.run(controller, logs, boot_id).await {
                 tracing::error!(%error, "the node cannot take part in its cluster");
                 this.inner.failure.send_replace(Some(Arc::new(error)));
             }
         };
-        self.spawn_control(life);
+        self.spawn_control(run);
         self.spawn_control(watchers::follow_addresses(Arc::clone(inner)));
         self.spawn_control(watchers::watch_generations(Arc::clone(inner)));
         self.spawn_control(watchers::watch_raft(Arc::clone(inner), inner.raft.clone()));
@@ -370,7 +370,7 @@ impl ClusterCoordinator {
         if inner.config.mode == ClusterMode::Cluster {
             let members = Arc::clone(&inner.members);
             self.spawn_control(async move { members.run().await });
-            self.spawn_control(watchers::watch_standing(Arc::clone(inner)));
+            self.spawn_control(watchers::watch_removal(Arc::clone(inner)));
             self.spawn_control(watchers::rediscover_peers(Arc::clone(inner)));
         }
     }
@@ -390,23 +390,23 @@ impl ClusterCoordinator {
     }
 
     /// Forms or rejoins the cluster, then keeps the broker session alive until aborted.
-    async fn live(
+    async fn run(
         &self,
         controller: Arc<Controller>,
         logs: Arc<dyn LogStore>,
-        boot: u64,
+        boot_id: u64,
     ) -> Result<(), CoordinatorError> {
         let inner = &self.inner;
         match inner.config.mode {
             ClusterMode::Standalone => {
-                let known = inner.former.cluster_id();
+                let known = inner.bootstrapper.cluster_id();
                 let entropy = inner.ports.entropy.as_ref();
                 let cluster = known.unwrap_or_else(|| ClusterId::random(entropy));
-                inner.former.join_cluster(cluster).await?;
+                inner.bootstrapper.join_cluster(cluster).await?;
             }
-            ClusterMode::Cluster => inner.former.run().await?,
+            ClusterMode::Cluster => inner.bootstrapper.run().await?,
         }
-        let membership = self.start_membership(boot);
+        let membership = self.start_membership(boot_id);
         futures_util::future::try_join(membership, self.run_broker(controller, logs)).await?;
         Ok(())
     }
@@ -434,7 +434,7 @@ impl ClusterCoordinator {
         Ok(())
     }
 
-    async fn start_membership(&self, boot: u64) -> Result<(), CoordinatorError> {
+    async fn start_membership(&self, boot_id: u64) -> Result<(), CoordinatorError> {
         let inner = &self.inner;
         if inner.config.mode == ClusterMode::Standalone {
             return Ok(());
@@ -443,9 +443,9 @@ impl ClusterCoordinator {
         // original dead.
         inner.generations.wait_until_uncontradicted().await;
         let mut config = inner.config.swim.clone();
-        config.boot_id = Some(boot);
+        config.boot_id = Some(boot_id);
         config.cluster = inner
-            .former
+            .bootstrapper
             .cluster_id()
             .map(ClusterTag::from)
             .unwrap_or_default();
@@ -469,19 +469,19 @@ impl ClusterCoordinator {
                 tracing::info!(%error, "no seed has answered yet");
             }
         });
-        // This cannot fail, because `live` runs once.
+        // This cannot fail, because `run` runs once.
         drop(inner.membership.set(membership));
         Ok(())
     }
 
     fn broker_session(&self, controller: Arc<Controller>) -> BrokerSession {
         let inner = &self.inner;
-        let identity = &inner.former.own;
+        let identity = &inner.bootstrapper.own;
         BrokerSession {
             info: inner.config.node.clone(),
             incarnation: identity.incarnation,
             raft_id: identity.raft_id,
-            log_dir: inner.former.log_dir_id(),
+            log_dir: inner.bootstrapper.log_dir_id(),
             config: inner.config.session.clone(),
             raft: inner.raft.clone(),
             rpc: rpc_of(&inner.network),
@@ -549,14 +549,20 @@ impl ClusterCoordinator {
     /// Waits until this node has applied all metadata committed before the call and is registered,
     /// possibly from before its restart. Until then its metadata is incomplete, and existing topics
     /// and brokers may appear deleted.
-    pub async fn wait_until_informed(&self) {
+    pub async fn wait_for_metadata(&self) {
         let known = |state: &ClusterState| {
             let own = state.broker_by_name(&self.inner.config.node.name);
             own.is_some_and(|b| b.state != FencedState::Removed)
         };
         while !(self.inner.members.is_current().await && known(&self.cluster_state())) {
-            tokio::time::sleep(INFORMED_INTERVAL).await;
+            tokio::time::sleep(METADATA_POLL_INTERVAL).await;
         }
+    }
+
+    /// The earlier name of [`Self::wait_for_metadata`].
+    #[doc(hidden)]
+    pub async fn wait_until_informed(&self) {
+        self.wait_for_metadata().await;
     }
 
     /// The state of this broker's session with the controller.
@@ -668,14 +674,14 @@ impl ClusterCoordinator {
 
     /// The incarnation of this node's data directory.
     pub fn incarnation(&self) -> Incarnation {
-        self.inner.former.own.incarnation
+        self.inner.bootstrapper.own.incarnation
     }
 }
 
 /// How long a controller keeps sessions alive without a quorum. Half a session timeout lets a
 /// partitioned controller extend its own broker's session by only that half. The minimum is one
 /// election timeout, because only Raft heartbeats confirm a quorum.
-fn quorum_patience(config: &CoordinatorConfig) -> Duration {
+fn quorum_timeout(config: &CoordinatorConfig) -> Duration {
     let election = Duration::from_millis(config.raft.election_timeout_max_ms);
     election.max(config.session.timeout / 2)
 }

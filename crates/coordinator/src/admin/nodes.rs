@@ -65,7 +65,7 @@ impl ClusterCoordinator {
     /// [`CoordinatorError::RaftStore`] if this node is not the leader (the error names the leader)
     /// or `to` is not a voter. Nothing changed.
     pub async fn transfer_controller(&self, to: &NodeName) -> Result<(), CoordinatorError> {
-        let own = &self.inner.former.own.name;
+        let own = &self.inner.bootstrapper.own.name;
         match self.inner.raft.leader() {
             Some((leader, _)) if leader != *own => {
                 let leader = Some(leader);

@@ -73,12 +73,12 @@ impl ClusterCoordinator {
                 return std::iter::repeat_with(|| Ok(())).take(count).collect();
             }
         }
-        let mut answers = Vec::with_capacity(changes.len());
+        let mut outcomes = Vec::with_capacity(changes.len());
         for change in changes {
             let left = end.since(self.now());
-            answers.push(self.reassign_one(&state, change, left).await);
+            outcomes.push(self.reassign_one(&state, change, left).await);
         }
-        answers
+        outcomes
     }
 
     /// Retries on a stale partition epoch: the caller gives no epoch, so a concurrent ISR change
@@ -142,7 +142,7 @@ impl ClusterCoordinator {
             }
         }
         let after = self.cluster_state();
-        let answer = |id: &PartitionId| {
+        let outcome = |id: &PartitionId| {
             electable(&state, id)?;
             match electable(&after, id) {
                 // The preferred replica is now the leader.
@@ -152,7 +152,7 @@ impl ClusterCoordinator {
                 Ok(()) => Err(CoordinatorError::NotYet),
             }
         };
-        partitions.iter().map(answer).collect()
+        partitions.iter().map(outcome).collect()
     }
 
     /// Adds partitions to a topic until it has `total`. `assignment` optionally gives the replicas
@@ -287,10 +287,10 @@ pub(crate) fn cancelled_since(
     change: &ReassignTo,
 ) -> bool {
     let (id, target) = (&change.partition, &change.target);
-    let under_way = before.reassignment(id);
-    let as_before = under_way.is_some_and(|under_way| {
+    let in_progress = before.reassignment(id);
+    let as_before = in_progress.is_some_and(|in_progress| {
         let partition = now.partition(id);
-        partition.is_some_and(|partition| partition.replicas == under_way.original)
+        partition.is_some_and(|partition| partition.replicas == in_progress.original)
     });
     target.is_none() && now.reassignment(id).is_none() && as_before
 }

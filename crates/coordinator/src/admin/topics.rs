@@ -79,10 +79,10 @@ impl ClusterCoordinator {
         partition: PartitionId,
         deadline: Duration,
     ) -> Result<PartitionState, CoordinatorError> {
-        let (recovery, began) = (self.recovery(), self.now());
+        let (recovery, started) = (self.recovery(), self.now());
         let asked = tokio::time::timeout(deadline, recovery.unclean_election(partition));
         let command = asked.await.map_err(|_| CoordinatorError::NotYet)??;
-        let left = deadline.saturating_sub(self.now().since(began));
+        let left = deadline.saturating_sub(self.now().since(started));
         let has_leader =
             |refusal: &Rejection| matches!(refusal, Rejection::ElectionNotNeeded { .. });
         let proposer = self.proposer();

@@ -125,7 +125,7 @@ pub(crate) async fn feed(
             let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
             report_unclean_elections(&update, earlier);
             let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
-            let began = tokio::time::Instant::now();
+            let started = tokio::time::Instant::now();
             match replication.apply(update).await {
                 Ok(()) => {
                     for id in &given {
@@ -136,7 +136,7 @@ pub(crate) async fn feed(
                         incomplete: deferred.iter().map(|id| id.topic).collect(),
                     });
                     applied = Some((local, current));
-                    pause = (!deferred.is_empty()).then(|| began.elapsed() * STEP_PAUSE_FACTOR);
+                    pause = (!deferred.is_empty()).then(|| started.elapsed() * STEP_PAUSE_FACTOR);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "replication could not take the metadata; again");
@@ -343,8 +343,8 @@ mod tests {
         builds.apply(&Command::DeleteTopic { name });
         builds.register(1, 1, 1);
         let old = PartitionId::new(TopicId::from_bytes([6; 16]), 3);
-        let told = everything(local, builds.state(), &[old], Some(&before));
-        assert_eq!(told.removed, [old, PartitionId::new(id, 0)]);
-        assert!(told.changed.is_empty());
+        let reported = everything(local, builds.state(), &[old], Some(&before));
+        assert_eq!(reported.removed, [old, PartitionId::new(id, 0)]);
+        assert!(reported.changed.is_empty());
     }
 }

@@ -28,7 +28,7 @@ use crate::raft::state_watch::StateWatch;
 /// Timeout of one registration attempt.
 const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of logs with lost records in one registration. A command is limited to 4 MiB.
-const MAX_LOSSY: usize = 100_000;
+const MAX_UNCLEAN_LOGS: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -162,7 +162,7 @@ pub(crate) struct BrokerSession {
     pub(crate) status: watch::Sender<SessionStatus>,
 }
 
-enum Beat {
+enum HeartbeatOutcome {
     Alive { fenced: bool, may_stop: bool },
     StaleEpoch,
     NoController,
@@ -171,7 +171,7 @@ enum Beat {
 impl BrokerSession {
     /// Registers the broker, retrying until it succeeds, and publishes the registration.
     pub(crate) async fn register(&self, lossy: &[PartitionId]) -> LocalBroker {
-        let mut parts = lossy.chunks(MAX_LOSSY);
+        let mut parts = lossy.chunks(MAX_UNCLEAN_LOGS);
         let mut local = self.announce(parts.next().unwrap_or_default()).await;
         // A broker is not elected before its first heartbeat, so it can report the rest in further
         // registrations.
@@ -246,31 +246,34 @@ impl BrokerSession {
         replication: &ReplicationManager,
         lossy: &[PartitionId],
     ) {
-        let mut told: BTreeSet<PartitionId> = lossy.iter().copied().collect();
+        let mut reported: BTreeSet<PartitionId> = lossy.iter().copied().collect();
         let mut sizes = Reporter::default();
         let mut faults = FaultLog::default();
         let mut session_ends = self.clock.now() + self.config.timeout;
         loop {
             let failed = replication.failed_logs();
-            let damaged: Vec<_> = failed.iter().filter(|(_, c)| *c).map(|(p, _)| *p).collect();
-            if damaged.iter().any(|partition| !told.contains(partition)) {
+            let corrupt: Vec<_> = failed.iter().filter(|(_, c)| *c).map(|(p, _)| *p).collect();
+            if corrupt
+                .iter()
+                .any(|partition| !reported.contains(partition))
+            {
                 // Newly found corruption. Registering these replicas as having lost records stops
                 // the cluster from relying on them. They are then rebuilt.
-                tracing::error!(logs = damaged.len(), "damaged logs: registering as lossy");
+                tracing::error!(logs = corrupt.len(), "damaged logs: registering as lossy");
                 self.update_status(|status| status.fenced = true);
-                local = self.register(&damaged).await;
-                told = damaged.into_iter().collect();
+                local = self.register(&corrupt).await;
+                reported = corrupt.into_iter().collect();
             } else {
                 // A log that is not open yet is not known to be intact.
-                told.retain(|p| damaged.contains(p) || replication.status(*p).is_none());
+                reported.retain(|p| corrupt.contains(p) || replication.status(*p).is_none());
             }
             let sent = self.clock.now();
             let is_disk_low = !replication.takes_records();
             let report = sizes.due(sent, is_disk_low, || replication.led_sizes());
             let fault = self.storage_fault(replication);
             faults.update(fault, &self.state.current(), replication);
-            let pause = match self.beat(local, fault.is_none(), &report).await {
-                Beat::Alive { fenced, may_stop } => {
+            let pause = match self.heartbeat(local, fault.is_none(), &report).await {
+                HeartbeatOutcome::Alive { fenced, may_stop } => {
                     session_ends = sent + self.config.timeout;
                     replication.controller_contact(session_ends);
                     self.update_status(|status| {
@@ -285,16 +288,16 @@ impl BrokerSession {
                         self.config.heartbeat_interval
                     }
                 }
-                Beat::StaleEpoch => {
+                HeartbeatOutcome::StaleEpoch => {
                     tracing::warn!("the controller does not know this registration; again");
                     self.update_status(|status| status.fenced = true);
                     // The process and its logs are unchanged, so only the losses already reported
                     // apply.
-                    let lossy: Vec<_> = told.iter().copied().collect();
+                    let lossy: Vec<_> = reported.iter().copied().collect();
                     local = self.register(&lossy).await;
                     RETRY_PAUSE
                 }
-                Beat::NoController => {
+                HeartbeatOutcome::NoController => {
                     let is_lost = self.clock.now() > session_ends;
                     self.update_status(|status| status.is_lost = is_lost);
                     RETRY_PAUSE
@@ -312,7 +315,12 @@ impl BrokerSession {
         });
     }
 
-    async fn beat(&self, local: LocalBroker, disk_healthy: bool, sizes: &SizeReport) -> Beat {
+    async fn heartbeat(
+        &self,
+        local: LocalBroker,
+        disk_healthy: bool,
+        sizes: &SizeReport,
+    ) -> HeartbeatOutcome {
         let request = HeartbeatRequest {
             broker: local.id,
             node_epoch: local.node_epoch,
@@ -321,7 +329,7 @@ impl BrokerSession {
             wants_shutdown: self.stopping.load(Ordering::Relaxed),
         };
         let Some((leader, _)) = self.raft.leader() else {
-            return Beat::NoController;
+            return HeartbeatOutcome::NoController;
         };
         let reply = if leader == self.info.name {
             let own = &self.info.name;
@@ -330,12 +338,14 @@ impl BrokerSession {
             self.call(&leader, &request, sizes).await
         };
         match reply {
-            Ok(HeartbeatReply::Alive { fenced, may_stop }) => Beat::Alive { fenced, may_stop },
-            Ok(HeartbeatReply::StaleEpoch) => Beat::StaleEpoch,
-            Ok(HeartbeatReply::NotController { .. }) => Beat::NoController,
+            Ok(HeartbeatReply::Alive { fenced, may_stop }) => {
+                HeartbeatOutcome::Alive { fenced, may_stop }
+            }
+            Ok(HeartbeatReply::StaleEpoch) => HeartbeatOutcome::StaleEpoch,
+            Ok(HeartbeatReply::NotController { .. }) => HeartbeatOutcome::NoController,
             Err(error) => {
                 tracing::debug!(controller = %leader, %error, "heartbeat failed");
-                Beat::NoController
+                HeartbeatOutcome::NoController
             }
         }
     }
@@ -398,7 +408,7 @@ mod tests {
 
     /// Builds that do not know the command by which levels are told are in the cluster as well.
     #[test]
-    fn this_build_tells_its_levels_only_if_there_is_something_to_tell() {
+    fn this_build_reports_its_levels_only_if_they_differ_from_the_default() {
         let builds = Builds::new();
         let own = Registration {
             levels: LevelRange::SUPPORTED,

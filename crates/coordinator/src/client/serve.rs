@@ -137,10 +137,10 @@ pub(super) async fn fetch(
         max_bytes: MAX_FETCH_BYTES,
         rack_brokers: Arc::default(),
     });
-    let results = fetched.await.into_iter().map(|answer| {
-        let fetched = answer.result?;
+    let results = fetched.await.into_iter().map(|read| {
+        let fetched = read.result?;
         // An isolated leader would report "no new records" while its successor accepts writes.
-        if fetched.bytes.is_empty() && node.is_isolated_leader(answer.partition) {
+        if fetched.bytes.is_empty() && node.is_isolated_leader(read.partition) {
             return Err(Refusal::retry(ISOLATED));
         }
         let slice = FetchedSlice {
@@ -154,7 +154,7 @@ pub(super) async fn fetch(
 }
 
 /// Handles `CLIENT_PRODUCE`.
-pub(crate) fn answer_produce(
+pub(crate) fn handle_produce(
     node: ClusterCoordinator,
     peer: &NodeName,
     request: RpcRequest,
@@ -178,7 +178,7 @@ pub(crate) fn answer_produce(
 }
 
 /// Handles `CLIENT_FETCH`. Beyond the peer's limit of long polls, it responds without waiting.
-pub(crate) fn answer_fetch(
+pub(crate) fn handle_fetch(
     node: ClusterCoordinator,
     peer: &NodeName,
     request: &RpcRequest,
@@ -226,7 +226,7 @@ pub(crate) fn answer_fetch(
 }
 
 /// Handles `CLIENT_GROUP`.
-pub(crate) fn answer_group(
+pub(crate) fn handle_group(
     node: ClusterCoordinator,
     peer: &NodeName,
     request: &RpcRequest,

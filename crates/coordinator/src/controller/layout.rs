@@ -89,8 +89,8 @@ pub(crate) fn plan_for(state: &ClusterState, goals: &Goals, sizes: &Sizes) -> Pl
 fn leave_full_out(state: &ClusterState, plan: &mut Plan) {
     let needed = |step: &Move| {
         let partition = state.partition(&step.partition)?;
-        let under_way = state.reassignment(&step.partition);
-        let original = under_way.map_or(&partition.replicas, |r| &r.original);
+        let in_progress = state.reassignment(&step.partition);
+        let original = in_progress.map_or(&partition.replicas, |r| &r.original);
         let target = step.apply(state.settled_replicas(partition));
         let adding = target.iter().filter(|b| !original.contains(b)).count();
         Some(original.len() + adding)
@@ -155,11 +155,11 @@ pub(crate) fn in_flight(state: &ClusterState, sizes: &Sizes) -> Vec<Move> {
 /// Whether the partition's reassignment waits for an inactive broker, which may take indefinitely
 /// long.
 pub(crate) fn waits_for_absent(state: &ClusterState, id: &PartitionId) -> bool {
-    let (Some(under_way), Some(partition)) = (state.reassignment(id), state.partition(id)) else {
+    let (Some(in_progress), Some(partition)) = (state.reassignment(id), state.partition(id)) else {
         return false;
     };
     let lacks = |b: &BrokerId| !partition.isr.contains(b) && !state.is_active(*b);
-    under_way.target.iter().any(lacks)
+    in_progress.target.iter().any(lacks)
 }
 
 /// The load of each broker once the running reassignments are complete, without the partitions of `except`.

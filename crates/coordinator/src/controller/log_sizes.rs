@@ -80,29 +80,29 @@ impl Reporter {
 
 /// The controller's side: the reported sizes.
 #[derive(Debug, Default)]
-pub(crate) struct LogSizes(Mutex<Told>);
+pub(crate) struct LogSizes(Mutex<ReportedSizes>);
 
 /// The latest reports of all brokers.
 #[derive(Debug, Default)]
-struct Told {
+struct ReportedSizes {
     sizes: PartitionMap<u64>,
     low_disks: BTreeSet<BrokerId>,
 }
 
 impl LogSizes {
-    fn lock(&self) -> MutexGuard<'_, Told> {
+    fn lock(&self) -> MutexGuard<'_, ReportedSizes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a broker's disk state and the sizes of the partitions that it leads.
     pub(crate) fn record(&self, broker: BrokerId, report: &SizeReport, state: &ClusterState) {
-        let mut told = self.lock();
+        let mut reported = self.lock();
         let _changed = if report.is_disk_low {
-            told.low_disks.insert(broker)
+            reported.low_disks.insert(broker)
         } else {
-            told.low_disks.remove(&broker)
+            reported.low_disks.remove(&broker)
         };
-        let known = &mut told.sizes;
+        let known = &mut reported.sizes;
         for (id, bytes) in &report.sizes {
             let partition = state.partition(id);
             if partition.is_some_and(|p| p.leader == Some(broker)) {
@@ -120,7 +120,7 @@ impl LogSizes {
 
     /// Discards all reports. Called when this node is not the controller.
     pub(crate) fn clear(&self) {
-        *self.lock() = Told::default();
+        *self.lock() = ReportedSizes::default();
     }
 
     /// A copy for planning. Logs without a report count as `unknown` bytes.
@@ -137,8 +137,8 @@ impl LogSizes {
     /// The active brokers whose disks are too full for records. Inactive brokers are left out,
     /// because their reports are stale.
     pub(crate) fn low_disks(&self, state: &ClusterState) -> BTreeSet<BrokerId> {
-        let told = self.lock();
-        let low = told.low_disks.iter().copied();
+        let reported = self.lock();
+        let low = reported.low_disks.iter().copied();
         low.filter(|b| state.is_active(*b)).collect()
     }
 }
@@ -169,20 +169,20 @@ mod tests {
     }
 
     #[test]
-    fn all_sizes_are_told_in_parts_and_again_after_the_interval() {
+    fn sizes_are_reported_in_parts_and_again_after_the_interval() {
         let mut reporter = Reporter::default();
-        let mut told = Vec::new();
-        for beat in 0..4 {
+        let mut reported = Vec::new();
+        for heartbeat in 0..4 {
             let report = reporter.due(at(0), false, || sizes(2_500));
-            assert!(report.sizes.len() <= MAX_PER_REPORT, "{beat}");
+            assert!(report.sizes.len() <= MAX_PER_REPORT, "{heartbeat}");
             assert!(report.encode().unwrap().len() < 32 * 1024);
-            told.extend(report.sizes);
-            if told.len() == 2_500 {
+            reported.extend(report.sizes);
+            if reported.len() == 2_500 {
                 break;
             }
         }
-        told.sort_unstable();
-        assert_eq!(told, sizes(2_500));
+        reported.sort_unstable();
+        assert_eq!(reported, sizes(2_500));
         assert!(reporter.due(at(4), false, || sizes(1)).sizes.is_empty());
         assert_eq!(reporter.due(at(5), false, || sizes(1)).sizes, sizes(1));
     }

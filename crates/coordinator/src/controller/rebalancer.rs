@@ -183,8 +183,8 @@ fn next_steps(
         return wave.iter().filter_map(begin).collect();
     }
     // Balancing leaders now would move some back to a full disk.
-    let at_rest = plan.moves.is_empty() && in_flight.is_empty() && sizes.low_disks.is_empty();
-    if goals.balance && at_rest && !awaited {
+    let idle = plan.moves.is_empty() && in_flight.is_empty() && sizes.low_disks.is_empty();
+    if goals.balance && idle && !awaited {
         return finish(state, &plan);
     }
     Vec::new()
@@ -252,23 +252,24 @@ fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
 /// Moves leaderships from brokers with full disks to in-sync replicas that have free space. The
 /// replica first becomes the preferred one, and is elected in the next round.
 fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<PlacementCommand> {
-    let has_room = |b: &BrokerId| state.is_active(*b) && !state.is_draining(*b) && !low.contains(b);
+    let has_free_space =
+        |b: &BrokerId| state.is_active(*b) && !state.is_draining(*b) && !low.contains(b);
     let (mut commands, mut preferred) = (Vec::new(), Vec::new());
     let stuck = state.partitions().filter(|partition| {
         let is_low = partition.leader.is_some_and(|leader| low.contains(&leader));
         is_low && state.reassignment(&partition.id).is_none()
     });
     for partition in stuck {
-        let Some(heir) = partition.isr.iter().copied().find(has_room) else {
+        let Some(successor) = partition.isr.iter().copied().find(has_free_space) else {
             continue;
         };
         let first = partition.replicas.first();
-        if first.is_some_and(|first| has_room(first) && partition.isr.contains(first)) {
+        if first.is_some_and(|first| has_free_space(first) && partition.isr.contains(first)) {
             preferred.push(partition.id);
         } else {
             commands.extend(change(state, partition.id, |now| {
-                let others = now.iter().copied().filter(|b| *b != heir);
-                std::iter::once(heir).chain(others).collect()
+                let others = now.iter().copied().filter(|b| *b != successor);
+                std::iter::once(successor).chain(others).collect()
             }));
         }
         if commands.len().max(preferred.len()) >= limits::MAX_PARTITIONS_PER_REQUEST {
@@ -296,11 +297,11 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
     let present = |b: &BrokerRecord| b.is_active() || b.state == FencedState::Removed;
     // A drained broker keeps its draining flag, even after removal, so only brokers that still have
     // replicas count.
-    let at_rest = !state.is_rebalancing()
+    let idle = !state.is_rebalancing()
         && still_draining(state).is_empty()
         && state.reassignments().next().is_none()
         && state.brokers().all(present);
-    if topics.is_empty() || !at_rest {
+    if topics.is_empty() || !idle {
         return Vec::new();
     }
     let goals = Goals {

@@ -102,7 +102,7 @@ impl Sessions {
             .get(&broker)
             .filter(|contact| contact.node_epoch == node_epoch);
         let silent = now.since(contact.map_or(self.leading_since, |contact| contact.at));
-        let patience = if dead(&record.info.name) {
+        let timeout = if dead(&record.info.name) {
             match contact {
                 Some(_) => self.config.heartbeat_interval * MISSED_BEFORE_SWIM_COUNTS,
                 None => Duration::ZERO,
@@ -110,7 +110,7 @@ impl Sessions {
         } else {
             self.config.timeout
         };
-        let lost = silent > patience || contact.is_some_and(|contact| !contact.disk_healthy);
+        let lost = silent > timeout || contact.is_some_and(|contact| !contact.disk_healthy);
         match record.state {
             FencedState::Active | FencedState::ShuttingDown if lost => {
                 Some(Command::FenceBroker { broker, node_epoch })
@@ -196,7 +196,7 @@ mod tests {
             self.machine.state()
         }
 
-        fn beat(&self) -> HeartbeatRequest {
+        fn heartbeat(&self) -> HeartbeatRequest {
             let broker = self.state().brokers().next().unwrap();
             HeartbeatRequest {
                 broker: broker.id,
@@ -215,7 +215,7 @@ mod tests {
         fn active() -> (Self, Sessions) {
             let mut world = Self::new();
             let mut sessions = Sessions::new(CONFIG, at(0));
-            sessions.heartbeat(at(0), &name(), &world.beat(), world.state());
+            sessions.heartbeat(at(0), &name(), &world.heartbeat(), world.state());
             for command in world.due(&sessions, 0, false) {
                 world.apply(&command);
             }
@@ -238,14 +238,14 @@ mod tests {
         );
         let behind = HeartbeatRequest {
             applied: LogIndex::new(1),
-            ..world.beat()
+            ..world.heartbeat()
         };
         sessions.heartbeat(at(0), &name(), &behind, world.state());
         assert!(
             world.due(&sessions, 0, false).is_empty(),
             "it would lead on old metadata"
         );
-        sessions.heartbeat(at(0), &name(), &world.beat(), world.state());
+        sessions.heartbeat(at(0), &name(), &world.heartbeat(), world.state());
         assert!(matches!(
             world.due(&sessions, 0, false)[..],
             [Command::UnfenceBroker { .. }]
@@ -280,9 +280,9 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_of_an_earlier_life_or_of_another_node_counts_for_nothing() {
+    fn a_heartbeat_with_an_old_node_epoch_or_from_another_node_is_ignored() {
         let (mut world, mut sessions) = World::active();
-        let old = world.beat();
+        let old = world.heartbeat();
         world.register();
         let reply = sessions.heartbeat(at(100), &name(), &old, world.state());
         assert_eq!(reply, HeartbeatReply::StaleEpoch);
@@ -291,7 +291,7 @@ mod tests {
             "the new life has not been heard of"
         );
         let other = NodeName::new("node-2").unwrap();
-        let reply = sessions.heartbeat(at(100), &other, &world.beat(), world.state());
+        let reply = sessions.heartbeat(at(100), &other, &world.heartbeat(), world.state());
         assert_eq!(reply, HeartbeatReply::StaleEpoch);
     }
 
@@ -300,7 +300,7 @@ mod tests {
         let (mut world, mut sessions) = World::active();
         let sick = HeartbeatRequest {
             disk_healthy: false,
-            ..world.beat()
+            ..world.heartbeat()
         };
         sessions.heartbeat(at(100), &name(), &sick, world.state());
         let due = world.due(&sessions, 100, false);
@@ -311,7 +311,7 @@ mod tests {
             world.due(&sessions, 200, false).is_empty(),
             "still sick: stays fenced"
         );
-        sessions.heartbeat(at(300), &name(), &world.beat(), world.state());
+        sessions.heartbeat(at(300), &name(), &world.heartbeat(), world.state());
         assert!(matches!(
             world.due(&sessions, 300, false)[..],
             [Command::UnfenceBroker { .. }]
@@ -319,11 +319,11 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_wants_to_stop_is_let_go_and_not_unfenced_again() {
+    fn a_broker_in_controlled_shutdown_may_stop_and_stays_fenced() {
         let (mut world, mut sessions) = World::active();
         let leaving = HeartbeatRequest {
             wants_shutdown: true,
-            ..world.beat()
+            ..world.heartbeat()
         };
         let reply = sessions.heartbeat(at(100), &name(), &leaving, world.state());
         assert_eq!(

@@ -31,7 +31,7 @@ const CALL_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a request to join may take.
 const JOIN_DEADLINE: Duration = Duration::from_secs(10);
 /// How often a node without an active session checks whether it is still a member.
-const STANDING_INTERVAL: Duration = Duration::from_secs(2);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often, and how many times at most, a restarted node asks the seeds where its peers are.
 const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 const REDISCOVERY_ROUNDS: u32 = 20;
@@ -42,7 +42,7 @@ const MAX_ASKED: usize = 3;
 const REPORT_INTERVAL_ROUNDS: u32 = 25;
 
 /// Bootstraps this node into a cluster.
-pub(crate) struct Former {
+pub(crate) struct Bootstrapper {
     pub(crate) identity: Mutex<Identity>,
     pub(crate) own: FirstVoter,
     pub(crate) members: Vec<ClusterMember>,
@@ -68,7 +68,7 @@ pub(crate) struct Progress {
     founders: Vec<NodeName>,
 }
 
-impl Former {
+impl Bootstrapper {
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -119,7 +119,7 @@ impl Former {
 
     fn formation(&self) -> Formation {
         match self.cluster_id() {
-            None => Formation::Blank,
+            None => Formation::Uninitialized,
             Some(cluster) if self.raft.is_initialized() => Formation::Member(cluster),
             Some(cluster) => Formation::Announced(cluster),
         }
@@ -226,7 +226,7 @@ impl Former {
         Ok(refused)
     }
 
-    /// Like [`Former::join`], for a node that already has the cluster id. An existing member keeps
+    /// Like [`Bootstrapper::join`], for a node that already has the cluster id. An existing member keeps
     /// its role.
     async fn ask_to_join(&self, members: &[Address]) -> Result<Option<String>, CoordinatorError> {
         let mut reason = String::new();
@@ -239,8 +239,8 @@ impl Former {
                 deadline: JOIN_DEADLINE,
                 ..request_of(RpcKind::CLUSTER_JOIN, &request)?
             };
-            let answer = self.network.call_address(address, request).await;
-            match answer.and_then(|(peer, r)| Ok((peer, messages::decode(&r.meta)?))) {
+            let response = self.network.call_address(address, request).await;
+            match response.and_then(|(peer, r)| Ok((peer, messages::decode(&r.meta)?))) {
                 Ok((_, JoinReply::Accepted)) => return Ok(None),
                 Ok((peer, JoinReply::NameTaken { known })) => {
                     return Err(self.name_taken(peer.name, known));
@@ -263,12 +263,9 @@ impl Former {
     /// admitted it may have failed before replicating that, leaving it unknown to the cluster. If a
     /// peer reports its name as taken, that peer may have stale metadata, and only the leader can
     /// decide.
-    pub(crate) async fn watch_standing(
-        &self,
-        is_in_session: impl Fn() -> bool,
-    ) -> CoordinatorError {
+    pub(crate) async fn watch_removal(&self, is_in_session: impl Fn() -> bool) -> CoordinatorError {
         loop {
-            tokio::time::sleep(STANDING_INTERVAL).await;
+            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
             if is_in_session() || !self.raft.is_initialized() {
                 continue;
             }
@@ -431,7 +428,7 @@ impl Former {
     }
 
     /// Handles `BOOTSTRAP_PROBE`.
-    pub(crate) fn answer_probe(&self, peer: &PeerIdentity) -> Reply {
+    pub(crate) fn handle_probe(&self, peer: &PeerIdentity) -> Reply {
         let known = self
             .state
             .current()
@@ -455,7 +452,7 @@ impl Former {
     }
 
     /// Handles `BOOTSTRAP_COMMIT`.
-    pub(crate) fn answer_commit(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+    pub(crate) fn handle_commit(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let commit: CommitRequest = match messages::decode(meta) {
             Ok(commit) => commit,
             Err(e) => return Reply::Now(Err(e)),

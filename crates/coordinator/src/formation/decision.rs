@@ -128,7 +128,7 @@ pub(crate) fn decide(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> 
         return Decision::Wait(vec![format!("{} initializes the cluster", first.name)]);
     }
     let announced = match own.formation {
-        Formation::Blank => None,
+        Formation::Uninitialized => None,
         Formation::Announced(cluster) | Formation::Member(cluster) => Some(cluster),
     };
     Decision::Initialize { announced, voters }
@@ -163,7 +163,7 @@ fn is_outdated(refused: &Decision, replies: &BTreeMap<Address, ProbeReply>) -> b
 fn membership(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> Option<Decision> {
     let of_cluster = |reply: &ProbeReply| match reply.formation {
         Formation::Member(cluster) => Some(cluster),
-        Formation::Blank | Formation::Announced(_) => None,
+        Formation::Uninitialized | Formation::Announced(_) => None,
     };
     let mut clusters = replies.values().filter_map(of_cluster);
     let cluster = clusters.next()?;
@@ -201,7 +201,7 @@ fn objection(
         (Formation::Announced(cluster) | Formation::Member(cluster), _) => {
             return Some(format!("{name} has been told to join cluster {cluster}"));
         }
-        (Formation::Blank, _) => {}
+        (Formation::Uninitialized, _) => {}
     }
     // The first leader raises the metadata level to its own minimum. That is safe only if all nodes
     // have the same minimum.
@@ -246,15 +246,15 @@ mod tests {
     fn own(n: u8, others: &[u8]) -> OwnView {
         OwnView {
             node: voter(n),
-            formation: Formation::Blank,
+            formation: Formation::Uninitialized,
             levels: LevelRange::UNSAID,
             others: others.iter().map(|o| (address(*o), None)).collect(),
         }
     }
 
-    fn blank(n: u8, members: &[u8]) -> (Address, ProbeReply) {
+    fn uninitialized(n: u8, members: &[u8]) -> (Address, ProbeReply) {
         let members = members.iter().map(|m| voter(*m).name).collect();
-        let formation = Formation::Blank;
+        let formation = Formation::Uninitialized;
         (
             address(n),
             ProbeReply {
@@ -270,26 +270,26 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
 
     #[test]
-    fn the_smallest_name_initializes_once_all_are_blank_and_agree() {
-        let replies = BTreeMap::from([blank(2, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
+    fn the_smallest_name_initializes_once_all_are_uninitialized_and_agree() {
+        let replies = BTreeMap::from([uninitialized(2, &[1, 2, 3]), uninitialized(3, &[1, 2, 3])]);
         let voters = vec![voter(1), voter(2), voter(3)];
         let expected = Decision::Initialize {
             announced: None,
             voters,
         };
         assert_eq!(decide(&own(1, &[2, 3]), &replies), expected);
-        let replies = BTreeMap::from([blank(1, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
+        let replies = BTreeMap::from([uninitialized(1, &[1, 2, 3]), uninitialized(3, &[1, 2, 3])]);
         assert!(matches!(decide(&own(2, &[1, 3]), &replies), Decision::Wait(r) if r.len() == 1));
     }
 
     /// A disk was replaced and its old life removed: a member that was away at the time still has it.
     #[test]
-    fn who_has_not_heard_of_a_removal_keeps_no_new_life_out() {
-        let known = |n: u8, life: u8, removed| {
-            let (address, mut reply) = blank(n, &[1, 2, 3]);
+    fn a_peer_that_missed_a_removal_does_not_block_the_new_incarnation() {
+        let known = |n: u8, incarnation: u8, removed| {
+            let (address, mut reply) = uninitialized(n, &[1, 2, 3]);
             reply.formation = Formation::Member(CLUSTER);
             reply.known_as = Some(KnownAs {
-                incarnation: Incarnation::from_bytes([life; 16]),
+                incarnation: Incarnation::from_bytes([incarnation; 16]),
                 removed,
             });
             (address, reply)
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn one_unreachable_member_means_wait_and_its_name_is_said() {
-        let replies = BTreeMap::from([blank(2, &[1, 2, 3])]);
+        let replies = BTreeMap::from([uninitialized(2, &[1, 2, 3])]);
         let Decision::Wait(reasons) = decide(&own(1, &[2, 3]), &replies) else {
             panic!()
         };
@@ -319,7 +319,7 @@ mod tests {
     /// The first leader's level would stop the others, or theirs keep it from registering.
     #[test]
     fn builds_that_begin_with_different_levels_form_no_cluster() {
-        let mut replies = BTreeMap::from([blank(2, &[1, 2])]);
+        let mut replies = BTreeMap::from([uninitialized(2, &[1, 2])]);
         let mut own = own(1, &[2]);
         own.levels = range(2, 3);
         let Decision::Wait(reasons) = decide(&own, &replies) else {
@@ -342,20 +342,20 @@ mod tests {
 
     /// Builds of the first level neither say nor expect a word about levels.
     #[test]
-    fn levels_travel_beside_the_answer_to_a_probe() {
-        let (_, mut reply) = blank(2, &[1, 2]);
+    fn levels_are_sent_in_the_body_of_a_probe_reply() {
+        let (_, mut reply) = uninitialized(2, &[1, 2]);
         let silent = reply.clone().into_response().unwrap();
         assert!(silent.body.is_empty());
         assert_eq!(ProbeReply::from_response(&silent).unwrap(), reply);
         reply.levels = range(2, 5);
-        let told = reply.clone().into_response().unwrap();
-        assert_eq!(told.meta, silent.meta);
-        assert_eq!(ProbeReply::from_response(&told).unwrap(), reply);
+        let announced = reply.clone().into_response().unwrap();
+        assert_eq!(announced.meta, silent.meta);
+        assert_eq!(ProbeReply::from_response(&announced).unwrap(), reply);
     }
 
     #[test]
     fn a_member_with_another_list_means_wait() {
-        let replies = BTreeMap::from([blank(2, &[1, 2]), blank(3, &[1, 2, 3])]);
+        let replies = BTreeMap::from([uninitialized(2, &[1, 2]), uninitialized(3, &[1, 2, 3])]);
         assert!(matches!(
             decide(&own(1, &[2, 3]), &replies),
             Decision::Wait(_)
@@ -364,7 +364,8 @@ mod tests {
 
     #[test]
     fn a_member_of_a_cluster_is_never_initialized_again() {
-        let mut replies = BTreeMap::from([blank(2, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
+        let mut replies =
+            BTreeMap::from([uninitialized(2, &[1, 2, 3]), uninitialized(3, &[1, 2, 3])]);
         let waits = |d: Decision| assert!(matches!(d, Decision::Wait(_)), "{d:?}");
         replies.get_mut(&address(3)).unwrap().formation = Formation::Announced(CLUSTER);
         waits(decide(&own(1, &[2, 3]), &replies));
@@ -375,20 +376,21 @@ mod tests {
             members: vec![address(3)],
         };
         assert_eq!(decide(&own(1, &[2, 3]), &replies), join);
-        let mut told = own(1, &[2, 3]);
-        told.formation = Formation::Announced(CLUSTER);
-        assert_eq!(decide(&told, &replies), join);
+        let mut announced = own(1, &[2, 3]);
+        announced.formation = Formation::Announced(CLUSTER);
+        assert_eq!(decide(&announced, &replies), join);
         // Not if it has been told of another, and not one of two.
         let other = ClusterId::from_bytes([8; 16]);
-        told.formation = Formation::Announced(other);
-        waits(decide(&told, &replies));
+        announced.formation = Formation::Announced(other);
+        waits(decide(&announced, &replies));
         replies.get_mut(&address(2)).unwrap().formation = Formation::Member(other);
         waits(decide(&own(1, &[2, 3]), &replies));
     }
 
     #[test]
-    fn a_removed_life_is_told_so_and_another_one_may_join_under_its_name() {
-        let mut replies = BTreeMap::from([blank(2, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
+    fn a_removed_incarnation_is_refused_and_a_new_one_may_take_its_name() {
+        let mut replies =
+            BTreeMap::from([uninitialized(2, &[1, 2, 3]), uninitialized(3, &[1, 2, 3])]);
         let reply = replies.get_mut(&address(3)).unwrap();
         reply.formation = Formation::Member(CLUSTER);
         reply.known_as = Some(KnownAs {
@@ -404,7 +406,8 @@ mod tests {
 
     #[test]
     fn a_crash_between_announcing_and_initializing_is_taken_up_again() {
-        let mut replies = BTreeMap::from([blank(2, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
+        let mut replies =
+            BTreeMap::from([uninitialized(2, &[1, 2, 3]), uninitialized(3, &[1, 2, 3])]);
         replies.get_mut(&address(2)).unwrap().formation = Formation::Announced(CLUSTER);
         let mut me = own(1, &[2, 3]);
         me.formation = Formation::Announced(CLUSTER);
@@ -415,8 +418,9 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_disk_under_a_known_name_is_refused() {
-        let mut replies = BTreeMap::from([blank(2, &[1, 2, 3]), blank(3, &[1, 2, 3])]);
+    fn an_empty_disk_under_a_known_name_is_refused() {
+        let mut replies =
+            BTreeMap::from([uninitialized(2, &[1, 2, 3]), uninitialized(3, &[1, 2, 3])]);
         let known = Incarnation::from_bytes([77; 16]);
         let reply = replies.get_mut(&address(3)).unwrap();
         reply.formation = Formation::Member(CLUSTER);
@@ -436,7 +440,8 @@ mod tests {
 
     #[test]
     fn two_nodes_with_one_name_never_form_a_cluster() {
-        let mut replies = BTreeMap::from([blank(2, &[1, 2, 2]), blank(3, &[1, 2, 2])]);
+        let mut replies =
+            BTreeMap::from([uninitialized(2, &[1, 2, 2]), uninitialized(3, &[1, 2, 2])]);
         replies.get_mut(&address(3)).unwrap().node.name = voter(2).name;
         assert!(matches!(
             decide(&own(1, &[2, 3]), &replies),

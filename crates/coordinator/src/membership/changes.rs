@@ -20,7 +20,7 @@ use crate::messages::{
 };
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
-use crate::raft::voters::{self, Standing, Step, View};
+use crate::raft::voters::{self, MemberStatus, Step, View};
 
 /// How often the leader checks whether a change is needed.
 const TICK: Duration = Duration::from_millis(200);
@@ -51,18 +51,18 @@ pub(crate) struct Members {
 }
 
 /// The cluster's record of a node name.
-enum Known<'a> {
-    Nobody,
+enum NameRecord<'a> {
+    Unregistered,
     /// The name is registered to the same incarnation.
     Same(&'a BrokerRecord),
     Other(&'a BrokerRecord),
 }
 
-fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> Known<'a> {
+fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> NameRecord<'a> {
     match state.broker_by_name(&node.name) {
-        None => Known::Nobody,
-        Some(record) if record.incarnation == node.incarnation => Known::Same(record),
-        Some(record) => Known::Other(record),
+        None => NameRecord::Unregistered,
+        Some(record) if record.incarnation == node.incarnation => NameRecord::Same(record),
+        Some(record) => NameRecord::Other(record),
     }
 }
 
@@ -104,7 +104,7 @@ impl Members {
         let outcome = match &step {
             Step::SetVoters(voters) => self.raft.set_voters(voters, CHANGE_DEADLINE).await,
             Step::Remove(id) => self.release(*id).await,
-            Step::HandOver(heir) => self.raft.transfer_leadership(heir).await,
+            Step::HandOver(successor) => self.raft.transfer_leadership(successor).await,
         };
         match outcome {
             Ok(()) => {
@@ -131,7 +131,7 @@ impl Members {
         if id != self.own.raft_id && voters.remove(&id) {
             self.raft.set_voters(&voters, CHANGE_DEADLINE).await?;
         }
-        if !self.groups.has_let_go(id).await {
+        if !self.groups.has_removed(id).await {
             let text = "the consumer groups' Raft group has not let it go yet";
             return Err(RaftStoreError::MembershipRefused(text.to_owned()));
         }
@@ -147,12 +147,15 @@ impl Members {
         let now = self.clock.now();
         let mut away = self.away_since();
         away.retain(|id, _| membership.members().any(|m| m.raft_id == *id));
-        let mut standings = BTreeMap::new();
+        let mut statuses = BTreeMap::new();
         for member in membership.members() {
-            standings.insert(member.raft_id, standing(&state, member, now, &mut away));
+            statuses.insert(
+                member.raft_id,
+                member_status(&state, member, now, &mut away),
+            );
         }
         drop(away);
-        standings.extend(leaving.map(|id| (id, Standing::Removed)));
+        statuses.extend(leaving.map(|id| (id, MemberStatus::Removed)));
         let view = View {
             own: self.own.raft_id,
             membership: &membership,
@@ -160,21 +163,21 @@ impl Members {
             target: self.target_voters,
         };
         voters::next_step(&view, |member| {
-            let standing = standings.get(&member.raft_id).copied();
-            standing.unwrap_or(Standing::Unknown)
+            let member_status = statuses.get(&member.raft_id).copied();
+            member_status.unwrap_or(MemberStatus::Unknown)
         })
     }
 
     /// Handles `CLUSTER_JOIN`.
-    pub(crate) fn answer_join(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+    pub(crate) fn handle_join(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let request: JoinRequest = match messages::decode(meta) {
             Ok(request) => request,
             Err(error) => return Reply::Now(Err(error)),
         };
         // A node may only ask for itself, but a member may forward a request.
-        let own_words =
+        let is_for_itself =
             request.node.name == peer.name && request.node.incarnation == peer.incarnation;
-        if !own_words && !request.forwarded {
+        if !is_for_itself && !request.forwarded {
             let text = format!("{} must not ask for {}", peer.name, request.node.name);
             return Reply::Now(Err(RpcError::Refused(text)));
         }
@@ -200,8 +203,8 @@ impl Members {
             forwarded: true,
             ..request
         };
-        let answer = self.call(&leader, RpcKind::CLUSTER_JOIN, &forwarded, CHANGE_DEADLINE);
-        match answer.await {
+        let response = self.call(&leader, RpcKind::CLUSTER_JOIN, &forwarded, CHANGE_DEADLINE);
+        match response.await {
             Ok(reply) => reply,
             Err(error) => retry(format!("{leader}: {error}")),
         }
@@ -215,15 +218,15 @@ impl Members {
         }
         let state = self.state.current();
         match known(&state, &node) {
-            Known::Same(record) if record.state == FencedState::Removed => {
+            NameRecord::Same(record) if record.state == FencedState::Removed => {
                 return JoinReply::Removed;
             }
-            Known::Other(record) if record.state != FencedState::Removed => {
+            NameRecord::Other(record) if record.state != FencedState::Removed => {
                 let known = record.incarnation;
                 return JoinReply::NameTaken { known };
             }
             // The new node inherits the removed node's broker id, but not its request to drain.
-            Known::Other(record) if state.is_draining(record.id) => {
+            NameRecord::Other(record) if state.is_draining(record.id) => {
                 let undrain = Command::Place(PlacementCommand::SetDraining {
                     broker: record.id,
                     draining: false,
@@ -233,7 +236,7 @@ impl Members {
                     return JoinReply::Retry { reason };
                 }
             }
-            Known::Nobody | Known::Same(_) | Known::Other(_) => {}
+            NameRecord::Unregistered | NameRecord::Same(_) | NameRecord::Other(_) => {}
         }
         let learner = Member {
             raft_id: node.raft_id,
@@ -278,8 +281,8 @@ impl Members {
                         target: target.clone(),
                         deadline_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
                     };
-                    let answer = self.call(&leader, RpcKind::CLUSTER_REMOVE, &request, left);
-                    answer.await.unwrap_or_else(|error| RemoveReply::Retry {
+                    let response = self.call(&leader, RpcKind::CLUSTER_REMOVE, &request, left);
+                    response.await.unwrap_or_else(|error| RemoveReply::Retry {
                         reason: format!("{leader}: {error}"),
                     })
                 }
@@ -302,7 +305,7 @@ impl Members {
     }
 
     /// Handles `CLUSTER_REMOVE`.
-    pub(crate) fn answer_remove(self: &Arc<Self>, meta: &[u8]) -> Reply {
+    pub(crate) fn handle_remove(self: &Arc<Self>, meta: &[u8]) -> Reply {
         let request: RemoveRequest = match messages::decode(meta) {
             Ok(request) => request,
             Err(error) => return Reply::Now(Err(error)),
@@ -431,36 +434,36 @@ impl Members {
 }
 
 /// Derives a Raft member's status from its broker record.
-fn standing(
+fn member_status(
     state: &ClusterState,
     member: &Member,
     now: MonoTime,
     away: &mut BTreeMap<RaftNodeId, MonoTime>,
-) -> Standing {
+) -> MemberStatus {
     let Some(record) = state.broker_by_name(&member.name) else {
-        return Standing::Unknown;
+        return MemberStatus::Unknown;
     };
     if record.raft_id != member.raft_id {
         // Either this member was removed and another incarnation has registered, or this member is
         // a new incarnation that has not registered yet.
         return if record.state == FencedState::Removed {
-            Standing::Unknown
+            MemberStatus::Unknown
         } else {
-            Standing::Removed
+            MemberStatus::Removed
         };
     }
     match record.state {
-        FencedState::Removed => Standing::Removed,
+        FencedState::Removed => MemberStatus::Removed,
         FencedState::Active => {
             away.remove(&member.raft_id);
-            Standing::Active
+            MemberStatus::Active
         }
         FencedState::Fenced | FencedState::ShuttingDown => {
             let since = *away.entry(member.raft_id).or_insert(now);
             if now.since(since) > VOTER_REPLACED_AFTER {
-                Standing::Lost
+                MemberStatus::Lost
             } else {
-                Standing::Away
+                MemberStatus::Away
             }
         }
     }

@@ -28,18 +28,18 @@ impl StreamProbe for MemberProbe {
             body: Bytes::new(),
             deadline: self.deadline,
         };
-        let answer = self.rpc.call(&member, request);
+        let response = self.rpc.call(&member, request);
         Box::pin(async move {
-            let answer = answer.await;
+            let response = response.await;
             // A response with another boot id comes from another process and says nothing about the
             // probed one.
-            answer.is_ok_and(|answer| messages::decode::<u64>(&answer.meta) == Ok(boot_id))
+            response.is_ok_and(|response| messages::decode::<u64>(&response.meta) == Ok(boot_id))
         })
     }
 }
 
 /// Handles `MEMBER_PROBE`: responds with this process's boot id.
-pub(crate) fn answer(boot_id: u64) -> Reply {
+pub(crate) fn handle(boot_id: u64) -> Reply {
     Reply::Now(messages::encode(&boot_id).map(|meta| RpcResponse {
         meta,
         body: Bytes::new(),
@@ -52,16 +52,16 @@ mod tests {
 
     use super::*;
 
-    struct Answers(u64);
+    struct Responses(u64);
 
-    impl PeerRpc for Answers {
+    impl PeerRpc for Responses {
         fn call(
             &self,
             _peer: &NodeName,
             request: RpcRequest,
         ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
             assert_eq!(request.kind, RpcKind::MEMBER_PROBE);
-            let Reply::Now(reply) = answer(self.0) else {
+            let Reply::Now(reply) = handle(self.0) else {
                 panic!("it is known at once");
             };
             Box::pin(std::future::ready(reply))
@@ -69,9 +69,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_life_that_is_asked_for_counts() {
+    async fn only_a_reply_with_the_probed_boot_id_counts() {
         let probe = MemberProbe {
-            rpc: Arc::new(Answers(7)),
+            rpc: Arc::new(Responses(7)),
             deadline: Duration::from_millis(50),
         };
         let member = NodeName::new("node-2").unwrap();

@@ -79,7 +79,7 @@ impl ClusterCoordinator {
             loop {
                 self.check_running()?;
                 if self.waiting_for(count).is_empty() && self.group_coordinator().await.is_some() {
-                    self.inner.former.forget_founders();
+                    self.inner.bootstrapper.forget_founders();
                     return Ok(());
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -117,7 +117,7 @@ impl ClusterCoordinator {
         let inner = &self.inner;
         if !inner.raft.is_initialized() {
             let mut reasons = vec!["it is not in a cluster yet".to_owned()];
-            reasons.extend(inner.former.waiting_for());
+            reasons.extend(inner.bootstrapper.waiting_for());
             return reasons;
         }
         let Some(reason) = self.own_obstacle() else {
@@ -171,7 +171,7 @@ impl ClusterCoordinator {
             Some(b) if b.is_active() || b.state == FencedState::Removed => None,
             Some(b) => Some(format!("{name} ({}) is fenced", b.info.cluster_addr)),
         };
-        let founders = self.inner.former.founders();
+        let founders = self.inner.bootstrapper.founders();
         let mut reasons: Vec<_> = founders.iter().filter_map(describe).collect();
         let active = state.brokers().filter(|b| b.is_active()).count();
         if reasons.is_empty() && active < count {

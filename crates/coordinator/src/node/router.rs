@@ -11,7 +11,7 @@ use rivven_raft_store::{RaftHandle, raft_group_of};
 use crate::broker::follower_contact::FollowerContact;
 use crate::client::serve;
 use crate::controller::Controller;
-use crate::formation::bootstrapper::Former;
+use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::probe;
@@ -25,7 +25,7 @@ pub(crate) struct Router {
     pub(crate) raft: RaftHandle,
     pub(crate) groups_raft: RaftHandle,
     pub(crate) groups: GroupService,
-    pub(crate) former: Arc<Former>,
+    pub(crate) bootstrapper: Arc<Bootstrapper>,
     pub(crate) generations: Arc<Generations>,
     pub(crate) controller: Arc<Controller>,
     pub(crate) members: Arc<Members>,
@@ -42,10 +42,10 @@ pub(crate) struct Router {
 impl Router {
     fn handle_client(
         &self,
-        answer: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
+        handler: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
     ) -> Reply {
         let node = self.node.upgrade().ok_or(RpcError::Shutdown);
-        node.and_then(answer)
+        node.and_then(handler)
             .unwrap_or_else(|error| Reply::Now(Err(error)))
     }
 
@@ -64,12 +64,14 @@ impl Router {
 impl RpcHandler for Router {
     fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         match request.kind {
-            RpcKind::BOOTSTRAP_PROBE => return self.former.answer_probe(peer),
-            RpcKind::BOOTSTRAP_COMMIT => return self.former.answer_commit(peer, &request.meta),
+            RpcKind::BOOTSTRAP_PROBE => return self.bootstrapper.handle_probe(peer),
+            RpcKind::BOOTSTRAP_COMMIT => {
+                return self.bootstrapper.handle_commit(peer, &request.meta);
+            }
             _ => {}
         }
         // The handshake admits uninitialized nodes, but they may only send bootstrap requests.
-        if peer.cluster.is_none() || peer.cluster != self.former.cluster_id() {
+        if peer.cluster.is_none() || peer.cluster != self.bootstrapper.cluster_id() {
             let text = format!(
                 "{} and this node are not members of one cluster yet",
                 peer.name
@@ -87,13 +89,16 @@ impl RpcHandler for Router {
                     replication.handle_rpc(peer, request)
                 },
             ),
-            RpcKind::PROPOSE => self.proposer.answer(peer, request, &self.state.current()),
-            RpcKind::BROKER_HEARTBEAT => self.controller.answer(peer, &request),
-            RpcKind::CLUSTER_JOIN => self.members.answer_join(peer, &request.meta),
-            RpcKind::CLUSTER_REMOVE => self.members.answer_remove(&request.meta),
-            RpcKind::MEMBER_PROBE => probe::answer(self.boot_id),
-            RpcKind::GENERATION => self.generations.answer(peer, &request.meta),
-            RpcKind::LOG_CLAIMS => self.recovery.answer(&request.meta),
+            RpcKind::PROPOSE => {
+                self.proposer
+                    .handle_forwarded(peer, request, &self.state.current())
+            }
+            RpcKind::BROKER_HEARTBEAT => self.controller.handle_heartbeat(peer, &request),
+            RpcKind::CLUSTER_JOIN => self.members.handle_join(peer, &request.meta),
+            RpcKind::CLUSTER_REMOVE => self.members.handle_remove(&request.meta),
+            RpcKind::MEMBER_PROBE => probe::handle(self.boot_id),
+            RpcKind::GENERATION => self.generations.handle_announcement(peer, &request.meta),
+            RpcKind::LOG_CLAIMS => self.recovery.handle_claims(&request.meta),
             RpcKind::RAFT_APPEND
             | RpcKind::RAFT_VOTE
             | RpcKind::RAFT_PRE_VOTE
@@ -101,15 +106,15 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_TRANSFER
             | RpcKind::RAFT_READ_INDEX
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
-            RpcKind::GROUP_LEADER => self.groups.answer_leader(),
+            RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
             RpcKind::CLIENT_PRODUCE => {
-                self.handle_client(|node| serve::answer_produce(node, &peer.name, request))
+                self.handle_client(|node| serve::handle_produce(node, &peer.name, request))
             }
             RpcKind::CLIENT_FETCH => {
-                self.handle_client(|node| serve::answer_fetch(node, &peer.name, &request))
+                self.handle_client(|node| serve::handle_fetch(node, &peer.name, &request))
             }
             RpcKind::CLIENT_GROUP => {
-                self.handle_client(|node| serve::answer_group(node, &peer.name, &request))
+                self.handle_client(|node| serve::handle_group(node, &peer.name, &request))
             }
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
         }

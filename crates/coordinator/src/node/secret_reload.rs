@@ -16,22 +16,22 @@ impl SecretFiles {
     /// secrets stay in use. Runs until aborted.
     pub async fn reload(mut self, security: Security, coordinator: ClusterCoordinator) {
         let mut seen = self.held.clone();
-        let mut complained = String::new();
+        let mut last_error = String::new();
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
-            match look(&mut self, &mut seen, &security, &coordinator).await {
-                Ok(false) => complained.clear(),
+            match poll(&mut self, &mut seen, &security, &coordinator).await {
+                Ok(false) => last_error.clear(),
                 Ok(true) => {
-                    complained.clear();
+                    last_error.clear();
                     count("ok");
                     tracing::info!(file = %self.primary.display(), "replaced the secrets");
                 }
                 // Log a persistent error only once.
-                Err(reason) if reason == complained => {}
+                Err(reason) if reason == last_error => {}
                 Err(reason) => {
                     count("failed");
                     tracing::warn!(%reason, "the new secrets are not used; the old ones stay");
-                    complained = reason;
+                    last_error = reason;
                 }
             }
         }
@@ -43,7 +43,7 @@ fn count(outcome: &'static str) {
 }
 
 /// Applies the contents of the files if they have changed. Returns whether it did.
-async fn look(
+async fn poll(
     files: &mut SecretFiles,
     seen: &mut Secrets,
     security: &Security,

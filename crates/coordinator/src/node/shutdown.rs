@@ -21,7 +21,7 @@ impl ClusterCoordinator {
         inner.stopping.store(true, Ordering::Relaxed);
         self.hand_groups_over().await;
         self.wait_for_permission().await;
-        inner.generations.exchange_last().await;
+        inner.generations.exchange_at_shutdown().await;
         if let Some(membership) = inner.membership.get()
             && let Err(error) = membership.leave().await
         {
@@ -63,10 +63,10 @@ impl ClusterCoordinator {
         }
         let status = raft.status();
         let own = &self.inner.config.node.name;
-        let Some(heir) = status.voters.iter().find(|v| v.name != *own) else {
+        let Some(successor) = status.voters.iter().find(|v| v.name != *own) else {
             return;
         };
-        if let Err(error) = raft.transfer_leadership(&heir.name).await {
+        if let Err(error) = raft.transfer_leadership(&successor.name).await {
             tracing::debug!(%error, "the group coordinator is not handed over");
         }
     }

@@ -55,13 +55,13 @@ pub(super) async fn follow_addresses(inner: Arc<Inner>) {
 /// Finds peers that have moved while this node was down.
 pub(super) async fn rediscover_peers(inner: Arc<Inner>) {
     let is_in_session = || inner.session.borrow().is_active();
-    inner.former.rediscover_peers(is_in_session).await;
+    inner.bootstrapper.rediscover_peers(is_in_session).await;
 }
 
 /// Reports a fatal error when this incarnation has been removed. The node learns that from its own
 /// metadata or, while it has no session, from its peers.
-pub(super) async fn watch_standing(inner: Arc<Inner>) {
-    let own = &inner.former.own;
+pub(super) async fn watch_removal(inner: Arc<Inner>) {
+    let own = &inner.bootstrapper.own;
     let mut states = inner.state.subscribe();
     let removed = async {
         loop {
@@ -93,7 +93,7 @@ pub(super) async fn watch_standing(inner: Arc<Inner>) {
             }
             CoordinatorError::Removed { name, by }
         }
-        error = inner.former.watch_standing(is_in_session) => error,
+        error = inner.bootstrapper.watch_removal(is_in_session) => error,
     };
     inner.failure.send_replace(Some(Arc::new(error)));
 }

@@ -30,7 +30,7 @@ pub(crate) struct Committed {
 }
 
 /// The leader's response to a proposal.
-struct Answered {
+struct LeaderResponse {
     proposed: Proposed,
     /// The time left until the deadline.
     left: Duration,
@@ -75,8 +75,8 @@ impl MetadataProposer {
         command: &Command,
         deadline: Duration,
     ) -> Result<Committed, CoordinatorError> {
-        let answered = self.propose(command, deadline).await?;
-        self.applied_here(answered.proposed, answered.left).await
+        let response = self.propose(command, deadline).await?;
+        self.applied_here(response.proposed, response.left).await
     }
 
     /// Like [`Self::commit`], for a command whose second execution is refused. `is_done` recognises
@@ -87,11 +87,11 @@ impl MetadataProposer {
         deadline: Duration,
         is_done: impl FnOnce(&Rejection) -> bool,
     ) -> Result<(), CoordinatorError> {
-        let answered = self.propose(command, deadline).await?;
-        let (index, left) = (answered.proposed.index, answered.left);
-        match self.applied_here(answered.proposed, left).await {
+        let response = self.propose(command, deadline).await?;
+        let (index, left) = (response.proposed.index, response.left);
+        match self.applied_here(response.proposed, left).await {
             Err(CoordinatorError::Rejected(refusal))
-                if answered.is_repeated && is_done(&refusal) =>
+                if response.is_repeated && is_done(&refusal) =>
             {
                 self.raft.wait_applied(index, left).await?;
                 Ok(())
@@ -104,7 +104,7 @@ impl MetadataProposer {
         &self,
         command: &Command,
         deadline: Duration,
-    ) -> Result<Answered, CoordinatorError> {
+    ) -> Result<LeaderResponse, CoordinatorError> {
         let started = self.clock.now();
         let bytes = encode_when_active(command, &self.state, deadline).await?;
         let mut is_repeated = false;
@@ -112,7 +112,7 @@ impl MetadataProposer {
             let left = deadline.saturating_sub(self.clock.now().since(started));
             let error = match self.propose_once(bytes.clone(), left).await {
                 Ok(proposed) => {
-                    return Ok(Answered {
+                    return Ok(LeaderResponse {
                         proposed,
                         left,
                         is_repeated,
@@ -216,7 +216,7 @@ impl MetadataProposer {
     }
 
     /// Handles a proposal that a peer forwarded.
-    pub(crate) fn answer(
+    pub(crate) fn handle_forwarded(
         &self,
         peer: &PeerIdentity,
         request: RpcRequest,
@@ -440,7 +440,7 @@ mod tests {
 
     /// In the log, such a command would stop the nodes that cannot decode it.
     #[test]
-    fn a_command_of_a_later_level_is_proposed_by_nobody_until_the_level_is_active() {
+    fn a_command_is_not_proposed_before_its_level_is_active() {
         let mut builds = Builds::new();
         builds.register(1, 1, 2);
         let bytes = later_command().encode().unwrap();

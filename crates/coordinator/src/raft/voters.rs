@@ -17,7 +17,7 @@ const MAX_PROMOTION_SILENCE: Duration = Duration::from_secs(2);
 
 /// The status of a Raft member according to the metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum MemberStatus {
     /// Registered, with a live session.
     Active,
     /// Registered, but its session expired recently.
@@ -64,7 +64,10 @@ pub(crate) enum FollowStep {
 }
 
 /// The step that is due, if any.
-pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing) -> Option<Step> {
+pub(crate) fn next_step(
+    view: &View<'_>,
+    member_status: impl Fn(&Member) -> MemberStatus,
+) -> Option<Step> {
     let membership = view.membership;
     if !membership.outgoing.is_empty() {
         // A failed leader left a joint configuration, which needs two majorities. Complete that
@@ -74,17 +77,21 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
     let (gone, stay): (Vec<&Member>, Vec<&Member>) = membership
         .voters
         .iter()
-        .partition(|voter| standing(voter) == Standing::Removed);
+        .partition(|voter| member_status(voter) == MemberStatus::Removed);
     let mut candidates: Vec<&Member> = membership
         .learners
         .iter()
-        .filter(|learner| standing(learner) == Standing::Active && is_current(view, learner))
+        .filter(|learner| {
+            member_status(learner) == MemberStatus::Active && is_current(view, learner)
+        })
         .collect();
     candidates.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     if gone.iter().any(|voter| voter.raft_id == view.own) {
-        let heirs = stay.iter().filter(|v| standing(v) == Standing::Active);
-        if let Some(heir) = heirs.max_by_key(|v| membership.matched.get(&v.raft_id)) {
-            return Some(Step::HandOver(heir.name.clone()));
+        let successors = stay
+            .iter()
+            .filter(|v| member_status(v) == MemberStatus::Active);
+        if let Some(successor) = successors.max_by_key(|v| membership.matched.get(&v.raft_id)) {
+            return Some(Step::HandOver(successor.name.clone()));
         }
         // No other voter is active, so first promote a learner that has caught up.
         let mut voters = membership.voter_ids();
@@ -92,17 +99,20 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
         return Some(Step::SetVoters(voters));
     }
     let mut voters: BTreeSet<RaftNodeId> = stay.iter().map(|voter| voter.raft_id).collect();
-    demote(view, &stay, &standing, &mut voters);
+    demote(view, &stay, &member_status, &mut voters);
     let wanted = useful_size(voters.len(), candidates.len(), view.target);
     let missing = wanted.saturating_sub(voters.len());
     let mut candidates = candidates.into_iter().map(|learner| learner.raft_id);
     voters.extend(candidates.by_ref().take(missing));
     // A voter that is unlikely to return is replaced, not just dropped, so that the group keeps its
     // size.
-    for lost in stay.iter().filter(|v| standing(v) == Standing::Lost) {
-        if let (true, Some(heir)) = (voters.contains(&lost.raft_id), candidates.next()) {
+    for lost in stay
+        .iter()
+        .filter(|v| member_status(v) == MemberStatus::Lost)
+    {
+        if let (true, Some(successor)) = (voters.contains(&lost.raft_id), candidates.next()) {
             voters.remove(&lost.raft_id);
-            voters.insert(heir);
+            voters.insert(successor);
         }
     }
     if !voters.is_empty() && voters != membership.voter_ids() {
@@ -111,7 +121,7 @@ pub(crate) fn next_step(view: &View<'_>, standing: impl Fn(&Member) -> Standing)
     let removed = membership
         .learners
         .iter()
-        .find(|learner| standing(learner) == Standing::Removed);
+        .find(|learner| member_status(learner) == MemberStatus::Removed);
     removed.map(|learner| Step::Remove(learner.raft_id))
 }
 
@@ -151,12 +161,12 @@ pub(crate) fn next_to_follow(
 fn demote(
     view: &View<'_>,
     stay: &[&Member],
-    standing: &impl Fn(&Member) -> Standing,
+    member_status: &impl Fn(&Member) -> MemberStatus,
     voters: &mut BTreeSet<RaftNodeId>,
 ) {
     let surplus = stay.len().saturating_sub(view.target);
     let mut order: Vec<_> = stay.iter().filter(|v| v.raft_id != view.own).collect();
-    order.sort_unstable_by_key(|v| (standing(v) != Standing::Active, v.name.clone()));
+    order.sort_unstable_by_key(|v| (member_status(v) != MemberStatus::Active, v.name.clone()));
     for voter in order.into_iter().rev().take(surplus) {
         voters.remove(&voter.raft_id);
     }
@@ -216,9 +226,9 @@ mod tests {
     fn step_of(
         membership: &RaftMembership,
         target: usize,
-        standings: &[(u64, Standing)],
+        statuses: &[(u64, MemberStatus)],
     ) -> Option<Step> {
-        let standings: BTreeMap<u64, Standing> = standings.iter().copied().collect();
+        let statuses: BTreeMap<u64, MemberStatus> = statuses.iter().copied().collect();
         let view = View {
             own: RaftNodeId::new(1),
             membership,
@@ -226,8 +236,8 @@ mod tests {
             target,
         };
         next_step(&view, |m| {
-            let standing = standings.get(&m.raft_id.get()).copied();
-            standing.unwrap_or(Standing::Active)
+            let member_status = statuses.get(&m.raft_id.get()).copied();
+            member_status.unwrap_or(MemberStatus::Active)
         })
     }
 
@@ -250,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_removed_voter_is_replaced_in_one_step_and_leaves_in_the_next() {
-        let gone = [(2, Standing::Removed)];
+        let gone = [(2, MemberStatus::Removed)];
         assert_eq!(
             step_of(&membership(&[1, 2, 3], &[4]), 3, &gone),
             voters(&[1, 3, 4])
@@ -269,12 +279,12 @@ mod tests {
         membership
             .matched
             .insert(RaftNodeId::new(2), LogIndex::new(5_400));
-        let step = step_of(&membership, 3, &[(1, Standing::Removed)]);
+        let step = step_of(&membership, 3, &[(1, MemberStatus::Removed)]);
         assert_eq!(step, Some(Step::HandOver(member(2).name)));
         let alone = [
-            (1, Standing::Removed),
-            (2, Standing::Away),
-            (3, Standing::Away),
+            (1, MemberStatus::Removed),
+            (2, MemberStatus::Away),
+            (3, MemberStatus::Away),
         ];
         assert_eq!(step_of(&membership, 3, &alone), None);
     }
@@ -283,7 +293,7 @@ mod tests {
     /// would have no voter left.
     #[test]
     fn a_removed_leader_that_alone_votes_gives_a_learner_a_vote_and_then_hands_over() {
-        let gone = [(1, Standing::Removed)];
+        let gone = [(1, MemberStatus::Removed)];
         let step = |v: &[u64], l: &[u64]| step_of(&membership(v, l), 3, &gone);
         assert_eq!(step(&[1], &[2]), voters(&[1, 2]));
         assert_eq!(step(&[1, 2], &[]), Some(Step::HandOver(member(2).name)));
@@ -295,10 +305,10 @@ mod tests {
         let five = membership(&[1, 2, 3, 4, 5], &[]);
         assert_eq!(step_of(&five, 3, &[]), voters(&[1, 2, 3]));
         assert_eq!(
-            step_of(&five, 3, &[(2, Standing::Away)]),
+            step_of(&five, 3, &[(2, MemberStatus::Away)]),
             voters(&[1, 3, 4])
         );
-        let all_away: Vec<_> = (1..=5).map(|n| (n, Standing::Away)).collect();
+        let all_away: Vec<_> = (1..=5).map(|n| (n, MemberStatus::Away)).collect();
         let Some(Step::SetVoters(left)) = step_of(&five, 3, &all_away) else {
             panic!("too many voters stay");
         };
@@ -307,12 +317,16 @@ mod tests {
 
     #[test]
     fn only_a_learner_that_is_there_and_current_takes_the_place_of_a_lost_voter() {
-        let lost = (3, Standing::Lost);
+        let lost = (3, MemberStatus::Lost);
         let four = membership(&[1, 2, 3], &[4]);
         assert_eq!(step_of(&four, 3, &[lost]), voters(&[1, 2, 4]));
-        assert_eq!(step_of(&four, 3, &[(3, Standing::Away)]), None);
-        for standing in [Standing::Away, Standing::Lost, Standing::Unknown] {
-            assert_eq!(step_of(&four, 3, &[lost, (4, standing)]), None);
+        assert_eq!(step_of(&four, 3, &[(3, MemberStatus::Away)]), None);
+        for member_status in [
+            MemberStatus::Away,
+            MemberStatus::Lost,
+            MemberStatus::Unknown,
+        ] {
+            assert_eq!(step_of(&four, 3, &[lost, (4, member_status)]), None);
         }
         let mut slow = four.clone();
         slow.matched
@@ -328,7 +342,7 @@ mod tests {
         let mut joint = membership(&[1, 2, 4], &[5]);
         joint.outgoing = vec![member(3)];
         assert_eq!(
-            step_of(&joint, 5, &[(2, Standing::Removed)]),
+            step_of(&joint, 5, &[(2, MemberStatus::Removed)]),
             voters(&[1, 2, 4])
         );
     }
@@ -355,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_votes_for_the_groups_once_the_old_one_of_its_name_has_gone() {
+    fn a_new_incarnation_joins_a_secondary_group_after_the_old_one_has_left() {
         let mut metadata = membership(&[1, 2, 9], &[]);
         metadata.voters[2].name = member(3).name;
         let new = metadata.voters[2].clone();
@@ -371,7 +385,7 @@ mod tests {
 
     /// Nothing else ends the joint configuration, in which every commit needs two majorities.
     #[test]
-    fn a_change_of_the_groups_that_was_left_half_way_is_finished_whatever_the_metadata_says() {
+    fn a_joint_configuration_of_a_secondary_group_is_always_completed() {
         let mut joint = membership(&[1, 2, 3], &[]);
         joint.outgoing = vec![member(4)];
         let mut metadata = membership(&[1, 2, 5], &[]);

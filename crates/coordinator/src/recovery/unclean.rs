@@ -92,11 +92,13 @@ impl Recovery {
                     let its = ready.iter().filter(|p| p.is_replica(broker));
                     self.claims_by(broker, its.collect(), &state)
                 });
-                let answers = join_all(asked).await;
-                let restored = answers.iter().filter(|answer| answer.was_restored);
-                let restored = restored.flat_map(|answer| answer.claims.keys());
+                let responses = join_all(asked).await;
+                let restored = responses
+                    .iter()
+                    .filter(|broker_reply| broker_reply.was_restored);
+                let restored = restored.flat_map(|broker_reply| broker_reply.claims.keys());
                 let restored: BTreeSet<BrokerId> = restored.map(|(_, broker)| *broker).collect();
-                let claims: Claims = answers.into_iter().flat_map(|a| a.claims).collect();
+                let claims: Claims = responses.into_iter().flat_map(|a| a.claims).collect();
                 stuck = report_offline_logs(&claims, &stuck, &state);
                 let now = Instant::now();
                 let since = |p: &PartitionState| ready_since.get(&p.id).copied().unwrap_or(now);
@@ -158,9 +160,12 @@ impl Recovery {
             }
             let active = record.replicas.iter().filter(|b| state.is_active(**b));
             let asked = active.map(|broker| self.claims_by(*broker, vec![record], &state));
-            let answers = join_all(asked).await;
-            if answers.iter().all(|answer| !answer.claims.is_empty()) {
-                let claims = answers.into_iter().flat_map(|a| a.claims.into_values());
+            let responses = join_all(asked).await;
+            if responses
+                .iter()
+                .all(|broker_reply| !broker_reply.claims.is_empty())
+            {
+                let claims = responses.into_iter().flat_map(|a| a.claims.into_values());
                 return Ok(Command::ElectLongest {
                     partition,
                     partition_epoch: record.partition_epoch,
@@ -188,7 +193,7 @@ impl Recovery {
     ) -> BrokerClaims {
         let asked = partitions.into_iter();
         let asked: Vec<_> = asked.map(|p| (p.id, p.partition_epoch)).collect();
-        let mut answer = BrokerClaims::default();
+        let mut broker_reply = BrokerClaims::default();
         for some in asked.chunks(MAX_PARTITIONS_PER_CALL) {
             let request = ClaimsRequest {
                 partitions: some.to_vec(),
@@ -200,7 +205,7 @@ impl Recovery {
                     break;
                 }
             };
-            answer.was_restored |= reply.was_restored;
+            broker_reply.was_restored |= reply.was_restored;
             for ((id, _), claim) in some.iter().zip(reply.claims) {
                 let claim = match claim {
                     LogClaim::NotYet => continue,
@@ -215,10 +220,10 @@ impl Recovery {
                     }),
                     LogClaim::Offline => None,
                 };
-                answer.claims.insert((*id, broker), claim);
+                broker_reply.claims.insert((*id, broker), claim);
             }
         }
-        answer
+        broker_reply
     }
 
     async fn ask(
@@ -252,9 +257,9 @@ impl Recovery {
         let replication = self.replication.get().ok_or_else(not_ready)?;
         let local = self.session.borrow().local.ok_or_else(not_ready)?;
         // A level 1 build cannot decode a response that contains `Offline`.
-        let may_say_offline = self.state.current().level() >= MetadataLevel::SECOND;
+        let may_report_offline = self.state.current().level() >= MetadataLevel::SECOND;
         let claim = |(id, epoch): &(_, _)| match replication.status(*id) {
-            Some(status) if status.role == ReplicaRole::Offline && may_say_offline => {
+            Some(status) if status.role == ReplicaRole::Offline && may_report_offline => {
                 LogClaim::Offline
             }
             // A replica's log is stable only once it has applied the partition epoch that has no
@@ -278,17 +283,17 @@ impl Recovery {
     }
 
     /// Handles `LOG_CLAIMS`.
-    pub(crate) fn answer(&self, meta: &[u8]) -> Reply {
+    pub(crate) fn handle_claims(&self, meta: &[u8]) -> Reply {
         let reply = messages::decode(meta).and_then(|request| self.claims(&request));
         Reply::Now(reply.and_then(|reply| reply.to_response()))
     }
 }
 
-/// Logs the offline logs that block a recovery, except those already in `told`. Returns all of
+/// Logs the offline logs that block a recovery, except those already in `reported`. Returns all of
 /// them.
 fn report_offline_logs(
     claims: &Claims,
-    told: &BTreeSet<(PartitionId, BrokerId)>,
+    reported: &BTreeSet<(PartitionId, BrokerId)>,
     state: &ClusterState,
 ) -> BTreeSet<(PartitionId, BrokerId)> {
     let offline = claims.iter().filter(|(_, claim)| claim.is_none());
@@ -298,7 +303,7 @@ fn report_offline_logs(
     };
     let offline = offline.map(|(replica, _)| *replica).filter(is_awaited);
     let offline: BTreeSet<_> = offline.collect();
-    for (partition, broker) in offline.difference(told) {
+    for (partition, broker) in offline.difference(reported) {
         tracing::error!(
             %partition, %broker,
             "a partition cannot recover: a log of its last in-sync set is offline. Save that log, then ask for an \
@@ -332,9 +337,12 @@ fn claims_of(
     waits: bool,
     is_active: impl Fn(BrokerId) -> bool,
 ) -> Option<Vec<ReplicaClaim>> {
-    let answer = |broker: &BrokerId| claims.get(&(partition.id, *broker)).copied();
+    let claim_of = |broker: &BrokerId| claims.get(&(partition.id, *broker)).copied();
     let members = &partition.last_known_isr;
-    let mut counted: Vec<_> = members.iter().map(|b| answer(b)?).collect::<Option<_>>()?;
+    let mut counted: Vec<_> = members
+        .iter()
+        .map(|b| claim_of(b)?)
+        .collect::<Option<_>>()?;
     let (epoch, end) = counted.iter().map(|c| (c.last_epoch, c.log_end)).max()?;
     // Members without records have no epoch to compare, but they have an end offset: retention may
     // have emptied their logs.
@@ -346,7 +354,7 @@ fn claims_of(
     };
     for broker in partition.replicas.iter().filter(|b| !members.contains(b)) {
         match (
-            answer(broker).map(|c| c.filter(has_more)),
+            claim_of(broker).map(|c| c.filter(has_more)),
             is_active(*broker),
         ) {
             (Some(Some(more)), true) => counted.push(more),
@@ -369,8 +377,8 @@ fn claims_of_all(
         if state.broker(*broker)?.state == FencedState::Removed {
             continue;
         }
-        let answer = claims.get(&(partition.id, *broker));
-        match answer.filter(|_| state.is_active(*broker))? {
+        let broker_reply = claims.get(&(partition.id, *broker));
+        match broker_reply.filter(|_| state.is_active(*broker))? {
             Some(claim) => counted.push(*claim),
             None if partition.last_known_isr.contains(broker) => return None,
             None => {}
@@ -525,7 +533,7 @@ mod tests {
             log_end: Offset::new(end).unwrap(),
         };
         // Whether it is active, what it answers, and how many claims are proposed at first and in the end.
-        for (is_active, answer, proposed) in [
+        for (is_active, broker_reply, proposed) in [
             (true, Some(Some((4, 9))), [Some(3), Some(3)]),
             (true, Some(Some((5, 9))), [Some(2), Some(2)]),
             (true, Some(None), [Some(2), Some(2)]),
@@ -536,11 +544,11 @@ mod tests {
         ] {
             let of_members = [2, 3].map(|n| ((id, b(n)), Some(claim(n, (4, 7)))));
             let mut claims = Claims::from(of_members);
-            claims.extend(answer.map(|log| ((id, b(4)), log.map(|log| claim(4, log)))));
+            claims.extend(broker_reply.map(|log| ((id, b(4)), log.map(|log| claim(4, log)))));
             let found =
                 [true, false].map(|waits| claims_of(&partition, &claims, waits, |_| is_active));
             let found = found.map(|claims| Some(claims?.len()));
-            assert_eq!(found, proposed, "{is_active} {answer:?}");
+            assert_eq!(found, proposed, "{is_active} {broker_reply:?}");
         }
         // Members whose logs are empty, for having lost them or since retention has removed all before offset 1,000.
         for (end, proposed) in [(0, 3), (1_000, 2)] {

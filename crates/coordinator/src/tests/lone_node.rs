@@ -88,22 +88,22 @@ impl LoneNode {
     }
 }
 
-type Answer = BoxFuture<'static, Result<RpcResponse, RpcError>>;
+type Response = BoxFuture<'static, Result<RpcResponse, RpcError>>;
 
 /// Peers that answer as the function says.
 pub(crate) fn peers(
-    answer: impl Fn(&NodeName, RpcRequest) -> Answer + Send + Sync + 'static,
+    respond: impl Fn(&NodeName, RpcRequest) -> Response + Send + Sync + 'static,
 ) -> Arc<dyn PeerRpc> {
-    Arc::new(Peers(answer))
+    Arc::new(Peers(respond))
 }
 
 struct Peers<F>(F);
 
 impl<F> PeerRpc for Peers<F>
 where
-    F: Fn(&NodeName, RpcRequest) -> Answer + Send + Sync + 'static,
+    F: Fn(&NodeName, RpcRequest) -> Response + Send + Sync + 'static,
 {
-    fn call(&self, peer: &NodeName, request: RpcRequest) -> Answer {
+    fn call(&self, peer: &NodeName, request: RpcRequest) -> Response {
         self.0(peer, request)
     }
 }

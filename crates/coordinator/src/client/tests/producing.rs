@@ -225,10 +225,10 @@ async fn a_leader_refuses_invalid_requests_and_appends_nothing() {
         max_wait_ms: 0,
     });
     let replies = [
-        serve::answer_produce(node.clone(), peer, request(produce.clone(), vec![])),
-        serve::answer_produce(node.clone(), peer, request(produce, old.bytes().repeat(2))),
-        serve::answer_fetch(node.clone(), peer, &request(wide, vec![])),
-        serve::answer_group(node.clone(), peer, &request(Ok(Bytes::new()), vec![9])),
+        serve::handle_produce(node.clone(), peer, request(produce.clone(), vec![])),
+        serve::handle_produce(node.clone(), peer, request(produce, old.bytes().repeat(2))),
+        serve::handle_fetch(node.clone(), peer, &request(wide, vec![])),
+        serve::handle_group(node.clone(), peer, &request(Ok(Bytes::new()), vec![9])),
     ];
     for reply in replies {
         assert!(matches!(reply, Err(RpcError::Malformed(_))), "{reply:?}");

@@ -505,7 +505,7 @@ impl Generations {
 
     /// Exchanges final generations before a controlled shutdown. Each side can then detect every
     /// earlier copy of the other's data directory.
-    pub(crate) async fn exchange_last(&self) {
+    pub(crate) async fn exchange_at_shutdown(&self) {
         let witnesses = self.witnesses();
         if witnesses.is_empty() || !self.progress().announced.has_advanced() {
             return;
@@ -554,7 +554,7 @@ impl Generations {
     }
 
     /// Handles `GENERATION`.
-    pub(crate) fn answer(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
+    pub(crate) fn handle_announcement(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
         let (this, peer, sent) = (Arc::clone(self), peer.clone(), messages::decode(meta));
         Reply::Later(Box::pin(async move {
             let report = this.report(&peer, sent?).await;

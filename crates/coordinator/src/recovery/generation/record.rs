@@ -59,10 +59,10 @@ impl Record {
         announced: Generation,
     ) -> bool {
         let seen = self.seen(name, incarnation);
-        let is_news = |seen: Generation| {
+        let is_new = |seen: Generation| {
             !announced.is_older_copy_than(seen) && announced.current > seen.current
         };
-        if !announced.has_advanced() || !seen.is_none_or(is_news) {
+        if !announced.has_advanced() || !seen.is_none_or(is_new) {
             return false;
         }
         self.peers.insert(name.clone(), (incarnation, announced));

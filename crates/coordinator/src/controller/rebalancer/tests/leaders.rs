@@ -135,7 +135,7 @@ fn each_broker_is_given_leaders_back_at_its_own_pace() {
 
 /// It refused all records for its partitions, though others in sync could have taken them.
 #[test]
-fn who_has_no_room_for_records_leads_nothing_that_others_can() {
+fn a_broker_with_a_full_disk_gives_up_its_leaderships() {
     let mut world = World::new(3);
     let leaders = |world: &World| -> BTreeSet<BrokerId> {
         let led = world.state().partitions().filter_map(|p| p.leader);

@@ -189,7 +189,7 @@ fn evening_out_ends_while_a_reassignment_waits_for_a_dead_broker() {
 
 /// The new replica counts beside the old one while it moves: there is no room for it.
 #[test]
-fn a_partition_with_as_many_replicas_as_can_be_is_said_to_be_in_the_way() {
+fn a_partition_at_the_replica_limit_is_reported_as_blocking() {
     let mut world = World::new(16);
     let id = TopicId::from_bytes([8; 16]);
     world.apply(&Command::CreateTopic {
@@ -218,7 +218,7 @@ fn a_partition_with_as_many_replicas_as_can_be_is_said_to_be_in_the_way() {
 
 /// An answer that was lost is made up for only by what the caller wanted, not by what others did.
 #[test]
-fn a_lost_answer_is_told_from_what_others_did() {
+fn a_lost_response_is_distinguished_from_changes_by_others() {
     use crate::admin::reassignments::{ReassignTo, cancelled_since, is_grown};
     let mut world = World::new(4);
     let name = TopicName::new("t").unwrap();
@@ -357,7 +357,7 @@ fn nothing_but_repair_begins_while_a_partition_is_under_its_min_isr() {
 /// What leaders have told of their logs bounds the bytes under way, from round to round; a log of which
 /// nobody has told counts as much as may be under way and so is copied alone.
 #[test]
-fn bytes_under_way_stay_within_their_limits() {
+fn bytes_in_flight_stay_within_their_limits() {
     let limits = Limits {
         max_misplaced_percent: 100,
         max_bytes_in_flight: 250,
