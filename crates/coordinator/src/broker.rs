@@ -1,9 +1,9 @@
 //! The broker role, which every node has: its session with the controller, the replicas on this
 //! node, and the producer ids that it issues.
 
-pub(crate) mod follower_contact;
-pub(crate) mod metadata_feed;
+mod metadata_feed;
 mod partition_events;
 pub(crate) mod producer_ids;
+pub(crate) mod replicas;
 pub(crate) mod session;
 mod storage_fault;

@@ -59,12 +59,16 @@ pub struct Client {
     timeout: Duration,
 }
 
-impl Client {
-    pub(crate) const fn new(node: ClusterCoordinator) -> Self {
-        let timeout = DEFAULT_TIMEOUT;
-        Self { node, timeout }
+impl ClusterCoordinator {
+    /// Returns a client that creates topics, produces and consumes through this node. This is cheap:
+    /// all clients of a node share one producer and the node's connections.
+    pub fn client(&self) -> Client {
+        let (node, timeout) = (self.clone(), DEFAULT_TIMEOUT);
+        Client { node, timeout }
     }
+}
 
+impl Client {
     /// Sets how long a call may take, retries included. The default is 30 seconds.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
@@ -141,7 +145,7 @@ impl Client {
     }
 
     fn check_running(&self) -> Result<(), ClientError> {
-        if self.node.is_stopped() {
+        if self.node.lifecycle().is_stopped() {
             return Err(ClientError::Shutdown);
         }
         Ok(())

@@ -7,7 +7,7 @@ pub(crate) mod log_sizes;
 pub(crate) mod rebalancer;
 mod sessions;
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,13 +17,14 @@ use rivven_core_types::{
 };
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelCommand, LevelRange};
 use rivven_raft_store::{Member, RaftHandle, RaftState, RaftStatus};
-use rivven_swim::{MemberState, Membership};
 
-use crate::config::SessionConfig;
+use crate::config::{CoordinatorConfig, SessionConfig};
+use crate::context::NodeContext;
 use crate::controller::log_sizes::{LogSizes, SizeReport};
 use crate::controller::sessions::Sessions;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
+use crate::membership::failure_detector::FailureDetector;
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
 use crate::raft::proposals;
 use crate::raft::state_watch::StateWatch;
@@ -35,20 +36,28 @@ const COMMAND_DEADLINE: Duration = Duration::from_secs(2);
 
 /// This node's controller role. It is idle unless the node leads the metadata group.
 pub(crate) struct Controller {
-    pub(crate) own_name: NodeName,
-    pub(crate) raft: RaftHandle,
-    pub(crate) state: StateWatch,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) config: SessionConfig,
+    own_name: NodeName,
+    raft: RaftHandle,
+    state: StateWatch,
+    clock: Arc<dyn Clock>,
+    config: SessionConfig,
     /// Maximum age of the last quorum acknowledgement. Beyond it, the controller stops extending
     /// sessions.
-    pub(crate) quorum_timeout: Duration,
-    pub(crate) bootstrapper: Arc<Bootstrapper>,
-    pub(crate) groups: GroupService,
-    pub(crate) rpc: Arc<dyn PeerRpc>,
-    pub(crate) membership: Arc<OnceLock<Membership>>,
-    pub(crate) sessions: Mutex<Option<(Term, Sessions)>>,
-    pub(crate) log_sizes: Arc<LogSizes>,
+    quorum_timeout: Duration,
+    bootstrapper: Arc<Bootstrapper>,
+    groups: GroupService,
+    rpc: Arc<dyn PeerRpc>,
+    detector: Arc<FailureDetector>,
+    sessions: Mutex<Option<(Term, Sessions)>>,
+    log_sizes: Arc<LogSizes>,
+}
+
+/// How long a controller keeps sessions alive without a quorum. Half a session timeout lets a
+/// partitioned controller extend its own broker's session by only that half. The minimum is one
+/// election timeout, because only Raft heartbeats confirm a quorum.
+fn quorum_timeout(config: &CoordinatorConfig) -> Duration {
+    let election = Duration::from_millis(config.raft.election_timeout_max_ms);
+    election.max(config.session.timeout / 2)
 }
 
 /// The command that raises the metadata level, if it is safe. Every registered broker must support
@@ -84,6 +93,29 @@ fn is_swim_stale(voters: &[Member], is_dead: impl Fn(&NodeName) -> bool) -> bool
 }
 
 impl Controller {
+    pub(crate) fn new(
+        context: &NodeContext,
+        bootstrapper: Arc<Bootstrapper>,
+        groups: GroupService,
+        detector: Arc<FailureDetector>,
+        log_sizes: Arc<LogSizes>,
+    ) -> Self {
+        Self {
+            own_name: context.name().clone(),
+            raft: context.raft.clone(),
+            state: context.state.clone(),
+            clock: Arc::clone(&context.ports.clock),
+            config: context.config.session.clone(),
+            quorum_timeout: quorum_timeout(&context.config),
+            bootstrapper,
+            groups,
+            rpc: context.rpc(),
+            detector,
+            sessions: Mutex::default(),
+            log_sizes,
+        }
+    }
+
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
         let mut status = self.raft.watch_status();
@@ -197,11 +229,7 @@ impl Controller {
     }
 
     fn is_dead(&self, name: &NodeName) -> bool {
-        let membership = self.membership.get();
-        *name != self.own_name
-            && membership
-                .and_then(|m| m.state_of(name))
-                .is_some_and(|state| matches!(state, MemberState::Dead | MemberState::Left))
+        *name != self.own_name && self.detector.is_dead(name)
     }
 
     /// Handles a broker's heartbeat.

@@ -6,6 +6,7 @@ mod admin;
 mod broker;
 mod client;
 mod config;
+mod context;
 mod controller;
 mod environment;
 mod error;
@@ -56,15 +57,15 @@ pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, StateLimits,
     TopicDefaults,
 };
+pub use environment::CoordinatorPorts;
 pub use environment::network::{
     BoundNetwork, ClusterNetwork, NetworkFactory, NetworkIdentity, SharedEntropy, SocketNetwork,
 };
 pub use error::CoordinatorError;
 pub use groups::GroupService;
-pub use membership::changes::{ClusterNode, MemberRole};
+pub use membership::listing::{ClusterNode, MemberRole};
 pub use node::health::{ClusterHealth, HealthState};
-pub use node::{ClusterCoordinator, CoordinatorPorts};
-pub use node::{CoordinatorBuilder, CoordinatorState};
+pub use node::{ClusterCoordinator, CoordinatorBuilder, CoordinatorState};
 #[doc(hidden)]
 pub use raft::state_watch::StateWatch;
 pub use recovery::lost_quorum;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{LogIndex, NodeName, TopicId};
+use rivven_core_types::{NodeName, TopicId};
 
 use crate::client::await_remote_replicas;
 use crate::node::ClusterCoordinator;
@@ -29,7 +29,7 @@ impl ClusterCoordinator {
             .collect();
         let opened = join_all(leaders.into_iter().map(|leader| async move {
             if *leader == self.config().node.name {
-                self.local_replicas_opened(topic, index).await;
+                self.replicas().wait_until_opened(topic, index).await;
             } else if let Err(error) =
                 await_remote_replicas(self, leader, (topic, index), wait).await
             {
@@ -38,16 +38,6 @@ impl ClusterCoordinator {
         }));
         if tokio::time::timeout(wait, opened).await.is_err() {
             tracing::debug!(%topic, ?wait, "not all leaders have opened their new partitions yet");
-        }
-    }
-
-    /// Waits until this node has opened its replicas of `topic` as of the metadata at `index`.
-    pub(crate) async fn local_replicas_opened(&self, topic: TopicId, index: LogIndex) {
-        let mut progress = self.inner.feed_progress.subscribe();
-        while !progress.borrow_and_update().covers(topic, index) {
-            if progress.changed().await.is_err() {
-                return;
-            }
         }
     }
 }

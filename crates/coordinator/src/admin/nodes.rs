@@ -7,7 +7,7 @@ use rivven_raft_store::RaftStoreError;
 use rivven_swim::Membership;
 
 use crate::error::CoordinatorError;
-use crate::membership::changes::{self, ClusterNode};
+use crate::membership::listing::{self, ClusterNode};
 use crate::messages::RemoveTarget;
 use crate::node::ClusterCoordinator;
 
@@ -15,7 +15,7 @@ impl ClusterCoordinator {
     /// The SWIM failure detector. `None` in standalone mode and until the node belongs to a
     /// cluster. Its view is only a hint: the metadata decides which brokers are active.
     pub fn membership(&self) -> Option<Membership> {
-        self.inner.membership.get().cloned()
+        self.detector().swim()
     }
 
     /// Lists every node that is a Raft member or has ever registered, sorted by name, according to
@@ -24,12 +24,12 @@ impl ClusterCoordinator {
     /// # Errors
     /// [`CoordinatorError::RaftStore`] while the Raft core is not running.
     pub fn nodes(&self) -> Result<Vec<ClusterNode>, CoordinatorError> {
-        let inner = &self.inner;
-        let membership = inner.raft.membership()?;
-        let status = inner.raft.status();
+        let context = self.context();
+        let membership = context.raft.membership()?;
+        let status = context.raft.status();
         let last_log = status.last_log.unwrap_or(LogIndex::new(0));
-        let state = inner.state.current();
-        Ok(changes::list(
+        let state = context.state.current();
+        Ok(listing::list(
             &state,
             &membership,
             status.leader.as_ref(),
@@ -55,7 +55,7 @@ impl ClusterCoordinator {
         deadline: Duration,
     ) -> Result<(), CoordinatorError> {
         let target = RemoveTarget { name, accept_loss };
-        self.inner.members.remove(target, deadline).await
+        self.members().remove(target, deadline).await
     }
 
     /// Transfers the leadership of the metadata Raft group, and so the controller role, to the
@@ -65,13 +65,13 @@ impl ClusterCoordinator {
     /// [`CoordinatorError::RaftStore`] if this node is not the leader (the error names the leader)
     /// or `to` is not a voter. Nothing changed.
     pub async fn transfer_controller(&self, to: &NodeName) -> Result<(), CoordinatorError> {
-        let own = &self.inner.bootstrapper.own.name;
-        match self.inner.raft.leader() {
+        let (own, raft) = (self.context().name(), &self.context().raft);
+        match raft.leader() {
             Some((leader, _)) if leader != *own => {
                 let leader = Some(leader);
                 Err(RaftStoreError::NotLeader { leader }.into())
             }
-            _ => Ok(self.inner.raft.transfer_leadership(to).await?),
+            _ => Ok(raft.transfer_leadership(to).await?),
         }
     }
 }

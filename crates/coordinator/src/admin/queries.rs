@@ -94,7 +94,7 @@ impl ClusterCoordinator {
         if let Some(key) = key {
             return Some(partition_for_key(key, count));
         }
-        let random = self.inner.ports.entropy.next_u64();
+        let random = self.ports().entropy.next_u64();
         let start = u32::try_from(random.checked_rem(count.into())?).ok()?;
         let has_leader = |index: &u32| {
             let partition = state.partition(&PartitionId::new(topic.id, *index));
@@ -124,7 +124,7 @@ impl ClusterCoordinator {
     /// `None` if the partition is unknown or has no leader.
     pub fn get_isr_member(&self, topic: &str, partition: u32) -> Option<NodeName> {
         let info = self.partition_info(topic, partition)?;
-        let own = &self.inner.config.node.name;
+        let own = self.context().name();
         let local = info.isr.into_iter().find(|name| name == own);
         local.or(info.leader)
     }

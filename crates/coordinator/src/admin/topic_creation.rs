@@ -1,6 +1,5 @@
 //! Topic creation: checks the partition limit, places the replicas, then commits one command.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, TopicId, limits};
@@ -56,7 +55,7 @@ impl ClusterCoordinator {
             .await
             .map_err(|_| CoordinatorError::NotYet)??;
         let factor = u32::try_from(replicas.first().map_or(0, Vec::len)).unwrap_or(u32::MAX);
-        let id = TopicId::random(self.inner.ports.entropy.as_ref());
+        let id = TopicId::random(self.ports().entropy.as_ref());
         let spec = TopicSpec {
             name: topic.name.clone(),
             id,
@@ -146,9 +145,7 @@ impl ClusterCoordinator {
         &self,
         count: usize,
     ) -> Result<Reserved<'_>, CoordinatorError> {
-        self.inner
-            .partition_quota
-            .reserve(&self.cluster_state(), count)
+        self.partition_quota().reserve(&self.cluster_state(), count)
     }
 
     /// Runs `place`, on an I/O thread if the number of `partitions` is large.
@@ -160,9 +157,9 @@ impl ClusterCoordinator {
         if partitions <= MAX_PLACED_INLINE {
             return place(self);
         }
-        let turn = Arc::clone(&self.inner.placing).lock_owned().await;
+        let turn = self.partition_quota().placement_turn().await;
         let this = self.clone();
-        let placed = blocking::run(&self.inner.ports.io, "rivven-plan", move || {
+        let placed = blocking::run(&self.ports().io, "rivven-plan", move || {
             let _turn = turn;
             place(&this)
         });

@@ -17,6 +17,7 @@ use rivven_raft_store::{RaftHandle, RaftState};
 use crate::broker::partition_events;
 use crate::broker::storage_fault::{FaultLog, StorageFault};
 use crate::config::SessionConfig;
+use crate::context::NodeContext;
 use crate::controller::Controller;
 use crate::controller::log_sizes::{Reporter, SizeReport};
 use crate::environment::blocking;
@@ -146,20 +147,20 @@ impl SessionStatus {
 
 /// The session of this broker.
 pub(crate) struct BrokerSession {
-    pub(crate) info: NodeInfo,
-    pub(crate) incarnation: Incarnation,
-    pub(crate) raft_id: RaftNodeId,
-    pub(crate) log_dir: LogDirId,
-    pub(crate) config: SessionConfig,
-    pub(crate) raft: RaftHandle,
-    pub(crate) rpc: Arc<dyn PeerRpc>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) state: StateWatch,
-    pub(crate) proposer: MetadataProposer,
-    pub(crate) controller: Arc<Controller>,
-    pub(crate) stopping: Arc<AtomicBool>,
-    pub(crate) local: watch::Sender<Option<LocalBroker>>,
-    pub(crate) status: watch::Sender<SessionStatus>,
+    info: NodeInfo,
+    incarnation: Incarnation,
+    raft_id: RaftNodeId,
+    log_dir: LogDirId,
+    config: SessionConfig,
+    raft: RaftHandle,
+    rpc: Arc<dyn PeerRpc>,
+    clock: Arc<dyn Clock>,
+    state: StateWatch,
+    proposer: MetadataProposer,
+    controller: Arc<Controller>,
+    stopping: Arc<AtomicBool>,
+    local: watch::Sender<Option<LocalBroker>>,
+    status: watch::Sender<SessionStatus>,
 }
 
 enum HeartbeatOutcome {
@@ -169,6 +170,36 @@ enum HeartbeatOutcome {
 }
 
 impl BrokerSession {
+    pub(crate) fn new(
+        context: &NodeContext,
+        log_dir: LogDirId,
+        controller: Arc<Controller>,
+        stopping: Arc<AtomicBool>,
+        status: watch::Sender<SessionStatus>,
+    ) -> Self {
+        Self {
+            info: context.config.node.clone(),
+            incarnation: context.own.incarnation,
+            raft_id: context.own.raft_id,
+            log_dir,
+            config: context.config.session.clone(),
+            raft: context.raft.clone(),
+            rpc: context.rpc(),
+            clock: Arc::clone(&context.ports.clock),
+            state: context.state.clone(),
+            proposer: context.proposer.clone(),
+            controller,
+            stopping,
+            local: watch::Sender::new(None),
+            status,
+        }
+    }
+
+    /// Subscribes to the broker id and node epoch of each registration.
+    pub(super) fn watch_registration(&self) -> watch::Receiver<Option<LocalBroker>> {
+        self.local.subscribe()
+    }
+
     /// Registers the broker, retrying until it succeeds, and publishes the registration.
     pub(crate) async fn register(&self, lossy: &[PartitionId]) -> LocalBroker {
         let mut parts = lossy.chunks(MAX_UNCLEAN_LOGS);

@@ -59,7 +59,7 @@ impl Client {
     ) -> Result<T, ClientError> {
         tokio::select! {
             biased;
-            () = self.node.stopped() => Err(ClientError::Shutdown),
+            () = self.node.lifecycle().stopped() => Err(ClientError::Shutdown),
             outcome = call => Ok(outcome?),
         }
     }

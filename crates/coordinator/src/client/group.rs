@@ -21,7 +21,7 @@ impl GroupConnection for Client {
             tokio::select! {
                 biased;
                 // The error is not retriable, so the member stops and releases the node.
-                () = node.stopped() => {
+                () = node.lifecycle().stopped() => {
                     let reason = ClientError::Shutdown.to_string();
                     MemberResponse::refused(GroupError::InvalidRequest(reason))
                 }
@@ -76,6 +76,11 @@ async fn call(
         body,
         deadline: serve::MAX_WAIT,
     };
-    let response = node.peers().call(coordinator, request).await?;
+    let response = node
+        .context()
+        .network
+        .rpc
+        .call(coordinator, request)
+        .await?;
     MemberResponse::decode(&response.body).map_err(|e| RpcError::Malformed(e.to_string()))
 }

@@ -266,7 +266,7 @@ impl Client {
             done = timeout_at(deadline.at, done) => if let Ok(Ok(outcome)) = done {
                 return outcome;
             },
-            () = self.node.stopped() => {}
+            () = self.node.lifecycle().stopped() => {}
         }
         self.check_running()?;
         let producer = &self.node.client_state().producer;
@@ -370,7 +370,7 @@ impl Drain {
         let operation = || operation(&topic, partition);
         let mut may_be_written = false;
         loop {
-            if self.node.is_stopped() {
+            if self.node.lifecycle().is_stopped() {
                 return Err(ClientError::Shutdown);
             }
             let state = self.node.cluster_state();

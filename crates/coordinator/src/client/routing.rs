@@ -150,7 +150,7 @@ pub(super) async fn while_leader<T>(
         biased;
         outcome = attempt => outcome,
         () = replaced => Err(format!("{} is no longer the leader", leader.name)),
-        () = node.stopped() => Err(ClientError::Shutdown.to_string()),
+        () = node.lifecycle().stopped() => Err(ClientError::Shutdown.to_string()),
     }
 }
 
@@ -171,7 +171,13 @@ pub(super) async fn call<R: DeserializeOwned>(
         body,
         deadline: wait + NETWORK_SLACK,
     };
-    let response = node.peers().call(peer, request).await.map_err(failed)?;
+    let response = node
+        .context()
+        .network
+        .rpc
+        .call(peer, request)
+        .await
+        .map_err(failed)?;
     let reply = messages::decode(&response.meta).map_err(failed)?;
     Ok((reply, response.body))
 }

@@ -209,7 +209,7 @@ pub(crate) fn handle_fetch(
                 index,
                 max_wait_ms,
             } => {
-                let opened = node.local_replicas_opened(topic, index);
+                let opened = node.replicas().wait_until_opened(topic, index);
                 let late = |_| RpcError::Refused("the replicas are not open yet".to_owned());
                 let opened = tokio::time::timeout(wait(max_wait_ms), opened);
                 opened.await.map_err(late)?;

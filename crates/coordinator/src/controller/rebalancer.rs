@@ -24,6 +24,7 @@ use rivven_placement::{
 use rivven_raft_store::{RaftHandle, RaftState};
 use std::sync::Arc;
 
+use crate::context::NodeContext;
 use crate::controller::layout::{
     Sizes, in_flight, led_by_another, plan_for, still_draining, waits_for_absent,
 };
@@ -47,16 +48,28 @@ const MAX_PROPOSALS: usize = 500;
 const COMMAND_DEADLINE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Rebalancer {
-    pub(crate) raft: RaftHandle,
-    pub(crate) state: StateWatch,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) io: SharedIoExecutor,
-    pub(crate) config: PlacementConfig,
-    pub(crate) limits: Limits,
-    pub(crate) log_sizes: Arc<LogSizes>,
+    raft: RaftHandle,
+    state: StateWatch,
+    clock: Arc<dyn Clock>,
+    io: SharedIoExecutor,
+    config: PlacementConfig,
+    limits: Limits,
+    log_sizes: Arc<LogSizes>,
 }
 
 impl Rebalancer {
+    pub(crate) fn new(context: &NodeContext, log_sizes: Arc<LogSizes>) -> Self {
+        Self {
+            raft: context.raft.clone(),
+            state: context.state.clone(),
+            clock: Arc::clone(&context.ports.clock),
+            io: Arc::clone(&context.ports.io),
+            config: context.config.placement.clone(),
+            limits: context.config.move_limits.clone(),
+            log_sizes,
+        }
+    }
+
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut leaders_due: Option<MonoTime> = None;

@@ -14,6 +14,7 @@ use rivven_metadata::LevelRange;
 use rivven_raft_store::{Identity, RaftHandle, RaftStoreError, Voter};
 
 use crate::config::ClusterMember;
+use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
@@ -43,23 +44,23 @@ const REPORT_INTERVAL_ROUNDS: u32 = 25;
 
 /// Bootstraps this node into a cluster.
 pub(crate) struct Bootstrapper {
-    pub(crate) identity: Mutex<Identity>,
-    pub(crate) own: FirstVoter,
-    pub(crate) members: Vec<ClusterMember>,
-    pub(crate) raft: RaftHandle,
-    pub(crate) groups: RaftHandle,
-    pub(crate) network: Arc<dyn ClusterNetwork>,
-    pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) io: SharedIoExecutor,
-    pub(crate) state: StateWatch,
+    identity: Mutex<Identity>,
+    own: FirstVoter,
+    members: Vec<ClusterMember>,
+    raft: RaftHandle,
+    groups: RaftHandle,
+    network: Arc<dyn ClusterNetwork>,
+    entropy: Arc<dyn Entropy>,
+    io: SharedIoExecutor,
+    state: StateWatch,
     /// The names of all nodes that are to form the cluster. Empty until all are known.
-    pub(crate) names: Mutex<Vec<NodeName>>,
-    pub(crate) progress: Mutex<Progress>,
+    names: Mutex<Vec<NodeName>>,
+    progress: Mutex<Progress>,
 }
 
 /// What `ClusterCoordinator::ready` needs to know about formation.
 #[derive(Default)]
-pub(crate) struct Progress {
+struct Progress {
     /// Why the last round did not form or join a cluster.
     reasons: Vec<String>,
     /// Why the last probe of each address failed.
@@ -69,6 +70,22 @@ pub(crate) struct Progress {
 }
 
 impl Bootstrapper {
+    pub(crate) fn new(context: &NodeContext, identity: Identity) -> Self {
+        Self {
+            identity: Mutex::new(identity),
+            own: context.own.clone(),
+            members: context.config.members.clone(),
+            raft: context.raft.clone(),
+            groups: context.groups_raft.clone(),
+            network: Arc::clone(&context.network.rpc),
+            entropy: Arc::clone(&context.ports.entropy),
+            io: Arc::clone(&context.ports.io),
+            state: context.state.clone(),
+            names: Mutex::default(),
+            progress: Mutex::default(),
+        }
+    }
+
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,7 +143,7 @@ impl Bootstrapper {
     }
 
     /// Makes the cluster id durable and passes it to the network.
-    pub(crate) async fn join_cluster(&self, cluster: ClusterId) -> Result<(), CoordinatorError> {
+    async fn join_cluster(&self, cluster: ClusterId) -> Result<(), CoordinatorError> {
         let mut identity = self.identity();
         let identity = blocking::run(&self.io, "rivven-identity", move || {
             identity.set_cluster_id(cluster).map(|()| identity)
@@ -135,6 +152,13 @@ impl Bootstrapper {
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity;
         self.network.set_cluster_id(cluster);
         Ok(())
+    }
+
+    /// Gives a standalone node its cluster id. Its Raft groups initialize themselves.
+    pub(crate) async fn form_standalone(&self) -> Result<(), CoordinatorError> {
+        let random = || ClusterId::random(self.entropy.as_ref());
+        self.join_cluster(self.cluster_id().unwrap_or_else(random))
+            .await
     }
 
     /// Returns once the Raft log has a membership, either initialized here or replicated from the

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BrokerId, Clock, FencedState, Incarnation, Lane, LogIndex, MonoTime, NodeName, PeerIdentity,
-    PeerRpc, RaftNodeId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+    Clock, FencedState, Lane, LogIndex, MonoTime, NodeName, PeerIdentity, PeerRpc, RaftNodeId,
+    Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
 
+use crate::context::NodeContext;
 use crate::error::CoordinatorError;
 use crate::groups::GroupService;
 use crate::messages::{
@@ -38,16 +39,16 @@ const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Manages the cluster's membership. It acts only while this node leads the metadata group.
 pub(crate) struct Members {
-    pub(crate) own: FirstVoter,
-    pub(crate) target_voters: usize,
-    pub(crate) raft: RaftHandle,
-    pub(crate) groups: GroupService,
-    pub(crate) state: StateWatch,
-    pub(crate) proposer: MetadataProposer,
-    pub(crate) rpc: Arc<dyn PeerRpc>,
-    pub(crate) clock: Arc<dyn Clock>,
+    own: FirstVoter,
+    target_voters: usize,
+    raft: RaftHandle,
+    groups: GroupService,
+    state: StateWatch,
+    proposer: MetadataProposer,
+    rpc: Arc<dyn PeerRpc>,
+    clock: Arc<dyn Clock>,
     /// The time at which each voter was first seen without a session.
-    pub(crate) away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
+    away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
 }
 
 /// The cluster's record of a node name.
@@ -67,6 +68,20 @@ fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> NameRecord<'a> {
 }
 
 impl Members {
+    pub(crate) fn new(context: &NodeContext, groups: GroupService) -> Self {
+        Self {
+            own: context.own.clone(),
+            target_voters: context.config.raft.voters,
+            raft: context.raft.clone(),
+            groups,
+            state: context.state.clone(),
+            proposer: context.proposer.clone(),
+            rpc: context.rpc(),
+            clock: Arc::clone(&context.ports.clock),
+            away_since: Mutex::default(),
+        }
+    }
+
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
         let mut status = self.raft.watch_status();
@@ -467,95 +482,4 @@ fn member_status(
             }
         }
     }
-}
-
-/// A node's role in the metadata Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MemberRole {
-    /// The leader, which is the controller.
-    Leader,
-    /// A follower that votes.
-    Voter,
-    /// A member that replicates the metadata but does not vote.
-    Learner,
-    /// Not a member: the node was removed or has not joined yet.
-    None,
-}
-
-/// A node of the cluster, as listed by [`crate::ClusterCoordinator::nodes`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterNode {
-    /// The node's name.
-    pub name: NodeName,
-    /// The node's Raft id.
-    pub raft_id: RaftNodeId,
-    /// The node's role in the metadata Raft group.
-    pub role: MemberRole,
-    /// The broker id and state, once the node has registered.
-    pub broker: Option<(BrokerId, FencedState)>,
-    /// The incarnation of its data directory, once the node has registered.
-    pub incarnation: Option<Incarnation>,
-    /// The address at which peers reach the node.
-    pub address: rivven_core_types::Address,
-    /// The number of replicas assigned to the node, and how many of them are leaders.
-    pub replicas: (usize, usize),
-    /// How many entries its metadata log lags behind the leader's. Only the controller knows this.
-    pub behind: Option<u64>,
-}
-
-/// Lists every Raft member and every broker that has ever registered, sorted by name.
-pub(crate) fn list(
-    state: &ClusterState,
-    membership: &RaftMembership,
-    leader: Option<&NodeName>,
-    last_log: LogIndex,
-) -> Vec<ClusterNode> {
-    let role = |member: &Member, is_voter: bool| match (is_voter, leader) {
-        (true, Some(leader)) if *leader == member.name => MemberRole::Leader,
-        (true, _) => MemberRole::Voter,
-        (false, _) => MemberRole::Learner,
-    };
-    let voters = membership.voters.iter().chain(&membership.outgoing);
-    let members = voters
-        .map(|m| (m, role(m, true)))
-        .chain(membership.learners.iter().map(|m| (m, role(m, false))));
-    let mut nodes: Vec<ClusterNode> = members
-        .map(|(member, role)| {
-            let record = state.broker_by_raft_id(member.raft_id);
-            let matched = membership.matched.get(&member.raft_id);
-            ClusterNode {
-                name: member.name.clone(),
-                raft_id: member.raft_id,
-                role,
-                broker: record.map(|r| (r.id, r.state)),
-                incarnation: record.map(|r| r.incarnation),
-                address: record
-                    .map_or(&member.address, |r| &r.info.cluster_addr)
-                    .clone(),
-                replicas: record.map_or((0, 0), |r| replicas(state, r.id)),
-                behind: matched.map(|at| last_log.get().saturating_sub(at.get())),
-            }
-        })
-        .collect();
-    let others = state
-        .brokers()
-        .filter(|r| !membership.members().any(|m| m.raft_id == r.raft_id));
-    nodes.extend(others.map(|record| ClusterNode {
-        name: record.info.name.clone(),
-        raft_id: record.raft_id,
-        role: MemberRole::None,
-        broker: Some((record.id, record.state)),
-        incarnation: Some(record.incarnation),
-        address: record.info.cluster_addr.clone(),
-        replicas: replicas(state, record.id),
-        behind: None,
-    }));
-    nodes.sort_by(|a, b| (&a.name, a.raft_id).cmp(&(&b.name, b.raft_id)));
-    nodes
-}
-
-fn replicas(state: &ClusterState, broker: BrokerId) -> (usize, usize) {
-    let leads = |p: &&rivven_core_types::PartitionState| p.leader == Some(broker);
-    let held = state.partitions_of(broker).count();
-    (held, state.partitions_of(broker).filter(leads).count())
 }

@@ -15,7 +15,6 @@ impl ClusterCoordinator {
     /// fetching or the ISR is below its minimum, because only the controller can change the ISR.
     /// Another leader has probably been elected, and clients should look for it.
     pub fn is_isolated_leader(&self, partition: PartitionId) -> bool {
-        let inner = &self.inner;
         let session = self.session();
         let Some(local) = session.local.filter(|_| session.is_lost) else {
             return false;
@@ -27,18 +26,14 @@ impl ClusterCoordinator {
         else {
             return false;
         };
-        let period = inner
-            .config
+        let config = self.config();
+        let period = config
             .session
             .timeout
-            .max(inner.config.replication.fetch_max_wait * 2);
+            .max(config.replication.fetch_max_wait * 2);
         let is_silent = |id: &BrokerId| {
             let follower = state.broker(*id).filter(|_| *id != local.id);
-            follower.is_some_and(|follower| {
-                inner
-                    .follower_contact
-                    .is_silent(&follower.info.name, period)
-            })
+            follower.is_some_and(|follower| self.replicas().is_silent(&follower.info.name, period))
         };
         record.is_under_min_isr() || record.isr.iter().any(is_silent)
     }

@@ -1,6 +1,5 @@
 //! Reports how far a node has started, and what it is waiting for.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rivven_core_types::{FencedState, NodeName};
@@ -37,17 +36,17 @@ impl ClusterCoordinator {
     /// Returns the lifecycle state of this node.
     pub fn state(&self) -> CoordinatorState {
         let inner = &self.inner;
-        if *inner.swim_shutdown.borrow() {
+        if inner.lifecycle.is_stopped() {
             CoordinatorState::Stopped
-        } else if inner.stopping.load(Ordering::Relaxed) {
+        } else if inner.lifecycle.is_leaving() {
             CoordinatorState::Leaving
-        } else if inner.failure.borrow().is_some() {
+        } else if inner.lifecycle.failure().is_some() {
             CoordinatorState::Failed
-        } else if !inner.raft.is_initialized() {
+        } else if !inner.context.raft.is_initialized() {
             CoordinatorState::Starting
         } else if !self.session().is_active() {
             CoordinatorState::Joining
-        } else if inner.raft.is_leader() {
+        } else if inner.context.raft.is_leader() {
             CoordinatorState::Leader
         } else {
             CoordinatorState::Follower
@@ -94,14 +93,14 @@ impl ClusterCoordinator {
             reasons.push("no coordinator of the consumer groups is known".to_owned());
         }
         Err(CoordinatorError::NotReady {
-            name: self.inner.config.node.name.clone(),
+            name: self.inner.context.name().clone(),
             timeout,
             reasons,
         })
     }
 
     fn check_running(&self) -> Result<(), CoordinatorError> {
-        if let Some(cause) = self.inner.failure.borrow().clone() {
+        if let Some(cause) = self.inner.lifecycle.failure() {
             return Err(CoordinatorError::Failed(cause));
         }
         match self.state() {
@@ -115,7 +114,7 @@ impl ClusterCoordinator {
     /// Describes the first step of start-up that is incomplete. Empty if there is none.
     fn waiting_for(&self, brokers: usize) -> Vec<String> {
         let inner = &self.inner;
-        if !inner.raft.is_initialized() {
+        if !inner.context.raft.is_initialized() {
             let mut reasons = vec!["it is not in a cluster yet".to_owned()];
             reasons.extend(inner.bootstrapper.waiting_for());
             return reasons;
@@ -141,7 +140,7 @@ impl ClusterCoordinator {
             return Some(format!("no controller is elected, which needs {majority}"));
         };
         let Some(local) = session.local else {
-            let build = state.check_build(&inner.config.node.name, LevelRange::SUPPORTED);
+            let build = state.check_build(inner.context.name(), LevelRange::SUPPORTED);
             return Some(match build {
                 Err(rejection) => format!("the cluster rejects its registration: {rejection}"),
                 Ok(()) => format!(

@@ -1,51 +1,71 @@
 //! Dispatches each peer request to the component that handles it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 
 use rivven_core_types::{
     PeerIdentity, RaftGroupId, Reply, RpcError, RpcHandler, RpcKind, RpcRequest,
 };
-use rivven_isr::ReplicationManager;
 use rivven_raft_store::{RaftHandle, raft_group_of};
 
-use crate::broker::follower_contact::FollowerContact;
+use super::{ClusterCoordinator, Inner};
+use crate::broker::replicas::Replicas;
 use crate::client::serve;
 use crate::controller::Controller;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::probe;
-use crate::node::{ClusterCoordinator, WeakCoordinator};
 use crate::raft::proposals::MetadataProposer;
-use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{Direction, Generations};
 use crate::recovery::unclean::Recovery;
 
-pub(crate) struct Router {
-    pub(crate) raft: RaftHandle,
-    pub(crate) groups_raft: RaftHandle,
-    pub(crate) groups: GroupService,
-    pub(crate) bootstrapper: Arc<Bootstrapper>,
-    pub(crate) generations: Arc<Generations>,
-    pub(crate) controller: Arc<Controller>,
-    pub(crate) members: Arc<Members>,
-    pub(crate) proposer: MetadataProposer,
-    pub(crate) recovery: Arc<Recovery>,
-    pub(crate) state: StateWatch,
-    pub(crate) follower_contact: Arc<FollowerContact>,
-    pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
+/// The handler of all requests from peers.
+pub(super) struct Router {
+    raft: RaftHandle,
+    groups_raft: RaftHandle,
+    groups: GroupService,
+    bootstrapper: Arc<Bootstrapper>,
+    generations: Arc<Generations>,
+    controller: Arc<Controller>,
+    members: Arc<Members>,
+    proposer: MetadataProposer,
+    recovery: Arc<Recovery>,
+    replicas: Arc<Replicas>,
     /// Identifies this start of the process.
-    pub(crate) boot_id: u64,
-    pub(crate) node: WeakCoordinator,
+    boot_id: u64,
+    /// Weak, because the node owns the network, which owns this router.
+    node: Weak<Inner>,
 }
 
 impl Router {
+    pub(super) fn new(
+        node: &Arc<Inner>,
+        controller: Arc<Controller>,
+        recovery: Arc<Recovery>,
+        boot_id: u64,
+    ) -> Self {
+        Self {
+            raft: node.context.raft.clone(),
+            groups_raft: node.context.groups_raft.clone(),
+            groups: node.groups.clone(),
+            bootstrapper: Arc::clone(&node.bootstrapper),
+            generations: Arc::clone(&node.generations),
+            controller,
+            members: Arc::clone(&node.members),
+            proposer: node.context.proposer.clone(),
+            recovery,
+            replicas: Arc::clone(&node.replicas),
+            boot_id,
+            node: Arc::downgrade(node),
+        }
+    }
+
     fn handle_client(
         &self,
         handler: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
     ) -> Reply {
         let node = self.node.upgrade().ok_or(RpcError::Shutdown);
-        node.and_then(handler)
+        node.and_then(|inner| handler(ClusterCoordinator { inner }))
             .unwrap_or_else(|error| Reply::Now(Err(error)))
     }
 
@@ -82,17 +102,8 @@ impl RpcHandler for Router {
             return Reply::Now(Err(lost));
         }
         match request.kind {
-            RpcKind::REPLICA_FETCH => self.replication.get().map_or_else(
-                || Reply::Now(Err(RpcError::Refused("not registered yet".to_owned()))),
-                |replication| {
-                    self.follower_contact.fetched(&peer.name);
-                    replication.handle_rpc(peer, request)
-                },
-            ),
-            RpcKind::PROPOSE => {
-                self.proposer
-                    .handle_forwarded(peer, request, &self.state.current())
-            }
+            RpcKind::REPLICA_FETCH => self.replicas.handle_fetch(peer, request),
+            RpcKind::PROPOSE => self.proposer.handle_forwarded(peer, request),
             RpcKind::BROKER_HEARTBEAT => self.controller.handle_heartbeat(peer, &request),
             RpcKind::CLUSTER_JOIN => self.members.handle_join(peer, &request.meta),
             RpcKind::CLUSTER_REMOVE => self.members.handle_remove(&request.meta),

@@ -1,6 +1,5 @@
 //! Graceful and immediate shutdown of a node.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::ClusterCoordinator;
@@ -18,15 +17,11 @@ impl ClusterCoordinator {
     /// stops.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
-        inner.stopping.store(true, Ordering::Relaxed);
+        inner.lifecycle.start_leaving();
         self.hand_groups_over().await;
         self.wait_for_permission().await;
         inner.generations.exchange_at_shutdown().await;
-        if let Some(membership) = inner.membership.get()
-            && let Err(error) = membership.leave().await
-        {
-            tracing::debug!(%error, "nobody took note of the leave");
-        }
+        inner.detector.leave().await;
         self.abandon().await;
     }
 
@@ -34,35 +29,26 @@ impl ClusterCoordinator {
     /// resources. Use it when the node has lost its network and disk.
     pub async fn abandon(&self) {
         let inner = &self.inner;
-        inner.swim_shutdown.send_replace(true);
-        let tasks = std::mem::take(
-            &mut *inner
-                .tasks
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner),
-        );
-        for task in tasks {
-            task.abort();
-        }
+        inner.lifecycle.stop();
         // Redirects remaining requests to the next group coordinator, whose session timers already
         // run.
         inner.groups.resign();
-        if let Some(replication) = inner.replication.get() {
+        if let Some(replication) = inner.replicas.manager() {
             replication.shutdown().await;
         }
         inner.groups_node.lock().await.shutdown().await;
         inner.raft_node.lock().await.shutdown().await;
-        inner.network.rpc.shutdown().await;
+        inner.context.network.rpc.shutdown().await;
     }
 
     /// Makes another voter the group coordinator now, instead of after an election timeout.
     async fn hand_groups_over(&self) {
-        let raft = &self.inner.groups_raft;
+        let raft = &self.inner.context.groups_raft;
         if !raft.is_leader() {
             return;
         }
         let status = raft.status();
-        let own = &self.inner.config.node.name;
+        let own = self.context().name();
         let Some(successor) = status.voters.iter().find(|v| v.name != *own) else {
             return;
         };

@@ -1,7 +1,261 @@
-//! Starts a node.
+//! Starts a node: opens its data directory, builds its components, spawns its tasks, forms or
+//! rejoins the cluster, and registers the broker.
 
-pub(crate) mod after_lost_quorum;
-pub(crate) mod builder;
-pub(crate) mod data_dir;
+mod after_lost_quorum;
+pub(super) mod builder;
+mod data_dir;
 mod launch;
-pub(crate) mod registration;
+mod registration;
+
+use std::sync::Arc;
+
+use rivven_consumer_groups::GroupsWatch;
+use rivven_core_types::{LogStore, PeerRpc, watch};
+
+use super::lifecycle::Lifecycle;
+use super::router::Router;
+use super::{ClusterCoordinator, Inner, watchers};
+use crate::broker::producer_ids::ProducerIds;
+use crate::broker::replicas::Replicas;
+use crate::broker::session::{self, BrokerSession, SessionStatus};
+use crate::client::ClientState;
+use crate::config::{ClusterMode, CoordinatorConfig, StateLimits};
+use crate::context::NodeContext;
+use crate::controller::Controller;
+use crate::controller::rebalancer::Rebalancer;
+use crate::environment::CoordinatorPorts;
+use crate::environment::network::NetworkIdentity;
+use crate::error::CoordinatorError;
+use crate::formation::bootstrapper::Bootstrapper;
+use crate::groups::GroupService;
+use crate::membership::addresses::follow_addresses;
+use crate::membership::changes::Members;
+use crate::messages::FirstVoter;
+use crate::raft::proposals::MetadataProposer;
+use crate::raft::state_watch::StateWatch;
+use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
+use crate::topics::quota::PartitionQuota;
+
+impl ClusterCoordinator {
+    /// Starts a node: reads its identity, binds its network and opens its stores. The node forms or
+    /// rejoins its cluster in the background, and this returns as soon as it responds to peers.
+    /// [`Self::watch_session`] reports when it is active, [`Self::watch_failure`] a fatal error.
+    ///
+    /// # Errors
+    /// Fails if the port is in use, or the data directory is corrupt or belongs to another node.
+    /// Nothing is left running.
+    pub async fn start(
+        config: CoordinatorConfig,
+        ports: CoordinatorPorts,
+    ) -> Result<Self, CoordinatorError> {
+        Self::start_with_limits(config, ports, StateLimits::default()).await
+    }
+
+    /// Like [`Self::start`], with custom limits on the size of the replicated state.
+    pub async fn start_with_limits(
+        config: CoordinatorConfig,
+        ports: CoordinatorPorts,
+        limits: StateLimits,
+    ) -> Result<Self, CoordinatorError> {
+        config.replication.validate()?;
+        let identity = data_dir::load_identity(&config, &ports).await?;
+        let network = ports.network.bind(NetworkIdentity {
+            name: config.node.name.clone(),
+            incarnation: identity.incarnation,
+            cluster: identity.cluster_id,
+        });
+        let network = network.await?;
+        let rpc: Arc<dyn PeerRpc> = Arc::clone(&network.rpc) as _;
+        let (state, groups_state) = (StateWatch::default(), GroupsWatch::default());
+        let gate = SharedGate::default();
+        let gated: Arc<dyn PeerRpc> = Arc::new(GatedRpc {
+            gate: gate.clone(),
+            rpc: Arc::clone(&rpc),
+        });
+        // Open the Raft store first: it locks the data directory against a second process.
+        let mut raft_node = data_dir::open_raft(&config, &ports, &identity, &gated, &state).await?;
+        let mut groups_node =
+            data_dir::open_groups_raft(&config, &ports, &identity, &gated, &groups_state).await?;
+        let recovery = data_dir::load_recovery(&config, &ports).await?;
+        let logs = data_dir::open_log_store(&config, &ports).await?;
+        let boot_id = data_dir::next_boot_id(&config, &ports).await?;
+        let generations = data_dir::load_generations(&config, &ports).await?;
+        raft_node.start().await?;
+        groups_node.start().await?;
+
+        let own = FirstVoter {
+            name: config.node.name.clone(),
+            incarnation: identity.incarnation,
+            raft_id: identity.raft_id,
+            address: config.node.cluster_addr.clone(),
+        };
+        let (raft, groups_raft) = (raft_node.handle(), groups_node.handle());
+        let clock = Arc::clone(&ports.clock);
+        let proposer =
+            MetadataProposer::new(own.name.clone(), raft.clone(), rpc, clock, state.clone());
+        let context = NodeContext {
+            config,
+            ports,
+            network,
+            own,
+            raft,
+            groups_raft,
+            state,
+            proposer,
+        };
+        let generations = Generations::new(&context, generations, recovery, gate);
+        let groups = group_service(&context, groups_state, limits);
+        let inner = Arc::new(Inner {
+            raft_node: tokio::sync::Mutex::new(raft_node),
+            groups_node: tokio::sync::Mutex::new(groups_node),
+            log_sizes: Arc::default(),
+            bootstrapper: Arc::new(Bootstrapper::new(&context, identity)),
+            generations: Arc::new(generations),
+            members: Arc::new(Members::new(&context, groups.clone())),
+            detector: Arc::default(),
+            replicas: Arc::new(Replicas::new(Arc::clone(&context.ports.clock))),
+            partition_quota: PartitionQuota::new(limits.max_partitions),
+            producer_ids: ProducerIds::default(),
+            client: ClientState::default(),
+            session: watch::Sender::new(SessionStatus::NONE),
+            lifecycle: Lifecycle::new(&context.ports),
+            groups,
+            context,
+        });
+        let this = Self { inner };
+        this.serve_and_spawn(logs, boot_id);
+        Ok(this)
+    }
+
+    /// Starts to respond to peers, and spawns the background tasks.
+    fn serve_and_spawn(&self, logs: Arc<dyn LogStore>, boot_id: u64) {
+        let inner = &self.inner;
+        let (context, tasks) = (&inner.context, &inner.lifecycle);
+        let controller = Arc::new(Controller::new(
+            context,
+            Arc::clone(&inner.bootstrapper),
+            inner.groups.clone(),
+            Arc::clone(&inner.detector),
+            Arc::clone(&inner.log_sizes),
+        ));
+        let recovery = Arc::new(self.recovery());
+        let router = Router::new(
+            inner,
+            Arc::clone(&controller),
+            Arc::clone(&recovery),
+            boot_id,
+        );
+        context.network.rpc.serve(Arc::new(router));
+
+        let raft = context.raft.clone();
+        tasks.spawn_control(async move { recovery.run(|| raft.is_leader()).await });
+        let rebalancer = Rebalancer::new(context, Arc::clone(&inner.log_sizes));
+        tasks.spawn_control(Arc::new(rebalancer).run());
+        let this = self.clone();
+        tasks.spawn_control(async move {
+            if let Err(error) = this.run(controller, logs, boot_id).await {
+                tracing::error!(%error, "the node cannot take part in its cluster");
+                this.lifecycle().fail(error);
+            }
+        });
+        let this = self.clone();
+        tasks.spawn_control(async move { follow_addresses(this.context()).await });
+        tasks.spawn_control(watchers::watch_generations(Arc::clone(inner)));
+        for raft in [&context.raft, &context.groups_raft] {
+            tasks.spawn_control(watchers::watch_raft(Arc::clone(inner), raft.clone()));
+        }
+        // On the data runtime: a large assignment or a burst of commits must not delay the
+        // controller.
+        tasks.spawn_data(inner.groups.clone().run(context.raft.clone()));
+        let (groups, metadata) = (inner.groups.clone(), context.raft.clone());
+        tasks.spawn_control(async move { groups.follow_voters(&metadata).await });
+        if context.config.mode == ClusterMode::Cluster {
+            let members = Arc::clone(&inner.members);
+            tasks.spawn_control(async move { members.run().await });
+            tasks.spawn_control(watchers::watch_removal(Arc::clone(inner)));
+            tasks.spawn_control(watchers::rediscover_peers(Arc::clone(inner)));
+        }
+    }
+
+    /// Forms or rejoins the cluster, then keeps the broker session alive until aborted.
+    async fn run(
+        &self,
+        controller: Arc<Controller>,
+        logs: Arc<dyn LogStore>,
+        boot_id: u64,
+    ) -> Result<(), CoordinatorError> {
+        match self.config().mode {
+            ClusterMode::Standalone => self.inner.bootstrapper.form_standalone().await?,
+            ClusterMode::Cluster => self.inner.bootstrapper.run().await?,
+        }
+        let swim = self.start_swim(boot_id);
+        futures_util::future::try_join(swim, self.run_broker(controller, logs)).await?;
+        Ok(())
+    }
+
+    async fn start_swim(&self, boot_id: u64) -> Result<(), CoordinatorError> {
+        let inner = &self.inner;
+        if self.config().mode == ClusterMode::Standalone {
+            return Ok(());
+        }
+        // A cloned node's boot id would supersede the original's, and peers would declare the
+        // original dead.
+        inner.generations.wait_until_uncontradicted().await;
+        let (cluster, stopped) = (
+            inner.bootstrapper.cluster_id(),
+            inner.lifecycle.watch_stopped(),
+        );
+        let started = inner
+            .detector
+            .start(&inner.context, cluster, boot_id, stopped);
+        inner.lifecycle.spawn_control(started.await?);
+        Ok(())
+    }
+
+    async fn run_broker(
+        &self,
+        controller: Arc<Controller>,
+        logs: Arc<dyn LogStore>,
+    ) -> Result<(), CoordinatorError> {
+        let inner = &self.inner;
+        let (context, tasks) = (&inner.context, &inner.lifecycle);
+        after_lost_quorum::resume(inner, &logs).await?;
+        tasks.spawn_control({
+            let controller = Arc::clone(&controller);
+            async move { controller.run().await }
+        });
+        let inventory = session::take_inventory(&context.ports.io, &logs).await?;
+        let session = BrokerSession::new(
+            context,
+            inner.bootstrapper.log_dir_id(),
+            controller,
+            inner.lifecycle.leaving_flag(),
+            inner.session.clone(),
+        );
+        let local = registration::register(inner, &session, &inventory, &logs).await?;
+        let (replication, feed) =
+            inner
+                .replicas
+                .start(context, &session, local.id, logs, inventory.partitions);
+        tasks.spawn_data(feed);
+        if inner.generations.recovery().accepts_loss() {
+            tasks.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));
+        }
+        session.run(local, replication, &inventory.lossy).await;
+        Ok(())
+    }
+}
+
+fn group_service(context: &NodeContext, state: GroupsWatch, limits: StateLimits) -> GroupService {
+    let groups = GroupService::new(
+        context.name().clone(),
+        context.groups_raft.clone(),
+        state,
+        context.state.clone(),
+        Arc::clone(&context.ports.clock),
+        Arc::clone(&context.ports.entropy),
+        context.config.groups.clone(),
+    );
+    groups.set_max_state_bytes(limits.max_group_state_bytes);
+    groups
+}

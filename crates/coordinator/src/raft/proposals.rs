@@ -216,17 +216,12 @@ impl MetadataProposer {
     }
 
     /// Handles a proposal that a peer forwarded.
-    pub(crate) fn handle_forwarded(
-        &self,
-        peer: &PeerIdentity,
-        request: RpcRequest,
-        state: &ClusterState,
-    ) -> Reply {
+    pub(crate) fn handle_forwarded(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         let asked: ProposeRequest = match messages::decode(&request.meta) {
             Ok(asked) => asked,
             Err(e) => return Reply::Now(Err(e)),
         };
-        if let Err(refusal) = admit(peer, &request.body, state) {
+        if let Err(refusal) = admit(peer, &request.body, &self.state.current()) {
             tracing::warn!(peer = %peer.name, ?refusal, "refused a forwarded proposal");
             return Reply::Now(respond(&refusal, Bytes::new()));
         }

@@ -17,7 +17,7 @@
 //! epochs. In that case the controller waits for every replica and elects the longest log of all.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,13 +28,16 @@ use rivven_core_types::{
     BrokerId, FencedState, Lane, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
     RpcKind, RpcRequest, limits, planted,
 };
-use rivven_isr::{ReplicaRole, ReplicationManager};
+use rivven_isr::ReplicaRole;
 use rivven_metadata::{
     BrokerRecord, ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim,
 };
 use tokio::time::Instant;
 
+use super::generation::Generations;
+use crate::broker::replicas::Replicas;
 use crate::broker::session::SessionStatus;
+use crate::context::NodeContext;
 use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
@@ -64,17 +67,34 @@ struct BrokerClaims {
 
 /// Both sides of recovery: the controller's requests and the broker's responses.
 pub(crate) struct Recovery {
-    pub(crate) own_name: NodeName,
-    pub(crate) state: StateWatch,
-    pub(crate) rpc: Arc<dyn PeerRpc>,
-    pub(crate) proposer: MetadataProposer,
-    pub(crate) replication: Arc<OnceLock<ReplicationManager>>,
-    pub(crate) session: watch::Receiver<SessionStatus>,
+    own_name: NodeName,
+    state: StateWatch,
+    rpc: Arc<dyn PeerRpc>,
+    proposer: MetadataProposer,
+    replicas: Arc<Replicas>,
+    session: watch::Receiver<SessionStatus>,
     /// Whether this broker's data directory was restored from a backup.
-    pub(crate) was_restored: Box<dyn Fn() -> bool + Send + Sync>,
+    was_restored: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Recovery {
+    pub(crate) fn new(
+        context: &NodeContext,
+        replicas: Arc<Replicas>,
+        session: watch::Receiver<SessionStatus>,
+        generations: Arc<Generations>,
+    ) -> Self {
+        Self {
+            own_name: context.name().clone(),
+            state: context.state.clone(),
+            rpc: context.rpc(),
+            proposer: context.proposer.clone(),
+            replicas,
+            session,
+            was_restored: Box::new(move || generations.was_restored()),
+        }
+    }
+
     /// Recovers partitions while this node is the controller. Runs until aborted.
     pub(crate) async fn run(&self, is_controller: impl Fn() -> bool) {
         let mut stuck = BTreeSet::new();
@@ -254,7 +274,7 @@ impl Recovery {
 
     fn claims(&self, request: &ClaimsRequest) -> Result<ClaimsReply, RpcError> {
         let not_ready = || RpcError::Refused("not registered yet".to_owned());
-        let replication = self.replication.get().ok_or_else(not_ready)?;
+        let replication = self.replicas.manager().ok_or_else(not_ready)?;
         let local = self.session.borrow().local.ok_or_else(not_ready)?;
         // A level 1 build cannot decode a response that contains `Offline`.
         let may_report_offline = self.state.current().level() >= MetadataLevel::SECOND;
@@ -493,7 +513,7 @@ mod tests {
             was_restored: Box::new(|| false),
             state: node.state.clone(),
             rpc,
-            replication: Arc::default(),
+            replicas: Arc::new(Replicas::new(Arc::new(ManualClock::default()))),
             session: watch::Sender::new(SessionStatus::NONE).subscribe(),
         };
         node.scope.set_sync_delay(Duration::from_millis(5));

@@ -1,8 +1,10 @@
 //! The limit on the number of partitions. Every node holds all of them in memory.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rivven_metadata::ClusterState;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::error::CoordinatorError;
 
@@ -11,6 +13,7 @@ use crate::error::CoordinatorError;
 pub(crate) struct PartitionQuota {
     max: usize,
     creating: AtomicUsize,
+    placing: Arc<Mutex<()>>,
 }
 
 /// Counts partitions as being created, until it is dropped.
@@ -21,9 +24,19 @@ pub(crate) struct Reserved<'a> {
 }
 
 impl PartitionQuota {
-    pub(crate) const fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         let creating = AtomicUsize::new(0);
-        Self { max, creating }
+        let placing = Arc::default();
+        Self {
+            max,
+            creating,
+            placing,
+        }
+    }
+
+    /// Waits for the turn to place a large topic. Only one is placed at a time.
+    pub(crate) async fn placement_turn(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.placing).lock_owned().await
     }
 
     pub(crate) fn reserve(

@@ -25,7 +25,7 @@ const SKIPPED_PRODUCER_BLOCKS: usize = 100;
 const MAX_ELECTIONS: usize = 64;
 
 /// Completes a recovery, if one is pending. Must return before this node's controller fences any broker.
-pub(crate) async fn resume(
+pub(super) async fn resume(
     inner: &Inner,
     logs: &Arc<dyn LogStore>,
 ) -> Result<(), CoordinatorError> {
@@ -41,8 +41,8 @@ pub(crate) async fn resume(
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let file = Arc::clone(inner.generations.recovery());
-    let (logs, state) = (Arc::clone(logs), inner.state.current());
-    let name = inner.config.node.name.clone();
+    let (logs, state) = (Arc::clone(logs), inner.context.state.current());
+    let name = inner.context.name().clone();
     let finish = move || {
         if let Some(own) = state.broker_by_name(&name) {
             let is_alone = |partition: &&PartitionState| {
@@ -54,7 +54,7 @@ pub(crate) async fn resume(
         }
         file.finish_fencing()
     };
-    blocking::run(&inner.ports.io, "rivven-recovery", finish).await?
+    blocking::run(&inner.context.ports.io, "rivven-recovery", finish).await?
 }
 
 fn is_lost(broker: BrokerId, state: &ClusterState, file: &RecoveryFile) -> bool {
@@ -84,10 +84,10 @@ fn raise_high_watermarks(
 
 /// Fences the brokers that are not members of the metadata Raft group. Such brokers exist only
 /// after a forced membership change. This node's metadata must be current.
-pub(crate) async fn fence_non_members(inner: &Inner) {
+pub(super) async fn fence_non_members(inner: &Inner) {
     loop {
-        let state = inner.state.current();
-        let Ok(membership) = inner.raft.membership() else {
+        let state = inner.context.state.current();
+        let Ok(membership) = inner.context.raft.membership() else {
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         };
@@ -105,7 +105,7 @@ pub(crate) async fn fence_non_members(inner: &Inner) {
             node_epoch: lost.node_epoch,
         };
         let node = &lost.info.name;
-        match inner.proposer.commit(&command, DEADLINE).await {
+        match inner.context.proposer.commit(&command, DEADLINE).await {
             Ok(_) => tracing::warn!(%node, "fenced a broker that was lost with the quorum"),
             Err(error) => {
                 tracing::warn!(%node, %error, "cannot fence a lost broker yet");
@@ -116,29 +116,30 @@ pub(crate) async fn fence_non_members(inner: &Inner) {
 }
 
 async fn skip_producer_ids(inner: &Inner) -> Result<(), CoordinatorError> {
-    let state = inner.state.current();
-    let Some(own) = state.broker_by_name(&inner.config.node.name) else {
+    let state = inner.context.state.current();
+    let Some(own) = state.broker_by_name(inner.context.name()) else {
         return Ok(());
     };
     let command = Command::AllocateProducerIds {
         broker: own.id,
         node_epoch: own.node_epoch,
     };
-    let blocks = (0..SKIPPED_PRODUCER_BLOCKS).map(|_| inner.proposer.commit(&command, DEADLINE));
+    let blocks =
+        (0..SKIPPED_PRODUCER_BLOCKS).map(|_| inner.context.proposer.commit(&command, DEADLINE));
     let mut results = join_all(blocks).await.into_iter();
     results.try_for_each(|result| result.map(drop))
 }
 
 /// Runs the unclean elections that the operator requested, once every survivor can report its logs.
-pub(crate) async fn elect_accepting_loss(node: ClusterCoordinator) {
+pub(super) async fn elect_accepting_loss(node: ClusterCoordinator) {
     let file = Arc::clone(node.inner.generations.recovery());
     while !(survivors_serve(&node).await && elect_all(&node).await) {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let finish = move || file.finish_elections();
-    let finished = blocking::run(&node.inner.ports.io, "rivven-identity", finish).await;
+    let finished = blocking::run(&node.inner.context.ports.io, "rivven-identity", finish).await;
     if let Err(error) = finished.and_then(|result| result) {
-        node.inner.failure.send_replace(Some(Arc::new(error)));
+        node.inner.lifecycle.fail(error);
     }
 }
 

@@ -11,10 +11,9 @@ use rivven_raft_store::{Identity, RaftNode, RaftNodeConfig, RaftNodeOptions};
 use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 
 use crate::config::{ClusterMode, CoordinatorConfig};
+use crate::environment::CoordinatorPorts;
 use crate::environment::blocking;
-use crate::environment::network::BoundNetwork;
 use crate::error::CoordinatorError;
-use crate::node::CoordinatorPorts;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::RecoveryFile;
@@ -22,12 +21,7 @@ use crate::recovery::quorum_record::RecoveryFile;
 /// Maximum size of the boot counter file, in bytes.
 const MAX_BOOT_FILE_BYTES: usize = 64;
 
-/// The network as a plain [`PeerRpc`].
-pub(crate) fn rpc_of(network: &BoundNetwork) -> Arc<dyn PeerRpc> {
-    Arc::clone(&network.rpc) as Arc<dyn PeerRpc>
-}
-
-pub(crate) async fn load_identity(
+pub(super) async fn load_identity(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
 ) -> Result<Identity, CoordinatorError> {
@@ -39,7 +33,7 @@ pub(crate) async fn load_identity(
     Ok(identity.await??)
 }
 
-pub(crate) async fn open_log_store(
+pub(super) async fn open_log_store(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
 ) -> Result<Arc<dyn LogStore>, CoordinatorError> {
@@ -62,7 +56,7 @@ pub(crate) async fn open_log_store(
 /// A new directory starts at the wall clock's seconds. That exceeds the boot id of an earlier
 /// directory with the same node name, unless that one was restarted more than once per second on
 /// average.
-pub(crate) async fn next_boot_id(
+pub(super) async fn next_boot_id(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
 ) -> Result<u64, CoordinatorError> {
@@ -91,7 +85,7 @@ pub(crate) async fn next_boot_id(
     boot.await?.map_err(CoordinatorError::DataDir)
 }
 
-pub(crate) async fn load_generations(
+pub(super) async fn load_generations(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
 ) -> Result<RecordFile, CoordinatorError> {
@@ -102,7 +96,7 @@ pub(crate) async fn load_generations(
     file.await?.map_err(CoordinatorError::DataDir)
 }
 
-pub(crate) async fn load_recovery(
+pub(super) async fn load_recovery(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
 ) -> Result<Arc<RecoveryFile>, CoordinatorError> {
@@ -114,7 +108,7 @@ pub(crate) async fn load_recovery(
 }
 
 /// Opens the store of Raft group 0, which holds the metadata.
-pub(crate) async fn open_raft(
+pub(super) async fn open_raft(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
     identity: &Identity,
@@ -129,7 +123,7 @@ pub(crate) async fn open_raft(
 
 /// Opens the store of Raft group 1, which holds the consumer groups. Creates it if it does not
 /// exist.
-pub(crate) async fn open_groups_raft(
+pub(super) async fn open_groups_raft(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
     identity: &Identity,

@@ -4,36 +4,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rivven_core_types::{Address, BoxFuture, OsEntropy, OsVfs, SystemClock};
-use rivven_raft_store::{RuntimeHooks, ThreadExecutor};
+use rivven_core_types::{Address, BoxFuture};
 use rivven_transport::TransportRuntimes;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
+use crate::environment::CoordinatorPorts;
 use crate::environment::network::{BoundNetwork, NetworkFactory, NetworkIdentity, SocketNetwork};
 use crate::error::CoordinatorError;
-use crate::node::{ClusterCoordinator, CoordinatorPorts};
+use crate::node::ClusterCoordinator;
 use crate::settings::Resolved;
 
 /// Worker threads of the control runtime.
 const CONTROL_THREADS: usize = 1;
-
-impl CoordinatorPorts {
-    /// Uses the operating system's clock, randomness, file system and threads. `control` runs
-    /// consensus, membership and sessions, and `data` runs record I/O.
-    pub fn production(network: impl NetworkFactory, control: Handle, data: Handle) -> Self {
-        Self {
-            vfs: Arc::new(OsVfs),
-            clock: Arc::new(SystemClock::default()),
-            entropy: Arc::new(OsEntropy),
-            io: Arc::new(ThreadExecutor),
-            network: Arc::new(network),
-            control,
-            runtime: RuntimeHooks::Production,
-            data,
-        }
-    }
-}
 
 /// Runtimes that were created for one node.
 #[derive(Default)]
@@ -134,7 +117,8 @@ async fn start_here(
     let (config, limits) = (resolved.coordinator, resolved.state_limits);
     let node = ClusterCoordinator::start_with_limits(config, ports, limits).await?;
     if let Some(files) = resolved.secrets {
-        node.spawn_control(files.reload(resolved.security, node.clone()));
+        node.lifecycle()
+            .spawn_control(files.reload(resolved.security, node.clone()));
     }
     Ok(node)
 }

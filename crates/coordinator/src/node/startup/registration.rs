@@ -12,7 +12,7 @@ use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::node::Inner;
 
-pub(crate) async fn register(
+pub(super) async fn register(
     inner: &Inner,
     session: &BrokerSession,
     inventory: &DiskInventory,
@@ -21,14 +21,14 @@ pub(crate) async fn register(
     let is_stale = inner.generations.wait_until_checked().await;
     after_lost_quorum::fence_non_members(inner).await;
     let mut lossy: BTreeSet<PartitionId> = inventory.lossy.iter().copied().collect();
-    let state = inner.state.current();
-    if is_stale && let Some(own) = state.broker_by_name(&inner.config.node.name) {
+    let state = inner.context.state.current();
+    if is_stale && let Some(own) = state.broker_by_name(inner.context.name()) {
         lossy.extend(state.partitions_of(own.id).map(|partition| partition.id));
     }
     let mut lossy: Vec<PartitionId> = lossy.into_iter().collect();
     let mut local = session.register(&lossy).await;
     // A broker is not elected before its first heartbeat, so it can still correct its registration.
-    let missing = inventory.missing(local.id, &inner.state.current());
+    let missing = inventory.missing(local.id, &inner.context.state.current());
     if !missing.is_empty() && !planted("coordinator.missing-log-not-told") {
         tracing::error!(
             logs = missing.len(),
@@ -47,6 +47,6 @@ pub(crate) async fn register(
         let mut truncated = truncated.into_iter();
         truncated.try_for_each(|partition| logs.acknowledge_cut(partition))
     };
-    blocking::run(&inner.ports.io, "rivven-recovery", acknowledge).await??;
+    blocking::run(&inner.context.ports.io, "rivven-recovery", acknowledge).await??;
     Ok(local)
 }

@@ -18,12 +18,11 @@ use super::gate::{Access, GROUPS, SharedGate};
 use super::messages::{Announcement, Generation, GroupReport, Leadership, Report};
 use super::quarantine::{LocalView, Quarantine};
 use super::record::{Condition, RecordFile};
-use crate::config::CoordinatorConfig;
+use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::messages;
-use crate::node::CoordinatorPorts;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
 
@@ -77,13 +76,12 @@ impl Generations {
     /// Opens the gate for all peers but the voters, unless the node starts in quarantine. The Raft
     /// nodes must have started.
     pub(crate) fn new(
-        (config, ports): (&CoordinatorConfig, &CoordinatorPorts),
-        incarnation: Incarnation,
-        (file, recovery, gate): (RecordFile, Arc<RecoveryFile>, SharedGate),
-        rafts: [RaftHandle; GROUPS],
-        state: StateWatch,
-        network: Arc<dyn ClusterNetwork>,
+        context: &NodeContext,
+        file: RecordFile,
+        recovery: Arc<RecoveryFile>,
+        gate: SharedGate,
     ) -> Self {
+        let NodeContext { config, ports, .. } = context;
         let at_start = file.record().generation;
         let progress = Progress {
             announced: Generation {
@@ -99,15 +97,15 @@ impl Generations {
         let this = Self {
             name: config.node.name.clone(),
             address: config.node.cluster_addr.clone(),
-            incarnation,
+            incarnation: context.own.incarnation,
             file: Arc::new(file),
             recovery,
             gate,
             progress: Mutex::new(progress),
-            rafts,
+            rafts: [context.raft.clone(), context.groups_raft.clone()],
             lease: Duration::from_millis(config.raft.election_timeout_max_ms),
-            state,
-            network,
+            state: context.state.clone(),
+            network: Arc::clone(&context.network.rpc),
             io: Arc::clone(&ports.io),
         };
         let (voters, is_quarantined) = (this.other_voters(), this.is_quarantined());

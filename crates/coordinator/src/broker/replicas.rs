@@ -1,0 +1,116 @@
+//! The partition replicas on this node: starts replication and passes follower fetches to it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use rivven_core_types::{
+    BrokerId, Clock, LogIndex, LogStore, MonoTime, NodeName, PartitionId, PeerIdentity, Reply,
+    RpcError, RpcRequest, SharedIoExecutor, TopicId, watch,
+};
+use rivven_isr::{ReplicationManager, ReplicationPorts, TokioExecutor};
+use rivven_raft_store::RuntimeHooks;
+
+use super::metadata_feed::{self, AlterPartitions, FeedProgress};
+use super::session::BrokerSession;
+use crate::context::NodeContext;
+
+/// The replicas on this node. They are served once the broker has registered.
+pub(crate) struct Replicas {
+    clock: Arc<dyn Clock>,
+    manager: OnceLock<ReplicationManager>,
+    feed_progress: watch::Sender<FeedProgress>,
+    /// The time of each follower's latest fetch. Idle followers long-poll, so they fetch too.
+    last_fetches: Mutex<BTreeMap<NodeName, MonoTime>>,
+}
+
+impl Replicas {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            manager: OnceLock::new(),
+            feed_progress: watch::Sender::new(FeedProgress::default()),
+            last_fetches: Mutex::default(),
+        }
+    }
+
+    /// Starts replication on `logs`, which holds the partitions `on_disk`. Returns the manager, and
+    /// the task that passes metadata changes to it. The caller spawns that on the data runtime.
+    pub(crate) fn start(
+        &self,
+        context: &NodeContext,
+        session: &BrokerSession,
+        broker: BrokerId,
+        logs: Arc<dyn LogStore>,
+        on_disk: Vec<PartitionId>,
+    ) -> (ReplicationManager, impl Future<Output = ()> + use<>) {
+        // The manager's fetchers, timers and shards run on the data runtime, like its callers.
+        let _data = context.ports.data.enter();
+        let io = &context.ports.io;
+        let shards: SharedIoExecutor = match context.ports.runtime {
+            RuntimeHooks::Production => Arc::new(TokioExecutor::current()),
+            // In the simulator, all loops are tasks that end with their node.
+            _ => Arc::clone(io),
+        };
+        let ports = ReplicationPorts {
+            logs,
+            rpc: context.rpc(),
+            controller: Arc::new(AlterPartitions {
+                proposer: context.proposer.clone(),
+                local: session.watch_registration(),
+            }),
+            clock: Arc::clone(&self.clock),
+            shards,
+            disk: Arc::clone(io),
+        };
+        let config = context.config.replication.clone();
+        let manager = ReplicationManager::with_ports(broker, config, ports);
+        drop(self.manager.set(manager.clone()));
+        let feed = metadata_feed::feed(
+            context.state.clone(),
+            session.watch_registration(),
+            manager.clone(),
+            on_disk,
+            self.feed_progress.clone(),
+        );
+        (manager, feed)
+    }
+
+    /// The replication manager; `None` before [`Self::start`].
+    pub(crate) fn manager(&self) -> Option<&ReplicationManager> {
+        self.manager.get()
+    }
+
+    /// Waits until this node has opened its replicas of `topic` as of the metadata at `index`.
+    pub(crate) async fn wait_until_opened(&self, topic: TopicId, index: LogIndex) {
+        let mut progress = self.feed_progress.subscribe();
+        while !progress.borrow_and_update().covers(topic, index) {
+            if progress.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Handles `REPLICA_FETCH`.
+    pub(crate) fn handle_fetch(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
+        let Some(manager) = self.manager() else {
+            return Reply::Now(Err(RpcError::Refused("not registered yet".to_owned())));
+        };
+        self.last_fetches()
+            .insert(peer.name.clone(), self.clock.now());
+        manager.handle_rpc(peer, request)
+    }
+
+    /// Whether `follower` has sent no fetch within the last `period`.
+    pub(crate) fn is_silent(&self, follower: &NodeName, period: Duration) -> bool {
+        self.last_fetches()
+            .get(follower)
+            .is_none_or(|at| self.clock.now().since(*at) > period)
+    }
+
+    fn last_fetches(&self) -> MutexGuard<'_, BTreeMap<NodeName, MonoTime>> {
+        self.last_fetches
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

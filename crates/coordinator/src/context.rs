@@ -1,0 +1,40 @@
+//! The configuration and the handles from which a node's components are built.
+
+use std::sync::Arc;
+
+use rivven_core_types::{NodeName, PeerRpc};
+use rivven_raft_store::RaftHandle;
+
+use crate::config::CoordinatorConfig;
+use crate::environment::CoordinatorPorts;
+use crate::environment::network::BoundNetwork;
+use crate::messages::FirstVoter;
+use crate::raft::proposals::MetadataProposer;
+use crate::raft::state_watch::StateWatch;
+
+/// What all components of a node share. No field changes after the start.
+///
+/// A component copies the handles that it needs. It must not copy `ports` as a whole, because that
+/// keeps the node's runtimes alive.
+pub(crate) struct NodeContext {
+    pub(crate) config: CoordinatorConfig,
+    pub(crate) ports: CoordinatorPorts,
+    pub(crate) network: BoundNetwork,
+    /// This node's name, incarnation, Raft id and address.
+    pub(crate) own: FirstVoter,
+    pub(crate) raft: RaftHandle,
+    pub(crate) groups_raft: RaftHandle,
+    pub(crate) state: StateWatch,
+    pub(crate) proposer: MetadataProposer,
+}
+
+impl NodeContext {
+    pub(crate) const fn name(&self) -> &NodeName {
+        &self.own.name
+    }
+
+    /// The network as a plain [`PeerRpc`].
+    pub(crate) fn rpc(&self) -> Arc<dyn PeerRpc> {
+        Arc::clone(&self.network.rpc) as _
+    }
+}

@@ -1,0 +1,45 @@
+//! Keeps the transport's address book current.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rivven_core_types::{Address, FencedState, NodeName};
+
+use crate::context::NodeContext;
+
+/// Passes peer addresses to the transport. They come from the members of the metadata Raft group
+/// and from broker registrations, which take precedence. Only changes are passed on, so that a
+/// stale entry does not overwrite an address that the transport has learned since.
+pub(crate) async fn follow_addresses(context: &NodeContext) {
+    let mut states = context.state.subscribe();
+    let mut status = context.raft.watch_status();
+    let mut previous = BTreeMap::new();
+    loop {
+        let mut addresses: BTreeMap<NodeName, Address> = {
+            let status = status.borrow_and_update();
+            let members = status.voters.iter().chain(&status.learners);
+            members
+                .map(|m| (m.name.clone(), m.address.clone()))
+                .collect()
+        };
+        let state = Arc::clone(&states.borrow_and_update());
+        // A removed broker's name may belong to a new member that has not registered yet.
+        let brokers = state.brokers().filter(|b| b.state != FencedState::Removed);
+        addresses.extend(brokers.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())));
+        addresses.remove(context.name());
+        for (name, address) in &addresses {
+            if previous.get(name) != Some(address) {
+                context.network.rpc.add_peer(name.clone(), address.clone());
+            }
+        }
+        previous = addresses;
+        let changed = tokio::select! {
+            biased;
+            changed = states.changed() => changed.is_ok(),
+            changed = status.changed() => changed.is_ok(),
+        };
+        if !changed {
+            return;
+        }
+    }
+}

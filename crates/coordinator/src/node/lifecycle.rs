@@ -1,0 +1,103 @@
+//! A node's background tasks, and whether it has failed, is leaving or has stopped.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rivven_raft_store::RuntimeHooks;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::environment::CoordinatorPorts;
+use crate::error::CoordinatorError;
+
+/// Spawns the tasks of a node, and aborts them when the node stops.
+pub(crate) struct Lifecycle {
+    control: Handle,
+    data: Handle,
+    hooks: RuntimeHooks,
+    failure: watch::Sender<Option<Arc<CoordinatorError>>>,
+    leaving: Arc<AtomicBool>,
+    stopped: watch::Sender<bool>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Lifecycle {
+    pub(super) fn new(ports: &CoordinatorPorts) -> Self {
+        Self {
+            control: ports.control.clone(),
+            data: ports.data.clone(),
+            hooks: ports.runtime.clone(),
+            failure: watch::Sender::new(None),
+            leaving: Arc::default(),
+            stopped: watch::Sender::new(false),
+            tasks: Mutex::default(),
+        }
+    }
+
+    /// Spawns a task on the runtime of Raft, SWIM and the broker sessions.
+    pub(super) fn spawn_control(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.control.spawn(self.hooks.hold(task));
+        self.tasks().push(task);
+    }
+
+    /// Spawns a task on the runtime of record I/O.
+    pub(super) fn spawn_data(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.data.spawn(self.hooks.hold(task));
+        self.tasks().push(task);
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Publishes a fatal error. The tasks keep running until the application stops the node.
+    pub(super) fn fail(&self, error: CoordinatorError) {
+        self.failure.send_replace(Some(Arc::new(error)));
+    }
+
+    pub(super) fn failure(&self) -> Option<Arc<CoordinatorError>> {
+        self.failure.borrow().clone()
+    }
+
+    pub(super) fn watch_failure(&self) -> watch::Receiver<Option<Arc<CoordinatorError>>> {
+        self.failure.subscribe()
+    }
+
+    /// Starts a graceful shutdown.
+    pub(super) fn start_leaving(&self) {
+        self.leaving.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// The flag behind [`Self::is_leaving`], which the broker reports in its heartbeats.
+    pub(super) fn leaving_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.leaving)
+    }
+
+    /// Marks the node as stopped and aborts its tasks.
+    pub(super) fn stop(&self) {
+        self.stopped.send_replace(true);
+        let tasks = std::mem::take(&mut *self.tasks());
+        for task in tasks {
+            task.abort();
+        }
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        *self.stopped.borrow()
+    }
+
+    pub(super) fn watch_stopped(&self) -> watch::Receiver<bool> {
+        self.stopped.subscribe()
+    }
+
+    /// Completes when the node has stopped.
+    pub(crate) async fn stopped(&self) {
+        let mut stopped = self.watch_stopped();
+        drop(stopped.wait_for(|is_stopped| *is_stopped).await);
+    }
+}
