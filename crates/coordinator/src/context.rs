@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use rivven_core_types::{NodeName, PeerRpc};
-use rivven_raft_store::RaftHandle;
 
 use crate::config::CoordinatorConfig;
 use crate::environment::CoordinatorPorts;
 use crate::environment::network::BoundNetwork;
 use crate::messages::FirstVoter;
 use crate::raft::proposals::MetadataProposer;
+use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 
 /// What all components of a node share. No field changes after the start.
@@ -22,8 +22,7 @@ pub(crate) struct NodeContext {
     pub(crate) network: BoundNetwork,
     /// This node's name, incarnation, Raft id and address.
     pub(crate) own: FirstVoter,
-    pub(crate) raft: RaftHandle,
-    pub(crate) groups_raft: RaftHandle,
+    pub(crate) rafts: RaftGroups,
     pub(crate) state: StateWatch,
     pub(crate) proposer: MetadataProposer,
 }

@@ -102,7 +102,7 @@ impl Controller {
     ) -> Self {
         Self {
             own_name: context.name().clone(),
-            raft: context.raft.clone(),
+            raft: context.rafts.metadata().clone(),
             state: context.state.clone(),
             clock: Arc::clone(&context.ports.clock),
             config: context.config.session.clone(),

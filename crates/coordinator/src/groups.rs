@@ -1,7 +1,7 @@
 //! Runs the group coordinator on the leader of Raft group 1, which stores the consumer groups.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+mod catalog;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,21 +11,19 @@ use futures_util::stream::FuturesUnordered;
 use rivven_consumer_groups::{
     Batch, ConsumerCoordinator, Group, GroupConfig, GroupError, GroupPhase, GroupPorts,
     GroupsState, GroupsWatch, MemberRequest, MemberResponse, Request, Response, TopicCatalog,
-    TopicShape,
 };
 use rivven_core_types::{
-    BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, Proposer as _, RackId,
-    RaftGroupId, RaftNodeId, Reply, RpcKind, RpcRequest, RpcResponse, Term, TopicId, TopicName,
-    UnixMillis, planted, watch,
+    BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, Proposer as _, RaftGroupId,
+    Reply, RpcKind, RpcRequest, RpcResponse, Term, UnixMillis, planted, watch,
 };
-use rivven_metadata::{BrokerRecord, TopicRecord};
-use rivven_raft_store::{RaftHandle, RaftState, RaftStatus, RaftStoreError};
+use rivven_metadata::BrokerRecord;
+use rivven_raft_store::{RaftHandle, RaftState, RaftStatus};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::messages::{self, GroupLeaderReply};
 use crate::raft::state_watch::StateWatch;
-use crate::raft::voters::{self, FollowStep};
+use catalog::Catalog;
 
 /// Timeout of one attempt to get a quorum's confirmation.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
@@ -41,10 +39,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 /// Timeout of the quorum confirmation for a read.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
-/// How often the voters are compared with those of the metadata group.
-const VOTERS_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout of one change of the voters.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout for asking a peer which node is the coordinator.
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
@@ -416,55 +410,6 @@ impl GroupService {
             Err(error) => tracing::warn!(%error, "cannot form the consumer groups yet"),
         }
     }
-
-    /// While this node leads Raft group 1, keeps its voters equal to those of the metadata group.
-    pub(crate) async fn follow_voters(&self, metadata: &RaftHandle) {
-        loop {
-            tokio::time::sleep(VOTERS_INTERVAL).await;
-            while self.raft.is_leader() {
-                match self.match_voters(metadata).await {
-                    Ok(true) => {}
-                    Ok(false) => break,
-                    Err(error) => {
-                        tracing::debug!(%error, "the voters of the consumer groups do not change now");
-                        break;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Makes one membership change towards the voters of the metadata group. Returns false if none
-    /// is needed.
-    async fn match_voters(&self, metadata: &RaftHandle) -> Result<bool, RaftStoreError> {
-        let due = || {
-            let (groups, metadata) = (self.raft.membership()?, metadata.membership()?);
-            Ok::<_, RaftStoreError>(voters::next_to_follow(&groups, &metadata))
-        };
-        if due()?.is_none() {
-            return Ok(false);
-        }
-        // With stale metadata, this node could make a removed node a voter again.
-        if let Err(error) = metadata.read_barrier(CONFIRM_DEADLINE).await {
-            return Err(RaftStoreError::Unavailable(error.to_string()));
-        }
-        match due()? {
-            Some(FollowStep::Add(voter)) => self.raft.add_learner(voter, CHANGE_DEADLINE).await?,
-            Some(FollowStep::SetVoters(ids)) => self.raft.set_voters(&ids, CHANGE_DEADLINE).await?,
-            Some(FollowStep::Remove(id)) => self.raft.remove_member(id, CHANGE_DEADLINE).await?,
-            None => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    /// Whether the removal of this member from Raft group 1 is committed, as confirmed by a quorum.
-    pub(crate) async fn has_removed(&self, id: RaftNodeId) -> bool {
-        if self.raft.read_barrier(CONFIRM_DEADLINE).await.is_err() {
-            return false;
-        }
-        let membership = self.raft.membership();
-        membership.is_ok_and(|m| m.committed && !m.members().any(|m| m.raft_id == id))
-    }
 }
 
 /// Whether the Raft group has no leader yet, or this node is the leader and may still be loading.
@@ -485,62 +430,6 @@ async fn ask(rpc: &Arc<dyn PeerRpc>, peer: &NodeName) -> Option<GroupLeaderReply
     };
     let response = rpc.call(peer, request).await.ok()?;
     messages::decode(&response.meta).ok()
-}
-
-/// The topic catalog, backed by the cluster metadata.
-#[derive(Debug, Clone)]
-struct Catalog(StateWatch);
-
-fn shape(topic: &TopicRecord) -> TopicShape {
-    TopicShape {
-        id: topic.id,
-        name: topic.name.clone(),
-        partitions: topic.partitions,
-    }
-}
-
-impl TopicCatalog for Catalog {
-    fn version(&self) -> u64 {
-        self.0.current().applied().get()
-    }
-
-    fn by_name(&self, name: &TopicName) -> Option<TopicShape> {
-        self.0.current().topic(name).map(shape)
-    }
-
-    fn by_id(&self, id: TopicId) -> Option<TopicShape> {
-        self.0.current().topic_by_id(&id).map(shape)
-    }
-
-    fn all(&self) -> Vec<TopicShape> {
-        self.0.current().topics().map(shape).collect()
-    }
-
-    fn racks_version(&self) -> u64 {
-        let state = self.0.current();
-        let mut hash = DefaultHasher::new();
-        for broker in state.brokers() {
-            (broker.id, &broker.info.rack).hash(&mut hash);
-        }
-        for partition in state.partitions() {
-            (partition.id, &partition.replicas).hash(&mut hash);
-        }
-        hash.finish()
-    }
-
-    fn racks(&self, id: TopicId) -> Vec<Vec<RackId>> {
-        let state = self.0.current();
-        let racks: BTreeMap<_, _> = state
-            .brokers()
-            .filter_map(|b| Some((b.id, b.info.rack.clone()?)))
-            .collect();
-        let of = |p: &rivven_core_types::PartitionState| {
-            let replicas = p.replicas.iter();
-            let found: BTreeSet<RackId> = replicas.filter_map(|b| racks.get(b).cloned()).collect();
-            found.into_iter().collect()
-        };
-        state.partitions_of_topic(id).map(of).collect()
-    }
 }
 
 #[cfg(test)]

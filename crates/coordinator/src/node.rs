@@ -22,7 +22,7 @@ use std::time::Duration;
 use rivven_core_types::{BrokerId, FencedState, Incarnation, MonoTime, ProducerId, watch};
 use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
-use rivven_raft_store::{RaftNode, RaftStatus};
+use rivven_raft_store::RaftStatus;
 
 use crate::broker::producer_ids::ProducerIds;
 use crate::broker::replicas::Replicas;
@@ -38,6 +38,7 @@ use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::failure_detector::FailureDetector;
 use crate::raft::proposals::MetadataProposer;
+use crate::raft::registry::RaftStores;
 use crate::recovery::generation::Generations;
 use crate::recovery::unclean::Recovery;
 use crate::topics::quota::PartitionQuota;
@@ -64,8 +65,7 @@ impl std::fmt::Debug for ClusterCoordinator {
 /// The components of a node. Each one owns its state.
 struct Inner {
     context: NodeContext,
-    raft_node: tokio::sync::Mutex<RaftNode>,
-    groups_node: tokio::sync::Mutex<RaftNode>,
+    raft_stores: RaftStores,
     groups: GroupService,
     log_sizes: Arc<LogSizes>,
     bootstrapper: Arc<Bootstrapper>,
@@ -133,12 +133,12 @@ impl ClusterCoordinator {
 
     /// This node's view of the metadata Raft group.
     pub fn raft_status(&self) -> RaftStatus {
-        self.context().raft.status()
+        self.context().rafts.metadata().status()
     }
 
     /// The controller (the leader of the metadata Raft group), as far as this node knows.
     pub fn controller(&self) -> Option<BrokerId> {
-        let name = self.context().raft.published_leader()?;
+        let name = self.context().rafts.metadata().published_leader()?;
         self.cluster_state().broker_by_name(&name).map(|b| b.id)
     }
 

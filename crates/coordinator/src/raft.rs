@@ -2,5 +2,7 @@
 //! proposed and read.
 
 pub(crate) mod proposals;
+pub(crate) mod registry;
+mod secondary;
 pub(crate) mod state_watch;
 pub(crate) mod voters;

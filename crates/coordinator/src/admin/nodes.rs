@@ -25,8 +25,8 @@ impl ClusterCoordinator {
     /// [`CoordinatorError::RaftStore`] while the Raft core is not running.
     pub fn nodes(&self) -> Result<Vec<ClusterNode>, CoordinatorError> {
         let context = self.context();
-        let membership = context.raft.membership()?;
-        let status = context.raft.status();
+        let membership = context.rafts.metadata().membership()?;
+        let status = context.rafts.metadata().status();
         let last_log = status.last_log.unwrap_or(LogIndex::new(0));
         let state = context.state.current();
         Ok(listing::list(
@@ -65,7 +65,7 @@ impl ClusterCoordinator {
     /// [`CoordinatorError::RaftStore`] if this node is not the leader (the error names the leader)
     /// or `to` is not a voter. Nothing changed.
     pub async fn transfer_controller(&self, to: &NodeName) -> Result<(), CoordinatorError> {
-        let (own, raft) = (self.context().name(), &self.context().raft);
+        let (own, raft) = (self.context().name(), self.context().rafts.metadata());
         match raft.leader() {
             Some((leader, _)) if leader != *own => {
                 let leader = Some(leader);

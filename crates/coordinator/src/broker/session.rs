@@ -183,7 +183,7 @@ impl BrokerSession {
             raft_id: context.own.raft_id,
             log_dir,
             config: context.config.session.clone(),
-            raft: context.raft.clone(),
+            raft: context.rafts.metadata().clone(),
             rpc: context.rpc(),
             clock: Arc::clone(&context.ports.clock),
             state: context.state.clone(),

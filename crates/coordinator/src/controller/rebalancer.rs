@@ -60,7 +60,7 @@ pub(crate) struct Rebalancer {
 impl Rebalancer {
     pub(crate) fn new(context: &NodeContext, log_sizes: Arc<LogSizes>) -> Self {
         Self {
-            raft: context.raft.clone(),
+            raft: context.rafts.metadata().clone(),
             state: context.state.clone(),
             clock: Arc::clone(&context.ports.clock),
             io: Arc::clone(&context.ports.io),

@@ -11,7 +11,7 @@ use rivven_core_types::{
     Reply, RpcError, RpcKind, RpcRequest, RpcResponse, SharedIoExecutor,
 };
 use rivven_metadata::LevelRange;
-use rivven_raft_store::{Identity, RaftHandle, RaftStoreError, Voter};
+use rivven_raft_store::{Identity, RaftStoreError, Voter};
 
 use crate::config::ClusterMember;
 use crate::context::NodeContext;
@@ -23,6 +23,7 @@ use crate::messages::{
     self, CommitReply, CommitRequest, FirstVoter, Formation, JoinReply, JoinRequest, KnownAs,
     ProbeReply, ProbeRequest,
 };
+use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 
 /// Pause between two rounds of probes.
@@ -47,8 +48,7 @@ pub(crate) struct Bootstrapper {
     identity: Mutex<Identity>,
     own: FirstVoter,
     members: Vec<ClusterMember>,
-    raft: RaftHandle,
-    groups: RaftHandle,
+    rafts: RaftGroups,
     network: Arc<dyn ClusterNetwork>,
     entropy: Arc<dyn Entropy>,
     io: SharedIoExecutor,
@@ -75,8 +75,7 @@ impl Bootstrapper {
             identity: Mutex::new(identity),
             own: context.own.clone(),
             members: context.config.members.clone(),
-            raft: context.raft.clone(),
-            groups: context.groups_raft.clone(),
+            rafts: context.rafts.clone(),
             network: Arc::clone(&context.network.rpc),
             entropy: Arc::clone(&context.ports.entropy),
             io: Arc::clone(&context.ports.io),
@@ -137,7 +136,7 @@ impl Bootstrapper {
     fn formation(&self) -> Formation {
         match self.cluster_id() {
             None => Formation::Uninitialized,
-            Some(cluster) if self.raft.is_initialized() => Formation::Member(cluster),
+            Some(cluster) if self.rafts.metadata().is_initialized() => Formation::Member(cluster),
             Some(cluster) => Formation::Announced(cluster),
         }
     }
@@ -164,9 +163,9 @@ impl Bootstrapper {
     /// Returns once the Raft log has a membership, either initialized here or replicated from the
     /// leader.
     pub(crate) async fn run(&self) -> Result<(), CoordinatorError> {
-        let mut status = self.raft.watch_status();
+        let mut status = self.rafts.metadata().watch_status();
         for round in 0u32.. {
-            if self.raft.is_initialized() {
+            if self.rafts.metadata().is_initialized() {
                 return Ok(());
             }
             let mut replies = self.probe_all(self.seeds()).await;
@@ -290,10 +289,10 @@ impl Bootstrapper {
     pub(crate) async fn watch_removal(&self, is_in_session: impl Fn() -> bool) -> CoordinatorError {
         loop {
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
-            if is_in_session() || !self.raft.is_initialized() {
+            if is_in_session() || !self.rafts.metadata().is_initialized() {
                 continue;
             }
-            let status = self.raft.status();
+            let status = self.rafts.metadata().status();
             let votes = status.voters.iter().any(|m| m.name == self.own.name);
             let mut addresses = self.seeds();
             let others = status.voters.into_iter().chain(status.learners);
@@ -332,7 +331,7 @@ impl Bootstrapper {
             if is_in_session() {
                 return;
             }
-            if self.raft.is_initialized() {
+            if self.rafts.metadata().is_initialized() {
                 self.learn_addresses(&self.probe_all(self.seeds()).await);
             }
         }
@@ -341,7 +340,7 @@ impl Bootstrapper {
     /// Passes the current addresses of the members that responded to the network. After all nodes
     /// have moved, the seeds are the only way to find them.
     fn learn_addresses(&self, replies: &BTreeMap<Address, ProbeReply>) {
-        let status = self.raft.status();
+        let status = self.rafts.metadata().status();
         for node in replies.values().map(|reply| &reply.node) {
             let mut members = status.voters.iter().chain(&status.learners);
             if node.name != self.own.name && members.any(|m| m.raft_id == node.raft_id) {
@@ -442,11 +441,7 @@ impl Bootstrapper {
                 address: v.address,
             })
             .collect();
-        self.raft.initialize(voters.clone()).await?;
-        // If this fails or the process stops first, the controller initializes the group later.
-        if let Err(error) = self.groups.initialize(voters).await {
-            tracing::debug!(%error, "the consumer groups are formed later");
-        }
+        self.rafts.initialize(voters).await?;
         tracing::info!(%cluster, "cluster formed");
         Ok(())
     }

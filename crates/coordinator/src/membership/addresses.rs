@@ -12,7 +12,7 @@ use crate::context::NodeContext;
 /// stale entry does not overwrite an address that the transport has learned since.
 pub(crate) async fn follow_addresses(context: &NodeContext) {
     let mut states = context.state.subscribe();
-    let mut status = context.raft.watch_status();
+    let mut status = context.rafts.metadata().watch_status();
     let mut previous = BTreeMap::new();
     loop {
         let mut addresses: BTreeMap<NodeName, Address> = {

@@ -15,11 +15,11 @@ use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStore
 
 use crate::context::NodeContext;
 use crate::error::CoordinatorError;
-use crate::groups::GroupService;
 use crate::messages::{
     self, FirstVoter, JoinReply, JoinRequest, RemoveReply, RemoveRequest, RemoveTarget,
 };
 use crate::raft::proposals::MetadataProposer;
+use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::raft::voters::{self, MemberStatus, Step, View};
 
@@ -41,8 +41,9 @@ const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) struct Members {
     own: FirstVoter,
     target_voters: usize,
+    /// The metadata group.
     raft: RaftHandle,
-    groups: GroupService,
+    rafts: RaftGroups,
     state: StateWatch,
     proposer: MetadataProposer,
     rpc: Arc<dyn PeerRpc>,
@@ -68,12 +69,12 @@ fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> NameRecord<'a> {
 }
 
 impl Members {
-    pub(crate) fn new(context: &NodeContext, groups: GroupService) -> Self {
+    pub(crate) fn new(context: &NodeContext) -> Self {
         Self {
             own: context.own.clone(),
             target_voters: context.config.raft.voters,
-            raft: context.raft.clone(),
-            groups,
+            raft: context.rafts.metadata().clone(),
+            rafts: context.rafts.clone(),
             state: context.state.clone(),
             proposer: context.proposer.clone(),
             rpc: context.rpc(),
@@ -137,19 +138,16 @@ impl Members {
     }
 
     /// Removes a member from the metadata group. It loses its vote first, and is removed only after
-    /// Raft group 1 has removed it. Group 1 follows membership changes with a delay, and would lose
-    /// its majority permanently if two voters were shut down before it had caught up. With this
-    /// order, an operator may stop the next node as soon as a removal is reported. Nothing else
-    /// waits for group 1, because the metadata group must be able to recover without it.
+    /// the secondary groups have removed it. They follow membership changes with a delay, and would
+    /// lose their majority permanently if two voters were shut down before they had caught up. With
+    /// this order, an operator may stop the next node as soon as a removal is reported. Nothing else
+    /// waits for them, because the metadata group must be able to recover on its own.
     async fn release(&self, id: RaftNodeId) -> Result<(), RaftStoreError> {
         let mut voters = self.raft.membership()?.voter_ids();
         if id != self.own.raft_id && voters.remove(&id) {
             self.raft.set_voters(&voters, CHANGE_DEADLINE).await?;
         }
-        if !self.groups.has_removed(id).await {
-            let text = "the consumer groups' Raft group has not let it go yet";
-            return Err(RaftStoreError::MembershipRefused(text.to_owned()));
-        }
+        self.rafts.check_removed_from_secondaries(id).await?;
         self.raft.remove_member(id, CHANGE_DEADLINE).await
     }
 
@@ -269,7 +267,7 @@ impl Members {
         }
     }
 
-    /// Asks the current leader to remove a node. Returns once the node is in neither Raft group, so
+    /// Asks the current leader to remove a node. Returns once the node is in no Raft group, so
     /// that the next node may be stopped.
     ///
     /// # Errors
@@ -395,7 +393,7 @@ impl Members {
         }
     }
 
-    /// Waits until `run` has removed the member from both Raft groups. The metadata group is last.
+    /// Waits until `run` has removed the member from all Raft groups. The metadata group is last.
     async fn until_gone(&self, raft_id: RaftNodeId, deadline: Duration) -> RemoveReply {
         let mut status = self.raft.watch_status();
         let gone = async {

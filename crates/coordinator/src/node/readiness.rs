@@ -42,11 +42,11 @@ impl ClusterCoordinator {
             CoordinatorState::Leaving
         } else if inner.lifecycle.failure().is_some() {
             CoordinatorState::Failed
-        } else if !inner.context.raft.is_initialized() {
+        } else if !inner.context.rafts.metadata().is_initialized() {
             CoordinatorState::Starting
         } else if !self.session().is_active() {
             CoordinatorState::Joining
-        } else if inner.context.raft.is_leader() {
+        } else if inner.context.rafts.metadata().is_leader() {
             CoordinatorState::Leader
         } else {
             CoordinatorState::Follower
@@ -114,7 +114,7 @@ impl ClusterCoordinator {
     /// Describes the first step of start-up that is incomplete. Empty if there is none.
     fn waiting_for(&self, brokers: usize) -> Vec<String> {
         let inner = &self.inner;
-        if !inner.context.raft.is_initialized() {
+        if !inner.context.rafts.metadata().is_initialized() {
             let mut reasons = vec!["it is not in a cluster yet".to_owned()];
             reasons.extend(inner.bootstrapper.waiting_for());
             return reasons;

@@ -2,10 +2,8 @@
 
 use std::sync::{Arc, Weak};
 
-use rivven_core_types::{
-    PeerIdentity, RaftGroupId, Reply, RpcError, RpcHandler, RpcKind, RpcRequest,
-};
-use rivven_raft_store::{RaftHandle, raft_group_of};
+use rivven_core_types::{PeerIdentity, Reply, RpcError, RpcHandler, RpcKind, RpcRequest};
+use rivven_raft_store::raft_group_of;
 
 use super::{ClusterCoordinator, Inner};
 use crate::broker::replicas::Replicas;
@@ -16,13 +14,13 @@ use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::probe;
 use crate::raft::proposals::MetadataProposer;
+use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
 use crate::recovery::unclean::Recovery;
 
 /// The handler of all requests from peers.
 pub(super) struct Router {
-    raft: RaftHandle,
-    groups_raft: RaftHandle,
+    rafts: RaftGroups,
     groups: GroupService,
     bootstrapper: Arc<Bootstrapper>,
     generations: Arc<Generations>,
@@ -45,8 +43,7 @@ impl Router {
         boot_id: u64,
     ) -> Self {
         Self {
-            raft: node.context.raft.clone(),
-            groups_raft: node.context.groups_raft.clone(),
+            rafts: node.context.rafts.clone(),
             groups: node.groups.clone(),
             bootstrapper: Arc::clone(&node.bootstrapper),
             generations: Arc::clone(&node.generations),
@@ -73,9 +70,7 @@ impl Router {
         let gate = self.generations.gate();
         let admitted = gate.check(&peer.name, &request, Direction::Inbound);
         match admitted.and_then(|()| raft_group_of(&request)) {
-            Ok(RaftGroupId::GROUPS) => self.groups_raft.handle(peer, request),
-            // The metadata group refuses requests for unknown groups.
-            Ok(_) => self.raft.handle(peer, request),
+            Ok(group) => self.rafts.get(group).handle(peer, request),
             Err(error) => Reply::Now(Err(error)),
         }
     }

@@ -18,7 +18,8 @@ impl ClusterCoordinator {
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         inner.lifecycle.start_leaving();
-        self.hand_groups_over().await;
+        let context = &inner.context;
+        context.rafts.hand_over_secondaries(context.name()).await;
         self.wait_for_permission().await;
         inner.generations.exchange_at_shutdown().await;
         inner.detector.leave().await;
@@ -36,25 +37,8 @@ impl ClusterCoordinator {
         if let Some(replication) = inner.replicas.manager() {
             replication.shutdown().await;
         }
-        inner.groups_node.lock().await.shutdown().await;
-        inner.raft_node.lock().await.shutdown().await;
+        inner.raft_stores.shutdown().await;
         inner.context.network.rpc.shutdown().await;
-    }
-
-    /// Makes another voter the group coordinator now, instead of after an election timeout.
-    async fn hand_groups_over(&self) {
-        let raft = &self.inner.context.groups_raft;
-        if !raft.is_leader() {
-            return;
-        }
-        let status = raft.status();
-        let own = self.context().name();
-        let Some(successor) = status.voters.iter().find(|v| v.name != *own) else {
-            return;
-        };
-        if let Err(error) = raft.transfer_leadership(&successor.name).await {
-            tracing::debug!(%error, "the group coordinator is not handed over");
-        }
     }
 
     async fn wait_for_permission(&self) {

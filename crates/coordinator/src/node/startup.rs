@@ -9,8 +9,8 @@ mod registration;
 
 use std::sync::Arc;
 
-use rivven_consumer_groups::GroupsWatch;
-use rivven_core_types::{LogStore, PeerRpc, watch};
+use rivven_consumer_groups::{GroupsStateMachine, GroupsWatch};
+use rivven_core_types::{LogStore, PeerRpc, RaftGroupId, StateMachine, watch};
 
 use super::lifecycle::Lifecycle;
 use super::router::Router;
@@ -32,6 +32,7 @@ use crate::membership::addresses::follow_addresses;
 use crate::membership::changes::Members;
 use crate::messages::FirstVoter;
 use crate::raft::proposals::MetadataProposer;
+use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
 use crate::topics::quota::PartitionQuota;
@@ -72,16 +73,17 @@ impl ClusterCoordinator {
             gate: gate.clone(),
             rpc: Arc::clone(&rpc),
         });
-        // Open the Raft store first: it locks the data directory against a second process.
-        let mut raft_node = data_dir::open_raft(&config, &ports, &identity, &gated, &state).await?;
-        let mut groups_node =
-            data_dir::open_groups_raft(&config, &ports, &identity, &gated, &groups_state).await?;
+        let machines: [Box<dyn StateMachine>; GROUP_COUNT] = [
+            state.state_machine(),
+            Box::new(GroupsStateMachine::new(groups_state.publisher())),
+        ];
+        // Open the Raft stores first: they lock the data directory against a second process.
+        let mut raft_stores = RaftStores::open(&config, &ports, &identity, gated, machines).await?;
         let recovery = data_dir::load_recovery(&config, &ports).await?;
         let logs = data_dir::open_log_store(&config, &ports).await?;
         let boot_id = data_dir::next_boot_id(&config, &ports).await?;
         let generations = data_dir::load_generations(&config, &ports).await?;
-        raft_node.start().await?;
-        groups_node.start().await?;
+        let rafts = raft_stores.start().await?;
 
         let own = FirstVoter {
             name: config.node.name.clone(),
@@ -89,29 +91,25 @@ impl ClusterCoordinator {
             raft_id: identity.raft_id,
             address: config.node.cluster_addr.clone(),
         };
-        let (raft, groups_raft) = (raft_node.handle(), groups_node.handle());
-        let clock = Arc::clone(&ports.clock);
-        let proposer =
-            MetadataProposer::new(own.name.clone(), raft.clone(), rpc, clock, state.clone());
+        let (raft, clock) = (rafts.metadata().clone(), Arc::clone(&ports.clock));
+        let proposer = MetadataProposer::new(own.name.clone(), raft, rpc, clock, state.clone());
         let context = NodeContext {
             config,
             ports,
             network,
             own,
-            raft,
-            groups_raft,
+            rafts,
             state,
             proposer,
         };
         let generations = Generations::new(&context, generations, recovery, gate);
         let groups = group_service(&context, groups_state, limits);
         let inner = Arc::new(Inner {
-            raft_node: tokio::sync::Mutex::new(raft_node),
-            groups_node: tokio::sync::Mutex::new(groups_node),
+            raft_stores,
             log_sizes: Arc::default(),
             bootstrapper: Arc::new(Bootstrapper::new(&context, identity)),
             generations: Arc::new(generations),
-            members: Arc::new(Members::new(&context, groups.clone())),
+            members: Arc::new(Members::new(&context)),
             detector: Arc::default(),
             replicas: Arc::new(Replicas::new(Arc::clone(&context.ports.clock))),
             partition_quota: PartitionQuota::new(limits.max_partitions),
@@ -147,7 +145,7 @@ impl ClusterCoordinator {
         );
         context.network.rpc.serve(Arc::new(router));
 
-        let raft = context.raft.clone();
+        let raft = context.rafts.metadata().clone();
         tasks.spawn_control(async move { recovery.run(|| raft.is_leader()).await });
         let rebalancer = Rebalancer::new(context, Arc::clone(&inner.log_sizes));
         tasks.spawn_control(Arc::new(rebalancer).run());
@@ -161,14 +159,16 @@ impl ClusterCoordinator {
         let this = self.clone();
         tasks.spawn_control(async move { follow_addresses(this.context()).await });
         tasks.spawn_control(watchers::watch_generations(Arc::clone(inner)));
-        for raft in [&context.raft, &context.groups_raft] {
+        for raft in context.rafts.iter() {
             tasks.spawn_control(watchers::watch_raft(Arc::clone(inner), raft.clone()));
         }
         // On the data runtime: a large assignment or a burst of commits must not delay the
         // controller.
-        tasks.spawn_data(inner.groups.clone().run(context.raft.clone()));
-        let (groups, metadata) = (inner.groups.clone(), context.raft.clone());
-        tasks.spawn_control(async move { groups.follow_voters(&metadata).await });
+        tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
+        for group in context.rafts.secondaries() {
+            let metadata = context.rafts.metadata().clone();
+            tasks.spawn_control(async move { group.follow_voters(&metadata).await });
+        }
         if context.config.mode == ClusterMode::Cluster {
             let members = Arc::clone(&inner.members);
             tasks.spawn_control(async move { members.run().await });
@@ -249,7 +249,7 @@ impl ClusterCoordinator {
 fn group_service(context: &NodeContext, state: GroupsWatch, limits: StateLimits) -> GroupService {
     let groups = GroupService::new(
         context.name().clone(),
-        context.groups_raft.clone(),
+        context.rafts.get(RaftGroupId::GROUPS).clone(),
         state,
         context.state.clone(),
         Arc::clone(&context.ports.clock),

@@ -2,16 +2,12 @@
 //! failed Raft store.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rivven_core_types::FencedState;
-use rivven_raft_store::{RaftHandle, RaftState, RaftStatus};
+use rivven_raft_store::{RaftHandle, RaftState};
 
 use super::Inner;
 use crate::error::CoordinatorError;
-
-/// How long a removed node that is not the Raft leader waits to be removed from the voters.
-const RELEASE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Finds peers that have moved while this node was down.
 pub(super) async fn rediscover_peers(inner: Arc<Inner>) {
@@ -43,15 +39,7 @@ pub(super) async fn watch_removal(inner: Arc<Inner>) {
             if !gone {
                 return;
             }
-            // Keep running while this node is a voter: its vote may be needed to commit its own
-            // removal.
-            let is_free = |status: &RaftStatus| status.voters.iter().all(|v| v.raft_id != own.raft_id);
-            for raft in [&inner.context.raft, &inner.context.groups_raft] {
-                // The others may commit the removal without notifying this node, so the wait is
-                // bounded. But they need this node while it is the leader.
-                let release = || raft.wait_status(RELEASE_DEADLINE, "the release of its vote", is_free);
-                while release().await.is_err() && raft.status().state == RaftState::Leader {}
-            }
+            inner.context.rafts.wait_until_released(own.raft_id).await;
             CoordinatorError::Removed { name, by }
         }
         error = inner.bootstrapper.watch_removal(is_in_session) => error,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rivven_core_types::watch;
-use rivven_metadata::ClusterState;
+use rivven_metadata::{ClusterState, MetadataStateMachine};
 
 /// Publishes each new state of the metadata state machine. Readers do not wait for commands to be
 /// applied.
@@ -29,6 +29,14 @@ impl StateWatch {
     /// Subscribes to changes. A slow reader sees the latest state and may skip earlier ones.
     pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.sender.subscribe()
+    }
+
+    /// A metadata state machine that publishes its states here.
+    pub(crate) fn state_machine(&self) -> Box<MetadataStateMachine> {
+        let this = self.clone();
+        Box::new(MetadataStateMachine::new(Arc::new(move |state| {
+            this.publish(state)
+        })))
     }
 
     /// Publishes a state unless a newer one is already published. A restarted Raft core replays the

@@ -52,7 +52,7 @@ pub(crate) enum Step {
     HandOver(NodeName),
 }
 
-/// The next membership change of Raft group 1, which stores the consumer groups.
+/// The next membership change of a secondary group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FollowStep {
     /// Add a future voter as a learner.
@@ -125,8 +125,8 @@ pub(crate) fn next_step(
     removed.map(|learner| Step::Remove(learner.raft_id))
 }
 
-/// The next change that brings the voters of Raft group 1 (`groups`) closer to those of the
-/// metadata group. The leader of group 1 calls this.
+/// The next change that brings the voters of a secondary group (`groups`) closer to those of the
+/// metadata group. The leader of that group calls this.
 pub(crate) fn next_to_follow(
     groups: &RaftMembership,
     metadata: &RaftMembership,

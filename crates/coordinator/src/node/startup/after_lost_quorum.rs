@@ -87,7 +87,7 @@ fn raise_high_watermarks(
 pub(super) async fn fence_non_members(inner: &Inner) {
     loop {
         let state = inner.context.state.current();
-        let Ok(membership) = inner.context.raft.membership() else {
+        let Ok(membership) = inner.context.rafts.metadata().membership() else {
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         };

@@ -1,20 +1,17 @@
-//! Opens a node's persistent state before it serves peers: identity, boot counter, partition logs
-//! and Raft stores.
+//! Opens a node's persistent state other than the Raft stores: its identity, boot counter,
+//! generations, recovery record and partition logs.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use rivven_consumer_groups::{GroupsStateMachine, GroupsWatch};
-use rivven_core_types::{LogStore, PeerRpc, RaftGroupId, StateMachine, Vfs};
-use rivven_metadata::MetadataStateMachine;
-use rivven_raft_store::{Identity, RaftNode, RaftNodeConfig, RaftNodeOptions};
+use rivven_core_types::{LogStore, Vfs};
+use rivven_raft_store::Identity;
 use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 
-use crate::config::{ClusterMode, CoordinatorConfig};
+use crate::config::CoordinatorConfig;
 use crate::environment::CoordinatorPorts;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
-use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::RecoveryFile;
 
@@ -105,69 +102,4 @@ pub(super) async fn load_recovery(
         RecoveryFile::load(vfs, &dir)
     });
     file.await?.map(Arc::new)
-}
-
-/// Opens the store of Raft group 0, which holds the metadata.
-pub(super) async fn open_raft(
-    config: &CoordinatorConfig,
-    ports: &CoordinatorPorts,
-    identity: &Identity,
-    rpc: &Arc<dyn PeerRpc>,
-    state: &StateWatch,
-) -> Result<RaftNode, CoordinatorError> {
-    let published = state.clone();
-    let machine = MetadataStateMachine::new(Arc::new(move |state| published.publish(state)));
-    let group = RaftGroupId::METADATA;
-    open_group(config, ports, identity, rpc, group, Box::new(machine)).await
-}
-
-/// Opens the store of Raft group 1, which holds the consumer groups. Creates it if it does not
-/// exist.
-pub(super) async fn open_groups_raft(
-    config: &CoordinatorConfig,
-    ports: &CoordinatorPorts,
-    identity: &Identity,
-    rpc: &Arc<dyn PeerRpc>,
-    state: &GroupsWatch,
-) -> Result<RaftNode, CoordinatorError> {
-    let machine = GroupsStateMachine::new(state.publisher());
-    let group = RaftGroupId::GROUPS;
-    open_group(config, ports, identity, rpc, group, Box::new(machine)).await
-}
-
-async fn open_group(
-    config: &CoordinatorConfig,
-    ports: &CoordinatorPorts,
-    identity: &Identity,
-    rpc: &Arc<dyn PeerRpc>,
-    group: RaftGroupId,
-    machine: Box<dyn StateMachine>,
-) -> Result<RaftNode, CoordinatorError> {
-    let raft_config = RaftNodeConfig {
-        node_id: config.node.name.to_string(),
-        standalone: config.mode == ClusterMode::Standalone,
-        data_dir: config.data_dir.clone(),
-        heartbeat_interval_ms: config.raft.heartbeat_interval_ms,
-        election_timeout_min_ms: config.raft.election_timeout_min_ms,
-        election_timeout_max_ms: config.raft.election_timeout_max_ms,
-        snapshot_threshold: config.raft.snapshot_threshold,
-        initial_members: Vec::new(),
-    };
-    let options = RaftNodeOptions {
-        group,
-        vfs: Arc::clone(&ports.vfs),
-        entropy: Arc::clone(&ports.entropy),
-        io: Arc::clone(&ports.io),
-        limits: config.raft.limits,
-        runtime: ports.runtime.clone(),
-        lease_reads: false,
-    };
-    let node = RaftNode::open(
-        raft_config,
-        identity.clone(),
-        options,
-        machine,
-        Arc::clone(rpc),
-    );
-    Ok(node.await?)
 }

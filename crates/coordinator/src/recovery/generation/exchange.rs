@@ -14,7 +14,7 @@ use rivven_core_types::{
 };
 use rivven_raft_store::RaftHandle;
 
-use super::gate::{Access, GROUPS, SharedGate};
+use super::gate::{Access, SharedGate};
 use super::messages::{Announcement, Generation, GroupReport, Leadership, Report};
 use super::quarantine::{LocalView, Quarantine};
 use super::record::{Condition, RecordFile};
@@ -23,6 +23,7 @@ use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::messages;
+use crate::raft::registry::{GROUP_COUNT, RaftGroups};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
 
@@ -64,7 +65,7 @@ pub(crate) struct Generations {
     recovery: Arc<RecoveryFile>,
     gate: SharedGate,
     progress: Mutex<Progress>,
-    rafts: [RaftHandle; GROUPS],
+    rafts: RaftGroups,
     /// A leader counts as confirmed if a quorum has acknowledged it within this time.
     lease: Duration,
     state: StateWatch,
@@ -102,7 +103,7 @@ impl Generations {
             recovery,
             gate,
             progress: Mutex::new(progress),
-            rafts: [context.raft.clone(), context.groups_raft.clone()],
+            rafts: context.rafts.clone(),
             lease: Duration::from_millis(config.raft.election_timeout_max_ms),
             state: context.state.clone(),
             network: Arc::clone(&context.network.rpc),
@@ -169,7 +170,7 @@ impl Generations {
     /// The peers that store this node's generation.
     fn witnesses(&self) -> BTreeSet<NodeName> {
         let mut witnesses = self.other_voters();
-        for learner in self.rafts[0].status().learners {
+        for learner in self.rafts.metadata().status().learners {
             if witnesses.len() < MIN_WITNESSES && learner.name != self.name {
                 witnesses.insert(learner.name);
             }
@@ -287,7 +288,7 @@ impl Generations {
 
     /// Runs until the node must stop, and returns the reason.
     pub(crate) async fn run(&self) -> CoordinatorError {
-        let mut quarantines: [Quarantine; GROUPS] = Default::default();
+        let mut quarantines: [Quarantine; GROUP_COUNT] = Default::default();
         let mut leaders = BTreeSet::new();
         let mut round = 0u32;
         loop {
@@ -425,7 +426,11 @@ impl Generations {
     }
 
     /// Sets the gate of each group that is still in quarantine.
-    fn steer(&self, quarantines: &mut [Quarantine; GROUPS], reports: &BTreeMap<NodeName, Report>) {
+    fn steer(
+        &self,
+        quarantines: &mut [Quarantine; GROUP_COUNT],
+        reports: &BTreeMap<NodeName, Report>,
+    ) {
         for (index, (raft, quarantine)) in self.rafts.iter().zip(quarantines).enumerate() {
             let status = raft.status();
             let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
@@ -453,7 +458,7 @@ impl Generations {
     /// Drops the generations of former members. Clears the `Restored` condition once all partitions
     /// of this node have leaders.
     fn tidy_record(&self) {
-        let status = self.rafts[0].status();
+        let status = self.rafts.metadata().status();
         let members = status.voters.iter().chain(&status.learners);
         let members: BTreeSet<&NodeName> = members.map(|member| &member.name).collect();
         let state = self.state.current();
@@ -483,7 +488,13 @@ impl Generations {
     pub(crate) async fn wait_until_checked(&self) -> bool {
         loop {
             // The barrier passes the gate, so its leader has compared generations.
-            if self.rafts[0].read_barrier(CALL_DEADLINE).await.is_ok() {
+            if self
+                .rafts
+                .metadata()
+                .read_barrier(CALL_DEADLINE)
+                .await
+                .is_ok()
+            {
                 let mut progress = self.progress();
                 if progress.has_asked_all && self.gate.lock().is_open() {
                     progress.is_registering = true;
@@ -585,7 +596,7 @@ impl Generations {
         let mut groups = Vec::new();
         if sent.is_stale {
             let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
-            for raft in &self.rafts {
+            for raft in self.rafts.iter() {
                 groups.push(self.report_group(raft, member).await);
             }
         }

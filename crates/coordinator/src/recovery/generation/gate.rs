@@ -8,10 +8,8 @@ use rivven_core_types::{
 };
 use rivven_raft_store::raft_group_of;
 
+use crate::raft::registry::{GROUP_COUNT, index_of};
 use crate::recovery::quorum_record::is_exclusion;
-
-/// The metadata group and the group of the consumer offsets.
-pub(super) const GROUPS: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
@@ -32,7 +30,7 @@ pub(super) enum Access {
 /// Filters Raft messages. It starts closed.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    pub(super) access: [Access; GROUPS],
+    pub(super) access: [Access; GROUP_COUNT],
     /// The voters that have not yet compared generations with this process.
     pub(super) unchecked: BTreeSet<NodeName>,
     /// A peer that was recovered from a lost quorum without this node. The gate then stays closed.
@@ -49,7 +47,7 @@ impl Gate {
     }
 
     fn admits(&self, peer: &NodeName, group: RaftGroupId, kind: RpcKind, way: Direction) -> bool {
-        match &self.access[usize::from(group == RaftGroupId::GROUPS)] {
+        match &self.access[index_of(group)] {
             _ if self.excluded_by.is_some() => false,
             Access::Closed => false,
             Access::Open => !self.unchecked.contains(peer),

@@ -8,12 +8,13 @@ use rivven_core_types::{
     BrokerId, Durability, FencedState, NodeName, PartitionId, PartitionState, RaftGroupId,
     RaftNodeId, TopicName, UnixMillis, Vfs,
 };
-use rivven_metadata::{ClusterState, MetadataStateMachine};
+use rivven_metadata::ClusterState;
 use rivven_raft_store::Member;
 use rivven_raft_store::offline::{self, LogPosition, StoreReport};
 use rivven_segment_log::PartitionReport;
 
 use crate::error::CoordinatorError;
+use crate::raft::registry::{GROUPS, index_of};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::{Cohort, Record, Stage};
@@ -83,12 +84,14 @@ impl RecoveryPlan {
         data_dir: &Path,
         survivors: &[NodeName],
     ) -> Result<Self, CoordinatorError> {
-        let metadata = offline::inspect_before_forcing(vfs, data_dir, RaftGroupId::METADATA)?;
-        let offsets = offline::inspect_before_forcing(vfs, data_dir, RaftGroupId::GROUPS)?;
+        let inspect = |(group, _)| offline::inspect_before_forcing(vfs, data_dir, group);
+        let reports: Vec<StoreReport> =
+            GROUPS.into_iter().map(inspect).collect::<Result<_, _>>()?;
+        let metadata = &reports[index_of(RaftGroupId::METADATA)];
         let state = read_metadata(vfs, data_dir)?;
         let earlier = Record::load(&**vfs, data_dir)?;
         let names: BTreeSet<&NodeName> = survivors.iter().chain([&metadata.node]).collect();
-        let resolve = |name| find_survivor(name, &metadata, &state, &earlier);
+        let resolve = |name| find_survivor(name, metadata, &state, &earlier);
         let survivors: Vec<Member> = names.into_iter().map(resolve).collect::<Result<_, _>>()?;
         let ids: BTreeSet<RaftNodeId> = survivors.iter().map(|s| s.raft_id).collect();
         let lost = state
@@ -96,15 +99,15 @@ impl RecoveryPlan {
             .filter(|b| b.state != FencedState::Removed && !ids.contains(&b.raft_id));
         let lost = lost.map(|broker| broker.info.name.clone()).collect();
         let brokers = state.brokers().map(|broker| broker.raft_id);
-        let known = member_ids(&metadata).chain(member_ids(&offsets));
+        let known = reports.iter().flat_map(member_ids);
         let record = next_record(earlier, known.chain(brokers), ids);
         let generations = RecordFile::load(Arc::clone(vfs), data_dir);
         let generations = generations.map_err(CoordinatorError::DataDir)?;
         let own = (metadata.raft_id, generations.is_stale());
         let partitions = classify_all(vfs, data_dir, &state, own, &survivors)?;
         Ok(Self {
-            groups: vec![outlook(&metadata), outlook(&offsets)],
-            node: metadata.node,
+            groups: reports.iter().map(outlook).collect(),
+            node: metadata.node.clone(),
             survivors,
             lost,
             last_contact: generations.modified(),
@@ -128,11 +131,12 @@ impl RecoveryPlan {
             accept_loss,
             ..self.record.clone()
         };
-        let has_offsets = |g: &GroupOutlook| g.group == RaftGroupId::GROUPS && g.last.is_some();
         let forced = record_around(&**vfs, dir, record, || {
             // An empty log is filled by another survivor. If all are empty, the controller forms the group.
-            if self.groups.iter().any(has_offsets) {
-                force(RaftGroupId::GROUPS)?;
+            for outlook in &self.groups {
+                if outlook.group != RaftGroupId::METADATA && outlook.last.is_some() {
+                    force(outlook.group)?;
+                }
             }
             Ok(force(RaftGroupId::METADATA)?)
         });
@@ -217,9 +221,7 @@ fn read_metadata(
     data_dir: &Path,
 ) -> Result<Arc<ClusterState>, CoordinatorError> {
     let state = StateWatch::default();
-    let published = state.clone();
-    let machine = MetadataStateMachine::new(Arc::new(move |state| published.publish(state)));
-    offline::apply_log(vfs, data_dir, RaftGroupId::METADATA, Box::new(machine))?;
+    offline::apply_log(vfs, data_dir, RaftGroupId::METADATA, state.state_machine())?;
     Ok(state.current())
 }
 

@@ -1,0 +1,66 @@
+//! Shows the topics and racks of the cluster metadata to the group coordinator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use rivven_consumer_groups::{TopicCatalog, TopicShape};
+use rivven_core_types::{RackId, TopicId, TopicName};
+use rivven_metadata::TopicRecord;
+
+use crate::raft::state_watch::StateWatch;
+
+/// The topic catalog, backed by the cluster metadata.
+#[derive(Debug, Clone)]
+pub(super) struct Catalog(pub(super) StateWatch);
+
+fn shape(topic: &TopicRecord) -> TopicShape {
+    TopicShape {
+        id: topic.id,
+        name: topic.name.clone(),
+        partitions: topic.partitions,
+    }
+}
+
+impl TopicCatalog for Catalog {
+    fn version(&self) -> u64 {
+        self.0.current().applied().get()
+    }
+
+    fn by_name(&self, name: &TopicName) -> Option<TopicShape> {
+        self.0.current().topic(name).map(shape)
+    }
+
+    fn by_id(&self, id: TopicId) -> Option<TopicShape> {
+        self.0.current().topic_by_id(&id).map(shape)
+    }
+
+    fn all(&self) -> Vec<TopicShape> {
+        self.0.current().topics().map(shape).collect()
+    }
+
+    fn racks_version(&self) -> u64 {
+        let state = self.0.current();
+        let mut hash = DefaultHasher::new();
+        for broker in state.brokers() {
+            (broker.id, &broker.info.rack).hash(&mut hash);
+        }
+        for partition in state.partitions() {
+            (partition.id, &partition.replicas).hash(&mut hash);
+        }
+        hash.finish()
+    }
+
+    fn racks(&self, id: TopicId) -> Vec<Vec<RackId>> {
+        let state = self.0.current();
+        let racks: BTreeMap<_, _> = state
+            .brokers()
+            .filter_map(|b| Some((b.id, b.info.rack.clone()?)))
+            .collect();
+        let of = |p: &rivven_core_types::PartitionState| {
+            let replicas = p.replicas.iter();
+            let found: BTreeSet<RackId> = replicas.filter_map(|b| racks.get(b).cloned()).collect();
+            found.into_iter().collect()
+        };
+        state.partitions_of_topic(id).map(of).collect()
+    }
+}
