@@ -131,7 +131,7 @@ async fn three_processes_elect_commit_and_survive_kill_9() {
     let created = client.create_topic("made-by-two", 1, 2, 1, LIMIT).await;
     pass(&cluster, created);
 
-    // Records across a leader kill are in the test of this name; here all nodes die at once.
+    // A separate test covers a leader kill. Here all nodes are killed at once.
     cluster.spawn(controller).unwrap();
     cluster.wait_in_sync(LIMIT).await.unwrap();
     let before = agreed(&mut cluster).await;
@@ -158,7 +158,7 @@ async fn three_processes_elect_commit_and_survive_kill_9() {
         records.len()
     );
 
-    // In order: exit status 0, and three equal logs.
+    // A clean stop: exit status 0, and three equal logs.
     for node in 0..3 {
         cluster.stop(node, LIMIT).await.unwrap();
     }
@@ -197,7 +197,7 @@ async fn records_written_while_their_leader_is_killed_are_there_once_and_in_orde
     let producer = Producer::start(&client, &topic, &ProducerOptions::default()).await;
     let producer = pass(&cluster, producer);
     let progress = producer.progress();
-    // It may have moved on a busy machine.
+    // The leadership may have moved on a busy machine.
     let topic = pass(&cluster, client.led_topic("flights", LIMIT).await);
     let (leader, _) = topic.partitions[0].leader.unwrap();
 
@@ -288,7 +288,7 @@ async fn a_record_that_no_follower_holds_is_not_acknowledged_and_its_leaders_dea
     });
     acked.await.unwrap();
 
-    // The followers hold still; the leader writes alone, and may not say that it is done.
+    // The followers are frozen. The leader appends alone and must not acknowledge.
     let topic = pass(&cluster, client.led_topic("flights", LIMIT).await);
     let (leader, _) = topic.partitions[0].leader.unwrap();
     let leading = cluster.node_of_broker(leader).await.unwrap();
@@ -313,7 +313,8 @@ async fn a_record_that_no_follower_holds_is_not_acknowledged_and_its_leaders_dea
         "acknowledged although no follower holds it"
     );
 
-    // The leader dies with them; the followers go on without them, and take them from the producer.
+    // The leader crashes with those records. The followers take over, and the producer resends
+    // them.
     cluster.kill(leading).unwrap();
     for node in &followers {
         cluster.node(*node).thaw().unwrap();
@@ -329,7 +330,7 @@ async fn a_record_that_no_follower_holds_is_not_acknowledged_and_its_leaders_dea
     for node in 0..3 {
         cluster.stop(node, LIMIT).await.unwrap();
     }
-    // The old leader's own tail is cut off: its log is that of the others.
+    // The old leader's unreplicated tail is truncated, so its log equals the others.
     let dirs: Vec<_> = cluster.nodes().iter().map(|node| node.data_dir()).collect();
     let dirs: Vec<_> = dirs.iter().map(std::path::PathBuf::as_path).collect();
     pass(&cluster, compare_replicas(&dirs, &read));

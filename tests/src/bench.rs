@@ -1,5 +1,4 @@
-//! What benches of real processes share: a client that costs as little as it can, baselines of the
-//! machine, and percentiles.
+//! What the benchmarks of real processes share: low-overhead clients and baselines of the machine.
 
 mod baseline;
 mod client;

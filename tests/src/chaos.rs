@@ -1,5 +1,6 @@
-//! Harm done to a cluster of real processes under load, as drawn from a seed: processes killed and frozen,
-//! networks cut and slowed, disks full and failing, clocks moved. Every record is checked at the end.
+//! Injects faults drawn from a seed into a cluster of real processes under load: killed and frozen
+//! processes, partitioned and slow networks, full and failing disks, and clock jumps. Every record
+//! is checked at the end.
 
 mod creators;
 mod faults;

@@ -1,6 +1,6 @@
-//! Fuzzing on stable: valid messages, from the encoders and from a directory, are changed at random, with
-//! checksums put right half of the time, and given to every decoder that reads what strangers send or
-//! disks hold. A panic, a decoder that takes seconds or more memory than the limit is a finding.
+//! A fuzzer for stable Rust. It mutates valid messages from the encoders and from a corpus
+//! directory, repairs their checksums half of the time, and feeds them to every decoder of network
+//! or disk input. A panic, a decode that takes seconds, or memory use above the limit is a finding.
 
 mod guided;
 mod mutate;

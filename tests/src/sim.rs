@@ -1,11 +1,22 @@
-//! Whole nodes in one thread on a paused clock, with in-memory network and in-memory disks.
+//! Runs whole nodes in one thread, on a paused clock, with an in-memory network and in-memory
+//! disks.
 //!
-//! The nodes are the real ones: coordinator, openraft on redb, replication, segment log, SWIM. Only
-//! the ports are others. Nothing here sleeps in real time: the paused tokio clock jumps to the next
-//! timer as soon as nothing else can run.
+//! The nodes run the production code: coordinator, openraft on redb, replication, segment log and
+//! SWIM. Only the injected interfaces differ. Nothing sleeps in real time, because tokio's paused
+//! clock jumps to the next timer as soon as no task can run.
 //!
-//! [`SimCluster`] is the cluster for a test that plays its own scenario; [`run_swarm`] plays a seed:
+//! [`SimCluster`] is the cluster for a test with its own scenario. [`run_swarm`] runs one seed:
 //! clients, faults drawn from the seed, recovery, and a check of every invariant.
+//!
+//! Each folder imports only from those above it:
+//!
+//! | Folder | Contents |
+//! |:--|:--|
+//! | `world` | the simulated machines: clocks, disks, network, and the trace of their events |
+//! | `state` | what the tasks of a run share: history, counters, coverage marks |
+//! | `checks` | the invariants that are checked during a run |
+//! | `clients` | producers, consumers, group members and an administrator |
+//! | `faults` | the fault schedule and each kind of fault |
 
 mod addresses;
 mod administrator;

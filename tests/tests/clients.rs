@@ -1,6 +1,6 @@
-//! Real clients that nobody here wrote: kcat and confluent-kafka produce and consume against a cluster
-//! of processes, also while a leader is killed. A client that is not installed is reported as skipped;
-//! with its name in the environment variable REQUIRE its absence is a failure.
+//! Third-party clients: kcat and confluent-kafka produce and consume against a cluster of
+//! processes, also while a leader is killed. A client that is not installed is reported as skipped,
+//! or fails the test if the environment variable REQUIRE names it.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
 
 #[path = "clients/follower_reads.rs"]
@@ -23,7 +23,7 @@ use rivven_tests::process::{ClusterOptions, ProcessCluster};
 use rivven_tests::{Failure, wait};
 
 const LIMIT: Duration = Duration::from_secs(90);
-/// Records that each client writes; enough that a kill comes between.
+/// Records that each client writes; enough for a kill to happen in between.
 const RECORDS: usize = 2_000;
 
 fn works(command: &mut Command) -> bool {
@@ -34,7 +34,7 @@ fn works(command: &mut Command) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Whether the client is there. Says that it is skipped otherwise, or fails if it is required.
+/// Whether the client is installed. Otherwise reports it as skipped, or fails if it is required.
 fn is_there(tool: &str, package: &str, found: bool) -> bool {
     let required = std::env::var("REQUIRE").unwrap_or_default();
     let required = required.split(',').any(|name| name.trim() == tool);
@@ -43,7 +43,7 @@ fn is_there(tool: &str, package: &str, found: bool) -> bool {
         "REQUIRE names {tool}, but {package} is not installed"
     );
     if !found {
-        // Past the capture of the test harness: a skip must be seen in a run that passes.
+        // Bypasses the test harness's capture, so that a passing run shows the skip.
         let text = format!("SKIPPED {tool}: {package} is not installed\n");
         std::io::stderr().write_all(text.as_bytes()).unwrap();
     }
@@ -103,7 +103,7 @@ impl Client {
             .unwrap();
     }
 
-    /// Waits until it has ended well, and returns the lines that it printed.
+    /// Waits until the client has exited successfully, and returns the lines that it printed.
     async fn finish(self, what: &str) -> Vec<String> {
         self.finish_within(what, LIMIT).await
     }
@@ -116,7 +116,7 @@ impl Client {
                 .ok_or_else(|| Failure::new("it still runs"))
         });
         let ended = ended.await;
-        // Ends the threads that read, also if it did not end by itself.
+        // Ends the reader threads, even if the client did not exit by itself.
         drop(self.child.kill());
         let errors = self.errors.take().unwrap().join().unwrap();
         let lines = self.lines.iter().collect();
@@ -174,7 +174,7 @@ impl Scene {
         result.unwrap_or_else(|failure| panic!("{}", self.cluster.explain(failure)))
     }
 
-    /// Everything in a topic, judged against what a client wrote.
+    /// Checks the whole topic against what a client wrote.
     async fn check(&self, topic: &str, written: &[InputRecord]) {
         let read = read_all(
             &self.client,
@@ -225,7 +225,7 @@ impl Scene {
     }
 }
 
-/// The lines that kcat prints with [`KCAT_FORMAT`] as records.
+/// The output format of kcat that `parse` reads.
 const KCAT_FORMAT: &str = "%k\t%s\n";
 
 fn parse(lines: &[String]) -> Vec<InputRecord> {
@@ -311,7 +311,7 @@ async fn kcat_writes_and_reads_also_while_a_leader_is_killed() {
     let read = parse(&Client::start(&mut reader).finish("kcat -C").await);
     assert_eq!(by_key(&read), by_key(&records));
 
-    // Half of the records, the kill, the other half; a reader is there all the while.
+    // Write half of the records, kill the leader, write the other half. A reader runs throughout.
     let count = RECORDS.to_string();
     let mut reader = kcat(
         &scene,

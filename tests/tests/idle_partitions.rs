@@ -1,5 +1,6 @@
-//! What a replica costs while nobody uses it: three replication managers over real files, under an allocator that
-//! counts. It is the only test of its program, since the allocator counts for all.
+//! What an idle replica costs: three replication managers over real files, under a counting
+//! allocator. It is the only test in its binary, because the allocator counts for the whole
+//! process.
 #![cfg(test)]
 
 use std::alloc::System;
@@ -38,7 +39,7 @@ fn node(name: &NodeName) -> &'static ReplicationManager {
     &NODES.get().unwrap()[name]
 }
 
-/// All that one broker has of the world.
+/// The clock, network and controller of one broker.
 struct Surroundings(BrokerId, Instant);
 
 impl Clock for Surroundings {
@@ -70,7 +71,7 @@ impl PeerRpc for Surroundings {
 }
 
 impl PartitionController for Surroundings {
-    /// Never answers, so that every write needs all three replicas.
+    /// Never responds, so that every write needs all three replicas.
     fn alter_partitions(
         &self,
         _: Vec<AlterPartitionProposal>,
@@ -94,7 +95,8 @@ fn start(broker: BrokerId, dir: &Path) -> ReplicationManager {
     ReplicationManager::with_ports(broker, ReplicationConfig::default(), ports)
 }
 
-/// The records of a topic. They are the metadata's, which a node has of every partition of the cluster.
+/// The partition states of a topic. They belong to the metadata, which every node holds for all
+/// partitions.
 fn topic(id: u8) -> Vec<Arc<PartitionState>> {
     let record = |(index, leader)| PartitionState {
         id: PartitionId::new(TopicId::from_bytes([id; 16]), index),
@@ -130,7 +132,8 @@ async fn create(topic: &[Arc<PartitionState>]) {
     }
 }
 
-/// Batches of one idempotent producer; six of them are enough for an index that goes to its file.
+/// Writes batches of one idempotent producer. Six are enough for the index to be written to its
+/// file.
 async fn write(topic: &[Arc<PartitionState>], sequences: std::ops::Range<i32>) {
     for record in topic {
         let writes = sequences.clone().map(|sequence| {
@@ -174,7 +177,7 @@ async fn assert_cheap(what: &str, before: [usize; 3]) {
     println!("{what}: {each} bytes per replica");
     assert!(each <= 1024, "{what}: {each} bytes per replica");
     assert_eq!(descriptors, before[1], "{what}");
-    // Each node may be asking its disk for room.
+    // Each node may be running a task that checks its free disk space.
     assert!(tasks <= before[2] + BROKERS.len(), "{what}: {tasks} tasks");
 }
 
@@ -182,7 +185,7 @@ async fn assert_cheap(what: &str, before: [usize; 3]) {
 async fn an_idle_replica_takes_a_kibibyte_at_most_no_descriptor_and_no_task() {
     let dir = tempfile::tempdir().unwrap();
     NODES.get_or_init(|| BROKERS.map(|b| (name(b), start(b, dir.path()))).into());
-    // The first topic brings about what is there once: fetchers, sessions, buffers.
+    // The first topic creates what exists only once: fetchers, sessions and buffers.
     let (first, second) = (topic(1), topic(2));
     create(&first).await;
     write(&first, 0..6).await;
@@ -191,7 +194,7 @@ async fn an_idle_replica_takes_a_kibibyte_at_most_no_descriptor_and_no_task() {
     assert_cheap("never written", before).await;
     write(&second, 0..6).await;
     assert_cheap("written", before).await;
-    // A duplicate is still known, and the log goes on.
+    // A duplicate is still detected, and the log accepts new records.
     write(&second, 5..7).await;
     assert_cheap("written again", before).await;
 }

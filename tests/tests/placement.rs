@@ -36,7 +36,7 @@ async fn command(cluster: &ProcessCluster, node: usize, words: &[&str]) -> Resul
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Repeats a command until it is carried out: while a controller is elected it may not be.
+/// Retries a command until it succeeds. It may fail while a controller is being elected.
 async fn insist(cluster: &ProcessCluster, node: usize, words: &[&str]) -> String {
     let what = words.join(" ");
     let done = wait::until(&what, LIMIT, async || command(cluster, node, words).await);
@@ -44,7 +44,7 @@ async fn insist(cluster: &ProcessCluster, node: usize, words: &[&str]) -> String
         .unwrap_or_else(|failure| panic!("{}", cluster.explain(failure)))
 }
 
-/// Waits until the topic looks as `wanted` says.
+/// Waits until `wanted` holds for the topic.
 async fn topic_until(
     cluster: &ProcessCluster,
     client: &KafkaClient,
@@ -82,12 +82,12 @@ fn in_sync(topic: &TopicInfo) -> bool {
     topic.partitions.iter().all(settled)
 }
 
-/// A client that writes one record after the other, acks=all, until it is told to stop.
+/// A client that writes one record after the other with acks=all, until it is stopped.
 struct Writing {
     records: Vec<InputRecord>,
     progress: Arc<Progress>,
     stop: oneshot::Sender<()>,
-    /// How many records it has written in the end.
+    /// Returns how many records it has written.
     task: JoinHandle<Result<usize, Failure>>,
 }
 
@@ -132,7 +132,8 @@ impl Writing {
             .unwrap_or_else(|failure| panic!("{}", cluster.explain(failure)));
     }
 
-    /// Ends it and reads everything: all that was written was acknowledged, and is there once and in order.
+    /// Stops the client, and checks that every record was acknowledged and is stored once and in
+    /// order.
     async fn finish(self, cluster: &ProcessCluster, client: &KafkaClient, least: usize) {
         self.stop.send(()).unwrap();
         let written = self.task.await.unwrap();
@@ -167,7 +168,7 @@ async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is
     let json = insist(&cluster, asked, &["placement", "--json"]).await;
     assert!(json.contains(&format!("\"node\":\"{name}\"")), "{json}");
 
-    // The controller dies in the middle of it; the next one goes on.
+    // The controller crashes during the moves, and its successor continues them.
     let moving = wait::until("a move is under way or done", LIMIT, async || {
         let now = client.led_topic(TOPIC, LIMIT).await?;
         if loads(&now) == loads(&topic) {
@@ -198,7 +199,7 @@ async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is
     .await;
     assert_eq!(loads(&after).len(), 3, "{after:?}");
 
-    // It takes part again, and everything is even: 24 replicas and 8 leaders on four nodes.
+    // The node stops draining, and the load evens out: 24 replicas and 8 leaders on four nodes.
     insist(&cluster, asked, &["drain", &name, "--stop"]).await;
     insist(&cluster, asked, &["rebalance"]).await;
     let even = |t: &TopicInfo| in_sync(t) && loads(t).values().all(|l| *l == (6, 2));
@@ -239,7 +240,7 @@ async fn partitions_are_added_moved_by_name_and_bad_commands_are_refused() {
             "no valid set",
         ),
     ] {
-        // Without a controller for a moment the reason is another one.
+        // While there is briefly no controller, the command fails for another reason.
         let refused = wait::until(reason, LIMIT, async || {
             match command(&cluster, 0, words).await {
                 Err(failure) if failure.to_string().contains(reason) => Ok(()),
@@ -251,7 +252,7 @@ async fn partitions_are_added_moved_by_name_and_bad_commands_are_refused() {
     cluster.check_no_panic().unwrap();
 }
 
-/// The code of an answer.
+/// The error code of a response.
 fn code(answer: Result<(), ClientError>) -> i16 {
     match answer {
         Ok(()) => 0,
@@ -260,7 +261,8 @@ fn code(answer: Result<(), ClientError>) -> i16 {
     }
 }
 
-/// Asks until the answer is this one: a node that is asked may not have heard yet of what another has done.
+/// Retries until the error code is `wanted`. A node's metadata may lag behind a change made through
+/// another node.
 async fn answers(what: &str, wanted: i16, mut ask: impl AsyncFnMut() -> Result<(), ClientError>) {
     let answered = wait::until(what, LIMIT, async || match code(ask().await) {
         code if code == wanted => Ok(()),
@@ -269,7 +271,7 @@ async fn answers(what: &str, wanted: i16, mut ask: impl AsyncFnMut() -> Result<(
     answered.await.unwrap();
 }
 
-/// The reassignments that are under way, once any node that is asked knows of so many.
+/// The reassignments in progress, once a node lists `count` of them.
 async fn listed(client: &KafkaClient, count: usize) -> Vec<Reassigning> {
     let what = format!("{count} reassignments are listed");
     let listed = wait::until(&what, LIMIT, async || {
@@ -284,13 +286,13 @@ async fn listed(client: &KafkaClient, count: usize) -> Vec<Reassigning> {
     listed.await.unwrap()
 }
 
-/// Asks for these replicas of the only partition and waits until they are all there is, and in sync.
+/// Reassigns the only partition to `target`, and waits until exactly these replicas are in sync.
 async fn reassign_and_wait(cluster: &ProcessCluster, client: &KafkaClient, target: &[i32]) {
     assert_eq!(code(client.reassign(TOPIC, 0, Some(target)).await), 0);
     reassigned(cluster, client, target).await;
 }
 
-/// Asks for them until somebody takes it up: the controller may just have died.
+/// Retries a reassignment until it is accepted, since the controller may just have crashed.
 async fn begin_to_reassign(client: &KafkaClient, target: &[i32]) {
     let begun = wait::until("the reassignment is begun", LIMIT, async || {
         let begun = client.reassign(TOPIC, 0, Some(target)).await;
@@ -309,8 +311,8 @@ async fn reassigned(cluster: &ProcessCluster, client: &KafkaClient, target: &[i3
     listed(client, 0).await;
 }
 
-/// A partition gets more replicas and then fewer, until none of the first is left, and more again, while a
-/// client writes to all that are in sync: what was acknowledged is there in the end.
+/// A partition gains and loses replicas until none of the original ones is left, while a client
+/// writes with acks=all. No acknowledged record is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
     let cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
@@ -341,9 +343,9 @@ async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
     cluster.check_no_panic().unwrap();
 }
 
-/// The leader dies while its partition gets more replicas, of which one is not there yet: the one that has
-/// caught up leads, and the reassignment goes on to its end. Fewer are had without one that is dead, whose
-/// copy of old counts for nothing when it is a replica again.
+/// The leader crashes while its partition gains two replicas, one of which is down. The replica
+/// that has caught up takes over, and the reassignment completes. Then a crashed replica is
+/// removed, and its old copy is ignored when it becomes a replica again.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
     let mut cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
@@ -366,7 +368,7 @@ async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
     })
     .await;
     listed(&client, 1).await;
-    // Without the late one there is no majority now: nothing can have been completed.
+    // With `late` down too there is no majority now, so the reassignment cannot complete.
     cluster.kill(leader).unwrap();
     cluster.spawn(late).unwrap();
     topic_until(&cluster, &client, "the second replica leads", |t| {
@@ -393,8 +395,8 @@ async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
     cluster.check_no_panic().unwrap();
 }
 
-/// What Kafka's own tools ask for: partitions are added, moved, listed while they move, moved back, and
-/// led by the first of their replicas.
+/// The requests of Kafka's admin tools: add partitions, move replicas, list and cancel a move, and
+/// elect the preferred leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders() {
     let mut cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
@@ -403,7 +405,7 @@ async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders
     let client = KafkaClient::new(cluster.bootstrap());
     let topic = client.create_topic(TOPIC, 1, 2, 1, LIMIT).await.unwrap();
     assert_eq!(code(client.create_partitions(TOPIC, 4).await), 0);
-    // To a node that has not heard of it yet this is the first request once more, which is as good as done.
+    // A node whose metadata lags takes this for a repeat of the first request, and reports success.
     answers("it has four already", 37, async || {
         client.create_partitions(TOPIC, 4).await
     })
@@ -430,7 +432,7 @@ async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders
     moved.await;
     listed(&client, 0).await;
 
-    // A node that is down holds a reassignment up: it is listed, and can be taken back.
+    // A node that is down blocks a reassignment, which is then listed and can be cancelled.
     let down = cluster.node_of_broker(before[1]).await.unwrap();
     let preferred = cluster.node_of_broker(third).await.unwrap();
     cluster.kill(down).unwrap();
@@ -450,7 +452,7 @@ async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders
     listed(&client, 0).await;
     cluster.spawn(down).unwrap();
 
-    // The leader goes; when it is back it is preferred, but somebody else leads.
+    // The leader is killed. When it returns it is the preferred replica, but another replica leads.
     cluster.kill(preferred).unwrap();
     let other = before[0];
     topic_until(&cluster, &client, "the other replica leads", |t| {

@@ -35,7 +35,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A node alone, in a directory of its own.
+/// A standalone node in its own directory.
 async fn standalone(dir: &Path, ports: Ports) -> (NodeProcess, String) {
     let yaml = format!(
         "cluster:\n  node_id: node-1\n  mode: standalone\n  data_dir: data\n  client_addr: {}\n  \
@@ -155,8 +155,8 @@ async fn ends_well(node: &mut NodeProcess) {
     assert!(!node.log().contains("panicked at"), "{}", node.log());
 }
 
-/// A node that has run out of descriptors accepts nobody, says so, does not spin, and goes on when some are
-/// free again.
+/// A node that has run out of file descriptors accepts no connections, logs that, does not spin,
+/// and recovers when descriptors are free again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_out_of_descriptors_waits_and_goes_on() {
     let dir = tempfile::tempdir().unwrap();
@@ -169,7 +169,7 @@ async fn a_node_out_of_descriptors_waits_and_goes_on() {
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .collect();
     let first_free = (0..).find(|number| !open.contains(number));
-    // The node has inherited ours.
+    // The node has inherited this process's limits.
     let before = getrlimit(Resource::Nofile);
     let allow = |current: Option<u64>| {
         let limit = Rlimit { current, ..before };
@@ -201,8 +201,8 @@ async fn a_node_out_of_descriptors_waits_and_goes_on() {
     ends_well(&mut node).await;
 }
 
-/// Three processes whose peers prove themselves by certificates: they form a cluster, lose a node, take
-/// new certificates while they run, and acknowledge all along.
+/// Three processes that authenticate with certificates form a cluster, reload new certificates,
+/// lose a node, and keep serving.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_work_over_mutual_tls_and_change_their_certificates() {
     let options = ClusterOptions {
@@ -234,8 +234,8 @@ async fn three_nodes_work_over_mutual_tls_and_change_their_certificates() {
     }
 }
 
-/// Three processes that talk over QUIC: they find each other over TCP, then every lane goes over QUIC, also
-/// to a node that was killed and is back.
+/// Three processes discover each other over TCP and then use QUIC for every lane, also to a node
+/// that was killed and restarted.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_work_over_quic_and_find_a_restarted_one_again() {
     let options = ClusterOptions {
@@ -257,7 +257,7 @@ async fn three_nodes_work_over_quic_and_find_a_restarted_one_again() {
     pass(&cluster, ready);
     let topic = client.create_topic("after", 1, 2, 1, LIMIT).await;
     assert_eq!(pass(&cluster, topic).partitions.len(), 1);
-    // Its peers are told at once that their old connections are gone, and stay with QUIC.
+    // Its peers learn at once that their old connections are gone, and keep using QUIC.
     for node in 0..3 {
         outgoing_over_quic(&cluster, node, 2).await;
         let log = cluster.node(node).log();
@@ -265,7 +265,7 @@ async fn three_nodes_work_over_quic_and_find_a_restarted_one_again() {
     }
 }
 
-/// Waits until a node has at least so many connections of its own over QUIC, and none over TLS.
+/// Waits until a node has at least `least` outgoing connections over QUIC, and none over TLS.
 async fn outgoing_over_quic(cluster: &ProcessCluster, node: usize, least: u32) {
     let what = format!("{} calls over QUIC", cluster.node(node).name);
     let admin = cluster.node(node).ports.admin;
@@ -293,8 +293,8 @@ fn pass<T>(cluster: &ProcessCluster, result: Result<T, Failure>) -> T {
     result.unwrap_or_else(|failure| panic!("{}", cluster.explain(failure)))
 }
 
-/// Waits until a node's log holds all of `words` in one line behind its first `from` bytes, whether the
-/// node still runs or not.
+/// Waits until one line of a node's log, after its first `from` bytes, contains all of `words`. The
+/// node need not be running.
 async fn says(cluster: &ProcessCluster, node: usize, from: usize, words: &[&str]) -> String {
     let what = format!("{} says {words:?}", cluster.node(node).name);
     let said = wait::until(&what, LIMIT, async || {
@@ -310,7 +310,7 @@ async fn says(cluster: &ProcessCluster, node: usize, from: usize, words: &[&str]
     pass(cluster, said.await)
 }
 
-/// One cluster for everything that can go wrong with a member, since starting clusters takes the time.
+/// All cases share one cluster, because starting clusters takes most of the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_wrong_secret_or_disk_is_refused_and_the_others_go_on() {
     let options = ClusterOptions::patient();
@@ -336,7 +336,7 @@ async fn a_member_with_a_wrong_secret_or_disk_is_refused_and_the_others_go_on() 
     cluster.check_no_panic().unwrap();
 }
 
-/// Node 3 comes back with another secret: it is no member, and the log says why.
+/// Node 3 restarts with another secret. It is not admitted, and its log gives the reason.
 async fn wrong_secret(cluster: &mut ProcessCluster, options: &ClusterOptions) {
     cluster.stop(2, Duration::from_secs(20)).await.unwrap();
     let from = cluster.node(2).log().len();
@@ -390,7 +390,7 @@ async fn foreign_cluster(cluster: &mut ProcessCluster) {
     std::fs::rename(&aside, &own).unwrap();
 }
 
-/// Node 3 comes back with a blank disk, and with one that lost only its Raft store.
+/// Node 3 restarts with an empty disk, and with one that has lost only its Raft store.
 async fn lost_disk(cluster: &mut ProcessCluster) {
     let node = cluster.node_mut(2);
     let (own, aside) = (node.data_dir(), node.dir().join("own"));

@@ -1,5 +1,5 @@
-//! Three whole nodes on a paused clock, with in-memory network and disks: the smoke test of every
-//! port, and a short swarm. Simulated seconds cost real milliseconds.
+//! Three whole nodes on a paused clock, with an in-memory network and disks: scenarios for every
+//! injected interface, and a few random seeds. Simulated seconds cost real milliseconds.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -59,7 +59,8 @@ fn batch(sequence: i32, value: &str) -> RecordBatch {
         .unwrap()
 }
 
-/// Writes one idempotent record, trying every living node until one has acknowledged it; returns its offset.
+/// Writes one idempotent record, trying every running node until one acknowledges it. Returns its
+/// offset.
 async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, value: &str) -> Offset {
     write_batch(cluster, partition, batch(sequence, value)).await
 }
@@ -82,7 +83,7 @@ async fn write_batch(cluster: &SimCluster, partition: PartitionId, batch: Record
             }
         }
         tokio::task::yield_now().await;
-        // In simulated time; a retry of a real client.
+        // A client's retry backoff, in simulated time.
         cluster.wait(Duration::from_millis(10), |_| false).await;
     }
     panic!("{:?} was never acknowledged", batch.header());
@@ -144,7 +145,7 @@ async fn with_topic(cluster: SimCluster) -> (SimCluster, Vec<PartitionId>) {
     )
 }
 
-/// A firewall that lets no datagram through: the members ask each other over their connections.
+/// A firewall drops all datagrams, so the members probe each other over their connections.
 #[tokio::test(start_paused = true)]
 async fn without_a_single_datagram_no_running_member_is_taken_for_dead() {
     let (mut cluster, _) = formed(3).await;
@@ -160,7 +161,7 @@ async fn without_a_single_datagram_no_running_member_is_taken_for_dead() {
     };
     let ten_seconds = Duration::from_secs(10);
     assert!(!cluster.wait(ten_seconds, accused).await, "false alarm");
-    // Who is gone is missed all the same.
+    // A crashed member is still detected.
     cluster.kill(2);
     assert!(cluster.wait(ten_seconds, accused).await, "not noticed");
 }
@@ -255,12 +256,12 @@ async fn partitions_that_were_never_written_are_led_as_soon_as_two_of_three_are_
     assert_eq!(read(&cluster, partitions[0]).await, ["value"]);
 }
 
-/// The Raft group of the consumer groups follows the voters of the metadata group, and later: whoever is told
-/// that a node is removed may stop the next one at once.
+/// The voters of the consumer groups' Raft group follow those of the metadata group with a delay.
+/// An operator may still stop the next node as soon as a removal has returned.
 #[tokio::test(start_paused = true)]
 async fn two_voters_removed_one_right_after_the_other_leave_the_consumer_groups_a_majority() {
     let mut cluster = SimCluster::start(5, 6).await.unwrap();
-    // Who votes for the consumer groups, once they have followed the metadata to three of the five.
+    // The voters of the consumer groups, once they have followed the metadata to three of the five.
     let voters = |cluster: &SimCluster| {
         let mut living = cluster.living();
         let coordinator = living.find(|node| node.groups().is_coordinator())?;
@@ -284,7 +285,8 @@ async fn two_voters_removed_one_right_after_the_other_leave_the_consumer_groups_
     assert!(cluster.wait(LIMIT, coordinated).await, "nobody coordinates");
 }
 
-/// It reported that it was removed and stopped, and the other one has no vote yet: nobody could lead any more.
+/// If the removed node stopped while the other one is still a learner, no leader could ever be
+/// elected.
 #[tokio::test(start_paused = true)]
 async fn a_removed_node_that_alone_votes_goes_only_once_another_does() {
     let cluster = SimCluster::start_and_join(1, 1, 14).await.unwrap();
@@ -307,8 +309,8 @@ async fn a_removed_node_that_alone_votes_goes_only_once_another_does() {
     assert!(cluster.wait(LIMIT, handed_over).await);
 }
 
-/// Its members heard from it that all is well, while the next coordinator took them for dead and gave their partitions
-/// to others.
+/// Otherwise it would keep acknowledging heartbeats while the next coordinator expires those
+/// members and reassigns their partitions.
 #[tokio::test(start_paused = true)]
 async fn a_group_coordinator_that_is_cut_off_answers_for_no_group_any_more() {
     let (cluster, _) = formed(8).await;
@@ -333,7 +335,7 @@ async fn a_group_coordinator_that_is_cut_off_answers_for_no_group_any_more() {
         "{:?}",
         coordinators(&cluster)
     );
-    // Whoever was cut off coordinates again if the others are gone instead.
+    // Coordination also resumes after every node was isolated.
     cluster.network.restore_links();
     assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);
     let leader = coordinators(&cluster)[0];
@@ -350,8 +352,8 @@ async fn a_group_coordinator_that_is_cut_off_answers_for_no_group_any_more() {
     assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);
 }
 
-/// openraft's leader does not step down. Its own broker was in session for ever, and took records for partitions that
-/// others led by then.
+/// openraft's leader does not step down. Its own broker's session must still expire, or it would
+/// accept records for partitions that other nodes lead by then.
 #[tokio::test(start_paused = true)]
 async fn a_controller_that_is_cut_off_leads_no_partition_for_longer_than_a_session_lasts() {
     let (cluster, partitions) = formed(9).await;
@@ -379,7 +381,7 @@ async fn a_controller_that_is_cut_off_leads_no_partition_for_longer_than_a_sessi
         let [here, there] = [controller, other].map(|n| cluster.nodes[n].address);
         cluster.network.set_link(here, there, false);
     }
-    // Half of the session until it knows that nobody follows it, and the session that it had then.
+    // Half a session to notice that it has no quorum, plus the session that it held then.
     let session = node.config().session.timeout;
     cluster.wait(session * 2, |_| false).await;
     assert!(replication.produce(produce()).await.is_err());
@@ -394,8 +396,8 @@ async fn a_controller_that_is_cut_off_leads_no_partition_for_longer_than_a_sessi
     assert!(cluster.wait(LIMIT, all_active).await);
 }
 
-/// Whom it had turned away while nobody followed it was fenced as soon as somebody did again, and every partition lost its
-/// leader.
+/// The controller refuses heartbeats while it has no quorum. If it fenced those brokers on
+/// regaining it, every partition would lose its leader.
 #[tokio::test(start_paused = true)]
 async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there() {
     let mut cluster = SimCluster::start(5, 10).await.unwrap();
@@ -408,7 +410,7 @@ async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there(
     let topic = SimCluster::topic("smoke", 10).unwrap();
     let any = cluster.living().next().unwrap();
     let id = any.create_topic(&topic, LIMIT).await.unwrap();
-    // Both other voters are gone for three sessions. Whoever is left goes on.
+    // Both other voters are down for three sessions. The remaining nodes keep running.
     let leads = |node: &ClusterCoordinator| {
         let state = node.raft_status().state;
         state == rivven_raft_store::RaftState::Leader
@@ -447,9 +449,9 @@ async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there(
     assert!(led > 0);
 }
 
-/// A switch that fails for a while: each node holds all others for dead, also when the links are back. The
-/// controller believed that, and fenced all that had not been heard of within 50 ms. SWIM finds them again
-/// one by one: of six, some are still dead to it when a majority is back.
+/// A switch fails for a while, so each node considers all others dead, even once the links are
+/// back. SWIM revives them one by one: of six, some are still dead when a majority is back. The
+/// controller must not fence brokers on that evidence.
 #[tokio::test(start_paused = true)]
 async fn nobody_is_fenced_because_all_links_were_gone_for_a_while() {
     for seed in [1, 2, 3, 9] {
@@ -501,7 +503,7 @@ async fn a_lone_node_that_stood_still_does_not_fence_itself() {
     assert_eq!(epoch(), before);
 }
 
-/// Seeds of the swarm that always run; each is a cluster under its own mix of faults.
+/// The seeds that always run. Each has its own mix of faults.
 const SWARM_SEEDS: std::ops::Range<u64> = 1..16;
 
 #[test]
@@ -523,7 +525,7 @@ fn no_seed_of_the_swarm_breaks_an_invariant() {
         leader_changes += report.leader_changes;
         disturbed += report.disturbed;
     }
-    // A swarm in which nothing happens proves nothing.
+    // Runs in which nothing happens prove nothing.
     assert!(acked > 2_000, "{acked} records acknowledged");
     assert!(faults > 100, "{faults} faults");
     assert!(leader_changes > 50, "{leader_changes} leader changes");

@@ -1,4 +1,4 @@
-//! The arguments behind a command's name.
+//! The arguments after a command's name.
 
 use crate::Failure;
 
@@ -7,13 +7,13 @@ use crate::Failure;
 pub(crate) struct Args {
     pub(crate) help: bool,
     pub(crate) json: bool,
-    /// All others, in order.
+    /// All other arguments, in order.
     pub(crate) rest: Vec<String>,
 }
 
 impl Args {
-    /// `--help` and `--json` are taken out, unless the command hands its arguments on: then only a
-    /// leading `--help` is ours.
+    /// Extracts `--help` and `--json`. If the command forwards its arguments, only a leading
+    /// `--help` is recognised.
     pub(crate) fn new(words: Vec<String>, passes_on: bool) -> Self {
         let is_help = |word: &String| matches!(word.as_str(), "--help" | "-h");
         if passes_on {

@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: harm to a cluster of real processes, every record checked.
+//! `cargo xtask chaos`: injects faults into a cluster of real processes and checks every record.
 
 use std::process::Command as Process;
 

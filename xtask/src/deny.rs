@@ -1,4 +1,4 @@
-//! `cargo xtask deny`: what the crates depend on, each judged by itself.
+//! `cargo xtask deny`: checks the dependencies of each crate separately.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -110,8 +110,8 @@ fn check_packages(workspace: &Workspace, scope: Scope, whole: bool) -> Result<Re
         }
         return Ok(report);
     };
-    // What is not downloaded yet, for other targets too. Without a network the checks below say
-    // themselves what they miss.
+    // Downloads missing crates, for other targets too. Without a network, the checks below report
+    // what is missing.
     let _offline = works(cargo(&workspace.root).args(["fetch", "--locked", "--quiet"]));
     for package in &workspace.packages {
         // cargo-deny finds deny.toml in a folder above the manifest.

@@ -1,4 +1,4 @@
-//! `cargo xtask features`: every way to pick the crates compiles.
+//! `cargo xtask features`: checks that the crates compile with each choice of features.
 
 use std::process::Command as Process;
 

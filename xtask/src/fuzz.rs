@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: changed messages for every decoder, on stable Rust.
+//! `cargo xtask fuzz`: feeds mutated messages to every decoder, on stable Rust.
 
 use std::process::Command as Process;
 

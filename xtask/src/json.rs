@@ -1,4 +1,4 @@
-//! As much JSON as `cargo metadata` and the reports need.
+//! A minimal JSON parser and writer, enough for `cargo metadata` and the reports.
 
 use std::fmt;
 
@@ -232,7 +232,7 @@ impl Parser<'_> {
                 let digits = self.rest().get(..4).unwrap_or_default();
                 let code = u32::from_str_radix(digits, 16).map_err(|_| self.fail("4 digits"))?;
                 self.at += 4;
-                // Half of a surrogate pair: nothing here prints beyond the basic plane.
+                // Surrogate pairs are not decoded: no input here goes beyond the basic plane.
                 Ok(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER))
             }
             _ => Err(self.fail("an escape")),

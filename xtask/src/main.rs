@@ -42,7 +42,7 @@ use std::process::ExitCode;
 use crate::args::Args;
 use crate::report::Report;
 
-/// Why a command could not do its work at all; a check that found something is a [`Report`].
+/// Why a command could not run at all. A failed check is a [`Report`] instead.
 #[derive(Debug)]
 pub(crate) struct Failure(String);
 
@@ -63,7 +63,7 @@ pub(crate) struct Command {
     pub(crate) name: &'static str,
     about: &'static str,
     help: &'static str,
-    /// Whether it takes arguments of its own and hands them on, `--json` included.
+    /// Whether it forwards its arguments, `--json` included, to another program.
     passes_on: bool,
     run: fn(&Args) -> Result<Report, Failure>,
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask mutants`: which small changes of the cores no test notices.
+//! `cargo xtask mutants`: mutation testing of the sans-IO cores.
 
 use crate::args::Args;
 use crate::json::Json;
@@ -18,10 +18,10 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-/// The least share of the mutants that tests must notice, in per cent.
+/// The minimum percentage of mutants that tests must detect.
 const LEAST_NOTICED: usize = 90;
 
-/// Random histories are played in fewer numbers, and always the same ones.
+/// Makes the random tests shorter and repeatable.
 const BRIEFLY: [(&str, &str); 9] = [
     ("RIVVEN_ISR_SEEDS", "40"),
     ("RIVVEN_SWIM_SEEDS", "10"),
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         "--artifact-dir",
     ]);
     gamma.arg(&reports).args(&args.rest).envs(BRIEFLY);
-    // It works offline, and asks about the dependencies of every platform.
+    // cargo-gamma works offline, but needs the dependencies of every platform.
     if !run_process(cargo(&root).args(["fetch", "--quiet"]))? || !run_process(&mut gamma)? {
         return Ok(Report::failed("mutants"));
     }
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     Ok(Tally::of(&Json::parse(&text)?).report())
 }
 
-/// The fates of the mutants that compile.
+/// The outcomes of the mutants that compile.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Tally {
     killed: usize,
@@ -74,7 +74,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Of a report in the schema of mutation-testing-elements.
+    /// Counts the mutants in a report with the schema of mutation-testing-elements.
     fn of(report: &Json) -> Self {
         let files = report.get("files");
         let mut tally = Self::default();

@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use crate::Failure;
 
-/// `cargo`, the one that runs this program, in the workspace's root, without what that one says of
-/// the package that it runs: build scripts that look at it (ring) would be run again, and everything
-/// above them be compiled again, whenever another program had built last.
+/// The `cargo` that runs this program, in `root`, without the variables that describe the xtask
+/// package. Build scripts that depend on them (ring) would otherwise rerun, and their dependants
+/// recompile, whenever another program had built last.
 pub(crate) fn cargo(root: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
@@ -61,7 +61,7 @@ pub(crate) fn run_lines(
         let mut reader = BufReader::new(output);
         let mut line = Vec::new();
         while reader.read_until(b'\n', &mut line).is_ok_and(|n| n > 0) {
-            // A reader that went away must not end the checks.
+            // A closed standard output must not end the checks.
             let _shown = std::io::stdout().write_all(&line);
             each(String::from_utf8_lossy(&line).trim_end());
             line.clear();
@@ -89,7 +89,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     }
 }
 
-/// Whether the command can be started and succeeds, its output aside.
+/// Whether the command starts and succeeds. Its output is discarded.
 pub(crate) fn works(command: &mut Command) -> bool {
     let quiet = command.stdout(Stdio::null()).stderr(Stdio::null());
     quiet.status().is_ok_and(|status| status.success())

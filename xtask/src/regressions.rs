@@ -1,4 +1,4 @@
-//! The list of simulator seeds that once failed. The soak run adds to it and the gate plays it.
+//! The list of simulator seeds that once failed. The soak run adds to it and the gate runs it.
 
 use std::path::Path;
 

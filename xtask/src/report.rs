@@ -122,7 +122,7 @@ impl Report {
     }
 }
 
-/// The machine, for a reader who compares figures.
+/// Describes the machine, so that figures can be compared.
 fn machine() -> String {
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

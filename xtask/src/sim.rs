@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-/// The seeds that the gate plays twice, to compare their traces.
+/// The seeds that the gate runs twice, to compare their traces.
 const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 120 --dense";
 /// Further seeds of the gate, one line for each mode of the simulator.
 const GATE_MODES: [&str; 2] = [
@@ -59,7 +59,7 @@ impl Simulator {
         run_process(&mut self.command(arguments))
     }
 
-    /// Plays seeds, then plays them in a second process and compares the traces. Returns the output
+    /// Runs seeds, then runs them in a second process and compares the traces. Returns the output
     /// of the first run.
     pub(crate) fn play_twice(
         &self,
@@ -145,7 +145,7 @@ pub(crate) fn fixed_seeds() -> Result<Report, Failure> {
 /// The trace of each seed.
 type Traces = BTreeMap<u64, String>;
 
-/// The trace in the line that tells of a seed.
+/// Parses the seed and its trace from a line of the simulator's output.
 fn trace_of(line: &str) -> Option<(u64, String)> {
     let (seed, rest) = line.strip_prefix("seed ")?.split_once(':')?;
     let (_, rest) = rest.split_once("trace ")?;

@@ -29,10 +29,10 @@ pub(crate) const COMMAND: Command = Command {
 
 /// The longest budget: one week.
 const MAX_MINUTES: u64 = 7 * 24 * 60;
-/// Seeds up to this leave room to count upwards.
+/// The highest first seed, so that counting upwards cannot overflow.
 const MAX_SEED: u64 = u64::MAX / 2;
 
-/// What every part is told.
+/// The options that every part receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Options {
     minutes: Option<u64>,

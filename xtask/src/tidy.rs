@@ -1,4 +1,4 @@
-//! `cargo xtask tidy`: the rules of the house that no compiler knows.
+//! `cargo xtask tidy`: the project's rules that the compiler cannot check.
 
 mod docs;
 mod edges;
@@ -31,7 +31,7 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-/// A rule that something breaks, or a warning.
+/// A violation of a rule, or a warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     rule: &'static str,
@@ -70,7 +70,7 @@ const RULES: [&str; 15] = [
     "top-level",
 ];
 
-/// Most bytes of a file that is read.
+/// The maximum size of a file that is read.
 const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
@@ -130,7 +130,7 @@ fn read(path: &Path) -> Result<String, Failure> {
     std::fs::read_to_string(path).map_err(fail)
 }
 
-/// The file's text, empty if it is missing: the rules on it then say so.
+/// The file's text, or an empty text if it is missing. The rules for that file then report it.
 fn read_optional(path: &Path) -> String {
     read(path).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! Judging what clients saw: is a history linearizable, is a log what was appended to it, is what was
-//! read what the input said, are the replicas' files equal.
+//! Checkers for what clients observed: linearizability of a history, anomalies in a log, records
+//! read against records written, and equality of the replicas' files.
 
 mod append_log;
 mod input;

@@ -1,5 +1,5 @@
-//! The demo: a cluster of three real processes takes real records, loses its controller and a leader
-//! to kill -9, and loses no record.
+//! The demo: a cluster of three real processes stores real records, loses its controller and a
+//! leader to kill -9, and loses no record.
 
 mod feed;
 mod keep;

@@ -1,11 +1,11 @@
-//! Why a step of the harness failed, in words for the person who reads the test's output.
+//! The error type of the harness: a message for the reader of the test's output.
 
-/// What went wrong, with as much of the cluster's own words as helps.
+/// What went wrong, often with the relevant part of the nodes' logs.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(String);
 
-// What `unwrap` prints in a test: logs with their line breaks.
+// `unwrap` prints this form in tests. It keeps the line breaks of logs.
 impl std::fmt::Debug for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
@@ -18,7 +18,7 @@ impl Failure {
         Self(text.into())
     }
 
-    /// The same failure, behind what was being done.
+    /// Prefixes the message with what was being done.
     #[must_use]
     pub fn during(self, what: &str) -> Self {
         Self(format!("{what}: {}", self.0))

@@ -43,8 +43,8 @@ pub fn flights_from(path: &Path) -> Result<Vec<InputRecord>, Failure> {
     csv(&text, FLIGHTS_KEY)
 }
 
-/// The records of a person's own file: a CSV file with a header if `key` names one of its columns,
-/// otherwise lines without keys.
+/// The records of a user's file. With `key` it is a CSV file with a header that names this column.
+/// Otherwise each line is a record without a key.
 pub fn from_file(path: &Path, key: Option<&str>) -> Result<Vec<InputRecord>, Failure> {
     let what = || path.display().to_string();
     let length = std::fs::metadata(path).doing(what)?.len();
@@ -99,7 +99,7 @@ fn csv(text: &str, key: &str) -> Result<Vec<InputRecord>, Failure> {
     rows.map(record).collect()
 }
 
-/// The fields of one line (RFC 4180, but for line breaks within quotes).
+/// The fields of one line (RFC 4180, except for line breaks within quotes).
 fn fields(line: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut quoted = false;

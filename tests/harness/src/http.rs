@@ -1,4 +1,4 @@
-//! The least HTTP that reads an admin port.
+//! A minimal HTTP client for the admin port.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::failure::{Doing, Failure};
 
 /// How long one request may take in all.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest answer that is read, in bytes.
+/// The maximum size of a response, in bytes.
 const MAX_ANSWER_BYTES: u64 = 4 << 20;
 
-/// An answer to a GET.
+/// The response to a GET.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAnswer {
     /// The status code.
@@ -22,7 +22,7 @@ pub struct HttpAnswer {
     pub body: String,
 }
 
-/// `GET path` from a server that closes the connection after its answer.
+/// `GET path` from a server that closes the connection after its response.
 pub async fn get(address: SocketAddr, path: &str) -> Result<HttpAnswer, Failure> {
     let what = || format!("GET http://{address}{path}");
     let answer = tokio::time::timeout(TIMEOUT, exchange(address, path)).await;

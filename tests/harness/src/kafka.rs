@@ -1,5 +1,5 @@
-//! A small Kafka client of our own: it records when and by whom each record was acknowledged, which
-//! no library shows, and it is used only in tests and in the demo.
+//! A small Kafka client for the tests and the demo. Unlike client libraries, it records when and by
+//! which broker each record was acknowledged.
 
 mod client;
 mod connection;

@@ -6,26 +6,26 @@ use std::sync::Mutex;
 
 use crate::failure::Failure;
 
-/// From where ports are taken: below the range from which the operating system takes the source ports
-/// of outgoing connections, so that no connection occupies the port of a node while it is down.
+/// The first port that is handed out. The range lies below the ephemeral ports, so that no outgoing
+/// connection occupies the port of a node while that node is down.
 const FIRST: u16 = 10_240;
-/// Ports in a block, the first of which is the claim to the others.
+/// The size of a block of ports. Binding its first port reserves the others.
 const BLOCK: u16 = 64;
 const BLOCKS: u16 = 330;
 
-/// A block of ports that belongs to this process: another one that looks for a block finds the first
-/// port occupied. Nodes that are down keep their ports that way.
+/// A block of ports that this process has reserved. Other processes find its first port occupied,
+/// so nodes keep their ports while they are down.
 struct Claim {
     _claim: TcpListener,
     first: u16,
     used: u16,
 }
 
-/// The blocks of this process, the last of which still has ports to give.
+/// The blocks of this process. Only the last one still has free ports.
 static CLAIMS: Mutex<Vec<Claim>> = Mutex::new(Vec::new());
 
-/// A loopback address whose port is free for TCP and UDP, and that neither this process nor another one
-/// that asked here is given again.
+/// A loopback address whose port is free for TCP and UDP. No process that uses this function gets
+/// the same port again.
 pub fn free_address() -> Result<SocketAddr, Failure> {
     let poisoned = |_| Failure::new("a thread died while it chose a port");
     let mut claims = CLAIMS.lock().map_err(poisoned)?;

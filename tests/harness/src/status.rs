@@ -1,8 +1,8 @@
-//! What a node says about itself on `/status`.
+//! A node's `/status` response.
 
 use crate::failure::Failure;
 
-/// The members of `/status` that tests look at.
+/// The fields of `/status` that tests use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     /// The node's name.

@@ -4,18 +4,18 @@ use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
 
-/// How often a condition is looked at.
+/// The interval for polling a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits the time between two looks at a condition. Processes cannot be subscribed to, so this is the
-/// one place where the harness lets time pass.
+/// Pauses between two polls. The harness cannot subscribe to another process, so this is the one
+/// place where it sleeps.
 pub async fn pause(interval: Duration) {
-    // sleep-ok: the pause between two looks at another process; every caller has a deadline.
+    // sleep-ok: the pause between two polls of another process; every caller has a deadline.
     tokio::time::sleep(interval).await;
 }
 
-/// Calls `look` until it yields a value; after `limit` fails with `what` and the last reason that
-/// `look` gave for not yielding one.
+/// Calls `probe` until it returns a value. After `limit`, fails with `what` and the last error of
+/// `probe`.
 pub async fn until<T>(
     what: &str,
     limit: Duration,

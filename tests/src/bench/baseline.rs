@@ -1,4 +1,4 @@
-//! What the machine itself gives, measured in the same run.
+//! Baselines of the machine, measured in the same run.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read as _, Write as _};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// Bytes of one write on loopback.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// How many appends of so many bytes, each made durable before the next, a file in `dir` takes per second.
+/// Appends per second to a file in `dir`, each of `bytes` bytes and synced before the next.
 pub fn synced_appends_per_second(dir: &Path, bytes: usize, time: Duration) -> io::Result<f64> {
     let path = dir.join("baseline");
     let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
@@ -54,10 +54,10 @@ pub fn loopback_bytes_per_second(time: Duration) -> io::Result<f64> {
     Ok(f64::from(u32::try_from(total >> 10).unwrap_or(u32::MAX)) * 1024.0 / elapsed)
 }
 
-/// What a process of this machine holds.
+/// The resources that a process uses.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Footprint {
-    /// Memory of its own, in bytes.
+    /// Anonymous resident memory, in bytes.
     pub memory_bytes: u64,
     /// Open files.
     pub descriptors: usize,
@@ -67,7 +67,7 @@ pub struct Footprint {
     pub ticks: u64,
 }
 
-/// What the process with this id holds now.
+/// The current resource use of the process with this id.
 pub fn footprint(pid: u32) -> io::Result<Footprint> {
     let missing = || io::Error::new(io::ErrorKind::InvalidData, "an unknown form of /proc");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -78,7 +78,7 @@ pub fn footprint(pid: u32) -> io::Result<Footprint> {
         .and_then(|text| text.split_whitespace().next()?.parse().ok())
         .ok_or_else(missing)?;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // Behind the name, which may hold anything.
+    // Parse after the process name, which may contain any character.
     let fields = stat.rsplit_once(") ").ok_or_else(missing)?.1;
     let ticks = fields.split_whitespace().skip(11).take(2);
     Ok(Footprint {
@@ -98,7 +98,7 @@ pub fn processor_ticks() -> io::Result<(u64, u64)> {
         .filter_map(|t| t.parse().ok())
         .collect();
     let all = ticks.iter().take(8).sum();
-    // Idle, and idle with I/O under way.
+    // The idle and iowait columns.
     let idle: u64 = ticks.iter().skip(3).take(2).sum();
     Ok((all, all - idle))
 }

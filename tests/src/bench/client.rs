@@ -1,5 +1,5 @@
-//! A producer that costs as little as it can: one connection, prepared requests, two threads. The
-//! requests are laid out by hand at versions that need no generated code.
+//! A low-overhead producer: one connection, prepared requests, two threads. The requests are
+//! encoded by hand, at versions that need no generated code.
 
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Read, Write as _};
@@ -15,22 +15,22 @@ const CREATE_TOPICS: i16 = 19;
 const CREATE_TOPICS_VERSION: i16 = 2;
 const ACKS_ALL: i16 = -1;
 const TIMEOUT_MS: i32 = 10_000;
-/// Most bytes of small requests that go out in one write, as buffering clients do it.
+/// The maximum size of one write that combines small requests, as buffering clients do.
 const WRITE_BYTES: usize = 32 << 10;
-/// How long an answer may take.
+/// How long a response may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What goes wrong.
+/// Why a load failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoadError {
-    /// The connection.
+    /// The connection failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The broker's answer.
+    /// The broker responded with an error code.
     #[error("error code {0}")]
     Refused(i16),
-    /// An answer that cannot be read, or a thread that is gone.
+    /// A response is malformed, or a thread has ended.
     #[error("{0}")]
     Broken(&'static str),
 }
@@ -44,9 +44,9 @@ pub struct Load {
     pub value_bytes: usize,
     /// Records in a batch.
     pub batch_records: usize,
-    /// Requests under way at a time.
+    /// Requests in flight at a time.
     pub in_flight: usize,
-    /// How long.
+    /// The duration of the load.
     pub time: Duration,
 }
 
@@ -57,7 +57,7 @@ pub struct Loaded {
     pub requests: u64,
     /// The time it took until the last was acknowledged.
     pub elapsed: Duration,
-    /// From sending to the answer of each request, sorted.
+    /// The sorted latencies from each request to its response.
     pub latencies: Vec<Duration>,
 }
 
@@ -133,7 +133,7 @@ fn code_at(answer: &[u8], at: usize) -> Result<(), LoadError> {
     }
 }
 
-/// Connects without delays.
+/// Connects with `TCP_NODELAY`.
 pub(super) fn connect(broker: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(broker)?;
     stream.set_nodelay(true)?;
@@ -168,14 +168,14 @@ pub fn create_topic(
     code_at(&answer, 4 + 4 + 4 + 2 + name.len())
 }
 
-/// When each request under way was sent.
+/// The send time of each request in flight.
 #[derive(Default)]
 struct Window {
     sent: Mutex<VecDeque<Instant>>,
     moved: Condvar,
 }
 
-/// Writes to the leader at `broker` for as long as `load` says, and waits for every answer.
+/// Writes to the leader at `broker` for the duration of `load`, and waits for every response.
 pub fn run_load(broker: SocketAddr, load: &Load) -> Result<Loaded, LoadError> {
     let request = produce_frame(load, 0)?;
     run_requests(broker, load, &request, request.len())
@@ -214,15 +214,15 @@ fn run_requests(
     })
 }
 
-/// How many requests are under way at a time, and for how long they are sent.
+/// How many requests are in flight at a time, and for how long they are sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
     pub(super) in_flight: usize,
     pub(super) time: Duration,
 }
 
-/// Sends `request` again and again. `read_answer` takes one answer off the connection and judges it; the
-/// end of the stream between two answers is the end.
+/// Sends `request` repeatedly. `read_response` reads and checks one response. The end of the stream
+/// between two responses ends the load.
 pub(super) fn pump(
     writing: TcpStream,
     request: &[u8],
@@ -232,7 +232,7 @@ pub(super) fn pump(
     pump_round(writing, (request, request.len()), pace, read_answer)
 }
 
-/// As [`pump`], with requests of one length in turn, each of them once at least.
+/// Like [`pump`], but cycles through requests of equal length and sends each at least once.
 fn pump_round(
     mut writing: TcpStream,
     (requests, each): (&[u8], usize),
@@ -255,7 +255,8 @@ fn pump_round(
                 }
                 let mut sent = window.sent.lock().unwrap_or_else(PoisonError::into_inner);
                 if !reading.buffer().is_empty() && answered < sent.len() {
-                    // Answers that come together make room for requests that go together.
+                    // Handle buffered responses together, so that the next requests go out in one
+                    // write.
                     continue;
                 }
                 if sent.len() < answered {
@@ -272,7 +273,8 @@ fn pump_round(
         })
     };
     let at_once = (WRITE_BYTES / each).max(1).min(pace.in_flight);
-    // Any number up to `at_once` can be taken in one piece wherever the last write ended.
+    // Repeated so that any run of up to `at_once` requests is contiguous, wherever the last write
+    // ended.
     let round = requests.len() / each;
     let several = requests.repeat(at_once.div_ceil(round) + 1);
     let (mut at, mut all_sent) = (0, false);
@@ -282,7 +284,7 @@ fn pump_round(
             let waited = window.moved.wait_timeout(sent, Duration::from_millis(100));
             sent = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        // As many as the window and one write have room for.
+        // As many requests as fit into the window and into one write.
         let count = pace.in_flight.saturating_sub(sent.len()).clamp(1, at_once);
         let now = Instant::now();
         sent.extend(std::iter::repeat_n(now, count));
@@ -293,7 +295,7 @@ fn pump_round(
         all_sent |= at >= round;
         at %= round;
     }
-    // All answers, then the end of the stream.
+    // Wait for all responses, then close the stream.
     while !reader.is_finished() {
         let sent = window.sent.lock().unwrap_or_else(PoisonError::into_inner);
         if sent.is_empty() {

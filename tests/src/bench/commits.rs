@@ -1,5 +1,6 @@
-//! Members that commit offsets as fast as they are answered: prepared requests, two threads for each
-//! connection. Every request is of one group and carries offsets that are greater than its last ones.
+//! Group members that commit offsets as fast as the coordinator responds, with prepared requests
+//! and two threads per connection. Each request is for one group and carries greater offsets than
+//! its last.
 
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Write as _};
@@ -16,7 +17,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 use super::client::{LoadError, connect, frame, put_string, read_frame};
 
 const OFFSET_COMMIT: i16 = 8;
-/// The last version that is not flexible: laid out by hand, and read at fixed places.
+/// The last non-flexible version, which can be encoded by hand and read at fixed positions.
 const OFFSET_COMMIT_VERSION: i16 = 7;
 const HEARTBEAT_VERSION: i16 = 1;
 /// How long a member may take to get its partitions.
@@ -33,11 +34,12 @@ pub struct CommitLoad {
     pub partitions: usize,
     /// Connections, among which the groups are divided.
     pub connections: usize,
-    /// Requests under way at a time on each.
+    /// Requests in flight on each connection.
     pub in_flight: usize,
-    /// Requests a second in all, at even times whatever is answered; `None` for as many as are answered.
+    /// Total requests per second, at even intervals regardless of responses. With `None` the
+    /// responses set the pace.
     pub pace: Option<u32>,
-    /// How long.
+    /// The duration of the load.
     pub time: Duration,
 }
 
@@ -46,9 +48,10 @@ pub struct CommitLoad {
 pub struct Committed {
     /// Acknowledged offsets.
     pub offsets: u64,
-    /// From the first request to the last answer.
+    /// The time from the first request to the last response.
     pub elapsed: Duration,
-    /// From when each request was to be sent to its answer, sorted: one that had to wait for room has waited.
+    /// The sorted latencies from each request's scheduled time to its response. They include
+    /// waiting for the window.
     pub latencies: Vec<Duration>,
 }
 
@@ -109,7 +112,7 @@ impl Member {
     }
 }
 
-/// A request of generated code, and its answer.
+/// Sends a request that `kafka-protocol` encodes, and returns its response.
 fn call<R: Request>(
     stream: &mut TcpStream,
     request: &R,
@@ -168,7 +171,7 @@ fn join(stream: &mut TcpStream, load: &CommitLoad, number: usize) -> Result<Memb
         let answer = heartbeat(stream, load, (&group, &member), 0)?;
         match answer.error_code {
             0 => {}
-            // The coordinator loads, or has not learnt of the topic yet.
+            // The coordinator is loading, or does not know the topic yet.
             14..=16 => continue,
             code => return Err(LoadError::Refused(code)),
         }
@@ -183,7 +186,7 @@ fn join(stream: &mut TcpStream, load: &CommitLoad, number: usize) -> Result<Memb
     Err(LoadError::Broken("a member does not get its partitions"))
 }
 
-/// Checks that every partition of an answer has the code 0.
+/// Checks that every partition of a response has error code 0.
 fn check(answer: &[u8], load: &CommitLoad) -> Result<(), LoadError> {
     // Correlation id, throttle time, one topic, its name, the number of partitions.
     let head = 4 + 4 + 4 + 2 + load.topic.len() + 4;
@@ -199,7 +202,7 @@ fn check(answer: &[u8], load: &CommitLoad) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// Commits at the coordinator for as long as `load` says, and waits for every answer.
+/// Commits at the coordinator for the duration of `load`, and waits for every response.
 pub fn run_commits(coordinator: SocketAddr, load: &CommitLoad) -> Result<Committed, LoadError> {
     let lines = in_threads(0..load.connections, load, move |line, load| {
         let mut stream = connect(coordinator)?;
@@ -242,7 +245,7 @@ fn in_threads<T: Send + 'static, U: Send + 'static>(
 /// When a connection's requests are to be sent.
 struct Schedule {
     started: Instant,
-    /// From one request to the next; `None` when the answers set the pace.
+    /// The interval between requests; `None` if the responses set the pace.
     every: Option<Duration>,
     sent: u32,
 }
@@ -260,7 +263,8 @@ impl Schedule {
         }
     }
 
-    /// When each of the next requests was due, at most `room` of them; waits until one is.
+    /// Waits until a request is due, and returns the scheduled times of at most `capacity` due
+    /// requests.
     #[allow(
         clippy::disallowed_methods,
         reason = "a load at even times waits for them"
@@ -270,7 +274,7 @@ impl Schedule {
             return vec![Instant::now(); room];
         };
         let first = self.started + every * self.sent;
-        // sleep-ok: a load at even times waits for the next of them.
+        // sleep-ok: a paced load waits for its next scheduled time.
         std::thread::sleep(first.saturating_duration_since(Instant::now()));
         let now = Instant::now();
         let due = std::iter::successors(Some(first), |at| Some(*at + every));
@@ -280,7 +284,7 @@ impl Schedule {
     }
 }
 
-/// One connection: writes while there is room in its window, which the reader makes.
+/// Writes on one connection while its window has capacity. The reader thread frees capacity.
 fn pump(
     mut writing: TcpStream,
     mut members: Vec<Member>,
@@ -299,7 +303,7 @@ fn pump(
                 check(&answer, &load)?;
                 latencies.push(at.elapsed());
                 if answered.send(()).is_err() {
-                    // The writer is done: it counts no more answers.
+                    // The writer is done and no longer counts responses.
                     continue;
                 }
             }
@@ -328,7 +332,7 @@ fn pump(
             let member = order.front().and_then(|at| members.get_mut(*at));
             several.extend_from_slice(member.ok_or_else(gone)?.next());
             free -= 1;
-            // The reader has ended: what ended it is said below.
+            // The reader has ended. Its error is returned below.
             if sent.send(at).is_err() {
                 break;
             }
@@ -339,10 +343,10 @@ fn pump(
     };
     drop(sent);
     if wrote.is_err() {
-        // Nothing more is answered, and the reader is not to wait for it.
+        // No more responses will come, so unblock the reader.
         writing.shutdown(std::net::Shutdown::Both).or_else(closed)?;
     }
-    // A refusal is said before the broken connection that follows from it.
+    // Report a refusal in preference to the broken connection that it causes.
     let latencies = reader.join().map_err(|_| gone())??;
     wrote?;
     writing.shutdown(std::net::Shutdown::Both).or_else(closed)?;

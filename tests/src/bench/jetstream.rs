@@ -143,7 +143,7 @@ fn ask(server: SocketAddr, subject: &str, body: &[u8]) -> Result<Vec<u8>, LoadEr
     next_message(&mut connection.reading)
 }
 
-/// A message that asks for an answer.
+/// A message that requests a reply.
 fn message(subject: &str, body: &[u8]) -> Vec<u8> {
     let mut out = format!("PUB {subject} {INBOX} {}\r\n", body.len()).into_bytes();
     out.extend_from_slice(body);
@@ -164,7 +164,7 @@ impl Connection {
         Ok(Self { reading })
     }
 
-    /// Listens to the inbox, and waits until the server has heard it.
+    /// Subscribes to the inbox, and waits until the server has processed the subscription.
     fn subscribe(&mut self) -> Result<(), LoadError> {
         let ask = format!("SUB {INBOX} 1\r\nPING\r\n");
         self.reading.get_mut().write_all(ask.as_bytes())?;
@@ -181,8 +181,8 @@ fn line(reading: &mut BufReader<TcpStream>) -> Result<String, LoadError> {
     Ok(text.trim_end().to_owned())
 }
 
-/// The payload of the next message; what else the server says is passed over. So are its pings: an answer
-/// might land in the midst of a long message that the other thread writes.
+/// The payload of the next message. Skips everything else, including pings, because a pong could
+/// land in the middle of a long message that the other thread is writing.
 fn next_message(reading: &mut BufReader<TcpStream>) -> Result<Vec<u8>, LoadError> {
     loop {
         let head = line(reading)?;

@@ -23,7 +23,7 @@ Usage: bench-commits [--secs N]
 const LIMIT: Duration = Duration::from_secs(90);
 const TOPIC: &str = "commits";
 const PARTITIONS: usize = 10;
-/// Groups, connections, and requests under way on each.
+/// Groups, connections, and requests in flight on each connection.
 const GROUPS: (usize, usize, usize) = (1_000, 16, 60);
 /// Requests a second of ten offsets each: a little more than the target of 100,000 offsets.
 const PACE: u32 = 10_200;
@@ -65,18 +65,19 @@ async fn run(time: Duration) -> Result<(), Failure> {
     let client = KafkaClient::new(cluster.bootstrap());
     client.create_topic(TOPIC, 10, 3, 2, LIMIT).await?;
     client.led_topic(TOPIC, LIMIT).await?;
-    // One member that waits for each answer: its next commit waits until the next proposal may be made.
+    // One member that waits for each response. Each commit then waits for the coordinator's linger
+    // time.
     let single = load(&mut cluster, "one by one", (1, 1, 1), None, time).await?;
     let case = "offset commits one by one";
     Figure::new(case, "p50", millis(&single.committed, 50), "ms", None).print();
     Figure::new(case, "p99", millis(&single.committed, 99), "ms", None).print();
-    // As many as the target asks for, at even times.
+    // The target rate, at even intervals.
     let paced = load(&mut cluster, "paced", GROUPS, Some(PACE), time).await?;
     let case = "offset commits of 1000 groups, 10 in a request, paced";
     let commit = show(case, &paced);
     let limit = Target::AtMost(2.0 * (commit + LINGER_MS));
     Figure::new(case, "p99", millis(&paced.committed, 99), "ms", Some(limit)).print();
-    // As many as are answered.
+    // As fast as the coordinator responds.
     let full = load(&mut cluster, "all at once", GROUPS, None, time).await?;
     let case = "offset commits of 1000 groups, 10 in a request, as fast as answered";
     show(case, &full);
@@ -84,7 +85,8 @@ async fn run(time: Duration) -> Result<(), Failure> {
     cluster.check_no_panic()
 }
 
-/// Rate, proposals and median; returns the mean time of a Raft commit in milliseconds.
+/// Prints the rate, the proposals and the median. Returns the mean time of a Raft commit in
+/// milliseconds.
 fn show(case: &str, measured: &Measured) -> f64 {
     let committed = &measured.committed;
     let rate = Target::AtLeast(100_000.0);
@@ -154,7 +156,7 @@ async fn proposals(admin: std::net::SocketAddr) -> Result<(f64, f64), Failure> {
                 .is_some_and(|rest| rest.starts_with([' ', '{']))
         });
         let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-        // It appears with the first proposal.
+        // The metric appears with the first proposal.
         value.unwrap_or(0.0)
     };
     let name = "rivven_groups_proposal_seconds";

@@ -12,7 +12,7 @@ use rivven_tests::Failure;
 use rivven_tests::chaos::{ChaosOptions, HELP, Nemesis, Request, run_chaos, run_proxy};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What a shell reports of a program that was interrupted.
+/// The exit status that shells use for an interrupted program.
 const INTERRUPTED: u8 = 130;
 
 fn main() -> ExitCode {
@@ -60,7 +60,7 @@ fn run(work: impl Future<Output = Result<bool, Failure>>) -> ExitCode {
     }
 }
 
-/// Runs; a signal drops the work, and with it the processes, namespaces and mounts.
+/// Runs `work`. A signal drops it, which removes the processes, namespaces and mounts.
 async fn until_interrupted(work: impl Future<Output = Result<bool, Failure>>) -> ExitCode {
     let signals = (
         signal(SignalKind::interrupt()),

@@ -1,4 +1,4 @@
-//! Clients that race to create topics: CreateTopics must be linearizable, whoever is asked.
+//! Clients that race to create topics. CreateTopics must be linearizable across all brokers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,11 +15,11 @@ use crate::kafka::{ClientError, KafkaClient, TOPIC_ALREADY_EXISTS};
 use crate::wait;
 use crate::{Doing, Failure};
 
-/// From one race to the next.
+/// The interval between races.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Races at most: topics stay.
+/// The maximum number of races, since their topics are never deleted.
 const MAX_RACES: usize = 300;
-/// How often a client that was refused asks again.
+/// How often a client tries before it gives up.
 const ATTEMPTS: usize = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 /// Enough for histories of a few operations.
@@ -37,13 +37,13 @@ pub(super) struct Creators {
     task: JoinSet<()>,
 }
 
-/// What the races showed.
+/// The result of the races.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Races {
     pub(super) topics: usize,
     pub(super) operations: usize,
     pub(super) unknown: usize,
-    /// What is wrong, in words.
+    /// A description of the violation, if there is one.
     pub(super) violation: Option<String>,
 }
 
@@ -61,7 +61,7 @@ impl Creators {
         }
     }
 
-    /// Ends the races and judges them.
+    /// Ends the races and checks their histories.
     pub(super) async fn finish(mut self) -> Result<Races, Failure> {
         self.stop.send_replace(true);
         while let Some(ended) = self.task.join_next().await {
@@ -123,7 +123,7 @@ async fn race(
     }
 }
 
-/// Asks once. Returns whether there is an answer, and what goes into the history.
+/// Sends one request. Returns whether its outcome is known, and the operation for the history.
 async fn ask(
     broker: SocketAddr,
     topic: &str,
@@ -139,7 +139,7 @@ async fn ask(
         Err(ClientError::Answered { code, .. }) if HARMLESS.contains(&code) => {
             return (false, None);
         }
-        // Whatever else went wrong: perhaps it was created, now or later.
+        // After any other error the topic may have been created, or may still be.
         Err(_) => None,
     };
     let returned = answer.map(|answer| (answer, now()));

@@ -1,5 +1,5 @@
-//! Faults of the disk and the wall clock of single nodes: a small library in C that is preloaded into the
-//! node, and a file per node through which it is steered.
+//! Disk and wall-clock faults of single nodes. A small C library is preloaded into each node and
+//! controlled through a file.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -91,7 +91,7 @@ impl Faults {
         Ok(i64::from_le_bytes(bytes))
     }
 
-    /// Takes all faults back.
+    /// Clears all faults.
     pub(super) fn clear(&self) -> Result<(), Failure> {
         for word in [
             Word::SyncErrno,

@@ -1,4 +1,4 @@
-//! librdkafka as a client, through a program in Python that says line by line what it sees.
+//! librdkafka as a client, through a Python program that reports each event as a line.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -16,10 +16,10 @@ use crate::process::workspace_root;
 use crate::wait;
 use crate::{Doing, Failure};
 
-/// The producer and the consumer, as the checker knows them.
+/// The ids of the producer and the consumer in the checker.
 const PRODUCER: u32 = 7;
 const CONSUMER: u32 = 7;
-/// From one burst of records to the next.
+/// The interval between bursts of records.
 const TICK: Duration = Duration::from_millis(50);
 /// Records per burst.
 const BURST: u32 = 10;
@@ -37,7 +37,7 @@ struct Lines {
     warnings: Vec<String>,
 }
 
-/// The client at work.
+/// The running client.
 #[derive(Debug)]
 pub(super) struct Librdkafka {
     pub(super) seen: Shared,
@@ -48,7 +48,7 @@ pub(super) struct Librdkafka {
 }
 
 impl Librdkafka {
-    /// Starts it on a topic of so many partitions.
+    /// Starts the client on a topic with this many partitions.
     pub(super) fn start(
         python: &str,
         brokers: &[SocketAddr],
@@ -89,7 +89,7 @@ impl Librdkafka {
         })
     }
 
-    /// Lets it finish; returns what was seen, and its warnings.
+    /// Lets the client finish, and returns its observations and warnings.
     pub(super) async fn stop(mut self, limit: Duration) -> Result<(Shared, Vec<String>), Failure> {
         self.stop.send_replace(true);
         let ending = async {
@@ -116,7 +116,7 @@ fn lock(lines: &Mutex<Lines>) -> std::sync::MutexGuard<'_, Lines> {
     lines.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes lines until told to stop; the end of its input tells the client.
+/// Writes lines until it is stopped. Closing the client's input then stops the client.
 async fn feed(
     mut stdin: ChildStdin,
     partitions: u32,
@@ -145,7 +145,7 @@ async fn feed(
     Ok(())
 }
 
-/// Takes in what the client says.
+/// Records the events that the client reports.
 async fn listen(
     stdout: ChildStdout,
     seen: Shared,
@@ -170,7 +170,7 @@ async fn listen(
                 if kind == "a" {
                     seen.acked(stamp, partition, Some(value), at.elapsed());
                 } else {
-                    // A failure says that it is not known to have been written, no more.
+                    // A failed delivery means only that the outcome is unknown.
                     *seen
                         .lock()
                         .setbacks

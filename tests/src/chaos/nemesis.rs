@@ -1,27 +1,27 @@
-//! What is done to the cluster, and in which order.
+//! The kinds of faults, and their schedule.
 
 use std::time::Duration;
 
 use rivven_core_types::Rng;
 
-/// One kind of harm.
+/// One kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Nemesis {
     /// `kill -9`, and a restart.
     Kill,
     /// `kill -9` of all nodes at once.
     KillAll,
-    /// SIGTERM: the node hands over and stops in order.
+    /// SIGTERM: the node hands over its leaderships and stops cleanly.
     Restart,
-    /// `kill -9` several times in a row, also while the node starts.
+    /// `kill -9` several times in succession, also while the node starts.
     Storm,
     /// SIGSTOP, later SIGCONT: the node believes that no time has passed.
     Pause,
     /// No packet between a node and its peers; clients still reach it.
     Isolate,
-    /// It hears its peers; they do not hear it.
+    /// A node's packets to its peers are dropped.
     Mute,
-    /// They hear it; it does not hear them.
+    /// The peers' packets to a node are dropped.
     Deaf,
     /// Two nodes do not reach each other; the third reaches both.
     Link,
@@ -35,7 +35,7 @@ pub enum Nemesis {
     Stall,
     /// Connections to a node break again and again.
     Reset,
-    /// Datagrams to all nodes are lost, doubled and reordered.
+    /// Datagrams to all nodes are lost, duplicated and reordered.
     Datagrams,
     /// The disk of a node is almost full.
     LowDisk,
@@ -51,7 +51,7 @@ pub enum Nemesis {
     Clock,
 }
 
-/// What a nemesis cannot do without.
+/// What a nemesis requires of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     /// Nothing but processes.
@@ -155,33 +155,33 @@ impl Nemesis {
         }
     }
 
-    /// Whether a node must stop rather than go on: its process is replaced afterwards.
+    /// Whether the node must stop on this fault. Its process is restarted afterwards.
     pub(super) const fn is_fatal(self) -> bool {
         matches!(self, Self::FullDisk | Self::SyncError | Self::WriteError)
     }
 }
 
-/// Whom it meets.
+/// The node that a fault is aimed at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// Whoever is the controller then.
+    /// The controller at that time.
     Controller,
-    /// Whoever leads this partition then, counted through all.
+    /// The leader at that time of the partition with this number, modulo the partition count.
     Leader(u32),
     /// The node with this index.
     Node(usize),
 }
 
-/// One harm of the schedule.
+/// One fault of the schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Episode {
     pub(super) nemesis: Nemesis,
     pub(super) target: Target,
-    /// How much, in units that the nemesis understands.
+    /// The severity. Each nemesis interprets it in its own way.
     pub(super) strength: u64,
-    /// For how long.
+    /// How long the fault lasts.
     pub(super) hold: Duration,
-    /// How long nothing happens before it.
+    /// The pause before the fault.
     pub(super) calm: Duration,
 }
 
@@ -229,7 +229,7 @@ impl Schedule {
             self.rng.below(1_000),
             self.rng.below(1_000),
         );
-        // Long enough for a session to time out now and then, short enough for many.
+        // Long enough for a session to time out now and then, and short enough for many episodes.
         let hold = match nemesis {
             Nemesis::Kill | Nemesis::KillAll | Nemesis::Restart => extra,
             Nemesis::Storm | Nemesis::Reset => 1_000,

@@ -1,5 +1,5 @@
-//! Network namespaces: each node has its own host on a bridge, with a packet filter and a queue that can
-//! lose, cut and slow down what the nodes say to each other.
+//! Network namespaces. Each node has its own host on a bridge, with a packet filter and a queue
+//! that can drop and slow down traffic between nodes.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -59,7 +59,7 @@ fn feed(program: &str, arguments: &[&str], input: &str) -> Result<(), Failure> {
 #[derive(Debug)]
 pub(super) struct Namespaces {
     bridge: String,
-    /// The first two bytes of all addresses are 10 and this, the third is `subnet`.
+    /// All addresses have the form `10.net.subnet.x`.
     net: u8,
     subnet: u8,
     names: Vec<String>,
@@ -90,7 +90,7 @@ impl Namespaces {
     fn add(&mut self, node: usize) -> Result<(), Failure> {
         let name = format!("{}-{}", self.bridge, node + 1);
         run("ip", &["netns", "add", &name])?;
-        // From here on it is removed with the others.
+        // From here on, `drop` removes the namespace.
         self.names.push(name.clone());
         let veth = format!("{}v{node}", self.bridge);
         let pair = ["link", "add", &veth, "type", "veth", "peer", "name", "eth0"];
@@ -122,7 +122,7 @@ impl Namespaces {
         }
     }
 
-    /// What runs a program on a node's host.
+    /// The command prefix that runs a program on a node's host.
     pub(super) fn prefix(&self, node: usize) -> Vec<OsString> {
         let name = self.names.get(node).map_or("", String::as_str);
         ["ip", "netns", "exec", name].map(OsString::from).to_vec()
@@ -133,7 +133,7 @@ impl Namespaces {
         feed("ip", &["netns", "exec", name, "nft", "-f", "-"], commands)
     }
 
-    /// What `from` sends to `to` vanishes.
+    /// Drops the packets from `from` to `to`.
     pub(super) fn cut(&self, from: usize, to: usize) -> Result<(), Failure> {
         let source = self.address(from);
         self.nft(
@@ -142,7 +142,7 @@ impl Namespaces {
         )
     }
 
-    /// Of what other nodes send to `node`, so many in a hundred packets vanish.
+    /// Drops this percentage of the packets from other nodes to `node`.
     pub(super) fn lose(&self, node: usize, percent: u64) -> Result<(), Failure> {
         for other in (0..self.names.len()).filter(|other| *other != node) {
             let source = self.address(other);
@@ -163,11 +163,11 @@ impl Namespaces {
         run("tc", &[&at[..], &how[..]].concat())
     }
 
-    /// Takes all faults of the network back.
+    /// Clears all network faults.
     pub(super) fn heal(&self) -> Result<(), Failure> {
         for (node, name) in self.names.iter().enumerate() {
             self.nft(node, "flush chain inet chaos input\n")?;
-            // An error means that there is no queue to be taken away.
+            // An error means that there is no queue to remove.
             drop(run(
                 "tc",
                 &["-n", name, "qdisc", "del", "dev", "eth0", "root"],
@@ -192,11 +192,11 @@ pub(super) struct SmallDisk {
     dir: tempfile::TempDir,
 }
 
-/// What is written to fill the disk, at a time.
+/// The size of each write that fills the disk.
 const FILLER_BYTES: usize = 1 << 20;
 
 impl SmallDisk {
-    /// Mounts one of so many MiB.
+    /// Mounts a disk of this many MiB.
     pub(super) fn new(mebibytes: u64) -> Result<Self, Failure> {
         let dir = tempfile::Builder::new().prefix("rivven-disk-").tempdir()?;
         let path = dir.path().display().to_string();
@@ -212,7 +212,7 @@ impl SmallDisk {
         self.dir.path()
     }
 
-    /// Writes until no more than so much of it is left, or nothing more fits. Returns how much it wrote.
+    /// Writes until at most `percent_left` is free or the disk is full. Returns the bytes written.
     pub(super) fn fill(&self, percent_left: u64) -> Result<u64, Failure> {
         let mut file = std::fs::File::create(self.path().join("filler"))?;
         let (block, mut written) = (vec![0; FILLER_BYTES], 0);
@@ -233,7 +233,7 @@ impl SmallDisk {
         }
     }
 
-    /// Makes room again.
+    /// Frees the space again.
     pub(super) fn free(&self) -> Result<(), Failure> {
         Ok(std::fs::remove_file(self.path().join("filler"))?)
     }
@@ -241,7 +241,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily, in case something still has a file open; the directory goes with its own value.
+        // Unmounts lazily, in case a file is still open. Dropping `dir` removes the directory.
         let path = self.dir.path().display().to_string();
         drop(run("umount", &["-l", &path]));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::nemesis::Nemesis;
 
-/// What `--help` says.
+/// What `--help` prints.
 pub const HELP: &str = "\
 Usage: chaos [--secs N | --hours N] [--episodes N] [--seed N] [--only NAME[,NAME...]] [--json]
 
@@ -35,7 +35,7 @@ pub enum Request {
 /// How to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChaosOptions {
-    /// For how long episodes are begun.
+    /// For how long new episodes are started.
     pub time: Duration,
     /// How many episodes at most.
     pub episodes: Option<usize>,
@@ -62,13 +62,13 @@ impl Default for ChaosOptions {
     }
 }
 
-/// Records per second that a run may be asked for.
+/// The maximum of `--rate`.
 const MAX_RATE: u64 = 20_000;
 /// Longest run, in seconds: a week.
 const MAX_SECS: u64 = 7 * 86_400;
 
 impl ChaosOptions {
-    /// Understands the arguments behind the program's name.
+    /// Parses the arguments after the program's name.
     pub fn parse(words: impl Iterator<Item = String>) -> Result<Request, String> {
         let mut options = Self::default();
         let mut words = words;

@@ -1,6 +1,8 @@
-//! What the kernel of a plain machine cannot do to a connection: delay it, stall it, break it; and
-//! delay, lose, double and reorder datagrams. A process of its own in front of a node's cluster port,
-//! steered by lines on its standard input; it ends with that.
+//! A proxy for the network faults that an ordinary kernel cannot inject. It delays, stalls and
+//! resets connections, and delays, drops, duplicates and reorders datagrams.
+//!
+//! It runs as a separate process in front of a node's cluster port. Lines on its standard input
+//! control it, and it exits when that input ends.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -24,26 +26,26 @@ use crate::{Doing, Failure};
 const CHUNK_BYTES: usize = 16 << 10;
 /// Chunks that a slow connection holds.
 const MAX_CHUNKS: usize = 256;
-/// Datagrams that wait at once.
+/// The maximum number of delayed datagrams.
 const MAX_DATAGRAMS: usize = 4_096;
-/// Peers whose datagrams are told apart.
+/// The maximum number of peers with a socket of their own.
 const MAX_PEERS: usize = 256;
 const MAX_DATAGRAM_BYTES: usize = 65_536;
 
-/// What is done to what passes.
+/// The faults that the proxy applies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Mischief {
-    /// Everything is late by this and up to as much again, in ms.
+    /// The delay in milliseconds. Datagrams get up to as much again as jitter.
     pub(super) delay_ms: u64,
     /// Nothing passes.
     pub(super) stalls: bool,
-    /// Of a hundred datagrams so many are lost.
+    /// The percentage of datagrams that are dropped.
     pub(super) loss_percent: u64,
-    /// So many come twice.
+    /// The percentage of datagrams that are duplicated.
     pub(super) twice_percent: u64,
-    /// So many come late, behind others.
+    /// The percentage of datagrams that are reordered.
     pub(super) late_percent: u64,
-    /// Raised to break all connections.
+    /// Incremented to reset all connections.
     pub(super) resets: u64,
 }
 
@@ -112,7 +114,7 @@ impl Proxy {
         })
     }
 
-    /// From now on it does this.
+    /// Applies these faults from now on.
     pub(super) fn set(&mut self, mischief: Mischief) -> Result<(), Failure> {
         let line = Mischief {
             resets: self.resets,
@@ -164,7 +166,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, mischief: watch::Rece
         };
         let mischief = mischief.clone();
         connections.spawn(async move {
-            // While nothing passes, nobody answers either.
+            // While traffic is stalled, new connections stall too.
             let mut passes = mischief.clone();
             if passes.wait_for(|now| !now.stalls).await.is_err() {
                 return;
@@ -184,7 +186,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, mischief: watch::Rece
     }
 }
 
-/// Copies one direction, each chunk when its time has come.
+/// Copies one direction, delaying each chunk.
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -221,7 +223,7 @@ async fn pump(
     tokio::join!(read, write);
 }
 
-/// Passes datagrams on, through a socket per peer so that answers find their way back.
+/// Forwards datagrams, through one socket per peer so that replies can be routed back.
 async fn datagrams(
     near: Arc<UdpSocket>,
     target: SocketAddr,
@@ -240,7 +242,8 @@ async fn datagrams(
         let payload = buffer.get(..length).unwrap_or_default().to_vec();
         if !peers.contains_key(&from) {
             if peers.len() >= MAX_PEERS {
-                // A restarted process comes from new ports: forget them all, they come back.
+                // Restarted processes use new ports. Forget all peers; the live ones are added
+                // again.
                 peers.clear();
                 tasks.abort_all();
             }
@@ -256,7 +259,7 @@ async fn datagrams(
                 let mut waiting = JoinSet::new();
                 loop {
                     while waiting.try_join_next().is_some() {}
-                    // A port that nobody listens on is an error of the next call only.
+                    // An unreachable port fails only one call.
                     let Ok((length, _)) = far.recv_from(&mut buffer).await else {
                         continue;
                     };

@@ -1,4 +1,4 @@
-//! What a run showed.
+//! The result of a run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -69,20 +69,20 @@ impl ChaosReport {
         }
     }
 
-    /// Something could not be done here.
+    /// Records that something could not run on this machine.
     pub(super) fn skip(&mut self, teller: &Teller, name: &str, reason: &str) {
         teller.line(&format!("SKIPPED {name}: {reason}"));
         self.skipped.push(name.to_owned());
     }
 
-    /// Something is wrong.
+    /// Records a violation.
     pub(super) fn violation(&mut self, teller: &Teller, who: &str, text: &str) {
         let line = format!("VIOLATION ({who}): {text}");
         teller.line(&line);
         self.violations.push(line);
     }
 
-    /// Writes down what was wrong beside the files that are kept: the output of a long run may be gone.
+    /// Saves the violations beside the kept files, because the output of a long run may be lost.
     pub(super) fn keep(&self, dir: &Path) -> io::Result<()> {
         let text = format!("seed {}\n{}\n", self.seed, self.violations.join("\n"));
         std::fs::write(dir.join("violations.txt"), text)
@@ -117,7 +117,7 @@ impl ChaosReport {
         self.violations.is_empty()
     }
 
-    /// The summary for a person.
+    /// Prints the summary.
     pub(super) fn tell(&self, teller: &Teller) {
         teller.line("\nnemesis      episodes  longest recovery  longest wait for an ack");
         for (nemesis, harm) in &self.harms {
@@ -144,7 +144,7 @@ impl ChaosReport {
         ));
     }
 
-    /// Everything on one line.
+    /// The report as one line of JSON.
     pub(super) fn to_json(&self) -> String {
         let mut figures = vec![
             Figure {

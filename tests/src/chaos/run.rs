@@ -1,4 +1,4 @@
-//! One run: start, harm, heal, again; then judge.
+//! One run: starts the cluster, injects and heals faults repeatedly, and checks the result.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -26,15 +26,15 @@ const OTHER_TOPIC: &str = "librdkafka";
 const OTHER_PARTITIONS: u32 = 3;
 const REPLICAS: i16 = 3;
 const MIN_ISR: i32 = 2;
-/// The small disk's room for everything but records, what a record takes there, and the most that it may
-/// take from memory.
+/// The small disk's space for everything but records, the space of one record, and the disk's
+/// maximum size.
 const DISK_MEBIBYTES: u64 = 96;
 const BYTES_PER_RECORD: u64 = 200;
 const MAX_DISK_MEBIBYTES: u64 = 2_048;
 /// What an episode takes on average, with its recovery.
 const SECS_PER_EPISODE: u64 = 10;
 
-/// Runs; false if anything was wrong. Only a failure to run at all is an error.
+/// Returns false if a check failed, and an error only if the run could not start.
 pub async fn run_chaos(options: ChaosOptions) -> Result<bool, Failure> {
     let teller = Teller::new();
     let seed = options
@@ -95,11 +95,11 @@ struct Run {
     teller: Teller,
     options: ChaosOptions,
     report: ChaosReport,
-    /// The harm that has not been undone yet, and to which node it was done.
+    /// The fault that has not been healed yet, and its target node.
     under_way: Option<(Episode, usize)>,
 }
 
-/// All that asks something of the cluster.
+/// All clients of the cluster.
 struct Clients {
     own: Workload,
     creators: Creators,
@@ -114,7 +114,7 @@ impl Run {
         let outcome = self.episodes(nemeses, started, &mut clients).await;
         self.report.secs = started.elapsed().as_secs();
         if let Err(failure) = &outcome {
-            // What was acknowledged must be there all the more when something went wrong.
+            // Acknowledged records are checked even after a failed episode.
             let text = format!("given up: {failure}; now the final judgement");
             self.teller.line(&text);
             if let Some((episode, target)) = self.under_way.take()
@@ -266,7 +266,7 @@ impl Run {
         }
     }
 
-    /// Stops all nodes in order and compares what they leave behind.
+    /// Stops all nodes cleanly and compares their logs.
     async fn compare(&mut self, read: &[ReadPartition]) -> Result<(), Failure> {
         self.stage.cluster.wait_in_sync(LIMIT).await?;
         for node in 0..NODES {
@@ -297,7 +297,7 @@ fn disk_mebibytes(options: &ChaosOptions) -> u64 {
     (DISK_MEBIBYTES + records).min(MAX_DISK_MEBIBYTES)
 }
 
-/// The figure of a duration, in ms.
+/// A duration in milliseconds.
 pub(super) fn millis(duration: Duration) -> usize {
     usize::try_from(duration.as_millis()).unwrap_or(usize::MAX)
 }

@@ -1,4 +1,4 @@
-//! The cluster with everything that can harm it.
+//! The cluster and the means to inject faults into it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::wait;
 use crate::{Doing, Failure};
 
 pub(super) const NODES: usize = 3;
-/// How long the cluster may take to be whole again after any harm.
+/// How long the cluster may take to recover from any fault.
 pub(super) const LIMIT: Duration = Duration::from_secs(120);
-/// The port behind the proxy, on hosts of their own.
+/// The port behind the proxy, when each node has its own host.
 const INNER_PORT: u16 = 9193;
 /// The node whose disk can be filled.
 const SMALL_DISK: usize = 2;
@@ -27,7 +27,7 @@ const DAY_MS: u64 = 86_400_000;
 /// A cluster, its network, its disks and its clocks.
 #[derive(Debug)]
 pub(super) struct Stage {
-    // In this order: the processes end before what they stand on is removed.
+    // Drop order: the processes end before their network and disks are removed.
     pub(super) cluster: ProcessCluster,
     proxies: Vec<Proxy>,
     faults: Vec<Faults>,
@@ -36,7 +36,7 @@ pub(super) struct Stage {
     _files: TempDir,
 }
 
-/// Whether a nemesis can do its work here; otherwise why not.
+/// Why a nemesis cannot run on this machine, if it cannot.
 pub(super) fn obstacle(nemesis: Nemesis) -> Option<String> {
     match nemesis.need() {
         Need::Nothing => None,
@@ -174,7 +174,7 @@ impl Stage {
         proxy.ok_or_else(|| Failure::new(format!("no proxy {node}")))
     }
 
-    /// Does the harm; says what exactly it was.
+    /// Injects the fault, and returns a description of its parameters.
     pub(super) async fn strike(
         &mut self,
         episode: &Episode,
@@ -252,7 +252,7 @@ impl Stage {
         Ok(String::new())
     }
 
-    /// What the proxies can do.
+    /// Injects a fault through the proxies.
     async fn interfere(&mut self, episode: &Episode, node: usize) -> Result<String, Failure> {
         let strength = episode.strength;
         let mut mischief = Mischief::default();
@@ -296,8 +296,8 @@ impl Stage {
         Ok(format!("{kills} times"))
     }
 
-    /// Takes the harm back and starts what does not run. A node that had to stop is replaced by a new
-    /// process; any other that ended is a failure.
+    /// Heals the fault and restarts the nodes that it stopped. Any other node that has exited is a
+    /// failure.
     pub(super) async fn heal(&mut self, episode: &Episode, node: usize) -> Result<String, Failure> {
         let mut said = String::new();
         match episode.nemesis {

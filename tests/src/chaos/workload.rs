@@ -1,5 +1,5 @@
-//! What runs while the cluster is harmed: our own producers and consumers, which tell the checker of
-//! everything that they do and see.
+//! The load during the faults: our own producers and consumers, which report every send,
+//! acknowledgement and read to the checker.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +16,7 @@ use crate::kafka::{
 use crate::wait;
 use crate::{Doing, Failure};
 
-/// How often a producer is given records, and acknowledgements are looked at.
+/// How often a producer is given records and its acknowledgements are collected.
 const TICK: Duration = Duration::from_millis(20);
 /// The pause of a consumer after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
@@ -29,7 +29,7 @@ const FINAL_CONSUMER: u32 = u32::MAX;
 /// How long a partition may acknowledge nothing before a producer gives up.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(240);
 
-/// What all clients of one topic have told.
+/// What all clients of one topic have reported.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) log: AppendLog,
@@ -42,7 +42,7 @@ pub(super) struct Seen {
     pub(super) setbacks: BTreeMap<String, usize>,
 }
 
-/// What is seen of one topic, shared by its clients.
+/// The observations of one topic, shared by its clients.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Shared(Arc<Mutex<Seen>>);
 
@@ -68,7 +68,7 @@ impl Shared {
         std::mem::take(&mut self.lock().longest_wait)
     }
 
-    /// Reads everything once more and judges all that was seen.
+    /// Reads the whole topic once more and checks all observations.
     pub(super) async fn finish(
         self,
         client: &KafkaClient,
@@ -93,7 +93,7 @@ impl Shared {
     }
 }
 
-/// Producers and consumers at work.
+/// The running producers and consumers.
 #[derive(Debug)]
 pub(super) struct Workload {
     pub(super) seen: Shared,
@@ -181,7 +181,7 @@ impl Feed {
         while !*stopped.borrow() {
             let elapsed = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
             let due = self.rate.saturating_mul(elapsed) / 1_000;
-            // After an outage it goes on at its pace instead of making up for what it missed.
+            // After an outage the producer resumes its pace instead of catching up.
             sent = sent.max(due.saturating_sub(self.rate));
             while sent < due {
                 self.send().await?;
@@ -213,7 +213,7 @@ impl Feed {
     }
 }
 
-/// Tells the checker of acknowledgements until everything is acknowledged.
+/// Reports acknowledgements to the checker until everything is acknowledged.
 async fn tell_acks(
     progress: Arc<Progress>,
     producer: u32,
@@ -234,7 +234,7 @@ async fn tell_acks(
     }
 }
 
-/// Reads a partition until told to stop.
+/// Reads a partition until it is stopped.
 async fn follow(
     mut tail: Tail,
     partition: u32,

@@ -10,10 +10,10 @@ use super::targets::{Target, find};
 use crate::process::workspace_root;
 use crate::{Doing, Failure};
 
-/// Names the target to the program that cargo-fuzz builds.
+/// The variable that selects the target in the program that cargo-fuzz builds.
 const TARGET: &str = "RIVVEN_FUZZ_TARGET";
 
-/// What libFuzzer gives its inputs to: the decoder that `RIVVEN_FUZZ_TARGET` names.
+/// The decoder that `RIVVEN_FUZZ_TARGET` names, as a function for libFuzzer.
 pub fn guided_decoder() -> Result<impl FnMut(&[u8]), Failure> {
     let target = find(&std::env::var(TARGET).doing(|| format!("reading {TARGET}"))?)?;
     let mut decode = (target.decoder)()?;
@@ -25,7 +25,8 @@ pub fn guided_decoder() -> Result<impl FnMut(&[u8]), Failure> {
     })
 }
 
-/// Runs cargo-fuzz, from the samples and what earlier runs have kept; false if it fails or finds something.
+/// Runs cargo-fuzz, seeded with the samples and the inputs that earlier runs kept. Returns false if
+/// it fails or has a finding.
 pub(super) fn run_guided(target: &Target, options: &FuzzOptions) -> Result<bool, Failure> {
     let root = workspace_root();
     let work = root.join("target/libfuzzer");

@@ -1,12 +1,12 @@
-//! Changes to bytes.
+//! Random mutations of byte strings.
 
 use rivven_core_types::Rng;
 
 /// Longest input that is made, in bytes.
 const MAX_BYTES: usize = 8 << 10;
-/// Longest piece that is cut out, doubled or put in.
+/// The longest piece that is removed, duplicated or inserted.
 const MAX_PIECE: usize = 64;
-/// Values at which decoders change their minds.
+/// Boundary values of integer types.
 const EDGES: [u64; 16] = [
     0,
     1,
@@ -31,7 +31,7 @@ fn below(rng: &mut Rng, bound: usize) -> usize {
     usize::try_from(rng.below(bound)).unwrap_or(0)
 }
 
-/// A changed copy of `from`; one in eight is unchanged, half of the others are changed in one place.
+/// A mutated copy of `from`. One in eight is unchanged, and half of the others change in one place.
 pub(super) fn mutate(rng: &mut Rng, from: &[u8], other: &[u8]) -> Vec<u8> {
     let mut bytes = from.to_vec();
     if rng.below(8) == 0 {
@@ -80,7 +80,7 @@ fn change(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
             drop(bytes.splice(at..at, new));
         }
         10 => {
-            // Its end from another one.
+            // Splice in the end of another input.
             let from = below(rng, other.len() + 1);
             bytes.truncate(at);
             bytes.extend_from_slice(other.get(from..).unwrap_or_default());
@@ -89,7 +89,7 @@ fn change(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     }
 }
 
-/// Writes a number of 1, 2, 4 or 8 bytes, in either order.
+/// Writes a number of 1, 2, 4 or 8 bytes, in either byte order.
 fn overwrite(rng: &mut Rng, bytes: &mut [u8], at: usize) {
     let value = EDGES.get(below(rng, EDGES.len())).copied().unwrap_or(0);
     let width = 1 << rng.below(4);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// What `--help` says.
+/// What `--help` prints.
 pub const HELP: &str = "\
 Usage: fuzz [--secs N] [--executions N] [--target NAME] [--seed N] [--json | --guided]
        fuzz --target NAME --input HEX
@@ -33,7 +33,7 @@ pub enum Request {
 /// How to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FuzzOptions {
-    /// For each target.
+    /// The time for each target.
     pub time: Duration,
     /// Inputs for each target, at most.
     pub executions: u64,
@@ -64,7 +64,7 @@ impl Default for FuzzOptions {
 }
 
 impl FuzzOptions {
-    /// Understands the arguments behind the program's name.
+    /// Parses the arguments after the program's name.
     pub fn parse(words: impl Iterator<Item = String>) -> Result<Request, String> {
         let mut options = Self::default();
         let (mut words, mut is_timed) = (words, false);

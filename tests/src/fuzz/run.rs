@@ -1,4 +1,4 @@
-//! The loop.
+//! The fuzzing loop.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -21,16 +21,17 @@ use super::targets::{Decode, Target, find, targets};
 use crate::process::workspace_root;
 use crate::{Doing, Failure};
 
-/// Memory that the whole program may have: a decoder that wants more ends it.
+/// The memory limit of the program. A decoder that allocates more aborts it.
 const MAX_MEMORY_BYTES: u64 = 2 << 30;
 /// An input that takes longer is a finding.
 pub(super) const MAX_TIME: Duration = Duration::from_secs(5);
-/// Inputs between two looks at the clock.
+/// The number of inputs between two checks of the clock.
 const ROUND: u64 = 256;
-/// The least share of inputs that must decode, in per cent: otherwise only the first checks are tested.
+/// The minimum percentage of inputs that must decode. Below it, only a decoder's first checks are
+/// tested.
 const LEAST_DECODED: u64 = 10;
 
-/// What one target showed.
+/// The result of one target.
 #[derive(Debug, Default)]
 struct Tally {
     executions: u64,
@@ -160,7 +161,7 @@ fn run_target(target: &Target, options: &FuzzOptions, seed: u64) -> Result<Tally
     let mut old = corpus.clone().into_iter();
     while tally.executions < options.executions && started.elapsed() < options.time {
         for _ in 0..ROUND.min(options.executions - tally.executions) {
-            // Each of the corpus as it is first.
+            // Run each corpus entry unchanged first.
             let input = old.next().unwrap_or_else(|| {
                 let from = pick(&mut rng, &corpus);
                 let other = pick(&mut rng, &corpus);
@@ -187,7 +188,7 @@ fn pick<'a>(rng: &mut Rng, corpus: &'a [Vec<u8>]) -> &'a [u8] {
 }
 
 impl Tally {
-    /// Decodes one input; tells what is wrong, if anything is.
+    /// Decodes one input, and returns the finding if there is one.
     fn try_input(&mut self, decode: &mut Decode, input: &[u8]) -> Option<String> {
         self.executions += 1;
         let mut timed = || {
@@ -197,7 +198,7 @@ impl Tally {
         };
         let (mut outcome, mut took) = timed();
         if took > MAX_TIME {
-            // The machine may have stood still; an input that is slow is so again.
+            // The machine may have been paused. A slow input is slow on a second try too.
             (outcome, took) = timed();
         }
         self.slowest = self.slowest.max(took);

@@ -32,7 +32,7 @@ fn name(text: &str) -> Result<NodeName, Failure> {
     NodeName::new(text).doing(|| "a sample's name".to_owned())
 }
 
-/// Frames of every type, without a seal.
+/// Frames of every type, without a MAC.
 pub(super) fn frames() -> Samples {
     let types = [
         FrameType::Handshake,
@@ -71,8 +71,8 @@ pub(super) fn identity(text: &str) -> Result<LocalIdentity, Failure> {
     })
 }
 
-/// The messages of a handshake, each behind a byte that says whom it is for: 0 and 1 the responder, 2 and 3
-/// the initiator, 4 the responder on a channel that has proved who the other is.
+/// The messages of a handshake. Each is prefixed with a byte that selects its receiver: 0 and 1 the
+/// responder, 2 and 3 the initiator, 4 the responder on an authenticated channel.
 pub(super) fn handshakes() -> Samples {
     let what = || "a sample handshake".to_owned();
     let entropy = SeededEntropy::new(1);
@@ -98,7 +98,7 @@ pub(super) fn handshakes() -> Samples {
     Ok(samples)
 }
 
-/// Two members that talk insecurely; `boot_id` tells lives apart.
+/// A failure detector without authentication. The fixed `boot_id` identifies its process start.
 pub(super) fn detector(text: &str, port: u16, seed: u64) -> Result<Detector, Failure> {
     let info = NodeInfo::new(name(text)?, address(port + 1)?, address(port)?);
     let config = SwimConfig {
@@ -114,7 +114,7 @@ fn address(port: u16) -> Result<Address, Failure> {
     Address::new("127.0.0.1", port).doing(|| "a sample's address".to_owned())
 }
 
-/// Puts the checksum of a datagram to `b` right.
+/// Repairs the checksum of a datagram to `b`.
 pub(super) fn reseal_datagram(input: &mut [u8]) {
     if let Ok(receiver) = NodeName::new("b") {
         rivven_swim::fuzzing::reseal(&receiver, input);
@@ -272,7 +272,7 @@ pub(super) fn images() -> Samples {
     Ok(samples)
 }
 
-/// Record batches: with and without keys, a producer, several in a row.
+/// Record batches: with and without keys, with a producer id, and several concatenated.
 pub(super) fn batches() -> Samples {
     let what = || "a sample batch".to_owned();
     let plain = BatchBuilder::new(1_000).record(1_000, None, Some(b"value"));
@@ -522,12 +522,12 @@ fn group_requests() -> Samples {
     Ok(samples)
 }
 
-/// Raft messages, each behind a byte that names its kind.
+/// Raft messages, each prefixed with a byte that names its kind.
 pub(super) fn raft() -> Samples {
     Ok(tagged(rivven_raft_store::fuzzing::samples()))
 }
 
-/// A follower's fetch and its answer.
+/// A follower's fetch and its response.
 pub(super) fn fetches() -> Samples {
     Ok(tagged(rivven_isr::fuzzing::samples()))
 }
@@ -537,7 +537,7 @@ fn tagged(samples: Vec<(u8, Vec<u8>)>) -> Vec<Vec<u8>> {
     samples.into_iter().map(join).collect()
 }
 
-/// What coordinators say to each other.
+/// The messages between coordinators.
 pub(super) fn coordination() -> Samples {
     rivven_coordinator::fuzzing::samples().ok_or_else(|| Failure::new("no samples"))
 }
@@ -553,7 +553,7 @@ pub(super) fn snapshot_files() -> Samples {
     [empty, metadata()?].into_iter().map(file).collect()
 }
 
-/// Of the golden bytes of the groups, those whose name is chosen.
+/// The golden bytes of the consumer groups whose names `chooses` accepts.
 fn golden_of_groups(chooses: fn(&str) -> bool) -> Samples {
     let golden = include_str!("../../../crates/consumer-groups/src/tests/golden.txt");
     let chosen = golden.lines().filter_map(|line| {

@@ -1,4 +1,4 @@
-//! What is fuzzed.
+//! The decoders that are fuzzed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const LIFE: u64 = 1_000;
 
 /// A decoder with its state: whether an input decodes.
 pub(super) type Decode = Box<dyn FnMut(&[u8]) -> bool>;
-/// Puts right, in a changed input, what a decoder checks first.
+/// Repairs what a decoder checks first in a mutated input, such as a checksum.
 pub(super) type Repair = fn(&mut Rng, &mut [u8]);
 
 /// One decoder.
@@ -162,7 +162,7 @@ pub const fn targets() -> [Target; 14] {
     ]
 }
 
-/// For a decoder that takes the first byte apart.
+/// Adapts a decoder that takes the first byte as a separate argument.
 fn tagged(decodes: fn(u8, &[u8]) -> bool) -> Decode {
     Box::new(move |input| {
         input
@@ -196,7 +196,7 @@ fn entry(index: u64, command: &[u8]) -> [CommittedEntry; 1] {
     }]
 }
 
-/// Each operation meets every state of the samples' history.
+/// Applies each operation to every state of the samples' history.
 fn group_command() -> Result<Decode, Failure> {
     let mut machine = GroupsStateMachine::new(Arc::new(|_| ()));
     let mut states = Vec::new();
@@ -214,9 +214,10 @@ fn group_command() -> Result<Decode, Failure> {
     }))
 }
 
-/// Puts the checksums of a snapshot file right, as far as its lengths lead (docs/formats.md).
+/// Repairs the checksums of a snapshot file, as far as its length fields are valid
+/// (docs/formats.md).
 fn reseal_snapshot(mut rest: &mut [u8]) {
-    // Header and frames each begin with a head that ends in the length of what follows.
+    // The header and each frame start with a prefix that ends in the length of what follows.
     let (mut head, mut crc) = (10, 0);
     while let Some(length) = rest.get(..head).and_then(<[u8]>::last_chunk) {
         let length = head + u32::from_le_bytes(*length) as usize;
@@ -229,7 +230,7 @@ fn reseal_snapshot(mut rest: &mut [u8]) {
     }
 }
 
-/// Frames come in pieces: what is decoded must not depend on where they are cut.
+/// Frames arrive in pieces. The result must not depend on where they are split.
 fn frame(input: &[u8]) -> bool {
     let mut whole = BytesMut::from(input);
     let mut decoder = FrameDecoder::new(1, MAX_PAYLOAD, None);
@@ -295,7 +296,7 @@ fn swim() -> Result<Decode, Failure> {
         let mut out = Vec::new();
         let now = MonoTime::default();
         detector.handle(now, Input::Datagram { from, payload }, &mut out);
-        // Whatever is dropped for another reason has been read.
+        // A datagram that is dropped for any other reason has been decoded.
         let unread = |output: &Output| {
             let Output::Event(Event::Dropped { reason }) = output else {
                 return false;

@@ -1,4 +1,4 @@
-//! Nodes that come back on new addresses, or on each other's.
+//! Nodes that restart on new addresses, or on each other's.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::marks::Mark;
 use super::operational::up_to;
 use super::stage::Stage;
 
-/// How long a move is watched for its registration. It may be overtaken by the next move.
+/// How long to wait for a moved node to register. The next move may supersede it.
 const WATCH: Duration = Duration::from_secs(20);
 
 /// Kills the first one, the first two or all of `nodes`, and starts them on other addresses.
@@ -62,7 +62,7 @@ pub(super) fn is_registered_at(stage: &Stage, n: usize, address: SocketAddr) -> 
     })
 }
 
-/// After recovery, the metadata has the present address of every node.
+/// Checks that, after recovery, the metadata has the current address of every node.
 pub(super) fn check_addresses(stage: &Stage) {
     for node in stage.living() {
         let (n, address) = (node.number, stage.cluster().nodes[node.number].address);

@@ -1,4 +1,5 @@
-//! An administrator at work: topics come, move and go, leaders and controllers change on request.
+//! An administrator that creates, reassigns and deletes topics, and requests leader and controller
+//! changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,12 +13,12 @@ use super::plan::Plan;
 use super::stage::{Node, Stage};
 use super::world::SimCluster;
 
-/// How long a wish may take.
+/// The timeout of one request.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// Most topics that are created in a run.
+/// The maximum number of topics created in a run.
 const MAX_TOPICS: u64 = 40;
 
-/// So many of the three nodes.
+/// The names of `count` random nodes out of the three.
 fn some_nodes(rng: &mut Rng, count: usize) -> Vec<NodeName> {
     let mut names: Vec<NodeName> = (1..=3)
         .filter_map(|n| NodeName::new(format!("node-{n}")).ok())
@@ -27,7 +28,7 @@ fn some_nodes(rng: &mut Rng, count: usize) -> Vec<NodeName> {
     names
 }
 
-/// The next node to be asked, after a pause; `None` if it does not answer.
+/// Pauses, then picks a random node. Returns `None` if that node is unreachable.
 async fn next_node(stage: &Stage, rng: &mut Rng) -> Option<Node> {
     let pause = 200 + rng.below(1_500);
     tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -39,8 +40,8 @@ async fn next_node(stage: &Stage, rng: &mut Rng) -> Option<Node> {
     Some(node)
 }
 
-/// Moves partitions that are being written to two or three nodes, and calls some of that off (KIP-455), until the faults
-/// end.
+/// Until the faults end, reassigns partitions that clients write to two or three nodes, and cancels
+/// some of the reassignments (KIP-455).
 pub(super) async fn move_replicas(stage: Arc<Stage>, mut partitions: Vec<PartitionId>) {
     let mut rng = stage.fork_rng();
     while !stage.healing.load(Ordering::Relaxed) {
@@ -84,7 +85,7 @@ impl Administrator {
         }
     }
 
-    /// Works until it is aborted.
+    /// Runs until the task is aborted.
     pub(super) async fn run(mut self) {
         loop {
             let Some(node) = &next_node(&self.stage, &mut self.rng).await else {
@@ -139,7 +140,7 @@ impl Administrator {
         }
     }
 
-    /// Two of the three nodes are to hold a topic (KIP-455).
+    /// Reassigns a topic to two of the three nodes, or cancels its reassignment (KIP-455).
     async fn reassign(&mut self, node: &Node) {
         let Some(topic) = self.some_topic() else {
             return;

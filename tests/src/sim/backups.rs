@@ -1,4 +1,4 @@
-//! The fault of an operator who puts a node back on an older copy of its data directory.
+//! An operator restores a node from an older copy of its data directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ pub(super) fn remembered_generation(disk: &MemVfs, n: usize) -> Option<u64> {
     generation(disk, &format!("peer = node-{} ", n + 1))
 }
 
-/// Whether every other node durably remembers a later generation of node `n` than the backup has. The
-/// cluster promises to recognise a backup only then.
+/// Whether every other node has durably stored a later generation of node `n` than the backup has.
+/// Only then is the cluster guaranteed to detect the backup.
 pub(super) fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool {
     let cluster = stage.cluster();
     let copied = generation(backup, "generation = ").unwrap_or(0);
@@ -48,8 +48,8 @@ pub(super) fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool 
         && others.all(|(_, node)| remembers(&node.disk))
 }
 
-/// Copies the disk of node `n` as it is now. After `age`, once the other nodes hold everything, kills the
-/// node and starts it on the copy after `down`.
+/// Copies the disk of node `n`. After `age`, once the other nodes hold all committed records, kills
+/// the node, and starts it on the copy after `down`.
 pub(super) fn back_up_and_restore(stage: &Arc<Stage>, n: usize, age: Duration, down: Duration) {
     let backup = stage.cluster().nodes[n].disk.copy().restart_process();
     backup.heal();

@@ -1,5 +1,5 @@
-//! Members of a consumer group that speak the classic protocol: all give everything up, join, and one of them
-//! assigns.
+//! Group members that use the classic protocol: in a rebalance all members revoke their partitions
+//! and rejoin, and the group leader assigns.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use super::group_seat::{Seat, subscribed};
 use super::marks::Mark;
 use super::stage::{Node, Stage};
 
-/// How long an answer may take: of a join and of a sync as long as the slowest member takes.
+/// Request timeouts. JoinGroup and SyncGroup take longer, because they wait for the slowest member.
 const PATIENCE: Duration = Duration::from_secs(4);
 const JOIN_PATIENCE: Duration = Duration::from_secs(15);
 const SESSION_MILLIS: u32 = 6_000;
 const REBALANCE_MILLIS: u32 = 8_000;
-/// A partition in an assignment: its topic, its index.
+/// The encoded size of a partition in an assignment: topic id and index.
 const PARTITION_BYTES: usize = 20;
 
-/// A member.
+/// A member of a classic group.
 pub(super) struct ClassicConsumer {
     seat: Seat,
     topics: Vec<TopicName>,
     id: Option<MemberId>,
-    /// The generation that it is in with its share; none while it has to join.
+    /// The generation of its current assignment; `None` while it has to join.
     generation: Option<Epoch>,
     owned: BTreeSet<PartitionId>,
 }
@@ -50,7 +50,7 @@ impl ClassicConsumer {
         }
     }
 
-    /// Works until it is aborted.
+    /// Runs until the task is aborted.
     pub(super) async fn run(mut self) {
         while self.seat.stage.violation().is_none() {
             self.seat.pause(100, 700).await;
@@ -67,7 +67,7 @@ impl ClassicConsumer {
         }
     }
 
-    /// It leaves, or its process ends without a word; another comes in its place.
+    /// Leaves the group, or disappears without notice. A new member then takes its place.
     async fn go(&mut self) {
         let Some(id) = self.id.take() else { return };
         self.give_up(&id);
@@ -88,7 +88,7 @@ impl ClassicConsumer {
         self.seat.pause(1, 8_000).await;
     }
 
-    /// It has to join again, and owns nothing until then.
+    /// Revokes all partitions until the member has rejoined.
     fn give_up(&mut self, id: &MemberId) {
         if let Some(generation) = self.generation.take() {
             self.owned.clear();
@@ -190,7 +190,7 @@ impl ClassicConsumer {
     }
 }
 
-/// Deals the partitions out.
+/// Assigns the partitions round-robin.
 fn assign(joined: &Joined, partitions: &[PartitionId]) -> Vec<(MemberId, Bytes)> {
     let members = joined.members.len();
     let share = |n: usize| {

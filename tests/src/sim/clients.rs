@@ -1,4 +1,4 @@
-//! Producers and consumers: as librdkafka behaves, straight on the replication managers.
+//! Producers and consumers that behave like librdkafka but call the replication managers directly.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::history::Value;
 use super::marks::Mark;
 use super::stage::{Node, Stage};
 
-/// Longest pause of a client after an error, in milliseconds.
+/// The maximum backoff of a client after an error, in milliseconds.
 const MAX_BACKOFF_MILLIS: u64 = 200;
 
 struct Pending {
@@ -27,12 +27,12 @@ struct Pending {
     records: i32,
 }
 
-/// The leader as a client knows it: never one of an older epoch than it has heard of (KIP-320).
+/// A client's cached leader. The client ignores metadata with an older leader epoch (KIP-320).
 pub(super) struct Route {
     partition: PartitionId,
     epoch: LeaderEpoch,
     leader: Option<Node>,
-    /// The follower to which the leader has sent a consumer (KIP-392).
+    /// The follower to which the leader has redirected a consumer (KIP-392).
     read_replica: Option<Node>,
 }
 
@@ -46,7 +46,7 @@ impl Route {
         }
     }
 
-    /// Asks a random living node for the leader.
+    /// Asks a random running node for the leader.
     pub(super) fn refresh(&mut self, stage: &Stage, rng: &mut Rng) {
         let living = stage.living();
         let Some(asked) = pick(rng, &living) else {
@@ -79,7 +79,7 @@ impl Route {
     }
 }
 
-/// The living node that is this broker.
+/// The running node that is registered as `broker`.
 fn node_of(living: &[Node], broker: BrokerId) -> Option<Node> {
     let is_it = |node: &&Node| {
         let state = node.coordinator.cluster_state();
@@ -98,12 +98,12 @@ async fn pause(rng: &mut Rng, up_to_millis: u64) {
     tokio::time::sleep(Duration::from_millis(1 + rng.below(up_to_millis))).await;
 }
 
-/// An idempotent producer of one partition: several batches in flight, repeated in order under their
-/// first sequence numbers until each is acknowledged.
+/// An idempotent producer of one partition. It keeps several batches in flight, and retries them in
+/// order with their original sequence numbers until each is acknowledged.
 pub(super) struct Producer {
     pub(super) id: i64,
     pub(super) partition: PartitionId,
-    /// Below [`Acks::All`] it is not idempotent and tries nothing twice.
+    /// With less than [`Acks::All`] the producer is not idempotent and never retries.
     pub(super) acks: Acks,
     pub(super) in_flight: usize,
     pub(super) think_millis: u64,
@@ -124,7 +124,8 @@ impl Producer {
         let mut window: VecDeque<Pending> = VecDeque::new();
         let mut next = 0;
         while stage.violation().is_none() {
-            // Nothing new overtakes what has to be sent again: a broker remembers the last five batches.
+            // New batches wait until all retries are done, because a broker remembers only the last
+            // five batches.
             let fresh = window.is_empty() && !(self.writes_once && next > 0);
             while fresh && window.len() < self.in_flight && !stage.is_draining() {
                 let records = 1 + i32::try_from(rng.below(3)).unwrap_or(0);
@@ -197,7 +198,7 @@ impl Producer {
                 })
             })
             .collect();
-        // Some clients give up before the broker does.
+        // Some clients time out before the broker does.
         let give_up = patience.mul_f64(if rng.below(4) == 0 { 0.5 } else { 1.5 });
         let mut all = true;
         let mut left = VecDeque::new();
@@ -262,7 +263,8 @@ impl Producer {
     }
 }
 
-/// A consumer of one partition: reads below the high watermark, at the leader or where that sends it.
+/// A consumer of one partition. It reads below the high watermark, from the leader or its preferred
+/// read replica.
 pub(super) struct Consumer {
     pub(super) partition: PartitionId,
 }
@@ -276,11 +278,11 @@ impl Consumer {
         while stage.violation().is_none() {
             pause(&mut rng, 50).await;
             if rng.below(50) == 0 {
-                // A new member of the group begins anew: it must read the same records.
+                // A new group member starts from the beginning and must read the same records.
                 position = Offset::ZERO;
             }
             if rng.below(20) == 0 {
-                // It moves to the rack of one broker, or to one without any.
+                // The consumer moves to the rack of one broker, or to a rack without brokers.
                 let broker = i32::try_from(rng.below(4)).unwrap_or(0);
                 rack = Arc::new([BrokerId::new(broker)]);
                 route.read_replica = None;
@@ -318,7 +320,7 @@ impl Consumer {
         }
     }
 
-    /// The end that consumers see never goes back (KIP-207).
+    /// Checks that the latest offset visible to consumers never decreases (KIP-207).
     async fn look_at_end(
         &self,
         stage: &Stage,

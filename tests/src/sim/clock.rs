@@ -1,14 +1,14 @@
-//! The clock of simulated nodes: tokio's, which stands still while anything can run, seen through the
-//! node's own, which may drift, jump and stall.
+//! The clock of a simulated node. It follows tokio's paused clock, but may drift, jump and stall.
 
 use rivven_coordinator::NodeScope;
 use rivven_core_types::{Clock, MonoTime, UnixMillis};
 use tokio::time::Instant;
 
-/// What synchronised wall clocks show at first: late enough for records to carry older timestamps.
+/// The initial time of synchronised wall clocks. It is late enough for records to carry older
+/// timestamps.
 const WALL_ORIGIN: i64 = 1_700_000_000_000;
 
-/// What a synchronised wall clock shows, if it started at `origin`.
+/// The time of a synchronised wall clock that started at `origin`.
 pub(super) fn synchronised_wall(origin: Instant) -> UnixMillis {
     let millis = i64::try_from(origin.elapsed().as_millis()).unwrap_or(i64::MAX);
     UnixMillis(WALL_ORIGIN.saturating_add(millis))

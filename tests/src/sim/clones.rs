@@ -16,14 +16,15 @@ use super::marks::Mark;
 use super::stage::{Node, Stage};
 
 const POLL: Duration = Duration::from_millis(50);
-/// How often a copy waits for its start, and how long each time.
+/// How often the copy tries to start, and the pause between attempts.
 const ATTEMPTS: usize = 100;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 /// A node that is in contact with its peers announces a generation every second.
 const MAX_SILENCE_MILLIS: u64 = 1_200;
 const REFUSAL_LIMIT_MILLIS: u64 = 15_000;
 
-/// Copies the disk of node `n`, running or after an orderly stop, and starts the copy beside it.
+/// Copies the disk of node `n`, while it runs or after a clean shutdown, and starts the copy beside
+/// the original.
 pub(super) async fn copy_and_start(stage: Arc<Stage>, n: usize, mut rng: Rng) {
     let stopped = living(&stage, n).filter(|_| rng.below(2) == 0);
     if let Some(node) = &stopped {
@@ -74,8 +75,9 @@ async fn restart(stage: &Stage, node: &Node) {
     }
 }
 
-/// Runs a clone and returns whether it was refused. A copy whose original is silent cannot be told from a
-/// restored backup, so the run ends as soon as another fault keeps the original from one of its peers.
+/// Runs a clone and returns whether the cluster refused it. While the original is unreachable, its
+/// copy is indistinguishable from a restored backup. So the clone is stopped as soon as another
+/// fault separates the original from a peer.
 async fn run_clone(stage: &Stage, original: &Node, disk: MemVfs) -> bool {
     let n = original.number;
     stage.tell(format!("a clone of node {} starts", n + 1));

@@ -1,5 +1,5 @@
-//! Where the committed records are: the metadata promises them on every replica that it calls in sync
-//! or eligible, and that promise also says what a nemesis may destroy.
+//! Checks that every replica in the ISR or the ELR holds the committed records. The same guarantee
+//! limits which data a fault may destroy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use super::stage::{Node, Stage};
 use super::views::{replicated, whole};
 use super::world::LOG_JOURNAL_BYTES;
 
-/// The replicas on one living node.
+/// The replicas on one running node.
 struct Copies {
     node: Node,
     statuses: Vec<PartitionStatus>,
 }
 
-/// A replica that the metadata knows, on a node that lives.
+/// A replica that the metadata lists, on a running node.
 struct Copy<'a> {
     node: usize,
     record: &'a PartitionState,
     status: &'a PartitionStatus,
-    /// Whether it is in sync or eligible, and its log serves.
+    /// Whether it is in the ISR or the ELR, and its log is online.
     is_promised: bool,
     has_all: bool,
 }
 
-/// Checks that every replica in sync or eligible holds what was ever committed (KIP-497, KIP-966): what
-/// counts as holding is what counts for the high watermark.
+/// Checks that every replica in the ISR or the ELR holds all records that were ever committed
+/// (KIP-497, KIP-966). A replica holds a record if it would count for the high watermark.
 pub(super) fn look_at_copies(stage: &Stage) {
     let living = gather(stage);
     let Some(state) = newest_metadata(stage, &living) else {
@@ -62,15 +62,15 @@ pub(super) fn look_at_copies(stage: &Stage) {
         stage.mark(Mark::DamageHealed);
         stage.tell(format!("the logs of node {} are sound again", lost + 1));
     }
-    // Damage that nobody has met yet shows nowhere.
+    // Corruption that no read has detected yet does not show in the metadata.
     if whole(stage) && replicated(stage) && !is_damaged(stage, lost) {
         stage.set_lost_copies(None);
     }
 }
 
-/// Whether node `n` may lose what it has stored: no other node has lost anything since all were in sync
-/// last, and of every partition somebody else who is in sync or eligible holds all that is committed. The
-/// caller must destroy it before anything else happens, or not at all.
+/// Whether node `n` may lose its data. No other node may have lost data since all replicas were
+/// last in sync, and for every partition another replica in the ISR or the ELR must hold all
+/// committed records. The caller must destroy the data before it yields, or not at all.
 pub(super) fn may_lose_copies(stage: &Stage, n: usize) -> bool {
     if stage.lost_copies().is_some_and(|lost| lost != n) {
         return false;
@@ -112,8 +112,8 @@ fn gather(stage: &Stage) -> Vec<Copies> {
     living
 }
 
-/// The metadata of the controller, if it is certain that nothing newer has been committed: it leads in the
-/// highest term that anybody knows, and has applied its whole log.
+/// The controller's metadata, if nothing newer can have been committed: the controller leads in the
+/// highest known term and has applied its whole log.
 fn newest_metadata(stage: &Stage, living: &[Copies]) -> Option<Arc<ClusterState>> {
     let statuses: Vec<_> = living
         .iter()
@@ -129,7 +129,7 @@ fn newest_metadata(stage: &Stage, living: &[Copies]) -> Option<Arc<ClusterState>
     Some(leader.coordinator.cluster_state())
 }
 
-/// The replicas on nodes of which the metadata knows the present life.
+/// The replicas on those nodes whose current node epoch is in the metadata.
 fn known<'a>(
     stage: &'a Stage,
     state: &'a ClusterState,
@@ -164,8 +164,8 @@ fn counted_end(record: &PartitionState, status: &PartitionStatus) -> Offset {
     }
 }
 
-/// The durable end of each log of a node that is about to lose its power. Nothing is said of a log that is
-/// offline, and of a disk that failed in the midst of a change.
+/// The durable end of each log of a node that is about to lose power. Leaves out offline logs, and
+/// all logs if the disk is corrupt or failed during a write.
 pub(super) fn durable_ends(stage: &Stage, n: usize) -> Vec<(PartitionId, Offset)> {
     if stage.cluster().nodes[n].disk.is_blown() || is_damaged(stage, n) {
         return Vec::new();
@@ -180,14 +180,14 @@ pub(super) fn durable_ends(stage: &Stage, n: usize) -> Vec<(PartitionId, Offset)
     holding.map(|s| (s.partition, s.durable_end)).collect()
 }
 
-/// What a node called durable is on its disk when its power is gone.
+/// Checks that the records that a node reported as durable are on its disk after a power loss.
 pub(super) fn check_durable(
     stage: &Stage,
     n: usize,
     disk: &MemVfs,
     durable: &[(PartitionId, Offset)],
 ) {
-    // A part of it may be in the journal, from which the next start completes the logs.
+    // Some records may be only in the journal. Opening the store replays them into the logs.
     let disk = disk.copy();
     disk.heal();
     let config = SegmentLogConfig {
@@ -199,7 +199,7 @@ pub(super) fn check_durable(
         stage.violate("the logs open after a loss of power", detail);
     }
     for (partition, end) in durable {
-        // A log that is gone was deleted, or never got its first record.
+        // A missing log was deleted, or never received a record.
         let bytes = dump_bytes_from(&disk, LOGS.as_ref(), *partition, *end);
         let Ok(batches) = bytes.map(|bytes| split_batches(bytes.into())) else {
             continue;

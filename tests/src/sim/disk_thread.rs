@@ -1,4 +1,4 @@
-//! The I/O threads of a simulated node: each has the pace of its disk, and dies with its node.
+//! The I/O threads of a simulated node. They run at the speed of its disk and end with its process.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use rivven_core_types::{BoxFuture, IoExecutor, Rng};
 use tokio::task::AbortHandle;
 use tokio::time::Sleep;
 
-/// How long the disk of a node takes per round of I/O; shared by all lives of the node.
+/// How long a node's disk takes per round of I/O. The setting survives restarts.
 #[derive(Debug)]
 pub(super) struct DiskPace {
     rng: Mutex<Rng>,
@@ -42,7 +42,7 @@ impl DiskPace {
     }
 }
 
-/// Runs the I/O tasks of one life of one node.
+/// Runs the I/O tasks of one process instance.
 #[derive(Debug)]
 pub(super) struct DiskThreads {
     pace: Arc<DiskPace>,
@@ -59,7 +59,7 @@ impl DiskThreads {
         }
     }
 
-    /// Ends all tasks where they stand, as the death of the process does.
+    /// Aborts all tasks immediately, as a process crash does.
     pub(super) fn kill(&self) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.drain(..).for_each(|task| task.abort());
@@ -80,8 +80,8 @@ impl IoExecutor for DiskThreads {
     }
 }
 
-/// A task that, whenever it is woken, first waits for its disk: what it then does it does at once,
-/// with all that has been queued meanwhile.
+/// A task that waits for the disk's latency after each wake-up, and then handles all queued work at
+/// once.
 struct Paced {
     task: BoxFuture<'static, ()>,
     busy: Option<Pin<Box<Sleep>>>,

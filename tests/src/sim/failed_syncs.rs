@@ -1,7 +1,7 @@
-//! A sync that fails once, a restart of the process, and then a loss of power.
+//! A sync fails once, the process restarts, and then the node loses power.
 //!
-//! The restarted process reads from the page cache what never reached the disk. The loss of power shows
-//! whether it has relied on that (Rebello et al., USENIX ATC 2020).
+//! The restarted process reads data from the page cache that never reached the disk. The power loss
+//! shows whether it relied on that data (Rebello et al., USENIX ATC 2020).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,16 +1,16 @@
-//! What the members of a consumer group have been told, and what must hold of it.
+//! The responses that the members of a consumer group have received, and the invariants over them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_coordinator::consumer_groups::{Epoch, Group, GroupPhase, MemberId};
 use rivven_core_types::PartitionId;
 
-/// A group as its members know it.
+/// A group as its members have observed it.
 #[derive(Debug, Default)]
 pub(super) struct GroupSeen {
-    /// Who owned a partition in an epoch or a generation.
+    /// The owner of each partition in each epoch or generation.
     owners: BTreeMap<(PartitionId, Epoch), MemberId>,
-    /// The members that live, with what they own now.
+    /// The running members and the partitions that each owns.
     pub(super) members: BTreeMap<MemberId, BTreeSet<PartitionId>>,
     /// The greatest offset whose commit was acknowledged, and the greatest that was ever sent.
     acked: BTreeMap<PartitionId, i64>,
@@ -21,7 +21,7 @@ pub(super) struct GroupSeen {
 }
 
 impl GroupSeen {
-    /// A member owns these partitions in this epoch.
+    /// Records that a member owns these partitions in this epoch.
     pub(super) fn on_owned(
         &mut self,
         member: &MemberId,
@@ -40,7 +40,7 @@ impl GroupSeen {
         Ok(())
     }
 
-    /// The next offset to commit: greater than any before, whoever sent it.
+    /// The next offset to commit. It is greater than any that any member has sent.
     pub(super) fn next_offset(&mut self, partition: PartitionId) -> i64 {
         let sent = self.sent.entry(partition).or_insert(-1);
         *sent += 1;
@@ -57,7 +57,8 @@ impl GroupSeen {
         self.acked.get(partition).copied().unwrap_or(-1)
     }
 
-    /// What a read found that began when `acked` was acknowledged.
+    /// Checks the offset that a read returned. `acked` was the greatest acknowledged offset when
+    /// the read started.
     pub(super) fn on_offset(
         &self,
         partition: PartitionId,
@@ -73,7 +74,7 @@ impl GroupSeen {
         ))
     }
 
-    /// What the coordinator has committed of the group.
+    /// Checks the coordinator's committed state of the group.
     pub(super) fn on_state(&mut self, group: &Group) -> Result<(), String> {
         let epoch = group.epoch();
         if self.epoch.is_some_and(|before| epoch < before) {
@@ -92,7 +93,8 @@ impl GroupSeen {
         Ok(())
     }
 
-    /// A partition that was assigned stays so while the group has members: none of its topics is deleted.
+    /// Checks that an assigned partition stays assigned while the group has members. The run
+    /// deletes none of its topics.
     pub(super) fn on_target(&mut self, group: &Group) -> Result<(), String> {
         let planned = group
             .consumer()
@@ -108,7 +110,8 @@ impl GroupSeen {
         Ok(())
     }
 
-    /// Whether the group consists of the members that live, and each partition has one owner who knows it.
+    /// Whether the group consists of exactly the running members, and each partition has one owner
+    /// that has received its assignment.
     pub(super) fn is_settled(&self, group: &Group, partitions: &[PartitionId]) -> bool {
         let known: BTreeSet<&MemberId> = match (group.consumer(), group.classic()) {
             (Some(consumer), _) => consumer.members().map(|member| &member.id).collect(),

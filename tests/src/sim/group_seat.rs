@@ -1,4 +1,4 @@
-//! What members of consumer groups do in either protocol: they find the coordinator, commit and read offsets.
+//! What group members do in both protocols: find the coordinator, and commit and fetch offsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::group_history::GroupSeen;
 use super::marks::Mark;
 use super::stage::{Node, Stage};
 
-/// How long an answer may take.
+/// The timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// A member's place in its group.
+/// A member's client for its group.
 pub(super) struct Seat {
     pub(super) stage: Arc<Stage>,
     pub(super) group: GroupId,
@@ -36,7 +36,7 @@ impl Seat {
         }
     }
 
-    /// An id that nobody has had before.
+    /// A member id that has never been used.
     pub(super) fn fresh_id(&mut self) -> Option<MemberId> {
         self.lives += 1;
         MemberId::new(format!(
@@ -58,7 +58,7 @@ impl Seat {
         tokio::time::sleep(Duration::from_millis(millis)).await;
     }
 
-    /// A node that believes it is the coordinator; several may.
+    /// A random node that considers itself the coordinator. Several nodes may do so.
     pub(super) async fn coordinator(&mut self) -> Option<Node> {
         let living = self.stage.living().into_iter();
         let mut believe: Vec<Node> = living
@@ -74,7 +74,7 @@ impl Seat {
         Some(node)
     }
 
-    /// Asks a node; nothing if no answer comes, or the node has died.
+    /// Sends a request. Returns `None` on a timeout, or if the node has crashed meanwhile.
     pub(super) async fn ask(
         &self,
         node: &Node,
@@ -118,7 +118,7 @@ impl Seat {
         }
     }
 
-    /// Reads the offset of a partition, and looks at the group.
+    /// Fetches the committed offset of a partition and checks it.
     pub(super) async fn read(&self, node: &Node, partition: PartitionId) {
         let acked = self.seen(|seen| seen.acked(&partition));
         let state = timeout(PATIENCE, node.coordinator.groups().read()).await;
@@ -134,7 +134,7 @@ impl Seat {
         }
     }
 
-    /// Takes note of what the member owns now.
+    /// Records the partitions that the member now owns.
     pub(super) fn owns(
         &self,
         id: &MemberId,
@@ -148,13 +148,13 @@ impl Seat {
         }
     }
 
-    /// The member is gone, be it that the coordinator does not know yet.
+    /// Records that the member is gone, even if the coordinator does not know yet.
     pub(super) fn is_gone(&self, id: &MemberId) {
         self.seen(|seen| seen.members.remove(id));
     }
 }
 
-/// The topics that all groups read, with their partitions as any node knows them.
+/// The partitions of the topics that all groups read, according to the first running node.
 pub(super) fn subscribed(stage: &Stage, topics: &[TopicName]) -> Vec<PartitionId> {
     let living = stage.living();
     let Some(node) = living.first() else {
@@ -166,7 +166,7 @@ pub(super) fn subscribed(stage: &Stage, topics: &[TopicName]) -> Vec<PartitionId
         .collect()
 }
 
-/// Looks at what a node has applied of the groups.
+/// Checks the group state that a node has applied.
 pub(super) fn look_at_groups(stage: &Stage, node: &Node) {
     let groups = node.coordinator.groups();
     let state = groups.applied_state();
@@ -204,7 +204,7 @@ fn look_at_group(stage: &Stage, group: &Group) {
     }
 }
 
-/// Whether every group with members has come to rest.
+/// Whether every group with members is stable.
 pub(super) fn settled(stage: &Stage, partitions: &[PartitionId]) -> bool {
     let coordinator = stage.living().into_iter();
     let mut coordinator = coordinator.filter(|node| node.coordinator.groups().is_coordinator());

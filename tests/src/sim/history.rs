@@ -1,4 +1,4 @@
-//! What clients have tried and seen, and what the nodes have said: the material of the checks.
+//! What clients have sent and received, and what nodes have reported: the input of the checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ use rivven_isr::{PartitionStatus, ReplicaRole};
 use super::group_history::GroupSeen;
 use super::marks::Mark;
 
-/// Producers with numbers from here on write with acks=0 or acks=1: what they write may be lost, or
-/// stand in the log though nobody heard of it.
+/// Producers with ids from this value upwards use acks=0 or acks=1. Their records may be lost, or
+/// be in the log without an acknowledgement.
 pub(super) const LOOSE: i64 = 1_000_000_000;
 
-/// A record as a client knows it: which producer wrote it, and its number there.
+/// The value of a record: its producer and its sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Value {
     pub(super) producer: i64,
@@ -36,10 +36,10 @@ impl Value {
     }
 }
 
-/// One partition as the clients know it.
+/// One partition as the clients have observed it.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// Acknowledged records and where they were said to be.
+    /// Acknowledged records and the offsets in their acknowledgements.
     pub(super) acked: BTreeMap<Value, Offset>,
     /// Everything that was ever sent.
     pub(super) sent: BTreeSet<Value>,
@@ -49,20 +49,21 @@ pub(super) struct Seen {
     pub(super) committed: Offset,
 }
 
-/// Everything that was seen.
+/// Everything that was observed in a run.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) partitions: BTreeMap<PartitionId, Seen>,
     pub(super) groups: BTreeMap<GroupId, GroupSeen>,
-    /// The hash of all groups at each index, and where each node was last: its life, the index, the hash.
+    /// The hash of all groups at each index, and the last observation of each node: process
+    /// instance, index and hash.
     pub(super) group_states: BTreeMap<u64, u64>,
     pub(super) group_hashes: BTreeMap<usize, (u64, (u64, u64))>,
     leaders: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     acting: BTreeMap<(PartitionId, LeaderEpoch), BrokerId>,
     records: BTreeMap<(PartitionId, i32), PartitionState>,
-    /// The in-sync set of each partition epoch, by whoever showed it first: the metadata or a replica.
+    /// The ISR of each partition epoch, as first reported by the metadata or a replica.
     in_sync: BTreeMap<(PartitionId, i32), Vec<BrokerId>>,
-    /// The high watermark that the leader of each epoch had last.
+    /// The latest high watermark of the leader of each epoch.
     high_watermarks: BTreeMap<(PartitionId, LeaderEpoch), Offset>,
     hashes: BTreeMap<u64, u64>,
     producer_ids: BTreeSet<i64>,
@@ -72,11 +73,11 @@ pub(super) struct History {
     pub(super) applied: u64,
     /// Changes of leadership.
     pub(super) leader_changes: u64,
-    /// Changes of an in-sync set without a change of leader.
+    /// Changes of an ISR without a change of leader.
     pub(super) isr_changes: u64,
-    /// Whether some partition had no more than one in-sync replica.
+    /// How many partition states had at most one replica in the ISR.
     pub(super) shrunk_to_one: u64,
-    /// Whether some partition had no leader.
+    /// How many partition states had no leader.
     pub(super) leaderless: u64,
 }
 
@@ -123,7 +124,7 @@ impl History {
         }
     }
 
-    /// Somebody knows this term; the highest that anybody ever knew.
+    /// Records a term, and returns the highest term seen so far.
     pub(super) fn highest_term(&mut self, term: u64) -> u64 {
         self.highest_term = self.highest_term.max(term);
         self.highest_term
@@ -139,7 +140,8 @@ impl History {
         }
     }
 
-    /// A node holds this record of a partition; what it marks, if it is new to everybody.
+    /// Checks a partition state that a node holds. If no node had it before, returns the coverage
+    /// marks that it hits.
     pub(super) fn on_record(
         &mut self,
         record: &PartitionState,
@@ -210,7 +212,7 @@ impl History {
         }
     }
 
-    /// A replica on `broker` says where it stands.
+    /// Checks the status that a replica on `broker` reports.
     pub(super) fn on_status(
         &mut self,
         broker: BrokerId,

@@ -1,4 +1,4 @@
-//! Lives of nodes: how they end, what they leave behind, and who starts them again.
+//! Crashes, pauses and restarts of nodes, and what a crash leaves on the disk.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +14,11 @@ use super::marks::Mark;
 use super::stage::Stage;
 use super::views::whole;
 
-/// Where a node keeps the records.
+/// The directory of a node's partition logs.
 pub(super) const LOGS: &str = "/data/logs";
 
-/// Ends the life of node `n`, if it has one. The power goes only if what is not synced may go too.
+/// Kills node `n` if it is running. With `power` it also loses power, but only if its unsynced data
+/// may be lost.
 pub(super) fn crash(stage: &Stage, n: usize, power: bool) {
     let power = power && (stage.durability == Durability::Fsync || may_lose_copies(stage, n));
     let durable = if power {
@@ -44,7 +45,7 @@ pub(super) fn crash(stage: &Stage, n: usize, power: bool) {
     ));
 }
 
-/// Removes the logs of node `n`, if others hold everything, and starts it again.
+/// If other nodes hold all committed records, removes the logs of node `n` and restarts it.
 pub(super) fn wipe(stage: &Arc<Stage>, n: usize, down: Duration) {
     if !may_lose_copies(stage, n) {
         return;
@@ -58,8 +59,8 @@ pub(super) fn wipe(stage: &Arc<Stage>, n: usize, down: Duration) {
     restart_after(stage, n, down);
 }
 
-/// Ends the life of node `n`, if others hold everything, turns a bit of one of its logs over, and starts it
-/// again.
+/// If other nodes hold all committed records, kills node `n`, flips a bit in one of its logs, and
+/// restarts it.
 pub(super) fn damage(stage: &Arc<Stage>, n: usize, rng: &mut Rng, down: Duration) {
     let logs: &Path = LOGS.as_ref();
     if stage.cluster().nodes[n].disk.is_damaged(logs) || !may_lose_copies(stage, n) {
@@ -85,8 +86,8 @@ pub(super) fn damage(stage: &Arc<Stage>, n: usize, rng: &mut Rng, down: Duration
     restart_after(stage, n, down);
 }
 
-/// Leaves half a batch at the end of a log of node `n`, which is down: its process died in the midst of an
-/// append.
+/// Appends half a batch to a log of node `n`, which is down, as if its process had crashed during
+/// an append.
 pub(super) fn tear_tail(stage: &Stage, n: usize, partition: PartitionId) {
     let disk = stage.cluster().nodes[n].disk.clone();
     let files = disk.read_dir(&Path::new(LOGS).join(partition.to_string()));
@@ -103,7 +104,7 @@ pub(super) fn tear_tail(stage: &Stage, n: usize, partition: PartitionId) {
     }
 }
 
-/// A node with a replica that is not in sync though it has all that is committed.
+/// A node with a replica that has all committed records but is not yet in the ISR.
 pub(super) fn about_to_join(stage: &Stage) -> Option<usize> {
     let living = stage.living();
     living.into_iter().find_map(|node| {
@@ -120,7 +121,7 @@ pub(super) fn about_to_join(stage: &Stage) -> Option<usize> {
     })
 }
 
-/// Stops the process of node `n` for a while.
+/// Pauses the process of node `n` for `length`.
 pub(super) fn pause(stage: &Arc<Stage>, n: usize, length: Duration) {
     let life = stage.cluster().nodes[n].life;
     if !stage.living().iter().any(|node| node.number == n) {
@@ -143,7 +144,8 @@ pub(super) fn pause(stage: &Arc<Stage>, n: usize, length: Duration) {
     }));
 }
 
-/// Whether node `n` believes that it leads the metadata group, and another does.
+/// Whether node `n` considers itself the metadata leader although another node leads in a later
+/// term.
 fn woken_too_late(stage: &Stage, n: usize) -> bool {
     let statuses: Vec<_> = stage
         .living()
@@ -190,7 +192,7 @@ pub(super) async fn start(stage: &Stage, n: usize) {
     }
 }
 
-/// Cuts the power after so many syncs of one node, and brings who lost it back.
+/// Cuts the power after the given number of syncs on one node, and restarts the affected nodes.
 pub(super) async fn lose_power_after_syncs(stage: Arc<Stage>, syncs: Option<u64>) {
     let Some(syncs) = syncs else {
         return;
@@ -219,7 +221,7 @@ pub(super) async fn lose_power_after_syncs(stage: Arc<Stage>, syncs: Option<u64>
     }
 }
 
-/// As a service manager does: starts again what has failed or was never started.
+/// Restarts nodes that have failed or were never started, as a service manager does.
 pub(super) async fn supervise(stage: Arc<Stage>) {
     let mut rng = stage.fork_rng();
     let nodes = stage.cluster().nodes.len();
@@ -255,11 +257,11 @@ pub(super) async fn supervise(stage: Arc<Stage>) {
     }
 }
 
-/// A log that has failed stays offline until its process is restarted: a person's work, done here.
+/// Restarts nodes with a failed log, as an operator would. Such a log stays offline until then.
 fn restart_offline(stage: &Arc<Stage>) {
     for node in stage.living() {
         let statuses = node.coordinator.replication().map(|r| r.statuses());
-        // One that is damaged is made anew without that.
+        // A corrupt log is rebuilt without a restart.
         let offline = statuses
             .iter()
             .flatten()
@@ -271,9 +273,10 @@ fn restart_offline(stage: &Arc<Stage>) {
     }
 }
 
-/// A partition whose last in-sync set has all lost something, and one of them a damaged log, waits for an unclean
-/// election (decision 0008): a person's work too. It must lose nothing, since no fault here leaves a committed
-/// record in a damaged log alone.
+/// Requests unclean elections, as an operator would. A partition waits for one if every member of
+/// its last ISR has lost records and one of them has a corrupt log (decision 0008). The election
+/// must lose nothing, because no fault here leaves a corrupt log as the only copy of a committed
+/// record.
 async fn give_up_damaged_logs(stage: &Stage) {
     for node in stage.living() {
         let node = node.coordinator;

@@ -1,25 +1,26 @@
-//! Things that must happen sometimes: a swarm that never gets there proves nothing about them.
+//! Coverage marks: situations that some seeds must reach, or the simulation proves nothing about
+//! them.
 
-/// A coverage mark and what it stands for.
+/// A situation that a run has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mark {
-    /// An in-sync set shrank to one replica.
+    /// An ISR shrank to one replica.
     AloneInSync,
     /// A partition had no leader.
     Leaderless,
-    /// A replica outside of the in-sync set was eligible to lead (KIP-966).
+    /// A replica outside the ISR was eligible to lead (KIP-966).
     Eligible,
-    /// A replica joined an in-sync set again.
+    /// A replica rejoined an ISR.
     Joined,
-    /// The controller asked the brokers how far their logs reach (D9).
+    /// The controller asked the brokers for their log ends, to recover a partition (KIP-966).
     LogsClaimed,
     /// A partition without electable replicas got a leader again.
     Recovered,
-    /// A Raft snapshot was sent to its end.
+    /// A Raft snapshot was delivered.
     SnapshotSent,
-    /// A follower cut its log.
+    /// A follower truncated its log.
     LogCut,
-    /// Writes were refused because the in-sync set was too small.
+    /// Writes were refused because the ISR was too small.
     TooFewInSync,
     /// A write was appended and timed out.
     WriteTimedOut,
@@ -31,13 +32,13 @@ pub enum Mark {
     ClientFenced,
     /// A log failed and went offline.
     LogOffline,
-    /// A node gave up and was restarted.
+    /// A node stopped on a fatal error and was restarted.
     NodeGaveUp,
     /// A start failed.
     StartFailed,
-    /// The power went in the midst of a commit.
+    /// A node lost power during a commit.
     PowerLostInCommit,
-    /// The power went just after a snapshot had been received.
+    /// A node lost power just after receiving a snapshot.
     PowerLostOnSnapshot,
     /// A node came back without its logs.
     LogsWiped,
@@ -55,15 +56,16 @@ pub enum Mark {
     PreferredLeader,
     /// A group's offset was committed.
     OffsetCommitted,
-    /// A process stood still.
+    /// A process was paused.
     Paused,
-    /// The controller stood still for so long that it was replaced, and woke up believing that it leads.
+    /// The controller was paused until it was replaced, and still considered itself the leader when
+    /// it resumed.
     WokeDeposed,
-    /// A member of a group got other partitions by the consumer protocol.
+    /// A group member received a new assignment through the consumer protocol.
     GroupRebalanced,
-    /// A round of joins of the classic protocol ended with everybody's share.
+    /// A rebalance of the classic protocol completed with an assignment.
     ClassicRound,
-    /// A member of a group had been taken for gone.
+    /// A group member was fenced.
     MemberFenced,
     /// A member committed an offset.
     MemberCommitted,
@@ -71,7 +73,7 @@ pub enum Mark {
     CommitFenced,
     /// A bit of a stored log was flipped.
     BitFlipped,
-    /// A damaged log was made anew.
+    /// A corrupt log was rebuilt.
     DamageHealed,
     /// A node registered another address than before.
     AddressChanged,
@@ -87,11 +89,11 @@ pub enum Mark {
     RaftSyncFailed,
     /// A node restarted after a failed sync of its partition logs.
     LogSyncFailed,
-    /// A blank node joined.
+    /// An uninitialized node joined.
     NodeJoined,
-    /// A node left for good.
+    /// A node left permanently.
     NodeLeft,
-    /// The one that left had a vote, which another got.
+    /// A voter left, and another node became a voter.
     VoterReplaced,
     /// A partition that clients write was reassigned.
     RecordsMoved,
@@ -144,7 +146,7 @@ impl Mark {
         Self::LogSyncFailed,
     ];
 
-    /// Those that a campaign in which nodes come and go must hit as well.
+    /// The additional marks that a campaign with membership changes must hit.
     pub const OF_MEMBERS: [Self; 3] = [Self::NodeJoined, Self::NodeLeft, Self::VoterReplaced];
 
     /// Its name among the counters of a run.

@@ -1,5 +1,5 @@
-//! Members of a consumer group that speak the consumer protocol (KIP-848): as librdkafka behaves, straight on
-//! the coordinator.
+//! Group members that use the consumer protocol (KIP-848). They behave like librdkafka but call the
+//! coordinator directly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::group_seat::Seat;
 use super::marks::Mark;
 use super::stage::{Node, Stage};
 
-/// How long an answer to a heartbeat may take.
+/// The timeout of a heartbeat.
 const PATIENCE: Duration = Duration::from_secs(4);
 
 /// A member.
@@ -25,9 +25,9 @@ pub(super) struct Member {
     id: MemberId,
     epoch: Epoch,
     owned: BTreeSet<PartitionId>,
-    /// The next heartbeat says everything.
+    /// Whether the next heartbeat must carry all fields.
     full: bool,
-    /// It has changed what it owns since it last said so.
+    /// Whether its partitions have changed since it last reported them.
     changed: bool,
 }
 
@@ -50,7 +50,7 @@ impl Member {
         })
     }
 
-    /// Works until it is aborted.
+    /// Runs until the task is aborted.
     pub(super) async fn run(mut self) {
         while self.seat.stage.violation().is_none() {
             self.seat.pause(100, 600).await;
@@ -75,7 +75,7 @@ impl Member {
         }
     }
 
-    /// It leaves, or its process ends without a word; another comes in its place.
+    /// Leaves the group, or disappears without notice. A new member then takes its place.
     async fn go(&mut self) {
         self.owned.clear();
         self.seat.is_gone(&self.id);

@@ -1,4 +1,4 @@
-//! What goes wrong: faults drawn from the seed, each undone after a while.
+//! The nemesis: injects faults drawn from the seed, and undoes each after a while.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::swarm::ENOUGH_CRASHES;
 use super::trace::mix;
 use super::world::SimCluster;
 
-/// The kinds of faults. A seed draws a part of them.
+/// The kinds of faults. A seed draws a subset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     Kill,
@@ -79,13 +79,13 @@ impl Fault {
         Self::BitFlip,
     ];
 
-    /// Whether it may take unsynced records from several nodes at once: nothing promises those without
-    /// fsync.
+    /// Whether several nodes may lose unsynced records at once. Only fsync durability survives
+    /// that.
     pub(super) const fn needs_fsync(self) -> bool {
         matches!(self, Self::PowerLossOfAll | Self::BrokenDisk)
     }
 
-    /// Whether nodes die of it.
+    /// Whether it kills nodes.
     pub(super) const fn kills(self) -> bool {
         matches!(
             self,
@@ -102,8 +102,8 @@ impl Fault {
     }
 }
 
-/// Plays the faults of one seed. Every step has its own randomness, so that a step can be left out
-/// without changing the others.
+/// Injects the faults of one seed. Every step has its own random generator, so that a step can be
+/// left out without changing the others.
 pub(super) struct Nemesis {
     stage: Arc<Stage>,
     seed: u64,
@@ -125,7 +125,7 @@ impl Nemesis {
         }
     }
 
-    /// Runs until it is aborted.
+    /// Runs until the task is aborted.
     pub(super) async fn run(mut self) {
         let mut lull_at = self.stage.millis() + self.plan.busy_millis;
         for step in 0.. {
@@ -133,7 +133,7 @@ impl Nemesis {
             let pause = self.rng.below(self.plan.mean_pause_millis * 2);
             tokio::time::sleep(Duration::from_millis(1 + pause)).await;
             if self.stage.millis() >= lull_at {
-                // Faults so dense that nothing commits find nothing.
+                // If faults are so frequent that nothing commits, the run finds no bugs.
                 tokio::time::sleep(Duration::from_millis(self.plan.lull_millis)).await;
                 lull_at = self.stage.millis() + self.plan.busy_millis;
             }
@@ -153,7 +153,7 @@ impl Nemesis {
         }
     }
 
-    /// Undoes something after a while, unless the faults have ended and everything is undone.
+    /// Undoes a fault after a delay, unless all faults have been undone by then.
     fn later(&self, after: Duration, undo: impl FnOnce(&SimCluster) + Send + 'static) {
         let stage = Arc::clone(&self.stage);
         drop(tokio::spawn(async move {
@@ -241,9 +241,10 @@ impl Nemesis {
         restart_after(&self.stage, n, down);
     }
 
-    /// Half of the time they all die in the midst of an append to the same partition: nobody can say then
-    /// that he has lost nothing of it (D9). Not while a copy is gone, which the others make up for; while one is
-    /// damaged it takes an operator.
+    /// Kills all nodes. Half of the time each is left with a torn append to the same partition, so
+    /// that no replica can claim to have lost nothing. Tails are not torn while a node's wiped logs
+    /// are being restored from the others. If they are torn while a log is corrupt, recovery needs
+    /// an operator.
     fn kill_all(&mut self) {
         let is_damaged = self.stage.damaged.load(Ordering::Relaxed);
         let may_tear = self.stage.lost_copies().is_none() || is_damaged;
@@ -265,8 +266,8 @@ impl Nemesis {
         partitions.get(n).copied()
     }
 
-    /// Kills the next leaders whose in-sync set grows, at the moment when the controller has committed
-    /// it and the leader may not know.
+    /// Kills the next leaders whose ISR grows, just when the controller has committed the change
+    /// and the leader may not know yet.
     fn kill_on_join(&mut self) {
         let (length, down) = (self.length(), self.length());
         let stage = Arc::clone(&self.stage);
@@ -293,12 +294,13 @@ impl Nemesis {
                     }
                 }
             };
-            // It ends with its time, or with the node that was watched.
+            // The fault ends after `length`, or when the watched node stops.
             drop(tokio::time::timeout(length, watch).await);
         }));
     }
 
-    /// Half of the time the disks are slow when it happens, so that much is not synced anywhere.
+    /// Cuts the power of all nodes. Half of the time the disks are slow beforehand, so that many
+    /// writes are unsynced on every node.
     fn lose_all_power(&mut self) {
         let nodes = self.nodes();
         if self.rng.below(2) == 0 {
@@ -465,8 +467,9 @@ impl Nemesis {
         }));
     }
 
-    /// The power of a node, and sometimes of a second one, goes in the midst of its next writes. Half of
-    /// the time it is the controller, and half of the time its disk is slow, so that much is under way.
+    /// Cuts the power of a node, and sometimes of a second one, during its next writes. Half of the
+    /// time the node is the controller. Half of the time its disk is slow, so that many writes are
+    /// in flight.
     fn lose_power_in_commit(&mut self, n: usize) {
         let controller = self.stage.cluster().controller();
         let n = controller.filter(|_| self.rng.below(2) == 0).unwrap_or(n);
@@ -485,7 +488,7 @@ impl Nemesis {
             ));
             disk.blow_after(operations);
             drop(tokio::spawn(async move {
-                // A node that writes nothing for so long is down already.
+                // A node that writes nothing for this long is already down.
                 for _ in 0..2_000 {
                     if disk.is_blown() {
                         break;
@@ -503,7 +506,7 @@ impl Nemesis {
         }
     }
 
-    /// The power of a node goes when it has just been sent a snapshot and its disk is behind.
+    /// Cuts the power of a node that has just received a snapshot, while its disk is slow.
     fn lose_power_on_snapshot(&mut self, n: usize) {
         let (down, address) = (self.length(), self.address(n));
         let slow = 50 + self.rng.below(400);
@@ -532,22 +535,22 @@ impl Nemesis {
         }));
     }
 
-    /// Somebody removes the logs of a node, at a moment when others have everything: two copies that are
-    /// gone at once are nobody's promise.
+    /// Removes the logs of a node while other nodes hold all committed records. Surviving the loss
+    /// of two copies at once is not guaranteed.
     fn wipe_logs(&mut self, n: usize) {
-        // Often it is back before anybody has noticed.
+        // The node often restarts before its failure is detected.
         let down = self.length() * u32::try_from(self.rng.below(2)).unwrap_or(0);
         wipe(&self.stage, n, down);
     }
 
-    /// The next replica that has everything again, and so is about to join, loses it all, while proposals
-    /// take long.
+    /// Removes the logs of the next replica that has caught up and is about to join the ISR, while
+    /// proposals are delayed.
     fn wipe_on_catch_up(&mut self) {
         let length = self.length();
         let stage = Arc::clone(&self.stage);
         stage.tell(format!("for {length:?} who catches up is wiped"));
         let weather = Weather {
-            // Late copies of in-sync sets.
+            // Delays ISR change proposals.
             stalled_kind: Some((RpcKind::PROPOSE, 700)),
             ..Weather::default()
         };
@@ -567,7 +570,7 @@ impl Nemesis {
         }));
     }
 
-    /// While a node is down a bit of one of its logs turns over.
+    /// Flips a bit in a node's log while the node is down.
     fn flip_bit(&mut self, n: usize) {
         let (down, mut rng) = (self.length(), Rng::new(self.rng.next_u64()));
         damage(&self.stage, n, &mut rng, down);
@@ -588,7 +591,8 @@ impl Nemesis {
         }
     }
 
-    /// Half of the time the controller, and sometimes a leader: longer than any lease, or a moment.
+    /// Pauses a node: the controller half of the time, sometimes a partition leader. The pause
+    /// ranges from a moment to longer than any lease.
     fn pause(&mut self, n: usize) {
         let n = match self.rng.below(4) {
             0 | 1 => self.stage.cluster().controller(),

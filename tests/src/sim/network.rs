@@ -1,5 +1,5 @@
-//! The network between simulated nodes: the one in memory of the transport, with what the simulator notes of
-//! each message.
+//! The network between simulated nodes: the transport's in-memory network, plus a trace of every
+//! message.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ pub struct SimNetwork {
     uses_address_books: Arc<AtomicBool>,
 }
 
-/// A node's address as a word of the trace.
+/// A node's address as a value for the trace.
 fn word(address: SocketAddr) -> u64 {
     u64::from(address.port())
 }
@@ -67,7 +67,7 @@ fn note(
         MemoryEvent::Datagram(payload) => {
             trace.note(Event::Datagram, &[from_word, to_word, digest(payload)]);
         }
-        // The list may grow; what is not known here would make traces differ in nothing.
+        // The enum is non-exhaustive. Other events are not traced.
         _ => {}
     }
 }
@@ -92,9 +92,8 @@ impl SimNetwork {
         }
     }
 
-    /// What a node at `address` binds its network with.
-    /// Only one life may use it: [`Self::kill`] and the next factory make it useless.
-    /// What it answers it works out in `scope`.
+    /// The network factory for one process instance at `address`. [`Self::kill`] or the next
+    /// factory for that address invalidates it. Request handlers run in `scope`.
     pub fn factory(&self, address: SocketAddr, scope: NodeScope) -> Arc<dyn NetworkFactory> {
         Arc::new(SimRpc {
             host: self.network.host(address),
@@ -110,7 +109,7 @@ impl SimNetwork {
         self.uses_address_books.store(true, Ordering::Relaxed);
     }
 
-    /// Takes the node at `address` off the network: calls in flight get no answer.
+    /// Disconnects the node at `address`. Calls in flight get no response.
     pub fn kill(&self, address: SocketAddr) {
         self.network.kill(address);
     }
@@ -120,17 +119,17 @@ impl SimNetwork {
         self.network.set_link(a, b, up);
     }
 
-    /// Cuts or restores what goes from `from` to `to`.
+    /// Cuts or restores the direction from `from` to `to`.
     pub fn set_way(&self, from: SocketAddr, to: SocketAddr, up: bool) {
         self.network.set_way(from, to, up);
     }
 
-    /// The process at `address` stands still: messages from it and to it wait.
+    /// Holds back messages from and to the paused process at `address`.
     pub fn pause(&self, address: SocketAddr) {
         self.network.pause(address);
     }
 
-    /// The process at `address` goes on.
+    /// Releases the messages of the process at `address`.
     pub fn resume(&self, address: SocketAddr) {
         self.network.resume(address);
     }
@@ -145,7 +144,7 @@ impl SimNetwork {
         self.network.set_weather(weather);
     }
 
-    /// Limits each lane of each link to so many bytes per second, or lifts the limit.
+    /// Limits the bandwidth of each lane of each link, or lifts the limit.
     pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
         self.network.set_bandwidth(bytes_per_second);
     }
@@ -167,7 +166,7 @@ impl SimNetwork {
         counts.map(|(_, count)| count).sum()
     }
 
-    /// How many of them have reached this one.
+    /// How many requests of a kind have reached `to`.
     pub(super) fn delivered_to(&self, kind: RpcKind, to: SocketAddr) -> u64 {
         let delivered = locked(&self.delivered);
         delivered.get(&(kind, to)).copied().unwrap_or_default()
@@ -200,7 +199,7 @@ impl NetworkFactory for SimRpc {
     }
 }
 
-/// A host as the coordinator knows it.
+/// A host, adapted to the coordinator's network interfaces.
 #[derive(Clone)]
 struct SimRpc {
     host: MemoryHost,
@@ -209,7 +208,7 @@ struct SimRpc {
     uses_address_book: Arc<AtomicBool>,
 }
 
-/// Answers as `handler` does, but not while its node stands still.
+/// Forwards to `handler`, and holds back deferred responses while the node is paused.
 struct Paused {
     handler: Arc<dyn RpcHandler>,
     scope: NodeScope,

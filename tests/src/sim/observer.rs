@@ -1,4 +1,4 @@
-//! Looks at the nodes while they run.
+//! Polls the running nodes and checks invariants on their state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::marks::Mark;
 use super::stage::{Node, Stage};
 use super::trace::Event;
 
-/// How often the nodes are looked at.
+/// The polling interval.
 pub(super) const OBSERVE: Duration = Duration::from_millis(20);
 
-/// Follows what the nodes say about themselves and checks it against what all others have said.
+/// Checks the state that each node reports against what all nodes have reported before.
 pub(super) async fn observe(stage: Arc<Stage>) {
     let mut last = BTreeMap::new();
     let mut ends = BTreeMap::new();
@@ -50,8 +50,8 @@ pub(super) async fn observe(stage: Arc<Stage>) {
     }
 }
 
-/// Looks at the copies in the moment in which a node learns that an in-sync set has grown: a member that
-/// lacks something may have caught up a moment later.
+/// Checks the replicas as soon as a node learns that an ISR has grown. Polling could miss a member
+/// that lacks records, because it may catch up a moment later.
 pub(super) async fn watch_in_sync_sets(stage: Arc<Stage>) {
     let mut watched = BTreeMap::new();
     let mut watchers = JoinSet::new();
@@ -84,7 +84,7 @@ async fn watch_one(stage: Arc<Stage>, node: Node) {
     }
 }
 
-/// What the observer has seen last of each node: its life and what it has applied.
+/// The last observed process instance and applied index of each node.
 type LastApplied = BTreeMap<usize, (u64, u64)>;
 
 fn look_at_metadata(stage: &Stage, node: &Node, last: &mut LastApplied) {
@@ -137,7 +137,7 @@ fn look_at_raft(stage: &Stage, node: &Node) {
     }
 }
 
-/// What the observer has seen last of each replica: the node's life, its epoch and its log end.
+/// The last observed process instance and log end of each replica.
 type LastEnds = BTreeMap<(usize, PartitionId), (u64, Offset)>;
 
 fn look_at_replicas(stage: &Stage, node: &Node, ends: &mut LastEnds) {

@@ -1,7 +1,7 @@
 //! Faults that come from ordinary operations and clients.
 //!
-//! They have their own random stream and their own schedule. So they do not shift the faults of the main
-//! nemesis, and a seed that draws none of them plays as if they did not exist.
+//! They have their own random stream and schedule. So they do not shift the faults of the main
+//! nemesis, and a seed that draws none of them runs as if they did not exist.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const MEAN_PAUSE_MILLIS: u64 = 4_000;
 pub(super) enum OperationalFault {
     ChangedAddresses,
     ClonedDirectory,
-    /// A producer that writes throughout the run, and so no step of the schedule.
+    /// A producer that writes throughout the run, so it is not a step of the schedule.
     WrongTimestamps,
     SlowLinks,
     FailedSync,
@@ -38,22 +38,23 @@ impl OperationalFault {
         Self::FailedSync,
     ];
 
-    /// The kinds that a seed plays: none in half of the seeds, and each with even odds in the others.
+    /// The kinds that a seed injects: none in half of the seeds, and each with even odds in the
+    /// others.
     pub(super) fn draw(seed: u64, durability: Durability) -> Vec<Self> {
         let mut rng = Rng::new(mix(seed, STREAM));
         if rng.below(2) == 0 {
             return Vec::new();
         }
         let drawn = Self::ALL.into_iter().filter(|_| rng.below(2) == 0);
-        // Without fsync, nothing is promised of the records that a failed sync loses.
+        // Without fsync durability, records may be lost when a sync fails.
         drawn
             .filter(|kind| *kind != Self::FailedSync || durability == Durability::Fsync)
             .collect()
     }
 }
 
-/// Plays the operational faults of one seed. Every step has its own randomness, so that a step can be left
-/// out without changing the others.
+/// Injects the operational faults of one seed. Every step has its own random generator, so that a
+/// step can be left out without changing the others.
 pub(super) struct OperationalNemesis {
     stage: Arc<Stage>,
     seed: u64,
@@ -83,7 +84,7 @@ impl OperationalNemesis {
         }
     }
 
-    /// Runs until the time of the faults is over.
+    /// Runs until the fault phase ends.
     pub(super) async fn run(mut self) {
         for step in FIRST_STEP.. {
             let mut rng = Rng::new(mix(self.seed, step));

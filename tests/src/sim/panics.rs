@@ -1,16 +1,17 @@
-//! Panics in the code under test. A task that panics dies alone, and the run might go on as if nothing
-//! had happened.
+//! Collects panics in the code under test. A panic ends only its own task, so the run might not
+//! notice it otherwise.
 
 use std::cell::RefCell;
 use std::panic::PanicHookInfo;
 use std::sync::Once;
 
-/// Libraries that we expect to panic: openraft's assertions in builds with them (the supervisor builds
-/// its core anew), redb on some kinds of damage (the writer takes it for a failed disk).
+/// Libraries that are expected to panic. openraft does so in builds with assertions, and the
+/// supervisor rebuilds its core. redb does so on some kinds of corruption, which the writer treats
+/// as a disk failure.
 const EXPECTED: [&str; 2] = ["/openraft-", "/redb-"];
 
 thread_local! {
-    /// The panics of the run that this thread plays, if it plays one.
+    /// The panics of this thread's current run, if there is one.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
@@ -33,7 +34,7 @@ impl Collector {
         Self
     }
 
-    /// Where code has panicked from which no panic is expected, and how often any has.
+    /// The locations of unexpected panics, and the number of all panics.
     pub(super) fn read(&self) -> (Vec<String>, usize) {
         let all = PANICS.with_borrow(|panics| panics.clone().unwrap_or_default());
         let count = all.len();

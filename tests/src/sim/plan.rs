@@ -1,5 +1,8 @@
-//! What a seed draws before anything runs: the shape of the cluster, its clocks, its faults (swarm
-//! testing: Groce et al., ISSTA 2012: each run with a part of the faults finds more than all with all).
+//! What a seed draws before the run starts: the cluster's settings, its clock rates and its kinds
+//! of faults.
+//!
+//! Each run uses a subset of the faults, which finds more bugs than using all of them every time
+//! (swarm testing: Groce et al., ISSTA 2012).
 
 use std::time::Duration;
 
@@ -8,22 +11,23 @@ use rivven_core_types::{Durability, Rng};
 
 use super::nemesis::Fault;
 
-/// The fastest and the slowest clock, in parts per million beside the true rate.
+/// The maximum drift of a clock, in parts per million.
 const MAX_DRIFT_PPM: u64 = 10_000;
 
-/// One seed's world.
+/// The parameters of one seed's run.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     /// The kinds of faults that occur.
     pub(super) kinds: Vec<Fault>,
     pub(super) mean_pause_millis: u64,
     pub(super) mean_length_millis: u64,
-    /// How long faults come, and how long none comes then.
+    /// The length of a period with faults, and of the quiet period after it.
     pub(super) busy_millis: u64,
     pub(super) lull_millis: u64,
-    /// How the topics store; without fsync the power never goes.
+    /// The durability of all topics. Without fsync, a node loses power only while others hold all
+    /// its records.
     pub(super) durability: Durability,
-    /// The clock rate of each node, in parts per million beside the true one.
+    /// The clock drift of each node, in parts per million.
     pub(super) drift_ppm: Vec<i32>,
     pub(super) settings: Settings,
     /// Nodes join and leave.
@@ -32,13 +36,13 @@ pub(super) struct Plan {
     pub(super) segment_ms: u64,
 }
 
-/// What the nodes are configured with.
+/// The configuration that varies between runs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Settings {
     pub(super) snapshot_threshold: u64,
     pub(super) raft_limits: RaftLimits,
     pub(super) lag_max: Duration,
-    /// Whether logs note their producers after a few batches already.
+    /// Whether logs checkpoint their producer state after only a few batches.
     pub(super) checkpoints_often: bool,
 }
 
@@ -73,14 +77,16 @@ impl Plan {
             // A run without a crash proves little.
             kinds.push(Fault::KillLeader);
         }
-        // Drawn apart, so that the plans of regression seeds keep their other faults and settings.
+        // Drawn from a separate generator, so that regression seeds keep their other faults and
+        // settings.
         if Rng::new(seed ^ 0xbac0).below(3) == 0 {
             kinds.push(Fault::RestoredBackup);
         }
         let bound = MAX_DRIFT_PPM * 2 + 1;
         let mut drift = || i32::try_from(rng.below(bound)).unwrap_or(0) - 10_000;
         let drift_ppm = (0..nodes).map(|_| drift()).collect();
-        // A start reads nothing below a checkpoint, and damage there may not be met before the run ends.
+        // A start reads nothing below a checkpoint, so corruption there could stay undetected until
+        // the run ends.
         let checkpoints_often = !kinds.contains(&Fault::BitFlip);
         Self {
             kinds,
@@ -121,8 +127,8 @@ impl Settings {
                 // Several chunks per snapshot.
                 snapshot_chunk_bytes: 512,
                 tail_cache_bytes: 16 * 1024,
-                // A connection finds out within seconds that its peer has died. This network keeps silent
-                // until the deadline, and so long the peer would be sent nothing else.
+                // A real connection detects a dead peer within seconds. This network stays silent
+                // until the deadline, and until then the peer would be sent nothing else.
                 install_snapshot_timeout: Duration::from_secs(15),
                 ..RaftLimits::default()
             },

@@ -1,4 +1,5 @@
-//! A consumer group that remembers how far it has read: what it was told is committed stays.
+//! A client that commits offsets outside a group generation, and checks that acknowledged commits
+//! persist.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 use super::marks::Mark;
 use super::stage::{Node, Stage};
 
-/// How long an answer may take.
+/// The timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(4);
 
 /// Commits growing offsets of one partition for a group of its own, one at a time, and reads them back.
@@ -38,7 +39,7 @@ impl Reader {
         })
     }
 
-    /// Works until it is aborted.
+    /// Runs until the task is aborted.
     pub(super) async fn run(mut self) {
         while self.stage.violation().is_none() {
             let pause = 50 + self.rng.below(400);
@@ -50,7 +51,7 @@ impl Reader {
             let Some(node) = coordinator else {
                 continue;
             };
-            // What it asked before the node stood still, the node answers when it goes on.
+            // A paused node responds only after it resumes.
             node.reached().await;
             if self.rng.below(3) == 0 {
                 self.read(&node).await;

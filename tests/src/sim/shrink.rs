@@ -4,15 +4,15 @@ use std::io;
 
 use super::swarm::{SwarmOptions, SwarmReport, run_swarm};
 
-/// Most runs that a shrinking may take.
+/// The maximum number of runs for one shrinking.
 const MAX_RUNS: usize = 80;
 
-/// What is left of a schedule.
+/// A minimised fault schedule.
 #[derive(Debug, Clone)]
 pub struct Shrunk {
     /// The run with the fewest faults that still breaks the same invariant.
     pub report: SwarmReport,
-    /// The options that play it.
+    /// The options that reproduce that run.
     pub options: SwarmOptions,
     /// How many runs it took.
     pub runs: usize,

@@ -11,7 +11,7 @@ use super::marks::Mark;
 use super::operational::up_to;
 use super::stage::Stage;
 
-/// The links are slow and the records small by real measures, since every byte costs the simulator time. A
+/// Links are slower and records smaller than in reality, because every byte costs simulator time. A
 /// burst has about 200 KiB and takes between 1 and 12 seconds to replicate.
 const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 const MAX_RECORD_BYTES: u64 = 14 << 10;

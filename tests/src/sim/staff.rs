@@ -1,5 +1,5 @@
-//! Nodes that join the cluster and leave it: a blank one is let in as a learner, another is emptied, stopped
-//! and removed, and a learner votes in its place.
+//! Membership changes. An uninitialized node joins as a learner. Another node is drained, stopped
+//! and removed, and a learner becomes a voter in its place.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,9 +15,9 @@ use super::stage::{Node, Stage};
 
 /// How long one request may take.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// How long a node may take to be emptied before it is left as it is.
+/// How long a node may take to drain before the removal is abandoned.
 const DRAIN_MILLIS: u64 = 60_000;
-/// Voters of a cluster of three nodes and more that play.
+/// The expected number of voters.
 const VOTERS: usize = 3;
 
 /// Changes the members of a cluster that has one node more than it needs.
@@ -34,7 +34,7 @@ impl Staff {
         }
     }
 
-    /// Works until the faults have ended; what has begun then is finished.
+    /// Runs until the faults have ended, and finishes the change that is in progress then.
     pub(super) async fn run(mut self) {
         loop {
             let pause = 2_000 + self.rng.below(15_000);
@@ -66,17 +66,17 @@ impl Staff {
         self.stage.tell(format!("node {} joins", n + 1));
         start(&self.stage, n).await;
         while !self.is_over() && !self.is_member(n) {
-            // Its operator waits until it is in before he asks for anything else.
+            // The operator waits until the node has joined before requesting anything else.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         self.stage.mark(Mark::NodeJoined);
         if let Ok(name) = name_of(n) {
-            // One that has been here before was to be emptied.
+            // A node that was a member before is still marked as draining.
             self.stay(&name).await;
         }
     }
 
-    /// Empties a node, stops it and has it removed.
+    /// Drains, stops and removes a node.
     async fn leave(&mut self, n: usize) {
         let Ok(name) = name_of(n) else { return };
         self.stage.tell(format!("node {} is to leave", n + 1));
@@ -110,7 +110,7 @@ impl Staff {
         }
     }
 
-    /// Whether the node was emptied in time.
+    /// Returns whether the node was drained in time.
     async fn drain(&mut self, name: &NodeName) -> bool {
         let until = self.stage.millis() + DRAIN_MILLIS;
         let mut asked = false;
@@ -128,7 +128,8 @@ impl Staff {
         false
     }
 
-    /// What a removed node was given since it was empty, by a wish that came late, goes to others.
+    /// Moves away replicas that a delayed request assigned to the removed node after it was
+    /// drained.
     async fn look_once_more(&mut self, name: &NodeName) {
         while self.stage.violation().is_none() {
             let living = self.stage.living();
@@ -143,7 +144,7 @@ impl Staff {
         }
     }
 
-    /// The node keeps what it has got, or is given something again.
+    /// Ends the draining of a node.
     async fn stay(&mut self, name: &NodeName) {
         let until = self.stage.millis() + DRAIN_MILLIS;
         while self.stage.millis() < until && self.stage.violation().is_none() {
@@ -162,7 +163,7 @@ impl Staff {
         members.any(|node| node.name == *name && is_voter(&node))
     }
 
-    /// Whether the present life of the node is a member and has registered.
+    /// Whether the node is a member and has registered.
     fn is_member(&mut self, n: usize) -> bool {
         let name = name_of(n);
         let mut members = self.members().into_iter();
@@ -173,7 +174,7 @@ impl Staff {
         self.members().iter().filter(|node| is_voter(node)).count()
     }
 
-    /// The members of the cluster, as somebody knows them.
+    /// The members of the cluster, according to a random node.
     fn members(&mut self) -> Vec<ClusterNode> {
         let somebody = self.someone();
         let nodes = somebody.and_then(|node| node.coordinator.nodes().ok());
@@ -191,7 +192,7 @@ impl Staff {
     }
 }
 
-/// The brokers that once were stay known, as no members.
+/// Whether the node is a member. Former brokers stay listed, without a role.
 const fn is_in(node: &ClusterNode) -> bool {
     !matches!(node.role, MemberRole::None)
 }
@@ -200,7 +201,7 @@ const fn is_voter(node: &ClusterNode) -> bool {
     matches!(node.role, MemberRole::Voter | MemberRole::Leader)
 }
 
-/// Whether everybody knows three voters, and nobody who has left.
+/// Whether every node lists three voters and no node that has left.
 pub(super) fn staffed(stage: &Stage) -> bool {
     let living = stage.living();
     let cluster = stage.cluster();
@@ -216,7 +217,7 @@ pub(super) fn staffed(stage: &Stage) -> bool {
     })
 }
 
-/// Whether this node says that the one of this name is to be emptied, and has been.
+/// Whether `node` reports that `name` is draining and has no replicas left.
 fn is_empty(node: &Node, name: &NodeName) -> bool {
     let status = node.coordinator.placement_status();
     let mut draining = status.draining.into_iter();

@@ -1,4 +1,5 @@
-//! What everybody in a simulated run shares: the cluster, the history, the story, the verdict.
+//! What all tasks of a simulated run share: the cluster, the history, the event log and the first
+//! violation.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use super::marks::Mark;
 use super::trace::{Event, Trace};
 use super::world::SimCluster;
 
-/// Most lines that a story keeps.
+/// The maximum number of lines in the story, which is the run's readable event log.
 const MAX_STORY_LINES: usize = 100_000;
 
 /// A broken invariant.
@@ -28,7 +29,7 @@ pub struct Violation {
     pub at_millis: u64,
 }
 
-/// A living node, as a client sees it.
+/// A running node, as a client sees it.
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) number: usize,
@@ -38,13 +39,13 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Waits while its process stands still: until then nothing that it is asked reaches it.
+    /// Waits while the process is paused, because no request reaches it until then.
     pub(super) async fn reached(&self) {
         self.scope.hold(std::future::ready(())).await;
     }
 }
 
-/// What everybody shares. Locks are never held across a wait.
+/// The shared state of a run. Locks are never held across an await.
 #[derive(Debug)]
 pub(super) struct Stage {
     started: Instant,
@@ -57,18 +58,18 @@ pub(super) struct Stage {
     counters: Mutex<BTreeMap<String, u64>>,
     steps: Mutex<Vec<(u64, String)>>,
     keep_story: bool,
-    /// How all topics store their records.
+    /// The durability of all topics.
     pub(super) durability: Durability,
-    /// The node that has lost what it had stored, since all were in sync last.
+    /// The node that has lost data since all replicas were last in sync.
     lost_copies: Mutex<Option<usize>>,
-    /// Whether the logs of that node are damaged.
+    /// Whether the logs of that node are corrupt.
     pub(super) damaged: AtomicBool,
-    /// Set when the time of the faults is over and too little has happened yet: what is lacking is made up
-    /// for, in a cluster that is otherwise left alone.
+    /// Set if too little has happened by the end of the fault phase. The run then continues with no
+    /// faults except the crashes that it still needs.
     pub(super) overtime: AtomicBool,
-    /// Set when the faults have ended: nodes that stop are started again at once.
+    /// Set when the faults have ended. Nodes that stop are then restarted at once.
     pub(super) healing: AtomicBool,
-    /// Set when producers write no new records but finish what they have begun.
+    /// Set when producers only finish their pending writes.
     pub(super) draining: AtomicBool,
     /// Writes that have not been acknowledged yet.
     pub(super) unacked: AtomicU64,
@@ -120,7 +121,8 @@ impl Stage {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Adds a line to the story.
+    /// Adds a line to the story. The text feeds the trace, so rewording it changes the trace of
+    /// every seed.
     pub(super) fn tell(&self, line: impl AsRef<str>) {
         let millis = self.millis();
         let line = format!(
@@ -155,7 +157,7 @@ impl Stage {
         }
     }
 
-    /// Notes that something happened that must happen sometimes.
+    /// Records that the run has reached a coverage mark.
     pub(super) fn mark(&self, mark: Mark) {
         self.count(&mark.counter());
     }
@@ -165,7 +167,7 @@ impl Stage {
         counters.get(what).copied().unwrap_or_default()
     }
 
-    /// Notes a fault with the number of its step.
+    /// Records an injected fault with the number of its step.
     pub(super) fn struck(&self, step: u64, fault: String) {
         let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
         steps.push((step, fault));
@@ -183,7 +185,7 @@ impl Stage {
             .clone()
     }
 
-    /// Records a broken invariant; the first one counts.
+    /// Records a broken invariant. Only the first one is kept.
     pub(super) fn violate(&self, invariant: &'static str, detail: impl Into<String>) {
         let detail = detail.into();
         self.tell(format!("VIOLATION {invariant}: {detail}"));
@@ -220,7 +222,7 @@ impl Stage {
             .unwrap_or_else(PoisonError::into_inner) = node;
     }
 
-    /// Whether the time of the faults is over.
+    /// Whether the fault phase is over.
     pub(super) fn is_calm(&self) -> bool {
         self.healing.load(Ordering::Relaxed) || self.overtime.load(Ordering::Relaxed)
     }
@@ -244,7 +246,8 @@ impl Stage {
             .collect()
     }
 
-    /// Whether an answer of this node still counts: a dead process has sent nothing.
+    /// Whether this process instance is still running. Responses from a crashed one must be
+    /// ignored.
     pub(super) fn is_alive(&self, node: &Node) -> bool {
         self.cluster().nodes[node.number].life == node.life
     }

@@ -1,4 +1,4 @@
-//! One run of the swarm: a seed, a workload, faults, then peace, recovery and the checks.
+//! One run of a seed: a workload with faults, then recovery without faults, then the final checks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,37 +39,38 @@ use super::world::SimCluster;
 const NODES: u16 = 3;
 /// How long a cluster may take to form, and to recover when the faults have ended.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
-/// Most topics that are made before anything else happens.
+/// The maximum number of topics created at the start.
 const MOST_TOPICS: u64 = 3;
 /// Members of each group.
 const MEMBERS: u64 = 3;
 
-/// How a run is played.
+/// The options of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwarmOptions {
-    /// Simulated seconds with faults; a run in which too little has happened by then goes on, with no other
-    /// faults than the crashes that it lacks.
+    /// Simulated seconds with faults. If too little has happened by then, the run continues with no
+    /// faults except the crashes that it still needs.
     pub seconds: u64,
     /// Whether faults occur at all.
     pub faults: bool,
-    /// Whether the story is kept.
+    /// Whether to keep the story, the run's readable event log.
     pub story: bool,
-    /// The steps of the nemesis that are played; all of them if there is no list.
+    /// The steps of the nemesis to inject; all of them if `None`.
     pub only: Option<Vec<u64>>,
-    /// Instead of the faults of the seed: the power goes after so many syncs of one node's disk, be it
-    /// while the cluster forms; for the node alone if the number is odd, else for all.
+    /// Replaces the seed's faults with one power loss after this many syncs of one node's disk,
+    /// even while the cluster forms. An odd number affects only that node, an even number all
+    /// nodes.
     pub power_lost_after_syncs: Option<u64>,
-    /// Whether nodes join and leave for good in a third of the seeds.
+    /// Whether nodes join and leave permanently in a third of the seeds.
     pub members: bool,
     /// Whether the partitions that clients write are reassigned too.
     pub moves: bool,
 }
 
-/// What must have happened in a run that counts as one.
+/// The minimum activity for a run to be meaningful.
 const ENOUGH_ACKED: usize = 500;
 const ENOUGH_COMMANDS: u64 = 100;
 pub(super) const ENOUGH_CRASHES: u64 = 3;
-/// So many times as long as planned a run may take until so much has happened.
+/// The limit on the extra time for reaching that minimum, as a multiple of the planned time.
 const MOST_OVERTIME: u64 = 3;
 
 impl Default for SwarmOptions {
@@ -86,7 +87,7 @@ impl Default for SwarmOptions {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug, Clone)]
 pub struct SwarmReport {
     /// The seed.
@@ -103,36 +104,36 @@ pub struct SwarmReport {
     pub metadata_commands: u64,
     /// Changes of partition leaders.
     pub leader_changes: u64,
-    /// Changes of in-sync sets.
+    /// Changes of ISRs.
     pub isr_changes: u64,
-    /// Records of partitions with one in-sync replica at most.
+    /// Partition states with at most one replica in the ISR.
     pub shrunk_to_one: u64,
-    /// Records of partitions without a leader.
+    /// Partition states without a leader.
     pub leaderless: u64,
     /// Crashes of nodes.
     pub crashes: u64,
-    /// The faults that were played: the number of the step and its kind.
+    /// The step number and kind of each injected fault.
     pub steps: Vec<(u64, String)>,
-    /// Calls, datagrams.
+    /// The number of calls and datagrams.
     pub messages: u64,
-    /// Messages that were lost, stalled or doubled.
+    /// Messages that were lost, stalled or duplicated.
     pub disturbed: u64,
-    /// Milliseconds from the end of the faults until everything was well again.
+    /// Milliseconds from the end of the faults until the cluster had recovered.
     pub recovery_millis: u64,
     /// Hash of every message, disk operation, state and line of the story: equal in equal runs.
     pub trace: u64,
     /// How many events the trace has.
     pub events: u64,
-    /// The hash as of each 20 milliseconds.
+    /// The trace's hash after every 20 milliseconds.
     pub marks: Vec<u64>,
-    /// How often what happened: faults, errors that clients got.
+    /// Counts of faults, client errors and coverage marks, by name.
     pub counters: BTreeMap<String, u64>,
-    /// What happened, if it was asked for.
+    /// The event log, if the options asked for it.
     pub story: Vec<String>,
 }
 
 impl SwarmReport {
-    /// How many faults were played, messages not counted.
+    /// How many faults were injected, not counting disturbed messages.
     pub fn faults(&self) -> u64 {
         let faults = self
             .counters
@@ -241,7 +242,7 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         }
     }
     let report = report(&stage, seed, recovery_millis);
-    // Nodes and network hold each other: without this no world would ever be freed.
+    // The nodes and the network form a reference cycle, which would leak without this.
     let mut cluster = stage.cluster();
     (0..cluster.nodes.len()).for_each(|n| cluster.kill(n));
     cluster.kill_clone();
@@ -268,7 +269,8 @@ async fn wait_out_faults(
     stage.wait(most, enough).await;
 }
 
-/// Without faults every partition is written again: the time beyond the end must not hide one that is not.
+/// Checks that every partition accepts writes again, so that the extra time cannot hide one that is
+/// stuck.
 async fn goes_on(stage: &Stage, partitions: &[PartitionId]) {
     let acked = |stage: &Stage| -> Vec<usize> {
         let mut history = stage.history();
@@ -315,7 +317,8 @@ async fn form(stage: &Arc<Stage>, plan: &Plan) -> Option<Vec<PartitionId>> {
     Some(partitions)
 }
 
-/// Creates a topic as a patient administrator does: whom he has asked may die, before or after it is done.
+/// Creates a topic, with retries. The node that handles the request may crash before or after the
+/// topic is created.
 pub(super) async fn create(stage: &Stage, topic: &NewTopic) -> Option<TopicId> {
     let until = stage.millis() + u64::try_from(RECOVERY_LIMIT.as_millis()).unwrap_or(0);
     let mut last = "no node lives".to_owned();
@@ -376,7 +379,7 @@ fn start_clients(
         }
     }
     start_members(stage, actors);
-    // They end by themselves.
+    // The producers end by themselves.
     producers.detach_all();
 }
 
@@ -411,12 +414,12 @@ fn undo_faults(stage: &Stage) {
     }
 }
 
-/// Ends all faults and waits until everything is well again, by itself.
+/// Ends all faults and waits until the cluster has recovered by itself.
 async fn recover(stage: &Arc<Stage>, partitions: &[PartitionId]) {
     stage.tell("the faults end");
     stage.healing.store(true, Ordering::Relaxed);
     undo_faults(stage);
-    // Undoings of faults that are still under way must not count as faults in peace.
+    // Lets faults that are still being undone finish before recovery is checked.
     tokio::time::sleep(Duration::from_millis(20)).await;
     if !stage
         .wait(RECOVERY_LIMIT, |s| whole(s) && replicated(s))
@@ -463,7 +466,7 @@ async fn recover(stage: &Arc<Stage>, partitions: &[PartitionId]) {
     }
 }
 
-/// The checks at the end, straight from the disks.
+/// The final checks, which read the disks directly.
 fn check(stage: &Stage, partitions: &[PartitionId]) {
     check_addresses(stage);
     for partition in partitions {
@@ -496,7 +499,7 @@ fn check_partition(stage: &Stage, partition: PartitionId) -> Result<(), (&'stati
     for (n, disk) in disks_of(stage, partition) {
         let vfs: &dyn Vfs = &disk;
         let dumped = match dump_bytes_from(vfs, lives::LOGS.as_ref(), partition, high_watermark) {
-            // Damage that nobody has met yet, and that whoever reads it would meet.
+            // Injected corruption that no read has detected yet, and that any read would detect.
             Err(LogError::Corrupt { .. }) if disk.is_damaged(lives::LOGS.as_ref()) => continue,
             dumped => dumped,
         };

@@ -24,7 +24,7 @@ const YEAR_MILLIS: i64 = 365 * 24 * 3_600_000;
 const PRODUCE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(100);
 
-/// How a producer dates a batch.
+/// Which timestamps a producer gives a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timestamps {
     /// The present time.
@@ -112,7 +112,7 @@ impl RetainedTopic {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes until the faults end. It changes between two kinds of timestamps at a time, so that some
+    /// Writes until the faults end. It mixes two kinds of timestamps at a time, so that some
     /// segments have no correct one.
     async fn produce(self, stage: Arc<Stage>, mut rng: Rng) {
         let (mut route, mut kinds) = (Route::new(self.partition), Timestamps::ALL);

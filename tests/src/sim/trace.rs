@@ -1,10 +1,10 @@
-//! What happened in a run, as one number: equal runs have equal traces.
+//! A hash of all events of a run. Equal runs have equal traces.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// What kind of event a word of the trace stands for.
+/// The kind of a traced event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
     Request,
@@ -24,9 +24,8 @@ struct Running {
     marks: Vec<u64>,
 }
 
-/// A running hash of everything that the world can see of its nodes: each message that is sent,
-/// delivered or answered, the operations of every disk, the state of every node, each line of the
-/// story; all with their time. Clones share it.
+/// A running hash of everything observable, with its time: each request, delivery and response, the
+/// operations of every disk, the state of every node, and each line of the story. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct Trace {
     started: Instant,
@@ -54,7 +53,7 @@ impl Trace {
         }
     }
 
-    /// Notes an event with what makes it this one.
+    /// Adds an event and the values that identify it.
     pub(super) fn note(&self, event: Event, words: &[u64]) {
         let nanos = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,14 +62,14 @@ impl Trace {
         running.hash = words.iter().fold(seed, |hash, word| mix(hash, *word));
     }
 
-    /// Marks the present hash, so that two runs can be compared step by step.
+    /// Saves the current hash, so that two runs can be compared step by step.
     pub(super) fn mark(&self) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let hash = running.hash;
         running.marks.push(hash);
     }
 
-    /// The hash, the number of events, the marks.
+    /// The hash, the number of events, and the saved hashes.
     pub(super) fn read(&self) -> (u64, u64, Vec<u64>) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         (running.hash, running.events, running.marks.clone())

@@ -1,4 +1,4 @@
-//! How the cluster looks: whether all is well, and what is not.
+//! Whether the cluster is healthy, and a description of what is wrong if it is not.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use rivven_isr::ReplicaRole;
 
 use super::stage::Stage;
 
-/// All nodes are active in one cluster, and agree on its metadata.
+/// Whether all nodes are active in one cluster and agree on its metadata.
 pub(super) fn whole(stage: &Stage) -> bool {
     let nodes = stage
         .cluster()
@@ -31,7 +31,7 @@ pub(super) fn whole(stage: &Stage) -> bool {
     all && active && states.all(|state| Some(state) == first)
 }
 
-/// Every partition has a leader and all of its replicas in sync.
+/// Whether every partition has a leader and all of its replicas in the ISR.
 pub(super) fn replicated(stage: &Stage) -> bool {
     stage.living().first().is_some_and(|node| {
         let state = node.coordinator.cluster_state();
@@ -41,14 +41,15 @@ pub(super) fn replicated(stage: &Stage) -> bool {
     })
 }
 
-/// All replicas have the same end, everything is committed, and durable where that was promised.
+/// Whether all replicas have the same log end, and all records are committed and, with fsync
+/// durability, synced.
 pub(super) fn level(stage: &Stage) -> bool {
     let mut ends: BTreeMap<PartitionId, Offset> = BTreeMap::new();
     stage.living().iter().all(|node| {
         let statuses = node.coordinator.replication().map(|r| r.statuses());
         let state = node.coordinator.cluster_state();
         statuses.iter().flatten().all(|status| {
-            // What was deleted goes away.
+            // The replica of a deleted partition must be removed first.
             let Some(record) = state.partition(&status.partition) else {
                 return false;
             };
@@ -60,7 +61,7 @@ pub(super) fn level(stage: &Stage) -> bool {
     })
 }
 
-/// What is not well, in words.
+/// Describes what is unhealthy.
 pub(super) fn diagnose(stage: &Stage) -> String {
     let mut text = format!("{} unacknowledged; ", stage.unacked.load(Ordering::Relaxed));
     for node in stage.living() {

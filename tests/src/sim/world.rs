@@ -1,10 +1,10 @@
-//! A simulated cluster: nodes by number, each with a disk that outlives it.
+//! A simulated cluster: numbered nodes, each with a disk that outlives its process.
 //!
-//! # How a node dies
-//! At the instant of a crash its network generation and its disk handle become invalid, so nothing
-//! that its tasks still do reaches the world, and its I/O tasks are aborted where they stand. The rest
-//! of its tasks are shut down in the background; that only frees memory. A client that gets an answer
-//! must ask whether the life that gave it is still the current one.
+//! # How a node crashes
+//! A crash invalidates the node's network handle and disk handle at once, so nothing that its tasks
+//! still do is observable, and aborts its I/O tasks. Its other tasks are shut down in the
+//! background, only to free memory. A client that receives a response must check that the process
+//! instance that sent it is still the current one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ use super::disk_thread::{DiskPace, DiskThreads};
 use super::network::SimNetwork;
 use super::plan::Settings;
 
-/// So short that it is full now and then.
+/// Small enough that the journal fills up now and then.
 pub(super) const LOG_JOURNAL_BYTES: usize = 64 << 10;
-/// Pause between two looks at a condition, in simulated time.
+/// The interval for polling a condition, in simulated time.
 const POLL: Duration = Duration::from_millis(5);
-/// How long the remains of a dead node may take to go away.
+/// How long the tasks of a crashed node may take to end.
 const CLEANUP: Duration = Duration::from_secs(30);
 
 /// The port of the first node; all later addresses count up from it.
@@ -43,19 +43,19 @@ const FIRST_PORT: u16 = 9000;
 /// A node that runs or has run.
 #[derive(Debug)]
 pub struct SimNode {
-    /// Where it is on the simulated network.
+    /// Its address on the simulated network.
     pub address: SocketAddr,
-    /// Its disk, which outlives it.
+    /// Its disk, which outlives the process.
     pub disk: MemVfs,
-    /// The node itself, while it lives.
+    /// The coordinator, while the node runs.
     pub coordinator: Option<ClusterCoordinator>,
-    /// Which life of the node this is; grows at every crash and every start.
+    /// Identifies the process instance. It grows at every crash and every start.
     pub life: u64,
     /// Its clock, its randomness and its tasks.
     pub scope: NodeScope,
-    /// Whether its power has ever gone in the midst of a change of its disk.
+    /// Whether it has ever lost power during a disk write.
     pub lost_power_in_change: bool,
-    /// Whether it is a member of the cluster, or on its way in.
+    /// Whether it is a member of the cluster, or is joining.
     pub in_service: bool,
     starting: bool,
     pace: Arc<DiskPace>,
@@ -63,7 +63,7 @@ pub struct SimNode {
 }
 
 impl SimNode {
-    /// Machine number `n` of a cluster, with a blank disk.
+    /// Machine number `n` of a cluster, with an empty disk.
     fn new(n: u16, seed: u64) -> Self {
         let pace = Arc::new(DiskPace::new(seed ^ (u64::from(n) << 32)));
         let scope = NodeScope::new(seed.wrapping_mul(31) + u64::from(n));
@@ -81,7 +81,7 @@ impl SimNode {
         }
     }
 
-    /// Ends its process where it stands.
+    /// Ends its process immediately.
     fn end_process(&mut self, network: &SimNetwork) {
         self.starting = false;
         network.kill(self.address);
@@ -92,7 +92,7 @@ impl SimNode {
         }
     }
 
-    /// Whether it lives or is about to.
+    /// Whether it is running or starting.
     pub const fn is_up(&self) -> bool {
         self.starting || self.coordinator.is_some()
     }
@@ -107,10 +107,10 @@ fn address_of(machine: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + machine))
 }
 
-/// A start that is under way: the node's configuration and its ports.
+/// A start in progress: the node's configuration and its injected interfaces.
 #[derive(Debug)]
 pub struct Boot {
-    /// The life that this start is to be.
+    /// The process instance that this start creates.
     pub life: u64,
     scope: NodeScope,
     config: CoordinatorConfig,
@@ -134,7 +134,7 @@ pub struct SimCluster {
     pub clone: Option<SimNode>,
     /// The network between them.
     pub network: SimNetwork,
-    /// Whether all topics promise only what is synced, so that any power may go at any time.
+    /// Whether all topics have fsync durability, so that any node may lose power at any time.
     pub only_synced_counts: bool,
     seed: u64,
     settings: Settings,
@@ -149,13 +149,13 @@ pub struct SimCluster {
 }
 
 impl SimCluster {
-    /// `count` blank nodes that have not been started; all randomness comes from `seed`. Must be
-    /// called on the paused runtime that will run them.
+    /// `count` uninitialized nodes that have not been started. All randomness comes from `seed`.
+    /// Must be called on the paused runtime that will run them.
     pub fn stopped(count: u16, seed: u64) -> Self {
         Self::configured(count, 0, seed, Settings::default())
     }
 
-    /// So many nodes that form the cluster, and so many others.
+    /// `count` nodes that form the cluster, and `spare` nodes that may join it.
     pub(super) fn configured(count: u16, spare: u16, seed: u64, settings: Settings) -> Self {
         let nodes = (0..count + spare).map(|n| SimNode {
             in_service: n < count,
@@ -176,7 +176,7 @@ impl SimCluster {
         }
     }
 
-    /// Starts `count` blank nodes; all randomness comes from `seed`.
+    /// Starts `count` uninitialized nodes. All randomness comes from `seed`.
     pub async fn start(count: u16, seed: u64) -> Result<Self, CoordinatorError> {
         Self::start_and_join(count, 0, seed).await
     }
@@ -285,7 +285,7 @@ impl SimCluster {
         boot
     }
 
-    /// Takes the outcome of a clone's start.
+    /// Completes the start of a clone.
     pub fn end_clone_boot(&mut self, started: ClusterCoordinator) {
         match &mut self.clone {
             Some(clone) => clone.coordinator = Some(started),
@@ -301,7 +301,7 @@ impl SimCluster {
         }
     }
 
-    /// Takes the outcome of a start; false if the node was killed meanwhile.
+    /// Completes a start. Returns false if the node was killed meanwhile.
     pub fn end_boot(&mut self, n: usize, life: u64, started: ClusterCoordinator) -> bool {
         let node = &mut self.nodes[n];
         if node.life != life {
@@ -313,7 +313,7 @@ impl SimCluster {
         true
     }
 
-    /// Node `n`, which is down and no member, is to join with a blank disk.
+    /// Prepares node `n`, which is down and not a member, to join with an empty disk.
     pub fn enlist(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         node.disk = MemVfs::new();
@@ -321,14 +321,15 @@ impl SimCluster {
         node.in_service = true;
     }
 
-    /// Takes note of a start that has failed.
+    /// Records a failed start.
     pub fn give_up_boot(&mut self, n: usize, life: u64) {
         if self.nodes[n].life == life {
             self.kill(n);
         }
     }
 
-    /// Kills node `n` as `kill -9` does: what it wrote stays in the page cache, unless its power has gone.
+    /// Kills node `n` as `kill -9` does. Its writes stay in the page cache, unless its disk has
+    /// lost power.
     pub fn kill(&mut self, n: usize) {
         if self.only_synced_counts && self.nodes[n].disk.is_blown() {
             return self.lose_power(n);
@@ -351,28 +352,29 @@ impl SimCluster {
         node.end_process(&self.network);
     }
 
-    /// Stops the process of node `n` as SIGSTOP does: time goes on, it does not.
+    /// Pauses the process of node `n` as SIGSTOP does. Time keeps advancing.
     pub fn pause(&self, n: usize) {
         let node = &self.nodes[n];
         node.scope.pause();
         self.network.pause(node.address);
     }
 
-    /// Lets the process of node `n` go on. What it was sent meanwhile comes before what it finds due itself.
+    /// Resumes the process of node `n`. Messages sent to it meanwhile arrive before its own timers
+    /// fire.
     pub fn resume(&self, n: usize) {
         let node = &self.nodes[n];
         self.network.resume(node.address);
         node.scope.resume();
     }
 
-    /// The nodes that live.
+    /// The running nodes.
     pub fn living(&self) -> impl Iterator<Item = &ClusterCoordinator> {
         self.nodes
             .iter()
             .filter_map(|node| node.coordinator.as_ref())
     }
 
-    /// Which living node is the controller, as itself sees it.
+    /// The first running node that considers itself the controller.
     pub fn controller(&self) -> Option<usize> {
         self.nodes.iter().position(|node| {
             node.coordinator
@@ -381,7 +383,7 @@ impl SimCluster {
         })
     }
 
-    /// The number of the living node that has registered as `broker`.
+    /// The number of the running node that has registered as `broker`.
     pub fn node_of(&self, broker: BrokerId) -> Option<usize> {
         self.nodes.iter().position(|node| {
             let local = node.coordinator.as_ref().and_then(|c| c.session().local);
@@ -438,13 +440,13 @@ impl SimCluster {
                 ..RaftTiming::default()
             },
             swim,
-            // Few, so that logs lose their open files in every run.
+            // Few, so that every run closes and reopens log files.
             max_open_log_files: Some(4),
             log_journal_bytes: Some(LOG_JOURNAL_BYTES),
             replication: ReplicationConfig {
                 replica_lag_max_time: self.settings.lag_max,
                 fetch_max_wait: self.settings.fetch_wait(),
-                // Often, so that logs rest between their writes.
+                // Often, so that idle logs are closed between writes.
                 retention_interval: Duration::from_millis(500),
                 log_checkpoint_bytes: if self.settings.checkpoints_often {
                     8 << 10
@@ -466,10 +468,10 @@ impl SimCluster {
     }
 }
 
-/// Frees what is left of a dead node.
+/// Frees the memory of a crashed node.
 fn bury(dead: ClusterCoordinator) {
     drop(tokio::spawn(async move {
-        // Its tasks can reach nothing; one that does not end in time is a leak, not a ghost.
+        // Its tasks can have no effect, so one that does not end in time only leaks memory.
         drop(tokio::time::timeout(CLEANUP, dead.abandon()).await);
     }));
 }

@@ -12,7 +12,7 @@ use super::{
     Client, LIMIT, RECORDS, Scene, by_key, is_there, parse, print, python, some_flights, works,
 };
 
-/// How long a reader is watched that must see nothing.
+/// How long a reader that must receive nothing is watched.
 const SILENCE: Duration = Duration::from_secs(1);
 
 fn has_confluent() -> bool {
@@ -29,7 +29,7 @@ fn client(scene: &Scene, topic: &str, node: usize, acks: &str) -> Client {
     Client::start(command.arg(script).args(arguments))
 }
 
-/// Waits until the client has read so many records in all.
+/// Waits until the client has read `count` records in total.
 fn read_until(client: &Client, read: &mut Vec<String>, count: usize) {
     let deadline = Instant::now() + LIMIT;
     while read.len() < count {

@@ -1,5 +1,5 @@
-//! Consumer groups of confluent-kafka: members that come and go, coordinators that die, and what an
-//! operator sees and changes with `rivven-node group`.
+//! Consumer groups of real clients: members that join and leave, coordinators that crash, and the
+//! `rivven-node group` commands.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -146,7 +146,7 @@ async fn kcat_reads_all_of_a_topic_as_a_consumer_group() {
     assert!(described.contains(", lag 0\n"), "{described}");
 }
 
-/// Runs `rivven-node group ...`; its output, or what it complains of.
+/// Runs `rivven-node group ...` and returns its output or its error message.
 pub(super) async fn group(scene: &Scene, arguments: &str) -> Result<String, String> {
     let mut command = Command::new(node_binary().await.unwrap());
     command.arg("group").args(arguments.split(' '));
@@ -160,7 +160,7 @@ pub(super) async fn group(scene: &Scene, arguments: &str) -> Result<String, Stri
     Err(text(output.stdout) + &text(output.stderr))
 }
 
-/// The next line of a client, which fails if there is none.
+/// The next line of a client. Panics if none comes within `limit`.
 async fn line(mut client: Client, limit: Duration) -> (Client, String) {
     let waited = client.lines.recv_timeout(limit);
     match waited {
@@ -173,7 +173,7 @@ async fn line(mut client: Client, limit: Duration) -> (Client, String) {
     }
 }
 
-/// How long the whole scene may take.
+/// How long the whole scenario may take.
 const SCENE_LIMIT: Duration = Duration::from_secs(200);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -236,7 +236,7 @@ async fn groups_outlive_their_coordinator_and_a_rolling_restart_without_a_rebala
     scene.cluster.check_no_panic().unwrap();
 }
 
-/// It has no heartbeats that would tell it.
+/// Such a client sends no heartbeats that would reveal the change of coordinator.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_is_in_no_group_finds_the_coordinator_that_took_over_from_a_living_one() {
     if !confluent_is_there() {
@@ -346,7 +346,7 @@ async fn left_groups_are_reset_and_deleted(scene: &Scene) {
     assert!(shifted.contains("1 offsets of"), "{shifted}");
     let described = group(scene, &format!("describe {name}")).await.unwrap();
     assert!(described.contains(", lag 5\n"), "{described}");
-    // Whatever is asked for, an offset lies within the log.
+    // A requested offset is clamped to the log.
     let beyond = format!("reset {name} --to-offset 1000000000 --execute --json");
     let beyond = group(scene, &beyond).await.unwrap();
     assert!(beyond.contains("\"executed\":true"), "{beyond}");

@@ -1,5 +1,5 @@
-//! Members of consumer groups that are killed: nobody says good-bye, and whoever takes over goes on where the
-//! dead one had committed. Meanwhile the coordinator is killed and every node restarted.
+//! Group members are killed without leaving the group, and their successors continue from the
+//! committed offsets. Meanwhile the coordinator is killed and every node is restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,10 +16,10 @@ use super::{Client, Scene, is_there, python, works};
 const FLIGHTS: &str = "RIVVEN_FLIGHTS";
 const TOPIC: &str = "flights";
 const PARTITIONS: i32 = 6;
-/// For one step: a session of KIP-848 lasts at least half a minute.
+/// The timeout of one step. A KIP-848 session lasts at least half a minute.
 const STEP: Duration = Duration::from_secs(120);
 
-/// Which client reads, and how it shares.
+/// The client of each group, and its protocol or assignor.
 const KINDS: [(&str, &str); 6] = [
     ("confluent", "consumer"),
     ("confluent", "range"),
@@ -29,7 +29,7 @@ const KINDS: [(&str, &str); 6] = [
     ("kcat", "range"),
 ];
 
-/// A group and what its members have processed, those that are dead included.
+/// A group and the records that its members, including killed ones, have processed.
 struct Group {
     name: String,
     kind: (&'static str, &'static str),
@@ -52,8 +52,9 @@ impl Group {
         let mut command = if client == "kcat" {
             let mut command = Command::new("kcat");
             command.args(["-b", &scene.brokers, "-G", &self.name, "-u", "-q"]);
-            // librdkafka counts a broker as down until it needs it again, so that after a rolling restart
-            // "all are down". It goes on; kcat does so only if it is told to.
+            // librdkafka counts a broker as down until it needs it again, so after a rolling
+            // restart it reports that all brokers are down. It recovers, but kcat exits unless it
+            // gets `-E`.
             command.arg("-E");
             for setting in [
                 "auto.offset.reset=earliest",
@@ -74,11 +75,11 @@ impl Group {
         self.members.push(Client::start(&mut command));
     }
 
-    /// SIGKILL of the oldest member, in the middle of what it does.
+    /// Sends SIGKILL to the oldest member while it is working.
     fn kill_one(&mut self) {
         let mut dead = self.members.remove(0);
         dead.child.kill().unwrap();
-        // What it had said is said.
+        // Count the records that it reported before the kill.
         let last: Vec<String> = dead.lines.iter().collect();
         self.note(&last);
     }
@@ -173,7 +174,7 @@ async fn every_record_is_processed_though_members_and_their_coordinator_are_kill
         group.join(&scene);
     }
     writer.write(&lines[third..2 * third].concat());
-    // More than the survivors can have without the shares of the dead.
+    // More than the survivors can process without the partitions of the killed members.
     processed(&scene, &mut groups, 2 * third - third / 10).await;
 
     let found = scene.client.group_coordinator(STEP).await;
@@ -206,10 +207,10 @@ async fn every_record_is_processed_though_members_and_their_coordinator_are_kill
     scene.cluster.check_no_panic().unwrap();
 }
 
-/// An operator takes a member out: it joins anew, and the group has two members again.
+/// An operator removes a member. It rejoins, and the group has two members again.
 async fn removed_members_come_back(scene: &Scene, readers: &mut Group) {
     let name = readers.name.clone();
-    // A consumer of KIP-848 comes back as whom it was, in a later epoch.
+    // A KIP-848 consumer rejoins with the same member id, in a later epoch.
     let mut members = async || {
         readers.count();
         let described = group(scene, &format!("describe {name} --json")).await;

@@ -1,4 +1,4 @@
-//! Nodes come and go in a cluster that works all the time: it grows from three voters to five, shrinks
+//! Membership changes in a cluster that keeps serving: it grows from three voters to five, shrinks
 //! again, and replaces a node whose disk is lost.
 
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ pub(super) async fn done(cluster: &ProcessCluster, node: usize, words: &[&str]) 
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Waits until a node's `cluster status` shows these nodes in a part, and nobody else.
+/// Waits until a node's `cluster status` shows exactly these nodes in these roles.
 async fn until_role(cluster: &mut ProcessCluster, at: usize, roles: &[&str], names: &[&str]) {
     let wanted: BTreeSet<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let what = format!("{names:?} are {roles:?}");
@@ -127,7 +127,8 @@ async fn a_cluster_grows_to_five_voters_shrinks_and_replaces_a_lost_disk_without
     cluster.check_no_panic().unwrap();
 }
 
-/// Three voters become five at once, when the second newcomer has caught up; two of five may fail.
+/// Three voters become five in one step, once the second new node has caught up. Two of the five
+/// may then fail.
 async fn grow(cluster: &mut ProcessCluster) {
     for _ in 0..2 {
         let node = cluster.add_node().unwrap();
@@ -142,7 +143,8 @@ async fn grow(cluster: &mut ProcessCluster) {
     cluster.wait_ready(LIMIT).await.unwrap();
 }
 
-/// The two that failed are removed; one that comes back with its old disk is told so.
+/// The two failed nodes are removed. One that restarts with its old disk is refused with that
+/// reason.
 async fn shrink(cluster: &mut ProcessCluster) {
     for name in ["node-4", "node-5"] {
         let said = done(cluster, 1, &["remove-node", name]).await;
@@ -163,8 +165,8 @@ async fn shrink(cluster: &mut ProcessCluster) {
     refuses(cluster.node_mut(3), &words).await;
 }
 
-/// Number 3 loses its disk. It is refused until the old one is removed, then joins anew, takes its
-/// replicas over and votes.
+/// Node 3 loses its disk. It is refused until its old incarnation is removed. Then it rejoins,
+/// takes over its replicas and votes.
 async fn replace(cluster: &mut ProcessCluster) {
     cluster.kill(2).unwrap();
     cluster.wipe(2).unwrap();
@@ -176,7 +178,7 @@ async fn replace(cluster: &mut ProcessCluster) {
     let three = ["node-1", "node-2", "node-3"];
     until_role(cluster, 0, &["leader", "voter"], &three).await;
     cluster.wait_in_sync(LIMIT).await.unwrap();
-    // Its vote counts: the leadership can move to it. One that was busy just then is asked again.
+    // It is a voter, so leadership can move to it. The transfer is retried if the node was busy.
     let moved = cluster.until("node-3 leads", LIMIT, async |cluster| {
         let at = cluster.controller(LIMIT).await?;
         if at == 2 {

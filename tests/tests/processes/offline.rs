@@ -1,4 +1,5 @@
-//! `rivven-node raft` and `log` on the data directories of real nodes, and the way back from a lost majority.
+//! `rivven-node raft` and `log` on the data directories of real nodes, and recovery from a lost
+//! majority.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{LIMIT, pass};
 
-/// What the command prints, which must end with this status.
+/// Runs `rivven-node raft`, checks its exit status, and returns its output.
 async fn raft(cluster: &ProcessCluster, node: usize, words: &str, status: i32) -> String {
     run(cluster, node, &format!("raft {words}"), status).await
 }
@@ -38,7 +39,7 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
         &cluster,
         client.create_topic("before", 1, 3, 2, LIMIT).await,
     );
-    // Whoever coordinates the groups is a member of both Raft groups.
+    // The group coordinator is a member of both Raft groups.
     let (broker, _) = pass(&cluster, client.group_coordinator(LIMIT).await);
     let last = cluster.node_of_broker(broker).await.unwrap();
     let client = KafkaClient::new(vec![cluster.bootstrap()[last]]);

@@ -1,4 +1,5 @@
-//! Data directories written by a release open whole. `tests/data/released/README.md` describes them.
+//! Data directories written by a release open without loss. `tests/data/released/README.md`
+//! describes them.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -180,7 +181,8 @@ async fn check_topic(cluster: &ProcessCluster, name: &str, expected: &Value) {
     }
 }
 
-/// Appends one record to each partition, which must land right behind the old ones. Returns the new ends.
+/// Appends one record to each partition, which must directly follow the old ones. Returns the new
+/// ends.
 async fn append(cluster: &ProcessCluster, name: &str, old: &Value) -> Vec<ReadPartition> {
     let client = KafkaClient::new(cluster.bootstrap());
     let topic = pass(cluster, client.led_topic(name, LIMIT).await);

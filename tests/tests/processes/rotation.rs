@@ -1,5 +1,5 @@
-//! The secret of a cluster is replaced while it works: no process restarts, nobody is taken for dead, and
-//! in the end the old secret opens nothing.
+//! The secret of a running cluster is rotated. No process restarts, no member is declared dead, and
+//! afterwards the old secret is refused.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{LIMIT, pass, says};
 
 const NEW: &str = "the secret that comes after it";
 
-/// What a node's `/metrics` says.
+/// The value of one of a node's metrics.
 async fn metric(cluster: &ProcessCluster, node: usize, name: &str) -> Result<f64, Failure> {
     let answer = http::get(cluster.node(node).ports.admin, "/metrics").await?;
     let mut lines = answer.body.lines();
@@ -18,7 +18,8 @@ async fn metric(cluster: &ProcessCluster, node: usize, name: &str) -> Result<f64
     value.ok_or_else(|| Failure::new(format!("no {name}")))
 }
 
-/// Gives every running node these files and waits until each uses them and knows that all do.
+/// Gives every node these secrets, and waits until each has loaded them and knows that all members
+/// have.
 async fn give_all(cluster: &mut ProcessCluster, secret: &str, previous: &str, times: u32) {
     for node in 0..3 {
         cluster.node(node).set_secrets(secret, previous).unwrap();
@@ -41,7 +42,8 @@ async fn give_all(cluster: &mut ProcessCluster, secret: &str, previous: &str, ti
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
-    // Its nodes stop in order only: whoever is suspected longer than a busy machine stands still has flapped.
+    // Nodes only stop cleanly here. With a suspicion timeout longer than any stall of a busy
+    // machine, a death is a real flap.
     let patient = ClusterOptions::patient();
     let options = ClusterOptions {
         extra: patient.extra.replace("multiplier: 10", "multiplier: 60"),
@@ -51,7 +53,7 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     let mut cluster = cluster.unwrap_or_else(|failure| panic!("{failure}"));
     let processes: Vec<_> = (0..3).map(|node| cluster.node(node).pid()).collect();
 
-    // What cannot be a secret is refused, and nothing happens.
+    // An invalid secret is refused and changes nothing.
     let from = cluster.node(0).log().len();
     cluster.node(0).set_secrets("short", "").unwrap();
     says(&cluster, 0, from, &["not used", "has 5"]).await;
@@ -59,7 +61,7 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     give_all(&mut cluster, NEW, &options.secret, 1).await;
     give_all(&mut cluster, NEW, "", 2).await;
 
-    // A connection that begins now, and a life that begins now, have the new secret alone.
+    // A restarted node and its new connections use only the new secret.
     cluster.stop(2, Duration::from_secs(20)).await.unwrap();
     let from = cluster.node(0).log().len();
     cluster.spawn(2).unwrap();
@@ -72,7 +74,7 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
         assert_eq!(deaths.count(), 0, "{log}");
     }
 
-    // Who still has the old one alone is a stranger.
+    // A node that has only the old secret is refused.
     cluster.stop(2, Duration::from_secs(20)).await.unwrap();
     let from = cluster.node(2).log().len();
     cluster.node(2).set_secret(&options.secret).unwrap();

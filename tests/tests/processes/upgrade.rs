@@ -25,7 +25,7 @@ const GROUP: &str = "readers";
 /// Records that each topic must acknowledge between two restarts.
 const RECORDS_PER_STAGE: usize = 1_000;
 
-/// A producer that writes flights to one topic until it is told to stop.
+/// A producer that writes flights to one topic until it is stopped.
 struct Writer {
     progress: Arc<Progress>,
     task: JoinHandle<Result<Vec<InputRecord>, Failure>>,
@@ -65,7 +65,7 @@ impl Writer {
     }
 }
 
-/// Commits 1, 2, 3... until it is told to stop. Each commit must find the one before it.
+/// Commits 1, 2, 3... until it is stopped, and reads each commit back.
 async fn commit_offsets(
     client: &KafkaClient,
     stop: &AtomicBool,

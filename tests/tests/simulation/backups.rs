@@ -163,7 +163,7 @@ async fn a_restored_node_stays_stale_when_it_restarts_before_it_has_caught_up() 
     scene.pass(3).await;
     (0..3).for_each(|n| scene.cluster.kill(n));
     scene.cluster.nodes[0].disk = backup;
-    // Alone, then with one peer that recognises it, then with that peer again.
+    // The node starts alone ten times, and then twice with a peer that detects the backup.
     for round in 0..12 {
         if round == 10 {
             scene.cluster.boot(1).await.unwrap();

@@ -13,7 +13,7 @@ async fn start_clone(scene: &mut Scene, n: usize, disk: MemVfs) -> ClusterCoordi
     clone
 }
 
-/// The clone exits as a clone, and node `n` goes on under its registration.
+/// The clone exits as a clone, and node `n` keeps its registration.
 async fn assert_refused(scene: &mut Scene, n: usize, clone: &ClusterCoordinator) {
     let original = scene.cluster.nodes[n].coordinator.clone().unwrap();
     let registration = original.session().local;

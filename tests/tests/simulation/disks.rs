@@ -1,4 +1,4 @@
-//! Disks that lose, damage or keep what they were given.
+//! Disks that lose or corrupt data, or hang.
 
 use std::path::PathBuf;
 
@@ -41,8 +41,7 @@ fn active_segment(disk: &MemVfs, partition: PartitionId) -> PathBuf {
     last.unwrap()
 }
 
-/// What a process leaves behind that dies in the middle of an append: half a batch at the end of the
-/// active segment.
+/// Leaves half a batch at the end of the active segment, as a crash during an append does.
 fn tear_tail(disk: &MemVfs, partition: PartitionId) {
     let segment = active_segment(disk, partition);
     let file = disk.open(&segment, OpenMode::ReadWrite).unwrap();
@@ -57,7 +56,7 @@ async fn a_partition_whose_holders_all_lost_a_tail_recovers_once_all_are_back() 
         cluster.kill(n);
         tear_tail(&cluster.nodes[n].disk, partition);
     }
-    // Two of three are not enough: the third might hold a record that nobody else has.
+    // Two of three are not enough: the third might hold a record that the others lack.
     cluster.boot(0).await.unwrap();
     cluster.boot(1).await.unwrap();
     assert!(cluster.wait(LIMIT, all_active).await);
@@ -79,14 +78,14 @@ async fn a_partition_whose_holders_all_lost_a_tail_recovers_once_all_are_back() 
     assert_eq!(read(&cluster, partition).await, expected);
 }
 
-/// The first of the last in-sync set used to be elected, whatever was left of its log.
+/// The election must compare logs, not take the first member of the last ISR.
 #[tokio::test(start_paused = true)]
 async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an_empty_one() {
     for [damaged, wiped, torn] in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
         let recorder = PrometheusBuilder::new().build_recorder();
         let _of_all_nodes = metrics::set_default_local_recorder(&recorder);
         let (mut cluster, partition) = with_twenty_records(3).await;
-        // Until the journal has nothing left to mend the damage with.
+        // Wait until the journal no longer holds the records, or it would repair the corruption.
         cluster.wait(Duration::from_secs(11), |_| false).await;
         (0..3).for_each(|n| cluster.kill(n));
         let disk = |n: usize| &cluster.nodes[n].disk;
@@ -94,7 +93,7 @@ async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an
         disk(damaged).flip_bit(&segment, 70, 0).unwrap();
         disk(wiped).remove_dir_all("/data/logs".as_ref()).unwrap();
         tear_tail(disk(torn), partition);
-        // The first to be back leaves an in-sync set that is large enough without it.
+        // The first node back leaves the ISR, which is still large enough without it.
         for n in [torn, wiped] {
             cluster.boot(n).await.unwrap();
         }
@@ -123,7 +122,8 @@ async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an
     }
 }
 
-/// Whoever registers first leaves an in-sync set that is large enough without it, and so the last known one.
+/// The first node to register leaves the ISR, which is still large enough, and so also leaves the
+/// last known ISR.
 #[tokio::test(start_paused = true)]
 async fn a_recovery_takes_the_longest_log_though_it_has_left_the_last_in_sync_set() {
     for [torn, second, third] in [[0, 1, 2], [1, 2, 0], [2, 0, 1], [1, 0, 2], [2, 1, 0]] {
@@ -147,7 +147,7 @@ async fn a_recovery_takes_the_longest_log_though_it_has_left_the_last_in_sync_se
     }
 }
 
-/// No call fails, so that no log goes offline, and the heartbeats go on.
+/// No I/O call fails, so no log goes offline, and the heartbeats continue.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_hangs_is_fenced() {
     for index in 0..3 {
@@ -168,12 +168,13 @@ async fn a_leader_whose_disk_hangs_is_fenced() {
     }
 }
 
-/// Nobody reads it, and no start walks it.
+/// No client reads the corrupt batch, and no restart scans it.
 #[tokio::test(start_paused = true)]
 async fn damage_in_the_active_segment_of_a_running_node_is_found_and_healed() {
     for n in 0..3 {
         let (cluster, partition) = with_twenty_records(7).await;
-        // A log of the same shard, a little longer than what is verified at a time, must not keep its turn for ever.
+        // Another log of the same shard, slightly longer than one scrub step, must not starve this
+        // one.
         let neighbour = PartitionId::new(partition.topic, 2);
         for i in 0..5 {
             write(&cluster, neighbour, i, &"x".repeat(900_000)).await;

@@ -1,4 +1,4 @@
-//! When a leader that has lost the controller should send its clients elsewhere.
+//! When a leader that has lost the controller should redirect its clients.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What Jepsen's analyses have found in other logs.
+//! Bugs that Jepsen's analyses found in other replicated logs.
 
 use rivven_segment_log::dump_bytes_from;
 
@@ -20,7 +20,7 @@ fn cut_off(cluster: &SimCluster, node: usize) {
     }
 }
 
-/// Whether node `n` acknowledges a record that nobody sends again.
+/// Whether node `n` acknowledges a record, which is not retried.
 async fn acknowledges(cluster: &SimCluster, n: usize, partition: PartitionId) -> bool {
     let Some(replication) = cluster.nodes[n].coordinator.as_ref().unwrap().replication() else {
         return false;
@@ -35,7 +35,8 @@ async fn acknowledges(cluster: &SimCluster, n: usize, partition: PartitionId) ->
     replication.produce(produce).await.is_ok()
 }
 
-/// Writes these sequences, new or repeated; each is told the offset that is its number.
+/// Writes these sequences, new or repeated. Each must be acknowledged at the offset equal to its
+/// number.
 async fn write_numbers(
     cluster: &SimCluster,
     partition: PartitionId,
@@ -47,7 +48,7 @@ async fn write_numbers(
     }
 }
 
-/// All replicas come to have the same bytes: so many numbers, once and in order.
+/// All replicas converge on the same bytes: `count` numbers, once each and in order.
 async fn assert_one_history(cluster: &SimCluster, partition: PartitionId, count: i32) {
     let agree = |cluster: &SimCluster| {
         let logs = [0, 1, 2].map(|n| {

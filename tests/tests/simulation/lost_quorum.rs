@@ -1,4 +1,4 @@
-//! A majority of the voters is lost for good.
+//! A majority of the voters is lost permanently.
 
 use std::path::Path;
 
@@ -220,7 +220,7 @@ async fn a_node_does_not_start_after_an_interrupted_recovery_until_that_is_repea
     scene.wait_led(0).await;
 }
 
-/// The two lost nodes are a majority of the former voters, and have gone on without the survivor.
+/// The two lost nodes are a majority of the former voters, and have continued without the survivor.
 #[tokio::test(start_paused = true)]
 async fn lost_nodes_that_come_back_stop_and_change_nothing() {
     for were_only_partitioned in [false, true] {

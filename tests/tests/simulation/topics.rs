@@ -1,7 +1,7 @@
-//! Topics that are made and changed while the controller fails.
+//! Topics that are created and changed while the controller fails.
 //!
-//! A proposal whose outcome is unknown is repeated, and refused if the first one has won. The node that asked may not
-//! have applied that one yet.
+//! A proposal whose outcome is unknown is retried, and the retry is refused if the first attempt
+//! committed. The requesting node may not have applied the first attempt yet.
 
 use rivven_coordinator::CoordinatorError;
 use rivven_core_types::test_util::DiskFault;
@@ -23,7 +23,7 @@ async fn five(seed: u64) -> SimCluster {
     cluster
 }
 
-/// Until all nodes have applied the same.
+/// Waits until all nodes have applied the same index.
 async fn level(cluster: &SimCluster) {
     let agree = |c: &SimCluster| {
         let applied: Vec<_> = c.living().map(|n| n.cluster_state().applied()).collect();
@@ -40,8 +40,8 @@ async fn create_three(cluster: &SimCluster, topic: impl Fn(usize) -> NewTopic) {
     level(cluster).await;
 }
 
-/// Three nodes ask, each for a topic of its own. The controller sends the entries on, and fails before it knows what has
-/// become of them.
+/// Three nodes send a request, each for its own topic. The controller replicates the entries and
+/// fails before it learns their outcome.
 async fn all_succeed<T: std::fmt::Debug>(
     cluster: &SimCluster,
     ask: impl AsyncFn(&ClusterCoordinator, NewTopic) -> Result<T, CoordinatorError>,
@@ -98,7 +98,7 @@ async fn who_alone_adds_partitions_is_never_told_that_they_are_there() {
     }
 }
 
-/// Of a reassignment that only takes a replica away, so that to cancel it changes no epoch.
+/// The reassignment only removes a replica, so cancelling it changes no epoch.
 #[tokio::test(start_paused = true)]
 async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
     for seed in SEEDS {

@@ -102,7 +102,7 @@ pub(super) const PARTS: [Part; 15] = [
 /// Seeds in one step of the simulator.
 const BLOCK: u64 = 10;
 
-/// Plays `count` seeds from `first` and adds those that fail to the gate's regression seeds.
+/// Runs `count` seeds from `first` and adds those that fail to the gate's regression seeds.
 fn play(
     sim: &Simulator,
     (first, count): (u64, u64),
@@ -179,7 +179,7 @@ fn check_tests(name: &str, tests: &mut Process, report: &mut Report) -> Result<(
     Ok(())
 }
 
-/// The variable that sets the number of histories, that number, and the test that plays them.
+/// The variable that sets the number of histories, that number, and the test that runs them.
 const HISTORIES: [(&str, &str, &str); 4] = [
     (
         "RIVVEN_ISR_SEEDS",
@@ -233,7 +233,7 @@ fn fuzz(options: Options) -> Result<Report, Failure> {
 }
 
 fn chaos(options: Options) -> Result<Report, Failure> {
-    /// In two minutes this schedule plays every kind of fault.
+    /// In two minutes this schedule injects every kind of fault.
     const FIRST_SEED: u64 = 2;
     const ROUND_SECS: u64 = 120;
     test_tool("rivven-node")?;

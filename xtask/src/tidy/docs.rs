@@ -9,7 +9,7 @@ use crate::workspace::Workspace;
 
 const INVARIANT_RULE: &str = "invariant-test";
 
-/// The cargo commands besides `xtask` that a reader may be told to run.
+/// The cargo commands besides `xtask` that the documents may use.
 const CARGO_COMMANDS: [&str; 8] = [
     "add", "build", "clippy", "doc", "fmt", "install", "run", "test",
 ];

@@ -1,4 +1,5 @@
-//! Who may depend on whom. Dependencies point one way; siblings never see each other.
+//! Which crates may depend on which. Dependencies point one way, and sibling crates never depend on
+//! each other.
 
 use super::Finding;
 use crate::workspace::{Kind, Package};
@@ -28,7 +29,7 @@ const RAFT_BENCH: &str = "rivven-raft-bench";
 /// The simulator, the fuzzer and the benchmarks, which may depend on everything.
 const TESTS: &str = "rivven-tests";
 
-/// Which of the workspace's packages `package` may depend on; `None` for a package without a place.
+/// Whether `package` may depend on `other`; `None` if `package` belongs to no layer.
 fn may_see(package: &str, other: &str) -> Option<bool> {
     let sibling = SIBLINGS.contains(&other);
     Some(match package {

@@ -1,6 +1,7 @@
-//! Tells Rust code from comments and strings, as far as the rules on text need it.
+//! Separates Rust code from comments and strings, as far as the text rules need it.
 
-/// A source text in two masks of the same line structure: in each, what is not of its sort is blank.
+/// Two masks of a source text with the same line structure. Each blanks out everything that is not
+/// of its kind.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Masks {
     /// Code without comments and without the insides of strings.
@@ -35,7 +36,7 @@ pub(super) fn split(source: &str) -> Masks {
     masks
 }
 
-/// What begins at `at`, and how many characters of it there are.
+/// The kind of token that starts at `at`, and its length in characters.
 fn next(chars: &[char], at: usize) -> (Sort, usize) {
     let rest = chars.get(at..).unwrap_or_default();
     let after_word = at > 0
@@ -116,7 +117,7 @@ fn raw_string(chars: &[char]) -> Option<usize> {
 /// A character literal; `None` for a lifetime.
 fn character(chars: &[char]) -> Option<usize> {
     match chars {
-        // The character behind the backslash never ends the literal, which `'\''` needs.
+        // The character after the backslash never ends the literal, as in `'\''`.
         ['\'', '\\', ..] => Some(3 + count_until(chars.get(3..)?, |c| c == '\'') + 1),
         ['\'', _, '\'', ..] => Some(3),
         _ => None,

@@ -1,4 +1,4 @@
-//! What every Cargo.toml must say, the profiles, and what lies at the top.
+//! Rules for every Cargo.toml, for the profiles, and for the top folder.
 
 use super::Finding;
 use crate::workspace::Package;
@@ -61,7 +61,7 @@ fn check_package(package: &Package, toml: &str) -> Vec<Finding> {
     findings
 }
 
-/// Unwinding stays on in every profile: what supervises a Raft node rests on it.
+/// Every profile must unwind on panic, because the Raft supervisor depends on it.
 pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut find = |text: String| findings.push(Finding::new("profile", "Cargo.toml", text));
@@ -77,7 +77,7 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
         }
     }
     for profile in profiles {
-        // A profile without the line inherits another's, which the next reader would have to find.
+        // Each profile states it, so that a reader need not follow the inheritance.
         let unwinds =
             says(root, &profile, "panic=\"unwind\"") || says(config, &profile, "panic=\"unwind\"");
         if !unwinds {
@@ -87,7 +87,7 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
     findings
 }
 
-/// Nothing lies at the top but what a newcomer expects there.
+/// The top folder holds exactly what a newcomer expects there.
 pub(super) fn check_top_level(entries: &[String]) -> Vec<Finding> {
     const ALLOWED: [&str; 12] = [
         "CONTRIBUTING.md",

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::Finding;
 use super::lexer::{Masks, block_after, split};
 
-/// Longest file, in lines, and from where on a warning is given.
+/// The maximum length of a file in lines, and the length that gives a warning.
 const MAX_LINES: usize = 700;
 const WARN_LINES: usize = 600;
 
@@ -167,8 +167,8 @@ fn check_words(source: &Source) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (mask, word) in code.chain(comments) {
         for (at, _) in mask.match_indices(word) {
-            // Both masks have the same bytes only up to characters that one of them blanks, so
-            // whether it is a test is judged by lines.
+            // Byte offsets differ between the masks where one blanks a multi-byte character, so
+            // test code is identified by line.
             let line = source.line_of(mask, at);
             if !is_test_line(source, line) {
                 let text = format!("{word} outside tests");
@@ -187,7 +187,7 @@ fn is_test_line(source: &Source, line: usize) -> bool {
     })
 }
 
-/// The simulator runs on nothing but a paused clock.
+/// The simulator always runs on a paused clock.
 const SIMULATOR: &str = "tests/src/sim";
 
 fn check_sleeps(source: &Source) -> Vec<Finding> {

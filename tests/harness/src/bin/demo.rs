@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use rivven_harness::demo::{DemoOptions, HELP, Request, run_demo};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What a shell reports of a program that was interrupted.
+/// The exit status that shells use for an interrupted program.
 const INTERRUPTED: u8 = 130;
 
 fn main() -> ExitCode {
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the demo; a signal drops it, and with it the processes of its cluster.
+/// Runs the demo. A signal drops it, which kills the processes of its cluster.
 async fn until_interrupted(options: DemoOptions) -> ExitCode {
     let signals = (
         signal(SignalKind::interrupt()),

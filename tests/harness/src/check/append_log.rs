@@ -1,40 +1,41 @@
-//! Is what consumers read what producers appended? The anomalies are those of Jepsen's workload for
-//! Kafka. Events come in as they happen, and memory is a few words per record, so that a run of hours
-//! with millions of records is judged in seconds.
+//! Checks that consumers read what producers appended. The anomalies are those of Jepsen's Kafka
+//! workload.
+//!
+//! The checker takes events as they happen and keeps a few words per record, so a run of hours with
+//! millions of records is checked in seconds.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::stamp::{Stamp, StampError};
 
-/// Offsets that a partition may reach: what a checker keeps in memory is bounded.
+/// The highest offset that a partition may reach, which bounds the checker's memory.
 pub const MAX_OFFSETS: i64 = 1 << 26;
-/// Examples that are kept of each anomaly.
+/// How many examples of each anomaly are kept.
 const MAX_EXAMPLES: usize = 5;
-/// Skips that are remembered until the end, where it is known what was skipped.
+/// How many skipped ranges are kept until the end, when their contents are known.
 const MAX_SKIPS: usize = 100_000;
 
 /// What can be wrong with a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
-    /// A record was acknowledged and is not in the log although later offsets, or all of them, were
-    /// read.
+    /// An acknowledged record is not in the log, although later offsets or the whole log were read.
     LostWrite,
     /// A record is in the log more than once.
     Duplicate,
-    /// A record was read whose append had been refused for good.
+    /// A record was read although its append had definitely failed.
     AbortedRead,
-    /// A record was read that nobody sent, or not there.
+    /// A record was read that was never sent, or was sent to another partition.
     Phantom,
-    /// A consumer went over an offset where there is a record.
+    /// A consumer skipped an offset that holds a record.
     PollSkip,
-    /// A consumer was given an offset again, or an earlier one, without having asked for it.
+    /// A consumer received the same or an earlier offset without having seeked to it.
     NonmonotonicPoll,
     /// A producer's records are in a partition in another order than it sent them.
     NonmonotonicSend,
     /// Two records were seen or acknowledged at the same offset.
     InconsistentOffsets,
-    /// A record is not as it was written.
+    /// A record's bytes differ from what was written.
     Torn,
 }
 
@@ -54,25 +55,25 @@ impl fmt::Display for Anomaly {
     }
 }
 
-/// What was found.
+/// The anomalies and counts of one check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogReport {
-    /// How often each anomaly was found; one that was not is missing.
+    /// How often each anomaly was found. Anomalies that were not found have no entry.
     pub anomalies: BTreeMap<Anomaly, usize>,
-    /// The first few of each, in words.
+    /// Descriptions of the first few occurrences of each anomaly.
     pub examples: Vec<String>,
     /// Records sent.
     pub sent: usize,
     /// Records acknowledged.
     pub acked: usize,
-    /// Records refused for good.
+    /// Records whose append definitely failed.
     pub refused: usize,
-    /// Records that consumers were given, all of them together.
+    /// Records that all consumers together received.
     pub polled: usize,
     /// Distinct records that were read.
     pub read: usize,
-    /// Records that were read although they were never acknowledged: allowed, since their fate was
-    /// unknown.
+    /// Records that were read although they were never acknowledged. This is allowed, because their
+    /// outcome was unknown.
     pub recovered: usize,
 }
 
@@ -96,7 +97,7 @@ impl LogReport {
     }
 }
 
-/// The fate of a record as its producer knows it.
+/// The outcome of an append, as its producer knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Unknown,
@@ -112,23 +113,23 @@ const NOWHERE: i64 = -1;
 struct Sent {
     partition: u32,
     fate: Fate,
-    /// Where it was said to be.
+    /// The offset in its acknowledgement.
     acked_at: i64,
-    /// Where it was read first.
+    /// The offset at which it was first read.
     read_at: i64,
 }
 
 #[derive(Debug, Default)]
 struct Partition {
-    /// Which record is at each offset, as a read or an acknowledgement told first.
+    /// The record at each offset, according to the first read or acknowledgement.
     records: Vec<Option<Stamp>>,
     /// One past the highest offset that was read.
     read_end: i64,
-    /// Whether everything that is in it was read.
+    /// Whether the whole partition was read.
     complete: bool,
 }
 
-/// A skip, to be judged once it is known what is there.
+/// A range that a consumer skipped. It is checked once its contents are known.
 #[derive(Debug)]
 struct Skip {
     consumer: u32,
@@ -137,19 +138,20 @@ struct Skip {
     to: i64,
 }
 
-/// Takes in what clients did and saw.
+/// Collects the sends, acknowledgements and reads of all clients.
 #[derive(Debug, Default)]
 pub struct AppendLog {
     producers: BTreeMap<u32, Vec<Sent>>,
     partitions: BTreeMap<u32, Partition>,
-    /// By consumer and partition: the offset that is due.
+    /// The next expected offset, by consumer and partition.
     positions: BTreeMap<(u32, u32), i64>,
     skips: Vec<Skip>,
     report: LogReport,
 }
 
 impl AppendLog {
-    /// A producer sends its next record; returns its stamp. The record may already be on its way.
+    /// Records that a producer sends its next record, and returns the record's stamp. The record
+    /// may already be in flight.
     pub fn send(&mut self, producer: u32, partition: u32) -> Stamp {
         let number = self.sent_by(producer);
         self.producers.entry(producer).or_default().push(Sent {
@@ -197,7 +199,7 @@ impl AppendLog {
         self.place(partition, at, stamp, "acknowledged");
     }
 
-    /// A record was refused for good: it must never be read.
+    /// A record's append definitely failed, so the record must never be read.
     pub fn refused(&mut self, stamp: Stamp) {
         self.report.refused += 1;
         if let Some(sent) = self.sent(stamp) {
@@ -205,8 +207,8 @@ impl AppendLog {
         }
     }
 
-    /// Notes which record is at an offset, which must be the one that was known before. False if the
-    /// offset cannot be.
+    /// Records which record is at an offset, and checks it against the one known before. Returns
+    /// false if the offset is out of range.
     fn place(&mut self, partition: u32, offset: i64, stamp: Stamp, how: &str) -> bool {
         let index = usize::try_from(offset)
             .ok()
@@ -231,13 +233,13 @@ impl AppendLog {
         true
     }
 
-    /// A consumer goes to an offset by its own will, at its start too.
+    /// A consumer seeks to an offset. This includes its starting position.
     pub fn seek(&mut self, consumer: u32, partition: u32, offset: i64) {
         self.positions.insert((consumer, partition), offset);
     }
 
-    /// A consumer was given the record at an offset, as [`Stamp::decode`] understood it. A consumer that
-    /// never sought begins with its first record.
+    /// A consumer received the record at an offset. `value` is the result of [`Stamp::decode`]. A
+    /// consumer that never seeked starts at its first record.
     pub fn polled(
         &mut self,
         consumer: u32,
@@ -322,13 +324,13 @@ impl AppendLog {
         }
     }
 
-    /// Everything that is in a partition was read, by anybody: what was acknowledged and not read is
+    /// Declares that the whole partition was read, so any acknowledged record that was not read is
     /// lost.
     pub fn complete(&mut self, partition: u32) {
         self.partitions.entry(partition).or_default().complete = true;
     }
 
-    /// The verdict.
+    /// Runs the final checks and returns the report.
     pub fn finish(mut self) -> LogReport {
         self.judge_skips();
         // The last known offset of each producer in each partition.

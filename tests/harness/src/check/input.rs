@@ -1,4 +1,4 @@
-//! Judging what was read against what was written.
+//! Compares the records that were read with those that were written.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::failure::{Doing, Failure};
 use crate::flights::InputRecord;
 use crate::kafka::ReadPartition;
 
-/// What is wrong with the records that were read. All zero is right.
+/// Counts of what is wrong with the records that were read. All are zero in a correct run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Records that were written and not read.
@@ -37,7 +37,7 @@ pub fn judge(written: &[InputRecord], read: &[ReadPartition]) -> Verdict {
         places.entry(identity).or_default().push_back(place);
     }
     let mut verdict = Verdict::default();
-    // The place of the last record of each key.
+    // The input position of the last record of each key.
     let mut last: BTreeMap<(Option<&str>, u32), usize> = BTreeMap::new();
     for partition in read {
         for record in &partition.records {
@@ -67,8 +67,8 @@ pub fn judge(written: &[InputRecord], read: &[ReadPartition]) -> Verdict {
     verdict
 }
 
-/// Compares the logs of stopped nodes byte by byte, up to the high watermarks in `read`; says what
-/// differs.
+/// Compares the logs of stopped nodes byte by byte, up to the high watermarks in `read`. The error
+/// describes the first difference.
 pub fn compare_replicas(data_dirs: &[&Path], read: &[ReadPartition]) -> Result<(), Failure> {
     for partition in read {
         let up_to = Offset::new(partition.end).doing(|| "a high watermark".to_owned())?;

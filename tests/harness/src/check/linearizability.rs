@@ -1,10 +1,10 @@
-//! Is a history of concurrent operations equivalent to some order of them, one after the other, in which
-//! each takes effect between its call and its return (Herlihy and Wing, 1990)?
+//! Checks that a history of concurrent operations is equivalent to a sequential order in which each
+//! takes effect between its call and its return (Herlihy and Wing, 1990).
 //!
-//! The search is that of Wing and Gong (1993) with Lowe's memory of configurations (2017): operations
-//! that are linearized are lifted out of the list of calls and returns, and a pair of (set of linearized
-//! operations, state of the object) that was seen before is not searched again. Independent objects are
-//! checked one by one, which is sound and complete (Herlihy and Wing's locality).
+//! The search is that of Wing and Gong (1993) with Lowe's memoization (2017). Linearized operations
+//! are lifted out of the list of calls and returns, and a pair of (linearized operations, object
+//! state) is never searched twice. Independent objects are checked separately, which is sound and
+//! complete (Herlihy and Wing's locality).
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Debug;
@@ -14,17 +14,16 @@ use std::hash::Hash;
 pub trait Model {
     /// The object's state.
     type State: Clone + Eq + Hash;
-    /// What is asked of it.
+    /// An operation on the object.
     type Op: Debug;
-    /// What it answers.
+    /// The response to an operation.
     type Answer: Debug;
 
-    /// The state at first.
+    /// The initial state.
     fn initial(&self) -> Self::State;
 
-    /// The state after `op`, or `None` if it could not have been answered so. Without an answer any
-    /// answer is possible, and then there must be a state after it: an operation whose fate is unknown
-    /// is a call that nothing forbids.
+    /// The state after `op`, or `None` if `op` could not have had this response. If the response is
+    /// unknown, any response is possible, so the result must be `Some`.
     fn step(
         &self,
         state: &Self::State,
@@ -36,12 +35,12 @@ pub trait Model {
 /// One operation of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation<O, A> {
-    /// What was asked.
+    /// The request.
     pub op: O,
-    /// When, in any unit that all operations share.
+    /// The time of the call, in any unit that all operations share.
     pub called: u64,
-    /// What was answered and when; `None` if nobody knows, because the client timed out, lost its
-    /// connection or ended. Such an operation may take effect at any later time, or never.
+    /// The response and its time. `None` if the client timed out, lost its connection or ended.
+    /// Such an operation may take effect at any later time, or never.
     pub returned: Option<(A, u64)>,
 }
 
@@ -53,14 +52,14 @@ pub type History<M> = Vec<Operation<<M as Model>::Op, <M as Model>::Answer>>;
 pub enum Outcome {
     /// There is an order that explains the history.
     Linearizable {
-        /// How many operations were tried in some place.
+        /// How many placements of operations were tried.
         steps: u64,
     },
-    /// There is none.
+    /// No order explains the history.
     NotLinearizable(Violation),
     /// Neither was shown within the allowed number of steps.
     GaveUp {
-        /// How many that were.
+        /// The number of steps taken.
         steps: u64,
     },
 }
@@ -70,10 +69,10 @@ pub enum Outcome {
 pub struct Violation {
     /// The longest order that was found, as indices into the history.
     pub longest: Vec<usize>,
-    /// The operation whose answer no continuation of any order explains; of several the one that
-    /// returned first after the longest order.
+    /// The operation whose response no order explains. Of several, it is the first to return after
+    /// the longest order.
     pub stuck: usize,
-    /// How many operations were tried in some place.
+    /// How many placements of operations were tried.
     pub steps: u64,
 }
 
@@ -94,8 +93,8 @@ pub fn check_linearizable<M: Model>(
     Search::new(model, history).run(max_steps)
 }
 
-/// Checks every object by itself; the first that is not shown to be linearizable ends it and is named.
-/// `max_steps` holds for each.
+/// Checks each object separately, with up to `max_steps` steps each. Stops at the first that is not
+/// shown to be linearizable, and returns its key.
 pub fn check_linearizable_by_key<K: Ord + Clone, M: Model>(
     model: &M,
     histories: &BTreeMap<K, History<M>>,
@@ -113,7 +112,7 @@ pub fn check_linearizable_by_key<K: Ord + Clone, M: Model>(
 
 /// The list's head; the events follow it.
 const HEAD: usize = 0;
-/// Behind the last event.
+/// Marks the end of the list.
 const END: usize = usize::MAX;
 
 /// A call or a return in the doubly linked list of what is not linearized yet.
@@ -132,13 +131,13 @@ struct Search<'a, M: Model> {
     model: &'a M,
     history: &'a [Operation<M::Op, M::Answer>],
     events: Vec<Event>,
-    /// Returns that are still in the list: with none left the history is explained.
+    /// How many returns are still in the list. At zero the history is linearized.
     returns: usize,
 }
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, history: &'a [Operation<M::Op, M::Answer>]) -> Self {
-        // (time, returns behind calls of the same time, operation)
+        // (time, is a return, operation). At equal times, calls sort before returns.
         let mut order = Vec::with_capacity(history.len() * 2);
         for (index, operation) in history.iter().enumerate() {
             order.push((operation.called, false, index));
@@ -216,7 +215,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Puts them back, in the opposite order.
+    /// Undoes [`Self::lift`], in reverse order.
     fn unlift(&mut self, call: usize) {
         let ret = self.events[call].ret;
         if ret != END {
@@ -297,8 +296,8 @@ impl Done {
         self.0[operation / 64] &= !(1 << (operation % 64));
     }
 
-    /// The set, short: the number of full words at its start, then the words up to the last that is not
-    /// empty. In a long history of few clients that is a handful of words.
+    /// A compact form of the set: the number of leading full words, then the words up to the last
+    /// non-empty one. In a long history of few clients that is a handful of words.
     fn key(&self) -> Box<[u64]> {
         let full = self.0.iter().take_while(|word| **word == u64::MAX).count();
         let end = self

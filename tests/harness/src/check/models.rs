@@ -6,25 +6,25 @@ use super::linearizability::Model;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Register;
 
-/// What is asked of a register.
+/// An operation on a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegisterOp {
-    /// Answers its value.
+    /// Returns the value.
     Read,
-    /// Sets it.
+    /// Sets the value.
     Write(u64),
-    /// Sets it to the second value if it holds the first, and answers whether it did.
+    /// Sets the second value if the register holds the first, and returns whether it did.
     CompareAndSet(u64, u64),
 }
 
-/// What a register answers.
+/// The response of a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegisterResult {
-    /// To a read.
+    /// The result of a read.
     Value(u64),
-    /// To a write.
+    /// The result of a write.
     Written,
-    /// To a comparison.
+    /// The result of a compare-and-set.
     Swapped(bool),
 }
 
@@ -51,14 +51,14 @@ impl Model for Register {
     }
 }
 
-/// A name that can be taken once: what CreateTopics is to the clients that race for it.
+/// A name that can be taken once. It models clients that race with CreateTopics.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CreateOnce;
 
-/// What the one who asks for the name is told.
+/// The response to a request for the name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CreateResult {
-    /// The name is its.
+    /// This request took the name.
     Created,
     /// The name was taken already.
     Exists,

@@ -1,26 +1,26 @@
-//! What a record says about itself, so that a reader knows who wrote it, and that it is whole.
+//! A record value that identifies its producer and carries a checksum.
 
-/// Who wrote a record and which of its records it is.
+/// Identifies a record by its producer and its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// The producer.
     pub producer: u32,
-    /// The place among all records of that producer, from 0, in the order of sending.
+    /// The index among the records of that producer, in the order of sending.
     pub number: u32,
 }
 
-/// Why a value is no stamp: it is not as it was written.
+/// Why a value is not a valid stamp.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StampError {
-    /// It has not the parts of a stamp.
+    /// The value does not have the parts of a stamp.
     #[error("no stamp: {0:?}")]
     Malformed(String),
     /// Its checksum is wrong.
     #[error("the checksum is {found:08x}, not {expected:08x}")]
     Checksum {
-        /// What the bytes give.
+        /// The checksum computed from the bytes.
         expected: u32,
-        /// What they say.
+        /// The checksum stored in the value.
         found: u32,
     },
 }
@@ -32,7 +32,7 @@ impl Stamp {
     /// A value of about `bytes` bytes that carries the stamp, and a CRC-32C of everything before it.
     pub fn encode(self, bytes: usize) -> String {
         let mut value = format!("{}:{}:", self.producer, self.number);
-        // Filling that differs from record to record: bytes of another record do not pass for it.
+        // The padding differs between records, so that another record's bytes are detected.
         let letters = b"abcdefghijklmnopqrstuvwxyz";
         let mut at = usize::try_from(self.number).unwrap_or(0);
         while value.len() + 9 < bytes {

@@ -14,15 +14,16 @@ use crate::wait;
 pub(super) const DURATION: Duration = Duration::from_millis(10_500);
 /// How often records are handed over.
 const TICK: Duration = Duration::from_millis(4);
-/// Longest time for which records are made up after a stall, so that a stall causes no burst.
+/// The longest stall after which the producer catches up, so that a stall causes no burst.
 const MAX_CATCH_UP: Duration = Duration::from_millis(100);
-/// Below the limit the pace falls such that the rest would take this long.
+/// Near the limit, the pace falls so that the remaining records would take this long.
 const APPROACH: Duration = Duration::from_millis(1_500);
 /// Slowest pace, in records per second.
 const SLOWEST: u64 = 40;
 
-/// How far the producer may go, and how far it is. While a node is awaited, the pace falls towards the
-/// limit instead of stopping, so that there are always requests in flight.
+/// How many records the producer may send, and how many it has sent. While the demo waits for a
+/// node, the pace falls towards the limit instead of stopping, so that requests are always in
+/// flight.
 #[derive(Debug)]
 pub(super) struct Pace {
     limit: AtomicUsize,
@@ -44,7 +45,7 @@ impl Pace {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Records that were not.
+    /// Records that were not handed to the producer yet.
     pub(super) fn unsent(&self) -> usize {
         self.total - self.sent()
     }

@@ -1,11 +1,11 @@
-//! Leaving the cluster to the person who started it.
+//! `--keep`: leaves the cluster running for the user.
 
 use super::run::{LIMIT, TOPIC};
 use super::teller::Teller;
 use crate::failure::Failure;
 use crate::process::ProcessCluster;
 
-/// Leaves the cluster running and says how to use it.
+/// Leaves the cluster running and prints how to use it.
 pub(super) async fn keep(mut cluster: ProcessCluster, teller: &Teller) {
     let stopped: Vec<usize> = {
         let running = cluster.running();

@@ -27,10 +27,10 @@ Options:
 Exit status: 0 all is well, 1 a check failed or the demo could not run, 2 wrong usage.
 ";
 
-/// Most runs that may be asked for.
+/// The maximum of `--runs`.
 const MAX_RUNS: usize = 1_000;
 
-/// What was asked for.
+/// What the command line requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Print the help.
@@ -42,20 +42,20 @@ pub enum Request {
 /// How to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DemoOptions {
-    /// How often.
+    /// The number of runs.
     pub runs: usize,
     /// The records, if not the flights.
     pub input: Option<PathBuf>,
     /// The key column of `input`.
     pub key: Option<String>,
-    /// Whether the cluster goes on running.
+    /// Whether the cluster keeps running at the end.
     pub keep: bool,
     /// Whether to print a JSON object.
     pub json: bool,
 }
 
 impl DemoOptions {
-    /// Parses the arguments behind the program's name; the error says what is wrong.
+    /// Parses the arguments after the program's name.
     pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Request, String> {
         let mut this = Self {
             runs: 1,

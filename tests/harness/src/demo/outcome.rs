@@ -1,23 +1,24 @@
-//! What a run showed, and the JSON of all runs.
+//! The result of a run, and the JSON of all runs.
 
 use std::fmt::Write as _;
 
 use crate::check::Verdict;
 
-/// What one run showed.
+/// The result of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// Records that were to be written.
     pub records: usize,
     /// Records that were acknowledged.
     pub acked: usize,
-    /// What was read back, if the run came that far.
+    /// The check of the records read back, if the run got that far.
     pub verdict: Option<Verdict>,
     /// Whether the logs of the replicas are equal byte by byte.
     pub replicas_identical: bool,
     /// Records not yet handed to the producer, at each kill.
     pub unsent_at_kill: Vec<usize>,
-    /// Unanswered requests, at each kill: to the node that was killed if records go there.
+    /// Requests in flight at each kill. Counts those to the killed node if it was receiving
+    /// records.
     pub inflight_at_kill: Vec<usize>,
     /// From the kill of the controller until a survivor names another one.
     pub election_ms: u64,
@@ -80,7 +81,7 @@ impl Summary {
         self.runs.iter().map(time).max().unwrap_or(0)
     }
 
-    /// The agreed JSON object, on one line.
+    /// The JSON object of `--json`, on one line.
     pub fn to_json(&self) -> String {
         let rows: Vec<String> = self
             .runs
@@ -217,7 +218,7 @@ fn quote(text: &str) -> String {
     quoted
 }
 
-/// The machine, for a reader who compares figures.
+/// Describes the machine, so that figures can be compared.
 fn machine() -> String {
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The course of the demo.
+//! The steps of the demo.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,25 +26,25 @@ pub(super) const TOPIC: &str = "flights";
 const PARTITIONS: i32 = 6;
 const REPLICAS: i16 = 3;
 const MIN_ISR: i32 = 2;
-/// Fewer records than this are gone before a node can be killed in their midst.
+/// With fewer records the producer would finish before a node can be killed.
 const FEWEST_RECORDS: usize = 400;
 /// How long a step of the cluster may take: generous, for loaded machines.
 pub(super) const LIMIT: Duration = Duration::from_secs(90);
-/// The controller is killed from this per cent of the records on; the producer goes no further than the
-/// second figure before.
+/// The controller is killed once the first percentage of the records is sent. Until then the
+/// producer stays below the second.
 const FIRST_KILL: (usize, usize) = (15, 40);
 /// The same for the leader of the busiest partition.
 const SECOND_KILL: (usize, usize) = (45, 72);
-/// How long a killed node stays down at least.
+/// The minimum time that a killed node stays down.
 const DOWN: Duration = Duration::from_millis(1_500);
-/// How long a request to the victim is awaited before a request to any node will do.
+/// How long to wait for a request in flight to the victim, before a request to any node suffices.
 const IN_FLIGHT_LIMIT: Duration = Duration::from_secs(3);
-/// How often the moment of a kill, and its consequences, are looked at.
+/// The polling interval around a kill.
 const SHARP_LOOK: Duration = Duration::from_millis(5);
-/// Partitions with fewer of the records than one in so many are not waited for after a kill.
+/// After a kill, the demo waits only for partitions with more than 1/`BUSY_SHARE` of the records.
 const BUSY_SHARE: usize = 50;
 
-/// Runs the demo as often as asked for, and tells about it; whether all went well.
+/// Runs the demo as often as requested and prints its progress. Returns whether every run passed.
 pub async fn run_demo(options: DemoOptions) -> bool {
     let teller = Arc::new(Teller::new());
     let mut summary = Summary::default();
@@ -118,7 +118,7 @@ fn fail(teller: &Teller, outcome: &mut Outcome, failure: &Failure) {
     outcome.errors.push(failure.to_string());
 }
 
-/// One cluster and what happens to it.
+/// One run of the demo and its cluster.
 struct Run {
     cluster: ProcessCluster,
     client: KafkaClient,
@@ -135,13 +135,13 @@ struct Kill {
     led: Vec<u32>,
 }
 
-/// The producer at work.
+/// The running producer.
 struct Feeding {
     pace: Arc<Pace>,
     progress: Arc<Progress>,
     started: Instant,
     task: JoinSet<Result<Producer, Failure>>,
-    /// The producer, once it has been given everything.
+    /// The producer, once it has been handed all records.
     done: Option<Producer>,
 }
 
@@ -244,7 +244,7 @@ impl Run {
     ) -> Result<Kill, Failure> {
         self.wait_sent(feeding, FIRST_KILL.0).await?;
         let node = self.cluster.controller(LIMIT).await?;
-        // The kill must meet a producer at work, however long it took to find the controller.
+        // The producer must be active at the kill, however long it took to find the controller.
         feeding.pace.set_limit(self.share(SECOND_KILL.0));
         let kill = self.kill(node, "the controller", feeding, outcome).await?;
         let victim = self.name(node);
@@ -361,7 +361,7 @@ impl Run {
             if waiting.elapsed() > LIMIT {
                 return Err(Failure::new("there was never a request in flight"));
             }
-            // Finer than a pause: a request may be answered within a millisecond.
+            // A pause would be too coarse: a request may complete within a millisecond.
             tokio::task::yield_now().await;
         };
         let unsent = feeding.pace.unsent();
@@ -384,7 +384,8 @@ impl Run {
         Ok(kill)
     }
 
-    /// Waits until others acknowledge for the killed node, and a while, and starts it again.
+    /// Waits until other nodes acknowledge writes to the killed node's partitions and `DOWN` has
+    /// passed, then restarts the node.
     async fn restart(&mut self, kill: &Kill, feeding: &mut Feeding) -> Result<(), Failure> {
         let loads = self.loads();
         let busy =
@@ -483,8 +484,8 @@ impl Run {
 }
 
 impl Kill {
-    /// The longest time until another broker acknowledged something in a partition that this one led,
-    /// from the kill, or from when there was something to write.
+    /// The longest time until another broker acknowledged a write to a partition that this one led.
+    /// It counts from the kill, or from when the record was queued if that is later.
     fn failover(&self, progress: &Progress) -> Option<Duration> {
         let first = |index: &u32| progress.first_ack_after(*index, self.at, self.broker);
         let acks = self.led.iter().filter_map(first);

@@ -1,4 +1,4 @@
-//! The verdicts, in words.
+//! Prints the results.
 
 use super::outcome::{Outcome, Summary};
 use super::teller::{Teller, thousands};
@@ -31,7 +31,7 @@ fn judged(run: &Outcome, count: impl Fn(&Verdict) -> usize) -> String {
         .map_or_else(|| "?".to_owned(), |verdict| count(verdict).to_string())
 }
 
-/// What one run showed.
+/// Prints the result of one run.
 pub(super) fn tell_verdict(teller: &Teller, outcome: &Outcome) {
     let mark = |is_ok: bool| if is_ok { "ok  " } else { "BAD " };
     let acked = format!(

@@ -1,4 +1,4 @@
-//! What the demo says: a timeline on standard output, the progress on standard error.
+//! The demo's output: a timeline on standard output, and the progress on standard error.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 const BAR_INTERVAL: Duration = Duration::from_millis(100);
 /// Width of the bar, in characters.
 const BAR_WIDTH: usize = 30;
-/// Without a terminal a line is printed every so many per cent.
+/// Without a terminal, a line is printed at each multiple of this percentage.
 const PLAIN_STEP: usize = 10;
 
-/// Tells what happens, with the time since it was made.
+/// Prints events with the time since its creation.
 #[derive(Debug)]
 pub struct Teller {
     started: Instant,
@@ -68,11 +68,11 @@ impl Teller {
         let mut bar = self.bar.lock().unwrap_or_else(PoisonError::into_inner);
         bar.clear();
         println!("{text}");
-        // A closed standard output is the reader's wish, not a failure.
+        // A closed standard output is not a failure of the demo.
         drop(std::io::stdout().flush());
     }
 
-    /// Shows the progress, now and then.
+    /// Shows the progress, at a limited rate.
     pub(super) fn progress(&self, position: Position) {
         let mut bar = self.bar.lock().unwrap_or_else(PoisonError::into_inner);
         let percent = position.acked * 100 / position.records.max(1);
@@ -106,7 +106,7 @@ impl Teller {
         bar.is_shown = true;
     }
 
-    /// Takes the progress away.
+    /// Clears the progress bar.
     pub(super) fn progress_done(&self) {
         let mut bar = self.bar.lock().unwrap_or_else(PoisonError::into_inner);
         bar.clear();

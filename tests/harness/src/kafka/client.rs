@@ -1,4 +1,4 @@
-//! Metadata, topics and producer ids: the calls that any broker answers.
+//! Requests that any broker handles: metadata, topics and producer ids.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +25,7 @@ const FIND_COORDINATOR_VERSION: i16 = 3;
 const METADATA_VERSION: i16 = 12;
 const CREATE_TOPICS_VERSION: i16 = 5;
 const INIT_PRODUCER_ID_VERSION: i16 = 4;
-/// Time-out within requests that the cluster has to agree on.
+/// The timeout field of requests that need a metadata commit.
 pub(super) const REQUEST_TIMEOUT_MS: i32 = 10_000;
 /// The code of a topic that exists already.
 pub const TOPIC_ALREADY_EXISTS: i16 = 36;
@@ -46,7 +46,7 @@ pub struct TopicInfo {
 pub struct PartitionInfo {
     /// The partition.
     pub id: PartitionId,
-    /// The broker that leads it and where it is, unless there is none.
+    /// The leader's id and address, if there is a leader.
     pub leader: Option<(i32, SocketAddr)>,
     /// The brokers that hold it.
     pub replicas: Vec<i32>,
@@ -54,7 +54,7 @@ pub struct PartitionInfo {
     pub isr: Vec<i32>,
 }
 
-/// Calls whichever broker answers.
+/// Sends requests to any broker that responds.
 #[derive(Debug, Clone)]
 pub struct KafkaClient {
     bootstrap: Vec<SocketAddr>,
@@ -77,7 +77,7 @@ impl KafkaClient {
             .doing(|| format!("request {} to {broker}", R::KEY))
     }
 
-    /// Asks one broker after the other until one answers without an error.
+    /// Tries each broker in turn until one responds without an error.
     pub(super) async fn ask<R: Request, T>(
         &self,
         request: &R,
@@ -92,7 +92,8 @@ impl KafkaClient {
             };
             match asked.await {
                 Ok(answer) => return Ok(answer),
-                // What a broker says tells more than that another one is gone.
+                // One broker's error code is more informative than another broker's connection
+                // error.
                 Err(ClientError::Connection(_)) if !matches!(last, ClientError::Connection(_)) => {}
                 Err(error) => last = error,
             }
@@ -100,7 +101,7 @@ impl KafkaClient {
         Err(last)
     }
 
-    /// [`Self::ask`] until a deadline; an error that cannot be retried ends it at once.
+    /// Repeats [`Self::ask`] until a deadline. An error that cannot be retried ends it at once.
     pub(super) async fn insist<R: Request, T>(
         &self,
         what: &str,
@@ -119,7 +120,7 @@ impl KafkaClient {
         asked.await?
     }
 
-    /// One look at a topic.
+    /// Fetches the metadata of a topic once.
     pub async fn metadata(&self, topic: &str) -> Result<TopicInfo, ClientError> {
         let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default()
@@ -151,7 +152,7 @@ impl KafkaClient {
         .await
     }
 
-    /// Creates a topic, or finds it there, and waits until all its partitions have leaders.
+    /// Creates a topic unless it exists, and waits until all its partitions have leaders.
     pub async fn create_topic(
         &self,
         topic: &str,
@@ -177,8 +178,8 @@ impl KafkaClient {
         self.led_topic(topic, limit).await
     }
 
-    /// One attempt to create a topic, at one broker; `TOPIC_ALREADY_EXISTS` is an error here. Its fate is
-    /// unknown after a lost connection or a time-out.
+    /// One attempt to create a topic at one broker. `TOPIC_ALREADY_EXISTS` is an error here. After
+    /// a lost connection or a timeout the outcome is unknown.
     pub async fn try_create(
         address: SocketAddr,
         topic: &str,

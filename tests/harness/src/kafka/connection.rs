@@ -1,4 +1,4 @@
-//! One connection: requests are written in order, answers come back in the same order.
+//! One connection to a broker. Responses arrive in the order of the requests.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use super::error::ClientError;
 
 /// How long a broker may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a broker may take to answer: more than any time-out in a request.
+/// How long a broker may take to respond. It exceeds every timeout field in a request.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Answers that are read ahead of their processing.
+/// How many responses are read ahead of their processing.
 const MAX_READ_AHEAD: usize = 16;
-/// Longest answer, in bytes.
+/// The maximum size of a response, in bytes.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// A connection to a broker, to be split for pipelining.
@@ -30,7 +30,7 @@ pub(super) struct Connection {
     pub(super) writing: Writing,
 }
 
-/// The half that reads answers.
+/// The half that reads responses.
 #[derive(Debug)]
 pub(super) struct Reading(OwnedReadHalf);
 
@@ -62,7 +62,7 @@ impl Connection {
         })
     }
 
-    /// One request, one answer.
+    /// Sends a request and waits for its response.
     pub(super) async fn call<R: Request>(
         &mut self,
         request: &R,
@@ -123,7 +123,8 @@ impl Reading {
         Ok(frame.into())
     }
 
-    /// Reads in a task, so that waiting for a frame can be given up without losing a part of it.
+    /// Reads in a separate task, so that waiting for a frame can be cancelled without losing part
+    /// of it.
     pub(super) fn into_frames(mut self) -> Frames {
         let (sender, frames) = mpsc::channel(MAX_READ_AHEAD);
         let mut task = JoinSet::new();
@@ -143,11 +144,11 @@ impl Reading {
     }
 }
 
-/// The answers of a connection, still encoded. Waiting for the next can be cancelled.
+/// The encoded responses of a connection. Waiting for the next one is cancel-safe.
 #[derive(Debug)]
 pub(super) struct Frames {
     frames: mpsc::Receiver<Result<Bytes, ClientError>>,
-    // Ends with this value.
+    // Dropping this aborts the task.
     _task: JoinSet<()>,
 }
 
@@ -158,7 +159,7 @@ impl Frames {
     }
 }
 
-/// Decodes the answer to the request with this correlation id.
+/// Decodes the response to the request with this correlation id.
 pub(super) fn decode<R: Request>(
     mut frame: Bytes,
     correlation: i32,

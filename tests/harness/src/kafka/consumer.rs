@@ -1,4 +1,4 @@
-//! Reading everything back.
+//! Reads a whole topic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +22,8 @@ pub struct ReadPartition {
     pub records: Vec<ReadRecord>,
 }
 
-/// Reads all partitions of a topic from the start up to their high watermarks, waiting until these are
-/// behind the offsets in `acknowledged` (by partition).
+/// Reads all partitions of a topic from the start to their high watermarks. Waits until each high
+/// watermark has passed the partition's offset in `acknowledged`.
 pub async fn read_all(
     client: &KafkaClient,
     topic: &str,
@@ -69,7 +69,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// Reads on until the high watermark, which must be at least `wanted`.
+    /// Reads up to the high watermark, which must be at least `wanted`.
     async fn advance(&mut self, wanted: i64) -> Result<(), ClientError> {
         loop {
             let before = self.tail.next();

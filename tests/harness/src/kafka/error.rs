@@ -5,17 +5,16 @@ use kafka_protocol::error::ResponseError;
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The connection could not be made, broke, or gave no answer in time. The request may have been
-    /// carried out.
+    /// The connection failed, broke or timed out. The request may have been carried out.
     #[error("{0}")]
     Connection(String),
-    /// The broker's answer cannot be understood.
+    /// The broker's response cannot be decoded.
     #[error("an answer that cannot be understood: {0}")]
     Malformed(String),
-    /// The broker answered with an error code.
+    /// The broker responded with an error code.
     #[error("{what}: {}", describe(*.code))]
     Answered {
-        /// What was asked.
+        /// The request.
         what: String,
         /// The code.
         code: i16,

@@ -1,5 +1,4 @@
-//! Which partition a key belongs to: as the Java client and, with `partitioner=murmur2`, librdkafka
-//! see it, so that all clients agree.
+//! Maps keys to partitions as the Java client does, and librdkafka with `partitioner=murmur2`.
 
 /// The 32-bit murmur2 hash of Kafka's `Utils.murmur2`.
 pub fn murmur2(data: &[u8]) -> u32 {

@@ -12,7 +12,7 @@ use super::writer::{Progress, Queued, Writer, WriterOptions};
 use crate::failure::{Doing, Failure};
 use crate::flights::InputRecord;
 
-/// Records that wait for one partition; a producer that is faster waits itself.
+/// The capacity of one partition's queue. When it is full, `send` waits.
 const MAX_QUEUED: usize = 16_384;
 /// How long a cluster may take to give out a producer id.
 const PRODUCER_ID_LIMIT: Duration = Duration::from_secs(60);
@@ -22,7 +22,7 @@ const PRODUCER_ID_LIMIT: Duration = Duration::from_secs(60);
 pub struct ProducerOptions {
     /// How long the first record of a batch waits for others.
     pub linger: Duration,
-    /// Most records in one batch.
+    /// The maximum number of records in one batch.
     pub max_batch_records: usize,
     /// How long a partition may acknowledge nothing before the producer gives up.
     pub give_up_after: Duration,
@@ -78,8 +78,8 @@ impl Producer {
         })
     }
 
-    /// Queues a record; `number` is its place in the input and names it in [`Progress`]. A record
-    /// without a key goes to the partitions in turn.
+    /// Queues a record. `number` is its index in the input and identifies it in [`Progress`].
+    /// Records without a key go to the partitions round-robin.
     pub async fn send(&mut self, number: usize, record: &InputRecord) -> Result<(), Failure> {
         let partitions = u32::try_from(self.queues.len()).unwrap_or(u32::MAX);
         let partition = match &record.key {
@@ -98,7 +98,7 @@ impl Producer {
             self.sent += 1;
             return Ok(());
         }
-        // The writer has given up; it knows why.
+        // The writer has failed, and its task returns the reason.
         while let Some(ended) = self.writers.join_next().await {
             ended.doing(|| "a writer".to_owned())??;
         }

@@ -1,4 +1,4 @@
-//! Where replicas and leaders are to be: the requests of an operator's tools.
+//! The admin requests that move replicas and leaders.
 
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -18,7 +18,7 @@ const ELECT_LEADERS_VERSION: i16 = 2;
 const ALTER_REASSIGNMENTS_VERSION: i16 = 1;
 const LIST_REASSIGNMENTS_VERSION: i16 = 0;
 
-/// A partition on its way to other replicas.
+/// A reassignment in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reassigning {
     /// The topic.
@@ -27,7 +27,7 @@ pub struct Reassigning {
     pub index: i32,
     /// The brokers that get a replica.
     pub adding: Vec<i32>,
-    /// The brokers that give theirs up.
+    /// The brokers that lose their replica.
     pub removing: Vec<i32>,
 }
 
@@ -60,7 +60,7 @@ impl KafkaClient {
         .await
     }
 
-    /// The reassignments under way.
+    /// The reassignments in progress.
     pub async fn reassignments(&self) -> Result<Vec<Reassigning>, ClientError> {
         let request = ListPartitionReassignmentsRequest::default()
             .with_timeout_ms(REQUEST_TIMEOUT_MS)
@@ -102,7 +102,7 @@ impl KafkaClient {
         .await
     }
 
-    /// Has the first replica of a partition lead it.
+    /// Elects the preferred (first) replica of a partition as its leader.
     pub async fn elect_preferred(&self, topic: &str, index: i32) -> Result<(), ClientError> {
         let wanted = TopicPartitions::default()
             .with_topic(topic_name(topic))

@@ -24,12 +24,12 @@ pub struct ReadRecord {
     pub value: String,
 }
 
-/// What one fetch gave.
+/// The result of one fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Polled {
     /// The records, as the broker ordered them.
     pub records: Vec<ReadRecord>,
-    /// The high watermark, as the broker named it.
+    /// The high watermark in the response.
     pub high_watermark: i64,
 }
 
@@ -40,7 +40,7 @@ pub struct Tail {
     topic: String,
     index: u32,
     next: i64,
-    /// To the broker that was last known to lead.
+    /// The connection to the last known leader.
     connection: Option<Connection>,
 }
 
@@ -61,9 +61,9 @@ impl Tail {
         self.next
     }
 
-    /// One fetch; waits for a record for at most 200 ms. After an error the next call looks for the
-    /// leader anew. The records are what the broker sent from the wanted offset on: whether they
-    /// continue where the last ended is for the caller to judge.
+    /// Fetches once, waiting at most 200 ms for a record. After an error the next call looks up the
+    /// leader again. Returns the records from the requested offset on. The caller must check them
+    /// for gaps.
     pub async fn poll(&mut self) -> Result<Polled, ClientError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -112,7 +112,7 @@ impl Tail {
         })?;
         let records = self.take(answer.records.unwrap_or_default())?;
         let high_watermark = answer.high_watermark;
-        // A new leader may know less of the high watermark than its predecessor, and then serves nothing.
+        // A new leader's high watermark may be behind its predecessor's. It then serves nothing.
         if let Some(last) = records.last().filter(|last| last.offset >= high_watermark) {
             let last = last.offset;
             let text =
@@ -131,7 +131,7 @@ impl Tail {
         while !bytes.is_empty() {
             let batch = match RecordBatch::split_from(&mut bytes) {
                 Ok(batch) => batch,
-                // A broker may cut the last batch off at the byte limit.
+                // A broker may truncate the last batch at the byte limit.
                 Err(BatchError::Truncated { .. }) => break,
                 Err(error) => return Err(ClientError::malformed(error)),
             };

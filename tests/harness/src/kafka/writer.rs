@@ -1,5 +1,5 @@
-//! The writer of one partition: batches with sequence numbers (KIP-98), up to five requests in flight,
-//! and everything that is not acknowledged sent again, in order, after any failure.
+//! The writer of one partition. It numbers batches (KIP-98), keeps up to five requests in flight,
+//! and after any failure resends all unacknowledged batches in order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,8 +23,8 @@ const PRODUCE_VERSION: i16 = 9;
 const MAX_IN_FLIGHT: usize = 5;
 /// Time-out in produce requests.
 const REQUEST_TIMEOUT_MS: i32 = 10_000;
-/// The pause after the first failure; it doubles up to the longest, which is short because it adds to
-/// the failover times that are measured here.
+/// The backoff after the first failure. It doubles up to the maximum, which is short because it
+/// adds to the measured failover times.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 /// The code of a batch that is in the log already.
@@ -33,11 +33,11 @@ const DUPLICATE_SEQUENCE_NUMBER: i16 = 46;
 /// An acknowledged record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ack {
-    /// Its place in the input.
+    /// Its index in the input.
     pub number: usize,
     /// Its partition.
     pub partition: u32,
-    /// Its offset; `None` if the broker only said that it was there already.
+    /// Its offset; `None` if the broker only reported a duplicate.
     pub offset: Option<i64>,
     /// The broker that acknowledged it.
     pub broker: i32,
@@ -47,14 +47,14 @@ pub struct Ack {
     pub at: Instant,
 }
 
-/// What the writers of a producer have achieved.
+/// The acknowledgements and in-flight requests of a producer's writers.
 #[derive(Debug, Default)]
 pub struct Progress(Mutex<Achieved>);
 
 #[derive(Debug, Default)]
 struct Achieved {
     acks: Vec<Ack>,
-    /// By partition: the broker, and how many requests it has not answered.
+    /// By partition: the broker, and the number of requests in flight to it.
     in_flight: BTreeMap<u32, (i32, usize)>,
     setbacks: BTreeMap<String, usize>,
 }
@@ -79,7 +79,7 @@ impl Progress {
         std::mem::take(&mut self.lock().acks)
     }
 
-    /// Requests that `broker`, or any broker, has not answered yet.
+    /// The number of requests in flight to `broker`, or to any broker.
     pub fn in_flight(&self, broker: Option<i32>) -> usize {
         let achieved = self.lock();
         let to = achieved
@@ -124,7 +124,7 @@ pub(super) struct Queued {
     pub(super) at: Instant,
 }
 
-/// What a writer needs to know.
+/// The settings of a writer.
 #[derive(Debug)]
 pub(super) struct WriterOptions {
     pub(super) client: KafkaClient,
@@ -141,7 +141,7 @@ struct Batch {
     records: Vec<(usize, Instant)>,
 }
 
-/// A connection to the leader, and the requests that it has not answered.
+/// A connection to the leader, and the requests in flight on it.
 struct Session {
     broker: i32,
     writing: Writing,
@@ -396,5 +396,5 @@ impl Writer {
     }
 }
 
-/// What a broker says of a partition without a leader.
+/// The error code for a partition without a leader.
 const LEADER_NOT_AVAILABLE: i16 = 5;

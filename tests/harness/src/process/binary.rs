@@ -1,4 +1,4 @@
-//! Where the node's binary is, and building it.
+//! Builds the node's binary and finds its path.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -34,8 +34,8 @@ fn build() -> Result<PathBuf, Failure> {
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    // As `cargo xtask` calls it: build scripts that look at the package that runs would make cargo
-    // compile their dependants again.
+    // Removes these variables as `cargo xtask` does. Build scripts that depend on them would
+    // otherwise make cargo recompile their dependants.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_MANIFEST_") || text.starts_with("CARGO_PKG_") {

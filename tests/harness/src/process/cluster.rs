@@ -15,7 +15,7 @@ use crate::kafka::ReadPartition;
 use crate::status::Status;
 use crate::wait;
 
-/// What a cluster is made of.
+/// The configuration of a test cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// How many nodes.
@@ -49,9 +49,9 @@ impl Default for ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// For what must work, however slow the machine: a node that gets no processor for a second keeps its
-    /// place. With the default time-outs it loses its leaderships again and again. The configuration ends
-    /// within `raft:`.
+    /// Long timeouts, for tests that must pass on a slow machine. With the default timeouts, a node
+    /// that gets no CPU for a second loses its leaderships. The configuration ends inside the
+    /// `raft:` section.
     #[must_use]
     pub fn patient() -> Self {
         let extra = "  swim:\n    suspicion_multiplier: 10\n  raft:\n    election_timeout_min_ms: 1000\n    \
@@ -66,7 +66,7 @@ impl ClusterOptions {
 /// A cluster of node processes. Dropping it kills them and removes the directory.
 #[derive(Debug)]
 pub struct ProcessCluster {
-    // Before the directory: the processes are gone when it is removed.
+    // Declared before `dir`, so that the processes are killed before it is removed.
     nodes: Vec<NodeProcess>,
     binary: PathBuf,
     options: ClusterOptions,
@@ -195,7 +195,7 @@ impl ProcessCluster {
         )
     }
 
-    /// The client port's number is free on UDP.
+    /// QUIC uses the client port's number, which is free on UDP.
     fn quic(&self, node: &NodeProcess) -> String {
         if self.options.quic {
             format!("  transport: quic\n  quic_addr: {}\n", node.ports.client)
@@ -225,7 +225,7 @@ impl ProcessCluster {
         Err(Failure::new(format!("no certificates: {reason}")))
     }
 
-    /// Where everything is.
+    /// The directory of all nodes.
     pub fn dir(&self) -> &std::path::Path {
         self.dir.path()
     }
@@ -284,8 +284,8 @@ impl ProcessCluster {
         Ok(statuses)
     }
 
-    /// [`wait::until`], with the ends of all logs in the failure; fails at once if a node ended that
-    /// nobody stopped.
+    /// Like [`wait::until`], but adds the tails of all logs to the failure, and fails at once if a
+    /// node exits unexpectedly.
     pub async fn until<T>(
         &mut self,
         what: &str,
@@ -379,7 +379,7 @@ impl ProcessCluster {
         Err(node.explain(failure))
     }
 
-    /// Stops all nodes in order and compares their logs byte by byte, up to the ends in `read`.
+    /// Stops all nodes cleanly and compares their logs byte by byte, up to the ends in `read`.
     pub async fn stop_and_compare(
         &mut self,
         read: &[ReadPartition],
@@ -404,20 +404,20 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// Adds the ends of all logs to a failure.
+    /// Adds the tails of all logs to a failure.
     pub fn explain(&self, failure: Failure) -> Failure {
         self.nodes
             .iter()
             .fold(failure, |failure, node| node.explain(failure))
     }
 
-    /// Kills what runs and keeps the directory, which is returned.
+    /// Kills all nodes, and keeps and returns the directory.
     pub fn keep(mut self) -> PathBuf {
         self.nodes.clear();
         self.dir.keep()
     }
 
-    /// Lets the processes live on and keeps the directory, which is returned.
+    /// Leaves the processes running, and keeps and returns the directory.
     pub fn detach(mut self) -> PathBuf {
         for node in &mut self.nodes {
             node.detach();

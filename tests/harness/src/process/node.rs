@@ -17,7 +17,7 @@ use crate::{http, wait};
 
 /// The file with the cluster's secret, beside the configuration.
 pub const SECRET_FILE: &str = "secret";
-/// The file with the secret before it: empty, but while secrets are rotated.
+/// The file with the previous secret. It is empty except during a rotation.
 pub(super) const PREVIOUS_SECRET_FILE: &str = "previous-secret";
 /// Longest tail of a log that is put into a failure, in bytes.
 const LOG_TAIL_BYTES: usize = 4_000;
@@ -49,9 +49,9 @@ impl Ports {
 pub struct Site {
     /// Its addresses.
     pub ports: Ports,
-    /// Where its peers reach it, if something stands between them and its cluster port.
+    /// The address that peers use, if a proxy is in front of the cluster port.
     pub advertised_cluster: Option<SocketAddr>,
-    /// What starts the binary, if it is not started by itself: a program and its arguments.
+    /// A wrapper program and its arguments that start the binary; empty for none.
     pub prefix: Vec<OsString>,
     /// Variables of its environment.
     pub env: Vec<(OsString, OsString)>,
@@ -69,7 +69,7 @@ impl Site {
     }
 }
 
-/// A node that may run or not. Killed when dropped, unless detached.
+/// A node, running or stopped. Its process is killed on drop unless it is detached.
 #[derive(Debug)]
 pub struct NodeProcess {
     /// Its name in the cluster.
@@ -87,7 +87,7 @@ impl NodeProcess {
         Self::at(name, dir, Site::plain(ports))
     }
 
-    /// The same at a place of its own.
+    /// Like [`Self::new`], at the given site.
     pub fn at(name: impl Into<String>, dir: impl Into<PathBuf>, site: Site) -> Self {
         Self {
             name: name.into(),
@@ -154,12 +154,12 @@ impl NodeProcess {
         std::fs::write(self.config_path(), yaml).doing(what)
     }
 
-    /// Writes the secret that the configuration refers to, and none before it.
+    /// Writes the secret that the configuration refers to, and an empty previous secret.
     pub fn set_secret(&self, secret: &str) -> Result<(), Failure> {
         self.set_secrets(secret, "")
     }
 
-    /// Writes the secret and the one before it, as an operator does who rotates them.
+    /// Writes the current and the previous secret, as an operator does in a rotation.
     pub fn set_secrets(&self, secret: &str, previous: &str) -> Result<(), Failure> {
         std::fs::create_dir_all(&self.dir)?;
         let what = || format!("writing the secrets of {}", self.name);
@@ -204,7 +204,7 @@ impl NodeProcess {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether it was started and has not ended. An end is noticed here.
+    /// Whether the process is running. Reaps it if it has exited.
     pub fn is_running(&mut self) -> bool {
         let ended = match &mut self.child {
             Some(child) => !matches!(child.try_wait(), Ok(None)),
@@ -234,7 +234,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// SIGTERM; [`Self::wait_exit`] tells how it ended.
+    /// Sends SIGTERM. [`Self::wait_exit`] returns the exit status.
     pub fn terminate(&self) -> Result<(), Failure> {
         self.signal(Signal::TERM)
     }
@@ -244,7 +244,7 @@ impl NodeProcess {
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT: the process goes on as if nothing had happened.
+    /// SIGCONT: the process resumes.
     pub fn thaw(&self) -> Result<(), Failure> {
         self.signal(Signal::CONT)
     }
@@ -299,7 +299,7 @@ impl NodeProcess {
         Failure::new(format!("{failure}\n{}", self.log_tail()))
     }
 
-    /// Lets the process live on when this value is dropped.
+    /// Leaves the process running when this value is dropped.
     pub fn detach(&mut self) {
         self.child = None;
     }

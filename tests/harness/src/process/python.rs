@@ -1,4 +1,4 @@
-//! The interpreter of the clients that others wrote.
+//! Finds the Python interpreter for third-party clients.
 
 use std::process::Stdio;
 

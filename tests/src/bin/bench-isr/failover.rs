@@ -1,5 +1,6 @@
-//! From `kill -9` of a leader to the first acknowledged write elsewhere: by a probe that asks the survivors all
-//! the time, and by librdkafka, which has to find the new leader by itself.
+//! The time from `kill -9` of a leader to the first write that another node acknowledges. It is
+//! measured with a probe that polls the survivors, and with librdkafka, which has to find the new
+//! leader itself.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -57,7 +58,7 @@ pub(crate) async fn measure(cluster: &mut ProcessCluster, rounds: usize) -> Resu
     Ok(())
 }
 
-/// Asks the survivors in turn; when one of them has acknowledged a write.
+/// Tries the survivors in turn, and returns the time at which one acknowledged a write.
 async fn probe(survivors: &[SocketAddr]) -> Result<Instant, Failure> {
     let started = Instant::now();
     let one = Load {
@@ -87,7 +88,7 @@ fn librdkafka(python: &str, brokers: &[SocketAddr]) -> Result<Child, Failure> {
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
-/// Has librdkafka write a record, if it is there; when that was acknowledged.
+/// Has librdkafka, if installed, write a record, and returns the time of the acknowledgement.
 async fn write_by(client: Option<&mut Child>) -> Result<Option<Instant>, Failure> {
     let pipes = client.and_then(|child| child.stdin.as_mut().zip(child.stdout.as_mut()));
     let Some((stdin, stdout)) = pipes else {

@@ -1,5 +1,5 @@
-//! Loads on one partition, each on a cluster of its own and right behind the same load on JetStream: what one
-//! leaves for the disk to do must not count against the next.
+//! Loads on one partition. Each runs right after the same load on JetStream, and on a new cluster,
+//! so that one load's pending disk writes do not count against the next.
 
 use std::time::Duration;
 
@@ -14,12 +14,14 @@ use crate::{Options, blocking, float, leader_of, make_topic, on_a_cluster, write
 
 /// The median of JetStream R3, one by one, on the machine that the targets were set on, in microseconds.
 const JETSTREAM_SEQUENTIAL_US: f64 = 542.0;
-/// What three replicas on one disk are to reach of what it syncs for one writer.
+/// The target for three replicas on one disk, as a share of the disk's synced throughput for one
+/// writer.
 const SHARE_OF_THE_DISK: f64 = 0.6 / 3.0;
-/// Of a long append of the baseline: as much as the loads of long records have under way.
+/// The size of a long append in the baseline: as many bytes as the loads of long records have in
+/// flight.
 const LONG_APPEND_BYTES: usize = 4 << 20;
 
-/// What is measured of a load, and what `durability=replicated` is to reach.
+/// What is measured of a load, with the target for `durability=replicated`.
 #[derive(Clone, Copy)]
 enum Measure {
     Latency,
@@ -27,7 +29,7 @@ enum Measure {
     Megabytes(Option<f64>),
 }
 
-/// The name, records of a batch, bytes of a record, requests under way.
+/// The name, records per batch, bytes per record, requests in flight, and measure.
 const LOADS: [(&str, usize, usize, usize, Measure); 5] = [
     ("one by one 128 B", 1, 128, 1, Measure::Latency),
     ("pipelined 128 B", 1, 128, 4096, Measure::Records(1e5)),
@@ -42,13 +44,13 @@ const LOADS: [(&str, usize, usize, usize, Measure); 5] = [
     ),
 ];
 
-/// What the disk syncs for one writer, per second.
+/// The disk's synced appends and megabytes per second for one writer.
 pub(crate) struct Disk {
     short_appends: f64,
     megabytes: f64,
 }
 
-/// Measures and prints what the machine itself gives.
+/// Measures and prints the baselines of the machine.
 pub(crate) fn baselines(time: Duration) -> Result<Disk, Failure> {
     let (dir, time) = (tempfile::tempdir()?, time.min(Duration::from_secs(3)));
     let short_appends = synced_appends_per_second(dir.path(), 4096, time)?;
@@ -155,7 +157,8 @@ async fn on_nodes(case: &str, load: &Load, durability: &str) -> Result<Loaded, F
     .await
 }
 
-/// It knows no batches: it has as many records under way, up to 4,096. `None` if it is not installed.
+/// Runs the load on JetStream; `None` if it is not installed. JetStream has no batches, so it gets
+/// the same number of records in flight, up to 4,096.
 async fn on_jetstream(load: &Load) -> Result<Option<Loaded>, Failure> {
     let in_flight = (load.in_flight * load.batch_records).min(4096);
     let (bytes, time) = (load.value_bytes, load.time);

@@ -133,7 +133,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Measures on three new nodes, which are gone with their files afterwards.
+/// Measures on three new nodes, and removes them and their files afterwards.
 async fn on_a_cluster<T>(
     measure: impl AsyncFnOnce(&mut ProcessCluster) -> Result<T, Failure>,
 ) -> Result<T, Failure> {

@@ -1,4 +1,4 @@
-//! Many partitions: a thousand that are written at once, ten thousand that rest.
+//! Many partitions: a thousand that are written at once, and ten thousand that are idle.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,9 +15,9 @@ use crate::{float, make_topic};
 
 const HOT: u16 = 1_000;
 const IDLE: u16 = 10_000;
-/// Topics of as many partitions each, for very many.
+/// The number of topics of `IDLE` partitions each in the largest case.
 const TOPICS: u32 = 10;
-/// How long the first writes, or a restart with so many, may take.
+/// How long the first writes, or a restart, may take with many partitions.
 const MANY_LIMIT: Duration = Duration::from_secs(300);
 
 /// The partitions that each broker leads.
@@ -35,7 +35,7 @@ fn led(topic: &TopicInfo) -> Result<Led, Failure> {
     Ok(led)
 }
 
-/// Writes to all partitions of a topic at once; `most` requests are under way at a time at a leader.
+/// Writes to all partitions of a topic at once, with up to `most` requests in flight per leader.
 async fn write_all(
     topic: &str,
     led: &Led,
@@ -78,7 +78,7 @@ async fn write_first(topic: &str, led: &Led) -> Result<(), Failure> {
     }
 }
 
-/// One record to each of a thousand partitions under way at a time, every one of them synced.
+/// Keeps one synced record in flight to each of a thousand partitions.
 pub(crate) async fn hot(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
     let topic = make_topic(cluster, "hot", HOT, "fsync").await?;
     let led = led(&topic)?;
@@ -100,14 +100,14 @@ fn footprints(cluster: &ProcessCluster) -> Result<Vec<Footprint>, Failure> {
         .collect()
 }
 
-/// The mean growth of something that each node has.
+/// The mean growth of a resource per node.
 fn growth(before: &[Footprint], after: &[Footprint], of: impl Fn(&Footprint) -> u64) -> f64 {
     let sum = |all: &[Footprint]| all.iter().map(&of).map(float).sum::<f64>();
     (sum(after) - sum(before)) / float(before.len().max(1) as u64)
 }
 
-/// What ten thousand partitions cost while nobody uses them, before and after each was written once,
-/// and how long a node with a replica of each takes to stop in order and be in sync again.
+/// Measures what ten thousand idle partitions cost, before and after each is written once. Also
+/// measures how long a node with a replica of each takes to stop cleanly and get back in sync.
 pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
     let empty = footprints(cluster)?;
     rest(time).await;
@@ -130,7 +130,7 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     let case = format!("{IDLE} partitions of one record, 3 replicas");
     let took = started.elapsed().as_secs_f64();
     Figure::new(&case, "first writes", took, "s", None).print();
-    // A log rests at the second round of retention after its last record.
+    // An idle log is closed in the second retention round after its last record.
     let until_rest = ReplicationConfig::default().retention_interval * 2 + time;
     eprintln!("{} s until the logs rest", until_rest.as_secs());
     rest(until_rest).await;
@@ -146,7 +146,7 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     Ok(())
 }
 
-/// What a hundred thousand partitions take, in which what a node needs once counts for less.
+/// Measures a hundred thousand partitions, where a node's fixed costs matter less.
 pub(crate) async fn very_many(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
     rest(time).await;
     let before = footprints(cluster)?;
@@ -159,7 +159,7 @@ pub(crate) async fn very_many(cluster: &mut ProcessCluster, time: Duration) -> R
     at_rest(cluster, &case, count, &before, time).await
 }
 
-/// What the nodes hold more than before, and what they do in the meantime.
+/// Prints the growth of the nodes' resources since `before`, and their CPU use while idle.
 async fn at_rest(
     cluster: &ProcessCluster,
     case: &str,
@@ -189,6 +189,6 @@ async fn at_rest(
     reason = "what rests is measured over time"
 )]
 async fn rest(time: Duration) {
-    // sleep-ok: what rests is measured over time.
+    // sleep-ok: idle cost is measured over time.
     tokio::time::sleep(time).await;
 }

@@ -1,4 +1,5 @@
-//! How long a node takes to be back: one that lacks much, and one that has much.
+//! How long a restarted node takes to get in sync, when it is far behind and when it has large
+//! logs.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,8 @@ use crate::{LIMIT, float, leader_of, make_topic, write};
 const TOPIC: &str = "restart";
 const VALUE_BYTES: usize = 64 << 10;
 
-/// Writes for `time` while a follower is away, and has it catch up. Then starts it again after an orderly stop
-/// and after a kill.
+/// Writes for `time` while a follower is down, and lets it catch up. Then restarts it after a clean
+/// stop and after a kill.
 pub(crate) async fn measure(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
     make_topic(cluster, TOPIC, 1, "replicated").await?;
     let (leader, address) = leader_of(cluster, TOPIC).await?;

@@ -1,4 +1,4 @@
-//! What the command line says.
+//! The command line.
 
 use rivven_tests::sim::{SwarmOptions, SwarmReport, run_swarm};
 
@@ -54,11 +54,11 @@ pub(crate) struct Arguments {
     pub(crate) options: SwarmOptions,
 }
 
-/// The world whose syncs are counted with `--boundaries`.
+/// The seed whose syncs are counted with `--boundaries`.
 const BOUNDARIES_SEED: u64 = 1;
 
 impl Arguments {
-    /// Plays what this number stands for.
+    /// Runs a seed, or with `--boundaries` a power loss at the sync with this number.
     pub(crate) fn run(&self, seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmReport> {
         if !self.boundaries {
             return run_swarm(seed, options);

@@ -1,4 +1,4 @@
-//! Many seeds, side by side: one world per thread.
+//! Runs many seeds in parallel, one simulated cluster per thread.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,12 +9,12 @@ use rivven_tests::sim::SwarmReport;
 
 use crate::arguments::Arguments;
 
-/// A run that takes longer, in wall time, stands still: some task runs for ever without waiting.
+/// A run that takes more wall time than this is stuck in a task that never yields.
 const STUCK: Duration = Duration::from_secs(600);
-/// Pause between two looks for such runs.
+/// The interval between checks for stuck runs.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Plays the seeds that the arguments name and hands each report over as it comes.
+/// Runs the seeds that the arguments select, and passes each report to `take` as it arrives.
 pub(crate) fn each_seed(
     arguments: &Arguments,
     mut take: impl FnMut(SwarmReport, Duration),

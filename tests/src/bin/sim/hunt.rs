@@ -1,4 +1,4 @@
-//! Planting known bugs, one at a time, to see whether the swarm finds them.
+//! Plants known bugs one at a time, and checks that the simulator finds them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -10,7 +10,7 @@ use rivven_tests::sim::run_swarm;
 use crate::arguments::Arguments;
 use crate::suites::suite_of;
 
-/// A network of failure detectors alone takes milliseconds.
+/// A seed of the SWIM-only simulation takes milliseconds, so more of them are run.
 const SWIM_SEEDS: u64 = 300;
 
 fn is_swim(bug: PlantedBug) -> bool {
@@ -19,14 +19,14 @@ fn is_swim(bug: PlantedBug) -> bool {
 
 struct Found {
     bug: PlantedBug,
-    /// Seeds that were played, and whether the last one broke an invariant.
+    /// How many seeds were run. `invariant` is what the last one broke, if anything.
     seeds: u64,
     invariant: Option<String>,
     hits: u64,
     wall_millis: u128,
 }
 
-/// Hunts every bug, or the one that is named. True if all were found.
+/// Searches for every bug, or for the named one. Returns whether all were found.
 pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
     let named = arguments.bug.as_deref();
     let bugs: Vec<PlantedBug> = PLANTED_BUGS
@@ -152,8 +152,8 @@ fn seek(bug: PlantedBug, arguments: &Arguments) -> Result<Found, String> {
 
 /// The rule that the bug breaks in this seed, if it does.
 fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<String>, String> {
-    // Whole clusters have three nodes and mend most of what their failure detector does wrong: its
-    // mistakes are sought in a network of detectors alone.
+    // A three-node cluster masks most mistakes of its failure detector, so SWIM bugs are searched
+    // for in a simulation of detectors only.
     if is_swim(bug) {
         return Ok(rivven_swim::sim::swarm(seed).broken);
     }

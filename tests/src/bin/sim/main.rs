@@ -1,4 +1,4 @@
-//! Plays seeds of the simulated cluster; see `sim --help`. Exits with 1 when an invariant was broken.
+//! Runs seeds of the simulated cluster; see `sim --help`. Exits with 1 if an invariant was broken.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -20,7 +20,7 @@ use arguments::{Arguments, Task, USAGE};
 use rivven_tests::sim::{SwarmReport, shrink};
 use totals::Totals;
 
-/// That of `rivven-node`.
+/// The allocator that `rivven-node` uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -91,7 +91,7 @@ fn tell(report: &SwarmReport, wall_millis: u128) {
     }
 }
 
-/// Plays all seeds and judges them together.
+/// Runs all seeds and checks their totals.
 fn play(arguments: &Arguments) -> Result<bool, String> {
     let started = Instant::now();
     let mut totals = Totals::default();
@@ -123,7 +123,8 @@ fn play(arguments: &Arguments) -> Result<bool, String> {
     Ok(totals.is_good(arguments))
 }
 
-/// Tells the story of one seed; if it breaks an invariant, finds the faults that it takes.
+/// Prints the event log of one seed. If it breaks an invariant, finds a small set of faults that
+/// suffices.
 fn replay(arguments: &Arguments) -> Result<bool, String> {
     #[cfg(feature = "planted")]
     let _bug = arguments

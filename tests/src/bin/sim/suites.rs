@@ -1,5 +1,6 @@
-//! Mistakes that whole clusters do not show within a few seeds, and the crate whose tests plant and find
-//! them: a simulation of one part plays a hundred times as many histories, and loses power at every write.
+//! The planted bugs that whole clusters do not reveal within a few seeds, and the crates whose
+//! tests find them instead. A simulation of one crate runs a hundred times as many histories, and
+//! loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
 pub(crate) const SUITES: [(&str, &str); 21] = [
@@ -26,7 +27,7 @@ pub(crate) const SUITES: [(&str, &str); 21] = [
     ("segment-log.torn-batch-is-served", "rivven-segment-log"),
 ];
 
-/// The package whose tests find this bug, if it is not the swarm's to find.
+/// The package whose tests find this bug, unless the simulator must find it.
 #[cfg(feature = "planted")]
 pub(crate) fn suite_of(bug: &str) -> Option<&'static str> {
     let suite = SUITES.iter().find(|(name, _)| *name == bug);

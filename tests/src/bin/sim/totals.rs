@@ -1,4 +1,4 @@
-//! What many runs come to.
+//! The totals of many runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

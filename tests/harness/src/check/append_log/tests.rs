@@ -36,10 +36,10 @@ fn a_right_log_is_clean_and_counted() {
     log.acked(elsewhere, None);
     poll_all(&mut log, 1, &stamps);
     poll_all(&mut log, 2, &stamps);
-    // Whose acknowledgement was lost may be there.
+    // A record whose acknowledgement was lost may be in the log.
     log.polled(1, 0, 3, Ok(unknown));
     log.polled(1, 1, 0, Ok(elsewhere));
-    // Going back by one's own will is no anomaly.
+    // Seeking backwards is not an anomaly.
     log.seek(1, 0, 1);
     log.polled(1, 0, 1, Ok(stamps[1]));
     log.complete(0);
@@ -54,7 +54,7 @@ fn a_right_log_is_clean_and_counted() {
 fn a_lost_write_is_found_below_what_was_read_and_at_a_complete_end() {
     let (mut log, stamps) = three();
     log.polled(1, 0, 0, Ok(stamps[0]));
-    // Nobody has read so far yet.
+    // No consumer has read that far yet.
     assert!(log.finish().is_clean());
 
     let (mut log, stamps) = three();
@@ -82,7 +82,7 @@ fn a_duplicate_is_found_however_it_shows() {
     log.polled(1, 0, 3, Ok(stamps[0]));
     assert_eq!(only(log), (Anomaly::Duplicate, 1));
 
-    // Read where it was not acknowledged, in either order of the two.
+    // Read at one offset and acknowledged at another, in either order.
     let mut log = AppendLog::default();
     let stamp = log.send(1, 0);
     log.acked(stamp, Some(0));
@@ -170,7 +170,7 @@ fn two_records_at_one_offset_are_found() {
     log.acked(second, Some(0));
     assert_eq!(only(log), (Anomaly::InconsistentOffsets, 1));
 
-    // An offset that cannot be costs no memory.
+    // An offset that is out of range allocates no memory.
     for offset in [-7, MAX_OFFSETS, i64::MAX] {
         let mut log = AppendLog::default();
         let stamp = log.send(1, 0);

@@ -71,7 +71,7 @@ fn known_good_histories_pass() {
 #[test]
 fn known_bad_histories_fail() {
     let bad: [&[Op]; 7] = [
-        // A value that nobody wrote.
+        // A value that was never written.
         &[op(0, 1, Read, Value(3))],
         // A stale read.
         &[op(0, 1, Write(1), Written), op(2, 3, Read, Value(0))],
@@ -162,7 +162,7 @@ fn keys_are_judged_by_themselves_and_the_bad_one_is_named() {
     assert_eq!(key, Some("c"));
 }
 
-/// The register, as stateright understands it.
+/// The register as a stateright specification.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 struct Reference(u64);
 
@@ -186,8 +186,9 @@ impl SequentialSpec for Reference {
     }
 }
 
-/// What threads do to a register whose operations take effect at a random moment within them; one step
-/// in `loses` is a client's last, and with `lies` some answers are replaced by others.
+/// A history of threads that use a register. Each operation takes effect at a random moment between
+/// its call and its return. One step in `loses` crashes the client, and with `lies` some responses
+/// are wrong.
 fn random_history(
     rng: &mut Rng,
     threads: u64,
@@ -227,7 +228,7 @@ fn random_history(
             running.insert(thread, Running { op, called, answer });
             continue;
         };
-        // The client is gone, before or after the effect; its thread does nothing more.
+        // The client crashes, before or after the effect, and its thread stops.
         if rng.below(loses) == 0 {
             history.push((thread, lost(current.called, current.op)));
             ended.push(thread);
@@ -249,7 +250,7 @@ fn random_history(
     history
 }
 
-/// What stateright says.
+/// Whether stateright finds the history linearizable.
 fn reference_verdict(history: &[(u64, Op)]) -> bool {
     // (time, is a return, thread, operation)
     let mut events = Vec::new();
