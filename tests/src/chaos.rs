@@ -3,15 +3,15 @@
 //! is checked at the end.
 
 mod creators;
-mod faults;
 mod librdkafka;
 mod nemesis;
 mod network;
 mod options;
+mod preload;
 mod proxy;
 mod report;
 mod run;
-mod stage;
+mod testbed;
 mod workload;
 
 pub use nemesis::Nemesis;

@@ -18,44 +18,19 @@
 //! | `clients` | producers, consumers, group members and an administrator |
 //! | `faults` | the fault schedule and each kind of fault |
 
-mod addresses;
-mod administrator;
-mod backups;
-mod classic_members;
+mod checks;
 mod clients;
-mod clock;
-mod clones;
-mod copies;
-mod disk_thread;
-mod failed_syncs;
-mod group_history;
-mod group_seat;
-mod history;
-mod lives;
-mod marks;
-mod members;
-mod nemesis;
-mod network;
-mod observer;
-mod operational;
-mod panics;
-mod plan;
-mod readers;
+mod faults;
 mod shrink;
-mod slow_links;
-mod staff;
-mod stage;
+mod state;
 mod swarm;
-mod timestamps;
-mod trace;
-mod views;
 mod world;
 
-pub use clock::SimClock;
-pub use marks::Mark;
-pub use network::{SimNetwork, Traffic, Weather};
+pub use faults::operational::timestamps::Timestamps;
 pub use shrink::{Shrunk, shrink};
-pub use stage::Violation;
+pub use state::context::Violation;
+pub use state::marks::Mark;
 pub use swarm::{SwarmOptions, SwarmReport, run_swarm};
-pub use timestamps::Timestamps;
-pub use world::{Boot, SimCluster, SimNode};
+pub use world::clock::SimClock;
+pub use world::cluster::{Boot, SimCluster, SimNode};
+pub use world::network::{SimNetwork, Traffic, Weather};

@@ -6,6 +6,8 @@ mod input;
 mod linearizability;
 mod models;
 mod stamp;
+#[cfg(test)]
+mod tests;
 
 pub use append_log::{Anomaly, AppendLog, LogReport, MAX_OFFSETS};
 pub use input::{Verdict, compare_replicas, judge};

@@ -9,7 +9,7 @@ use super::librdkafka::Librdkafka;
 use super::nemesis::{Episode, Nemesis, Schedule};
 use super::options::ChaosOptions;
 use super::report::{ChaosReport, Figure};
-use super::stage::{LIMIT, NODES, Stage, obstacle};
+use super::testbed::{LIMIT, NODES, Stage, obstacle};
 use super::workload::Workload;
 use crate::Failure;
 use crate::check::{LogReport, compare_replicas};

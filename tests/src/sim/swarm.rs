@@ -5,40 +5,37 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rivven_coordinator::NewTopic;
 use rivven_coordinator::consumer_groups::GroupId;
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{Durability, LogError, PartitionId, Rng, RpcKind, TopicId, TopicName, Vfs};
+use rivven_core_types::{Durability, LogError, PartitionId, Rng, RpcKind, TopicName, Vfs};
 use rivven_isr::Acks;
 use rivven_segment_log::dump_bytes_from;
 use tokio::task::JoinSet;
 
-use super::addresses::check_addresses;
-use super::administrator::{Administrator, move_replicas};
-use super::classic_members::ClassicConsumer;
-use super::clients::{Consumer, Producer, records};
-use super::group_seat::settled;
-use super::history::{LOOSE, check_log};
-use super::lives;
-use super::marks::Mark;
-use super::members::Member;
-use super::nemesis::Nemesis;
-use super::network::Weather;
-use super::observer::{OBSERVE, observe, watch_in_sync_sets};
-use super::operational::{OperationalFault, OperationalNemesis};
-use super::panics::Collector;
-use super::plan::Plan;
-use super::readers::Reader;
-use super::staff::{Staff, staffed};
-use super::stage::{Stage, Violation};
-use super::timestamps::RetainedTopic;
-use super::views::{diagnose, level, replicated, whole};
-use super::world::SimCluster;
+use super::checks::groups::settled;
+use super::checks::health::{diagnose, level, replicated, whole};
+use super::checks::observer::{observe, watch_in_sync_sets};
+use super::checks::panics::Collector;
+use super::clients::administrator::{Administrator, create_topic, move_replicas};
+use super::clients::classic_member::ClassicConsumer;
+use super::clients::consumer_member::Member;
+use super::clients::offset_committer::Reader;
+use super::clients::produce_fetch::{Consumer, Producer, records};
+use super::faults::lifecycle;
+use super::faults::membership::{Staff, staffed};
+use super::faults::nemesis::{ENOUGH_CRASHES, Nemesis};
+use super::faults::operational::addresses::check_addresses;
+use super::faults::operational::timestamps::RetainedTopic;
+use super::faults::operational::{OperationalFault, OperationalNemesis};
+use super::faults::plan::Plan;
+use super::state::context::{RECOVERY_LIMIT, Stage, Violation};
+use super::state::history::{LOOSE, check_log};
+use super::state::marks::Mark;
+use super::world::cluster::{LOGS, SimCluster};
+use super::world::network::Weather;
 
 /// Nodes of a simulated cluster.
 const NODES: u16 = 3;
-/// How long a cluster may take to form, and to recover when the faults have ended.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 /// The maximum number of topics created at the start.
 const MOST_TOPICS: u64 = 3;
 /// Members of each group.
@@ -69,7 +66,6 @@ pub struct SwarmOptions {
 /// The minimum activity for a run to be meaningful.
 const ENOUGH_ACKED: usize = 500;
 const ENOUGH_COMMANDS: u64 = 100;
-pub(super) const ENOUGH_CRASHES: u64 = 3;
 /// The limit on the extra time for reaching that minimum, as a multiple of the planned time.
 const MOST_OVERTIME: u64 = 3;
 
@@ -200,10 +196,13 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
     actors.spawn(observe(Arc::clone(&stage)));
     actors.spawn(watch_in_sync_sets(Arc::clone(&stage)));
     let boundary = options.power_lost_after_syncs;
-    actors.spawn(lives::lose_power_after_syncs(Arc::clone(&stage), boundary));
-    actors.spawn(lives::supervise(Arc::clone(&stage)));
+    actors.spawn(lifecycle::lose_power_after_syncs(
+        Arc::clone(&stage),
+        boundary,
+    ));
+    actors.spawn(lifecycle::supervise(Arc::clone(&stage)));
     for n in 0..usize::from(NODES) {
-        lives::start(&stage, n).await;
+        lifecycle::start(&stage, n).await;
     }
     let mut recovery_millis = 0;
     if let Some(partitions) = form(&stage, &plan).await {
@@ -220,7 +219,7 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         if options.moves {
             actors.spawn(move_replicas(Arc::clone(&stage), partitions.clone()));
         }
-        actors.spawn(Administrator::new(Arc::clone(&stage), plan.clone()).run());
+        actors.spawn(Administrator::new(Arc::clone(&stage)).run());
         let (mut nemeses, only) = (JoinSet::new(), options.only.as_deref());
         if has_faults {
             nemeses.spawn(Nemesis::new(Arc::clone(&stage), plan, only).run());
@@ -310,35 +309,11 @@ async fn form(stage: &Arc<Stage>, plan: &Plan) -> Option<Vec<PartitionId>> {
         let mut topic = SimCluster::topic(&format!("topic-{n}"), count).ok()?;
         topic.durability = plan.durability;
         topic.log.segment_ms = plan.segment_ms;
-        let id = create(stage, &topic).await?;
+        let id = create_topic(stage, &topic).await?;
         partitions.extend((0..count).map(|index| PartitionId::new(id, index)));
     }
     stage.tell(format!("{} partitions", partitions.len()));
     Some(partitions)
-}
-
-/// Creates a topic, with retries. The node that handles the request may crash before or after the
-/// topic is created.
-pub(super) async fn create(stage: &Stage, topic: &NewTopic) -> Option<TopicId> {
-    let until = stage.millis() + u64::try_from(RECOVERY_LIMIT.as_millis()).unwrap_or(0);
-    let mut last = "no node lives".to_owned();
-    while stage.millis() < until && stage.violation().is_none() {
-        if let Some(node) = stage.living().into_iter().next() {
-            let state = node.coordinator.cluster_state();
-            if let Some(found) = state.topic(&topic.name) {
-                return Some(found.id);
-            }
-            let patience = Duration::from_secs(10);
-            match node.coordinator.create_topic(topic, patience).await {
-                Ok(id) if stage.is_alive(&node) => return Some(id),
-                Ok(_) => last = "the node that was asked has died".to_owned(),
-                Err(error) => last = error.to_string(),
-            }
-        }
-        tokio::time::sleep(OBSERVE).await;
-    }
-    stage.violate("a topic can be created", last);
-    None
 }
 
 fn start_clients(
@@ -498,9 +473,9 @@ fn check_partition(stage: &Stage, partition: PartitionId) -> Result<(), (&'stati
     let mut first: Option<Vec<u8>> = None;
     for (n, disk) in disks_of(stage, partition) {
         let vfs: &dyn Vfs = &disk;
-        let dumped = match dump_bytes_from(vfs, lives::LOGS.as_ref(), partition, high_watermark) {
+        let dumped = match dump_bytes_from(vfs, LOGS.as_ref(), partition, high_watermark) {
             // Injected corruption that no read has detected yet, and that any read would detect.
-            Err(LogError::Corrupt { .. }) if disk.is_damaged(lives::LOGS.as_ref()) => continue,
+            Err(LogError::Corrupt { .. }) if disk.is_damaged(LOGS.as_ref()) => continue,
             dumped => dumped,
         };
         let dumped = dumped.map_err(|e| ("a log can be read", format!("node {}: {e}", n + 1)))?;

@@ -12,7 +12,7 @@ use super::stamp::{Stamp, StampError};
 /// The highest offset that a partition may reach, which bounds the checker's memory.
 pub const MAX_OFFSETS: i64 = 1 << 26;
 /// How many examples of each anomaly are kept.
-const MAX_EXAMPLES: usize = 5;
+pub(super) const MAX_EXAMPLES: usize = 5;
 /// How many skipped ranges are kept until the end, when their contents are known.
 const MAX_SKIPS: usize = 100_000;
 
@@ -397,6 +397,3 @@ impl AppendLog {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -311,6 +311,3 @@ impl Done {
         key.into_boxed_slice()
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::teller::{Position, Teller};
+use super::console::{Position, Teller};
 use crate::failure::Failure;
 use crate::flights::InputRecord;
 use crate::kafka::Producer;

@@ -1,7 +1,7 @@
 //! `--keep`: leaves the cluster running for the user.
 
+use super::console::Teller;
 use super::run::{LIMIT, TOPIC};
-use super::teller::Teller;
 use crate::failure::Failure;
 use crate::process::ProcessCluster;
 

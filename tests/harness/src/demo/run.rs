@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
+use super::console::{Teller, rate, thousands};
 use super::feed::{Pace, feed};
 use super::keep::keep;
 use super::options::DemoOptions;
 use super::outcome::{Outcome, Summary};
-use super::tell::{tell_summary, tell_verdict};
-use super::teller::{Teller, rate, thousands};
+use super::results::{tell_summary, tell_verdict};
 use crate::check::judge;
 use crate::failure::{Doing, Failure};
 use crate::flights::{self, InputRecord};

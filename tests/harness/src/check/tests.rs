@@ -1,0 +1,2 @@
+mod append_log;
+mod linearizability;

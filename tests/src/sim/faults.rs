@@ -1,0 +1,9 @@
+//! The faults: what a seed draws, the two nemeses that inject it, and membership changes.
+
+pub(crate) mod backups;
+pub(crate) mod kinds;
+pub(crate) mod lifecycle;
+pub(crate) mod membership;
+pub(crate) mod nemesis;
+pub(crate) mod operational;
+pub(crate) mod plan;

@@ -1,0 +1,77 @@
+//! An operator restores a node from an older copy of its data directory.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rivven_core_types::Vfs as _;
+use rivven_core_types::test_util::MemVfs;
+
+use super::lifecycle::{crash, restart_after};
+use crate::sim::checks::durability::may_lose_copies;
+use crate::sim::state::context::Stage;
+
+/// The counter of restored backups.
+const RESTORED: &str = "backups restored";
+const POLL: Duration = Duration::from_millis(200);
+
+fn read(disk: &MemVfs, name: &str) -> Option<String> {
+    let bytes = disk.read_file(&Path::new("/data").join(name), 1 << 20);
+    String::from_utf8(bytes.ok()?).ok()
+}
+
+/// The last number of the line in `GENERATIONS` that begins with `prefix`.
+fn generation(disk: &MemVfs, prefix: &str) -> Option<u64> {
+    let text = read(disk, "GENERATIONS")?;
+    let line = text.lines().find(|line| line.starts_with(prefix))?;
+    line.rsplit(' ').next()?.parse().ok()
+}
+
+/// The generation of node `n` that another node has stored on `disk`.
+pub(crate) fn remembered_generation(disk: &MemVfs, n: usize) -> Option<u64> {
+    generation(disk, &format!("peer = node-{} ", n + 1))
+}
+
+/// Whether every other node has durably stored a later generation of node `n` than the backup has.
+/// Only then is the cluster guaranteed to detect the backup.
+pub(crate) fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool {
+    let cluster = stage.cluster();
+    let copied = generation(backup, "generation = ").unwrap_or(0);
+    // The newest value may not be durable yet, but the one before it is.
+    let remembers = |disk| remembered_generation(disk, n).is_some_and(|seen| seen > copied + 1);
+    let others = cluster.nodes.iter().enumerate();
+    let mut others = others.filter(|(other, node)| *other != n && node.in_service);
+    let identity = read(backup, "IDENTITY");
+    identity.is_some()
+        && identity == read(&cluster.nodes[n].disk, "IDENTITY")
+        && others.all(|(_, node)| remembers(&node.disk))
+}
+
+/// Copies the disk of node `n`. After `age`, once the other nodes hold all committed records, kills
+/// the node, and starts it on the copy after `down`.
+pub(crate) fn back_up_and_restore(stage: &Arc<Stage>, n: usize, age: Duration, down: Duration) {
+    let backup = stage.cluster().nodes[n].disk.copy().restart_process();
+    backup.heal();
+    if backup.is_damaged(Path::new("/data")) {
+        return;
+    }
+    let stage = Arc::clone(stage);
+    drop(tokio::spawn(async move {
+        tokio::time::sleep(age).await;
+        for _ in 0..50 {
+            if stage.healing.load(Ordering::Relaxed) {
+                return;
+            }
+            let is_damaged = stage.damaged.load(Ordering::Relaxed);
+            if !is_damaged && is_recognisable(&stage, n, &backup) && may_lose_copies(&stage, n) {
+                crash(&stage, n, false);
+                stage.cluster().nodes[n].disk = backup;
+                stage.count(RESTORED);
+                stage.tell(format!("node {} is restored from a backup", n + 1));
+                return restart_after(&stage, n, down);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }));
+}

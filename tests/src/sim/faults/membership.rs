@@ -1,0 +1,229 @@
+//! Membership changes. An uninitialized node joins as a learner. Another node is drained, stopped
+//! and removed, and a learner becomes a voter in its place.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rivven_coordinator::{ClusterNode, MemberRole};
+use rivven_core_types::{NodeName, Rng};
+use tokio::time::timeout;
+
+use super::lifecycle::{crash, start};
+use crate::sim::state::context::{Node, Stage};
+use crate::sim::state::marks::Mark;
+
+/// How long one request may take.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// How long a node may take to drain before the removal is abandoned.
+const DRAIN_MILLIS: u64 = 60_000;
+/// The expected number of voters.
+const VOTERS: usize = 3;
+
+/// Changes the members of a cluster that has one node more than it needs.
+pub(crate) struct Staff {
+    stage: Arc<Stage>,
+    rng: Rng,
+}
+
+impl Staff {
+    pub(crate) fn new(stage: Arc<Stage>) -> Self {
+        Self {
+            rng: stage.fork_rng(),
+            stage,
+        }
+    }
+
+    /// Runs until the faults have ended, and finishes the change that is in progress then.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let pause = 2_000 + self.rng.below(15_000);
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+            if self.is_over() {
+                return;
+            }
+            let (out, nodes) = {
+                let cluster = self.stage.cluster();
+                let out = cluster.nodes.iter().position(|node| !node.in_service);
+                (out, u64::try_from(cluster.nodes.len()).unwrap_or(1))
+            };
+            match out {
+                Some(n) => self.join(n).await,
+                None => {
+                    let n = usize::try_from(self.rng.below(nodes)).unwrap_or(0);
+                    self.leave(n).await;
+                }
+            }
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.stage.healing.load(Ordering::Relaxed)
+    }
+
+    async fn join(&mut self, n: usize) {
+        self.stage.cluster().enlist(n);
+        self.stage.tell(format!("node {} joins", n + 1));
+        start(&self.stage, n).await;
+        while !self.is_over() && !self.is_member(n) {
+            // The operator waits until the node has joined before requesting anything else.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        self.stage.mark(Mark::NodeJoined);
+        if let Ok(name) = name_of(n) {
+            // A node that was a member before is still marked as draining.
+            self.stay(&name).await;
+        }
+    }
+
+    /// Drains, stops and removes a node.
+    async fn leave(&mut self, n: usize) {
+        let Ok(name) = name_of(n) else { return };
+        self.stage.tell(format!("node {} is to leave", n + 1));
+        if !self.drain(&name).await {
+            self.stay(&name).await;
+            return;
+        }
+        let votes = self.votes(&name);
+        self.stage.cluster().nodes[n].in_service = false;
+        crash(&self.stage, n, false);
+        while self.stage.violation().is_none() {
+            if let Some(node) = self.someone() {
+                let asked = node.coordinator.remove_node(name.clone(), false, DEADLINE);
+                if let Ok(Ok(())) = timeout(DEADLINE, asked).await {
+                    break;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        self.stage.tell(format!("node {} is removed", n + 1));
+        self.look_once_more(&name).await;
+        self.stage.mark(Mark::NodeLeft);
+        if votes {
+            while self.stage.violation().is_none() {
+                if self.voters() >= VOTERS {
+                    self.stage.mark(Mark::VoterReplaced);
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+
+    /// Returns whether the node was drained in time.
+    async fn drain(&mut self, name: &NodeName) -> bool {
+        let until = self.stage.millis() + DRAIN_MILLIS;
+        let mut asked = false;
+        while self.stage.millis() < until && !self.is_over() {
+            if let Some(node) = self.someone() {
+                if !asked {
+                    let draining = node.coordinator.set_draining(name, true, DEADLINE);
+                    asked = matches!(timeout(DEADLINE, draining).await, Ok(Ok(())));
+                } else if is_empty(&node, name) {
+                    return true;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        false
+    }
+
+    /// Moves away replicas that a delayed request assigned to the removed node after it was
+    /// drained.
+    async fn look_once_more(&mut self, name: &NodeName) {
+        while self.stage.violation().is_none() {
+            let living = self.stage.living();
+            if !living.is_empty() && living.iter().all(|node| is_empty(node, name)) {
+                return;
+            }
+            if let Some(node) = self.someone() {
+                let draining = node.coordinator.set_draining(name, true, DEADLINE);
+                drop(timeout(DEADLINE, draining).await);
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Ends the draining of a node.
+    async fn stay(&mut self, name: &NodeName) {
+        let until = self.stage.millis() + DRAIN_MILLIS;
+        while self.stage.millis() < until && self.stage.violation().is_none() {
+            if let Some(node) = self.someone() {
+                let stays = node.coordinator.set_draining(name, false, DEADLINE);
+                if let Ok(Ok(())) = timeout(DEADLINE, stays).await {
+                    return;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    fn votes(&mut self, name: &NodeName) -> bool {
+        let mut members = self.members().into_iter();
+        members.any(|node| node.name == *name && is_voter(&node))
+    }
+
+    /// Whether the node is a member and has registered.
+    fn is_member(&mut self, n: usize) -> bool {
+        let name = name_of(n);
+        let mut members = self.members().into_iter();
+        members.any(|node| name.as_ref() == Ok(&node.name) && is_in(&node) && node.broker.is_some())
+    }
+
+    fn voters(&mut self) -> usize {
+        self.members().iter().filter(|node| is_voter(node)).count()
+    }
+
+    /// The members of the cluster, according to a random node.
+    fn members(&mut self) -> Vec<ClusterNode> {
+        let somebody = self.someone();
+        let nodes = somebody.and_then(|node| node.coordinator.nodes().ok());
+        nodes.unwrap_or_default()
+    }
+
+    fn someone(&mut self) -> Option<Node> {
+        let mut living = self.stage.living();
+        let count = u64::try_from(living.len()).unwrap_or(0);
+        if count == 0 {
+            return None;
+        }
+        let at = usize::try_from(self.rng.below(count)).unwrap_or(0);
+        Some(living.swap_remove(at))
+    }
+}
+
+/// Whether the node is a member. Former brokers stay listed, without a role.
+const fn is_in(node: &ClusterNode) -> bool {
+    !matches!(node.role, MemberRole::None)
+}
+
+const fn is_voter(node: &ClusterNode) -> bool {
+    matches!(node.role, MemberRole::Voter | MemberRole::Leader)
+}
+
+/// Whether every node lists three voters and no node that has left.
+pub(crate) fn staffed(stage: &Stage) -> bool {
+    let living = stage.living();
+    let cluster = stage.cluster();
+    let is_left = |node: &ClusterNode| {
+        let nodes = cluster.nodes.iter().enumerate();
+        let mut left = nodes.filter(|(_, known)| !known.in_service);
+        is_in(node) && left.any(|(n, _)| name_of(n).is_ok_and(|name| name == node.name))
+    };
+    living.iter().all(|node| {
+        let members = node.coordinator.nodes().unwrap_or_default();
+        members.iter().filter(|node| is_voter(node)).count() >= VOTERS
+            && !members.iter().any(is_left)
+    })
+}
+
+/// Whether `node` reports that `name` is draining and has no replicas left.
+fn is_empty(node: &Node, name: &NodeName) -> bool {
+    let status = node.coordinator.placement_status();
+    let mut draining = status.draining.into_iter();
+    draining.any(|(drained, replicas)| drained == *name && replicas == 0)
+}
+
+fn name_of(n: usize) -> Result<NodeName, rivven_core_types::InvalidId> {
+    NodeName::new(format!("node-{}", n + 1))
+}
