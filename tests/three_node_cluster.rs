@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_harness::check::{compare_replicas, judge};
+use rivven_harness::check::{compare_replicas, compare_records};
 use rivven_harness::flights::{InputRecord, flights};
 use rivven_harness::kafka::{
     KafkaClient, Producer, ProducerOptions, Progress, TopicInfo, read_all,
@@ -23,7 +23,7 @@ use rivven_harness::{Failure, Status};
 const LIMIT: Duration = Duration::from_secs(90);
 
 async fn started() -> ProcessCluster {
-    let cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT).await;
+    let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
     cluster.unwrap_or_else(|failure| panic!("{failure}"))
 }
 
@@ -151,7 +151,7 @@ async fn three_processes_elect_commit_and_survive_kill_9() {
     assert_eq!(known.id, topic.id);
     let read = read_all(&client, "flights", &acknowledged, LIMIT).await;
     let read = pass(&cluster, read);
-    let verdict = judge(&records, &read);
+    let verdict = compare_records(&records, &read);
     assert!(verdict.is_clean(), "{verdict:?}");
     println!(
         "all three were killed; {} records are there, {verdict:?}",
@@ -238,12 +238,12 @@ async fn records_written_while_their_leader_is_killed_are_there_once_and_in_orde
     println!(
         "{written} records written while {} was killed; tried again: {:?}",
         cluster.node(victim).name,
-        progress.setbacks()
+        progress.errors_by_reason()
     );
 
     let read = read_all(&client, "flights", &progress.highest_offsets(), LIMIT).await;
     let read = pass(&cluster, read);
-    let verdict = judge(&records[..written], &read);
+    let verdict = compare_records(&records[..written], &read);
     assert!(verdict.is_clean(), "{verdict:?}");
 
     // The killed node comes back with the same log as the others.
@@ -325,7 +325,7 @@ async fn a_record_that_no_follower_holds_is_not_acknowledged_and_its_leaders_dea
     cluster.wait_in_sync(LIMIT).await.unwrap();
     let read = read_all(&client, "flights", &progress.highest_offsets(), LIMIT).await;
     let read = pass(&cluster, read);
-    let verdict = judge(&records, &read);
+    let verdict = compare_records(&records, &read);
     assert!(verdict.is_clean(), "{verdict:?}");
     for node in 0..3 {
         cluster.stop(node, LIMIT).await.unwrap();

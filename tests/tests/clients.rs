@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use rivven_tests::check::judge;
+use rivven_tests::check::compare_records;
 use rivven_tests::flights::{InputRecord, flights};
 use rivven_tests::kafka::{KafkaClient, TopicInfo, read_all};
 use rivven_tests::process::{ClusterOptions, ProcessCluster};
@@ -35,7 +35,7 @@ fn works(command: &mut Command) -> bool {
 }
 
 /// Whether the client is installed. Otherwise reports it as skipped, or fails if it is required.
-fn is_there(tool: &str, package: &str, found: bool) -> bool {
+fn is_installed(tool: &str, package: &str, found: bool) -> bool {
     let required = std::env::var("REQUIRE").unwrap_or_default();
     let required = required.split(',').any(|name| name.trim() == tool);
     assert!(
@@ -137,15 +137,15 @@ impl Drop for Client {
 }
 
 /// A running cluster with one topic.
-struct Scene {
+struct Fixture {
     cluster: ProcessCluster,
     client: KafkaClient,
     brokers: String,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
-        let cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT).await;
+        let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
         let cluster = cluster.unwrap_or_else(|failure| panic!("{failure}"));
         let brokers: Vec<String> = cluster
             .bootstrap()
@@ -184,7 +184,7 @@ impl Scene {
         )
         .await;
         let read = self.pass(read);
-        let verdict = judge(written, &read);
+        let verdict = compare_records(written, &read);
         assert!(verdict.is_clean(), "{topic}: {verdict:?}");
     }
 
@@ -258,12 +258,12 @@ fn by_key(records: &[InputRecord]) -> std::collections::BTreeMap<&str, Vec<&str>
     by_key
 }
 
-fn kcat(scene: &Scene, arguments: &[&str]) -> Command {
+fn kcat(fixture: &Fixture, arguments: &[&str]) -> Command {
     let mut command = Command::new("kcat");
     command
         .args([
             "-b",
-            &scene.brokers,
+            &fixture.brokers,
             "-m",
             "60",
             "-X",
@@ -275,12 +275,12 @@ fn kcat(scene: &Scene, arguments: &[&str]) -> Command {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kcat_writes_and_reads_also_while_a_leader_is_killed() {
-    if !is_there("kcat", "kcat", works(Command::new("kcat").arg("-V"))) {
+    if !is_installed("kcat", "kcat", works(Command::new("kcat").arg("-V"))) {
         return;
     }
-    let mut scene = Scene::new().await;
-    scene.topic("quiet", 3).await;
-    scene.topic("killed", 1).await;
+    let mut fixture = Fixture::new().await;
+    fixture.topic("quiet", 3).await;
+    fixture.topic("killed", 1).await;
     let records = some_flights();
     let produce = [
         "-P",
@@ -294,7 +294,7 @@ async fn kcat_writes_and_reads_also_while_a_leader_is_killed() {
     ];
     let consume = ["-C", "-f", KCAT_FORMAT, "-o", "beginning", "-t"];
 
-    let listed = Client::start(&mut kcat(&scene, &["-L"]))
+    let listed = Client::start(&mut kcat(&fixture, &["-L"]))
         .finish("kcat -L")
         .await
         .join("\n");
@@ -303,65 +303,65 @@ async fn kcat_writes_and_reads_also_while_a_leader_is_killed() {
         "{listed}"
     );
 
-    let mut writer = Client::start(&mut kcat(&scene, &[&produce[..], &["quiet"]].concat()));
+    let mut writer = Client::start(&mut kcat(&fixture, &[&produce[..], &["quiet"]].concat()));
     writer.write(&print(&records));
     writer.finish("kcat -P").await;
-    scene.check("quiet", &records).await;
-    let mut reader = kcat(&scene, &[&consume[..], &["quiet", "-e"]].concat());
+    fixture.check("quiet", &records).await;
+    let mut reader = kcat(&fixture, &[&consume[..], &["quiet", "-e"]].concat());
     let read = parse(&Client::start(&mut reader).finish("kcat -C").await);
     assert_eq!(by_key(&read), by_key(&records));
 
     // Write half of the records, kill the leader, write the other half. A reader runs throughout.
     let count = RECORDS.to_string();
     let mut reader = kcat(
-        &scene,
+        &fixture,
         &[&consume[..], &["killed", "-u", "-c", &count]].concat(),
     );
     let reader = Client::start(&mut reader);
-    let mut writer = Client::start(&mut kcat(&scene, &[&produce[..], &["killed"]].concat()));
+    let mut writer = Client::start(&mut kcat(&fixture, &[&produce[..], &["killed"]].concat()));
     let (before, after) = records.split_at(RECORDS / 2);
     writer.write(&print(before));
-    scene.wait_records("killed", 100).await;
-    let killed = scene.kill_leader("killed").await;
+    fixture.wait_records("killed", 100).await;
+    let killed = fixture.kill_leader("killed").await;
     writer.write(&print(after));
     writer.finish("kcat -P while a leader is killed").await;
     let read = parse(&reader.finish("kcat -C while a leader is killed").await);
     assert_eq!(by_key(&read), by_key(&records));
-    scene.check("killed", &records).await;
-    scene.restart(killed).await;
-    scene.cluster.check_no_panic().unwrap();
+    fixture.check("killed", &records).await;
+    fixture.restart(killed).await;
+    fixture.cluster.check_no_panic().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kcat_writes_and_reads_by_every_codec() {
-    if !is_there("kcat", "kcat", works(Command::new("kcat").arg("-V"))) {
+    if !is_installed("kcat", "kcat", works(Command::new("kcat").arg("-V"))) {
         return;
     }
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     let records = some_flights();
     for codec in ["gzip", "snappy", "lz4", "zstd"] {
-        scene.topic(codec, 1).await;
+        fixture.topic(codec, 1).await;
         let produce = ["-P", "-K", "\t", "-z", codec, "-X", "linger.ms=50"];
-        let mut writer = kcat(&scene, &[&produce[..], &["-t", codec]].concat());
+        let mut writer = kcat(&fixture, &[&produce[..], &["-t", codec]].concat());
         let mut writer = Client::start(&mut writer);
         writer.write(&print(&records));
         writer.finish(&format!("kcat -P -z {codec}")).await;
         let consume = ["-C", "-f", KCAT_FORMAT, "-o", "beginning", "-e"];
-        let mut reader = kcat(&scene, &[&consume[..], &["-t", codec]].concat());
+        let mut reader = kcat(&fixture, &[&consume[..], &["-t", codec]].concat());
         let read = parse(&Client::start(&mut reader).finish("kcat -C").await);
         assert_eq!(read, records, "{codec}");
     }
-    scene.cluster.check_no_panic().unwrap();
+    fixture.cluster.check_no_panic().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn confluent_kafka_writes_and_reads_also_while_a_leader_is_killed() {
     let found = works(Command::new(python()).args(["-c", "import confluent_kafka"]));
-    if !is_there("confluent", "confluent-kafka", found) {
+    if !is_installed("confluent", "confluent-kafka", found) {
         return;
     }
-    let mut scene = Scene::new().await;
-    scene.topic("killed", 1).await;
+    let mut fixture = Fixture::new().await;
+    fixture.topic("killed", 1).await;
     let records = some_flights();
     let script: PathBuf = [
         env!("CARGO_MANIFEST_DIR"),
@@ -374,7 +374,7 @@ async fn confluent_kafka_writes_and_reads_also_while_a_leader_is_killed() {
     let mut client = Command::new(python());
     client
         .arg(script)
-        .args([scene.brokers.as_str(), "killed", &RECORDS.to_string()]);
+        .args([fixture.brokers.as_str(), "killed", &RECORDS.to_string()]);
 
     // It reads the records from its standard input, writes them, and prints what it reads.
     let mut client = Client::start(&mut client);
@@ -392,22 +392,22 @@ async fn confluent_kafka_writes_and_reads_also_while_a_leader_is_killed() {
             }
         }
     }
-    let killed = scene.kill_leader("killed").await;
+    let killed = fixture.kill_leader("killed").await;
     client.write(&print(after));
     read.extend(client.finish("confluent-kafka").await);
     assert_eq!(by_key(&parse(&read)), by_key(&records));
-    scene.check("killed", &records).await;
-    scene.restart(killed).await;
-    scene.cluster.check_no_panic().unwrap();
+    fixture.check("killed", &records).await;
+    fixture.restart(killed).await;
+    fixture.cluster.check_no_panic().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn confluent_kafka_sets_up_and_takes_down_a_topic() {
     let found = works(Command::new(python()).args(["-c", "import confluent_kafka"]));
-    if !is_there("confluent", "confluent-kafka", found) {
+    if !is_installed("confluent", "confluent-kafka", found) {
         return;
     }
-    let scene = Scene::new().await;
+    let fixture = Fixture::new().await;
     let mut client = Command::new(python());
     let script = [
         env!("CARGO_MANIFEST_DIR"),
@@ -415,7 +415,7 @@ async fn confluent_kafka_sets_up_and_takes_down_a_topic() {
     ];
     client
         .arg(script.iter().collect::<PathBuf>())
-        .args([scene.brokers.as_str(), "operated"]);
+        .args([fixture.brokers.as_str(), "operated"]);
     let steps = Client::start(&mut client).finish("administration.py").await;
     assert_eq!(
         steps,
@@ -429,5 +429,5 @@ async fn confluent_kafka_sets_up_and_takes_down_a_topic() {
             "deleted",
         ]
     );
-    scene.cluster.check_no_panic().unwrap();
+    fixture.cluster.check_no_panic().unwrap();
 }

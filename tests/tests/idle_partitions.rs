@@ -28,7 +28,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 static NODES: OnceLock<BTreeMap<NodeName, ReplicationManager>> = OnceLock::new();
 
 const BROKERS: [BrokerId; 3] = [BrokerId::new(1), BrokerId::new(2), BrokerId::new(3)];
-const LIFE: NodeEpoch = NodeEpoch::new(1);
+const NODE_EPOCH: NodeEpoch = NodeEpoch::new(1);
 const PARTITIONS: u32 = 192;
 
 fn name(broker: BrokerId) -> NodeName {
@@ -40,9 +40,9 @@ fn node(name: &NodeName) -> &'static ReplicationManager {
 }
 
 /// The clock, network and controller of one broker.
-struct Surroundings(BrokerId, Instant);
+struct Environment(BrokerId, Instant);
 
-impl Clock for Surroundings {
+impl Clock for Environment {
     fn now(&self) -> MonoTime {
         MonoTime::from_origin(self.1.elapsed())
     }
@@ -52,7 +52,7 @@ impl Clock for Surroundings {
     }
 }
 
-impl PeerRpc for Surroundings {
+impl PeerRpc for Environment {
     fn call(
         &self,
         peer: &NodeName,
@@ -64,13 +64,13 @@ impl PeerRpc for Surroundings {
             cluster: None,
         };
         match node(peer).handle_rpc(&me, request) {
-            Reply::Now(answer) => Box::pin(async { answer }),
-            Reply::Later(answer) => answer,
+            Reply::Now(response) => Box::pin(async { response }),
+            Reply::Later(response) => response,
         }
     }
 }
 
-impl PartitionController for Surroundings {
+impl PartitionController for Environment {
     /// Never responds, so that every write needs all three replicas.
     fn alter_partitions(
         &self,
@@ -83,7 +83,7 @@ impl PartitionController for Surroundings {
 fn start(broker: BrokerId, dir: &Path) -> ReplicationManager {
     let dir = dir.join(broker.to_string());
     let logs = SegmentLogStore::open(dir, Arc::new(OsVfs), SegmentLogConfig::default());
-    let around = Arc::new(Surroundings(broker, Instant::now()));
+    let around = Arc::new(Environment(broker, Instant::now()));
     let ports = ReplicationPorts {
         logs: Arc::new(logs.unwrap()),
         rpc: around.clone(),
@@ -120,9 +120,9 @@ async fn create(topic: &[Arc<PartitionState>]) {
         let update = MetadataUpdate {
             local: LocalBroker {
                 id,
-                node_epoch: LIFE,
+                node_epoch: NODE_EPOCH,
             },
-            brokers: BROKERS.map(|b| (b, (name(b), LIFE))).into(),
+            brokers: BROKERS.map(|b| (b, (name(b), NODE_EPOCH))).into(),
             ineligible: BTreeSet::new(),
             changed: topic.to_vec(),
             log_configs: BTreeMap::new(),
@@ -158,7 +158,7 @@ async fn write(topic: &[Arc<PartitionState>], sequences: std::ops::Range<i32>) {
 }
 
 /// Bytes, descriptors and tasks of the process after three rounds of retention, and between two checkpoints.
-async fn at_rest() -> [usize; 3] {
+async fn measure_idle() -> [usize; 3] {
     // sleep-ok: the clock is paused.
     tokio::time::sleep(Duration::from_secs(91)).await;
     let counted = ALLOCATOR.stats();
@@ -172,7 +172,7 @@ async fn at_rest() -> [usize; 3] {
 }
 
 async fn assert_cheap(what: &str, before: [usize; 3]) {
-    let [bytes, descriptors, tasks] = at_rest().await;
+    let [bytes, descriptors, tasks] = measure_idle().await;
     let each = (bytes - before[0]) / BROKERS.len() / PARTITIONS as usize;
     println!("{what}: {each} bytes per replica");
     assert!(each <= 1024, "{what}: {each} bytes per replica");
@@ -189,7 +189,7 @@ async fn an_idle_replica_takes_a_kibibyte_at_most_no_descriptor_and_no_task() {
     let (first, second) = (topic(1), topic(2));
     create(&first).await;
     write(&first, 0..6).await;
-    let before = at_rest().await;
+    let before = measure_idle().await;
     create(&second).await;
     assert_cheap("never written", before).await;
     write(&second, 0..6).await;

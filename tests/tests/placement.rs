@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_tests::check::judge;
+use rivven_tests::check::compare_records;
 use rivven_tests::flights::{InputRecord, flights};
 use rivven_tests::kafka::{
     ClientError, KafkaClient, Producer, ProducerOptions, Progress, Reassigning, TopicInfo, read_all,
@@ -37,7 +37,7 @@ async fn command(cluster: &ProcessCluster, node: usize, words: &[&str]) -> Resul
 }
 
 /// Retries a command until it succeeds. It may fail while a controller is being elected.
-async fn insist(cluster: &ProcessCluster, node: usize, words: &[&str]) -> String {
+async fn retry(cluster: &ProcessCluster, node: usize, words: &[&str]) -> String {
     let what = words.join(" ");
     let done = wait::until(&what, LIMIT, async || command(cluster, node, words).await);
     done.await
@@ -51,14 +51,14 @@ async fn topic_until(
     what: &str,
     wanted: impl Fn(&TopicInfo) -> bool,
 ) -> TopicInfo {
-    let looked = wait::until(what, LIMIT, async || {
+    let polled = wait::until(what, LIMIT, async || {
         let topic = client.led_topic(TOPIC, LIMIT).await?;
         if wanted(&topic) {
             return Ok(topic);
         }
         Err(Failure::new(format!("{topic:?}")))
     });
-    looked
+    polled
         .await
         .unwrap_or_else(|failure| panic!("{}", cluster.explain(failure)))
 }
@@ -121,7 +121,7 @@ impl Writing {
     }
 
     /// Waits until some more records are acknowledged.
-    async fn goes_on(&self, cluster: &ProcessCluster) {
+    async fn wait_for_progress(&self, cluster: &ProcessCluster) {
         let before = self.progress.acked();
         let more = wait::until("more records are acknowledged", LIMIT, async || {
             let now = self.progress.acked();
@@ -142,7 +142,7 @@ impl Writing {
         assert!(written >= least, "{written}");
         let read = read_all(client, TOPIC, &self.progress.highest_offsets(), LIMIT).await;
         let read = read.unwrap_or_else(|failure| panic!("{}", cluster.explain(failure)));
-        let verdict = judge(&self.records[..written], &read);
+        let verdict = compare_records(&self.records[..written], &read);
         assert!(verdict.is_clean(), "{verdict:?}");
     }
 }
@@ -151,7 +151,7 @@ impl Writing {
 async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is_lost() {
     let options = ClusterOptions {
         nodes: 4,
-        ..ClusterOptions::patient()
+        ..ClusterOptions::with_long_timeouts()
     };
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
@@ -162,14 +162,14 @@ async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is
     let name = cluster.node(drained).name.clone();
 
     let writing = Writing::start(&client, &topic).await;
-    let plan = insist(&cluster, asked, &["plan"]).await;
+    let plan = retry(&cluster, asked, &["plan"]).await;
     assert!(plan.contains("NODE") && plan.contains(&name), "{plan}");
-    insist(&cluster, asked, &["drain", &name]).await;
-    let json = insist(&cluster, asked, &["placement", "--json"]).await;
+    retry(&cluster, asked, &["drain", &name]).await;
+    let json = retry(&cluster, asked, &["placement", "--json"]).await;
     assert!(json.contains(&format!("\"node\":\"{name}\"")), "{json}");
 
     // The controller crashes during the moves, and its successor continues them.
-    let moving = wait::until("a move is under way or done", LIMIT, async || {
+    let moving = wait::until("a move is in progress or done", LIMIT, async || {
         let now = client.led_topic(TOPIC, LIMIT).await?;
         if loads(&now) == loads(&topic) {
             return Err(Failure::new("nothing has moved"));
@@ -200,8 +200,8 @@ async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is
     assert_eq!(loads(&after).len(), 3, "{after:?}");
 
     // The node stops draining, and the load evens out: 24 replicas and 8 leaders on four nodes.
-    insist(&cluster, asked, &["drain", &name, "--stop"]).await;
-    insist(&cluster, asked, &["rebalance"]).await;
+    retry(&cluster, asked, &["drain", &name, "--stop"]).await;
+    retry(&cluster, asked, &["rebalance"]).await;
     let even = |t: &TopicInfo| in_sync(t) && loads(t).values().all(|l| *l == (6, 2));
     let end = topic_until(&cluster, &client, "replicas and leaders are even", even).await;
     assert_eq!(loads(&end).len(), 4);
@@ -212,21 +212,21 @@ async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_are_added_moved_by_name_and_bad_commands_are_refused() {
-    let cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
+    let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await
         .unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
     client.create_topic(TOPIC, 1, 1, 1, LIMIT).await.unwrap();
-    insist(&cluster, 0, &["add-partitions", TOPIC, "3"]).await;
+    retry(&cluster, 0, &["add-partitions", TOPIC, "3"]).await;
     let grown = topic_until(&cluster, &client, "three partitions", |t| {
         t.partitions.len() == 3
     })
     .await;
     assert_eq!(loads(&grown).len(), 3, "{grown:?}");
     for node in ["node-1", "node-2", "node-3"] {
-        insist(&cluster, 1, &["reassign", TOPIC, "2", node]).await;
+        retry(&cluster, 1, &["reassign", TOPIC, "2", node]).await;
     }
-    let broker = topic_until(&cluster, &client, "the last word counts", |t| {
+    let broker = topic_until(&cluster, &client, "the last reassignment wins", |t| {
         t.partitions[2].replicas.len() == 1 && t.partitions[2].leader.is_some()
     });
     let broker = broker.await.partitions[2].replicas[0];
@@ -253,22 +253,26 @@ async fn partitions_are_added_moved_by_name_and_bad_commands_are_refused() {
 }
 
 /// The error code of a response.
-fn code(answer: Result<(), ClientError>) -> i16 {
-    match answer {
+fn code(response: Result<(), ClientError>) -> i16 {
+    match response {
         Ok(()) => 0,
-        Err(ClientError::Answered { code, .. }) => code,
+        Err(ClientError::Rejected { code, .. }) => code,
         Err(error) => panic!("{error}"),
     }
 }
 
 /// Retries until the error code is `wanted`. A node's metadata may lag behind a change made through
 /// another node.
-async fn answers(what: &str, wanted: i16, mut ask: impl AsyncFnMut() -> Result<(), ClientError>) {
-    let answered = wait::until(what, LIMIT, async || match code(ask().await) {
+async fn wait_for_code(
+    what: &str,
+    wanted: i16,
+    mut ask: impl AsyncFnMut() -> Result<(), ClientError>,
+) {
+    let completed = wait::until(what, LIMIT, async || match code(ask().await) {
         code if code == wanted => Ok(()),
         code => Err(Failure::new(code.to_string())),
     });
-    answered.await.unwrap();
+    completed.await.unwrap();
 }
 
 /// The reassignments in progress, once a node lists `count` of them.
@@ -294,11 +298,11 @@ async fn reassign_and_wait(cluster: &ProcessCluster, client: &KafkaClient, targe
 
 /// Retries a reassignment until it is accepted, since the controller may just have crashed.
 async fn begin_to_reassign(client: &KafkaClient, target: &[i32]) {
-    let begun = wait::until("the reassignment is begun", LIMIT, async || {
-        let begun = client.reassign(TOPIC, 0, Some(target)).await;
-        begun.map_err(|error| Failure::new(error.to_string()))
+    let started = wait::until("the reassignment is accepted", LIMIT, async || {
+        let started = client.reassign(TOPIC, 0, Some(target)).await;
+        started.map_err(|error| Failure::new(error.to_string()))
     });
-    begun.await.unwrap();
+    started.await.unwrap();
 }
 
 async fn reassigned(cluster: &ProcessCluster, client: &KafkaClient, target: &[i32]) {
@@ -315,7 +319,7 @@ async fn reassigned(cluster: &ProcessCluster, client: &KafkaClient, target: &[i3
 /// writes with acks=all. No acknowledged record is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
-    let cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
+    let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await
         .unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
@@ -329,10 +333,10 @@ async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
         vec![others[1]],
         vec![first, others[0]],
     ] {
-        writing.goes_on(&cluster).await;
+        writing.wait_for_progress(&cluster).await;
         reassign_and_wait(&cluster, &client, &target).await;
     }
-    writing.goes_on(&cluster).await;
+    writing.wait_for_progress(&cluster).await;
     // New partitions have as many replicas as the first one.
     assert_eq!(code(client.create_partitions(TOPIC, 2).await), 0);
     topic_until(&cluster, &client, "two partitions", |t| {
@@ -348,7 +352,7 @@ async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
 /// removed, and its old copy is ignored when it becomes a replica again.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
-    let mut cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
+    let mut cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await
         .unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
@@ -359,7 +363,7 @@ async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
     let leader = cluster.node_of_broker(first).await.unwrap();
     let late = cluster.node_of_broker(others[1]).await.unwrap();
     let writing = Writing::start(&client, &topic).await;
-    writing.goes_on(&cluster).await;
+    writing.wait_for_progress(&cluster).await;
 
     cluster.kill(late).unwrap();
     begin_to_reassign(&client, &all).await;
@@ -377,16 +381,16 @@ async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
     })
     .await;
     listed(&client, 1).await;
-    writing.goes_on(&cluster).await;
+    writing.wait_for_progress(&cluster).await;
     cluster.spawn(leader).unwrap();
     reassigned(&cluster, &client, &all).await;
-    writing.goes_on(&cluster).await;
+    writing.wait_for_progress(&cluster).await;
 
     cluster.kill(late).unwrap();
     let fewer = [others[0], first];
     begin_to_reassign(&client, &fewer).await;
     reassigned(&cluster, &client, &fewer).await;
-    writing.goes_on(&cluster).await;
+    writing.wait_for_progress(&cluster).await;
     cluster.spawn(late).unwrap();
     cluster.wait_ready(LIMIT).await.unwrap();
     reassign_and_wait(&cluster, &client, &[others[1], others[0]]).await;
@@ -399,14 +403,14 @@ async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
 /// elect the preferred leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders() {
-    let mut cluster = ProcessCluster::start(ClusterOptions::patient(), LIMIT)
+    let mut cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await
         .unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
     let topic = client.create_topic(TOPIC, 1, 2, 1, LIMIT).await.unwrap();
     assert_eq!(code(client.create_partitions(TOPIC, 4).await), 0);
     // A node whose metadata lags takes this for a repeat of the first request, and reports success.
-    answers("it has four already", 37, async || {
+    wait_for_code("it has four already", 37, async || {
         client.create_partitions(TOPIC, 4).await
     })
     .await;
@@ -436,10 +440,10 @@ async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders
     let down = cluster.node_of_broker(before[1]).await.unwrap();
     let preferred = cluster.node_of_broker(third).await.unwrap();
     cluster.kill(down).unwrap();
-    let asked = wait::until("the move is begun", LIMIT, async || {
+    let asked = wait::until("the move is accepted", LIMIT, async || {
         let target = [third, before[1]];
-        let begun = client.reassign(TOPIC, 0, Some(&target)).await;
-        begun.map_err(|error| Failure::new(error.to_string()))
+        let started = client.reassign(TOPIC, 0, Some(&target)).await;
+        started.map_err(|error| Failure::new(error.to_string()))
     });
     asked.await.unwrap();
     let moving = listed(&client, 1).await;
@@ -461,16 +465,16 @@ async fn the_kafka_port_grows_topics_moves_replicas_and_elects_preferred_leaders
             .is_some_and(|(leader, _)| leader == other)
     })
     .await;
-    answers("the preferred one cannot lead", 80, async || {
+    wait_for_code("the preferred one cannot lead", 80, async || {
         client.elect_preferred(TOPIC, 0).await
     })
     .await;
     cluster.spawn(preferred).unwrap();
-    answers("the preferred one leads again", 0, async || {
+    wait_for_code("the preferred one leads again", 0, async || {
         client.elect_preferred(TOPIC, 0).await
     })
     .await;
-    answers("it leads already", 84, async || {
+    wait_for_code("it leads already", 84, async || {
         client.elect_preferred(TOPIC, 0).await
     })
     .await;

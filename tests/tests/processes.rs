@@ -136,7 +136,7 @@ async fn a_standalone_node_serves_and_stops_in_order_on_sigterm() {
     let name = |line: &str| line.split(['{', ' ']).next().unwrap_or_default().to_owned();
     let series: BTreeSet<String> = metrics.body.lines().filter(is_sample).map(name).collect();
     assert!(series.len() >= 10, "{series:?}");
-    ends_well(&mut node).await;
+    stops_cleanly(&mut node).await;
 }
 
 async fn becomes_ready(node: &NodeProcess) {
@@ -147,7 +147,7 @@ async fn becomes_ready(node: &NodeProcess) {
         .unwrap();
 }
 
-async fn ends_well(node: &mut NodeProcess) {
+async fn stops_cleanly(node: &mut NodeProcess) {
     node.terminate().unwrap();
     let status = node.wait_exit(Duration::from_secs(20)).await;
     let status = status.map_err(|failure| node.explain(failure)).unwrap();
@@ -184,12 +184,16 @@ async fn a_node_out_of_descriptors_waits_and_goes_on() {
     let crowd: Vec<std::net::TcpStream> = (0..12)
         .map(|_| std::net::TcpStream::connect(node.ports.cluster).unwrap())
         .collect();
-    let says = wait::until("it says so", LIMIT, async || {
-        let said = node.log().contains("cannot accept a connection");
-        said.then_some(())
+    let wait_for_log = wait::until("the node logs the failure", LIMIT, async || {
+        let logged = node.log().contains("cannot accept a connection");
+        logged
+            .then_some(())
             .ok_or_else(|| Failure::new("it does not"))
     });
-    says.await.map_err(|failure| node.explain(failure)).unwrap();
+    wait_for_log
+        .await
+        .map_err(|failure| node.explain(failure))
+        .unwrap();
     assert!(
         node.log().matches("cannot accept a connection").count() < 50,
         "{}",
@@ -198,7 +202,7 @@ async fn a_node_out_of_descriptors_waits_and_goes_on() {
     drop(crowd);
     allow(before.current);
     becomes_ready(&node).await;
-    ends_well(&mut node).await;
+    stops_cleanly(&mut node).await;
 }
 
 /// Three processes that authenticate with certificates form a cluster, reload new certificates,
@@ -207,7 +211,7 @@ async fn a_node_out_of_descriptors_waits_and_goes_on() {
 async fn three_nodes_work_over_mutual_tls_and_change_their_certificates() {
     let options = ClusterOptions {
         mutual_tls: true,
-        ..ClusterOptions::patient()
+        ..ClusterOptions::with_long_timeouts()
     };
     let cluster = ProcessCluster::start(options, LIMIT).await;
     let mut cluster = cluster.unwrap_or_else(|failure| panic!("{failure}"));
@@ -223,7 +227,7 @@ async fn three_nodes_work_over_mutual_tls_and_change_their_certificates() {
     }
     pass(&cluster, cluster.make_certificates());
     for (node, from) in from.into_iter().enumerate() {
-        says(&cluster, node, from, &["read the new certificates"]).await;
+        wait_for_log(&cluster, node, from, &["read the new certificates"]).await;
     }
     cluster.kill(0).unwrap();
     let topic = client.create_topic("after", 1, 2, 1, LIMIT).await;
@@ -241,7 +245,7 @@ async fn three_nodes_work_over_quic_and_find_a_restarted_one_again() {
     let options = ClusterOptions {
         mutual_tls: true,
         quic: true,
-        ..ClusterOptions::patient()
+        ..ClusterOptions::with_long_timeouts()
     };
     let cluster = ProcessCluster::start(options, LIMIT).await;
     let mut cluster = cluster.unwrap_or_else(|failure| panic!("{failure}"));
@@ -295,9 +299,14 @@ fn pass<T>(cluster: &ProcessCluster, result: Result<T, Failure>) -> T {
 
 /// Waits until one line of a node's log, after its first `from` bytes, contains all of `words`. The
 /// node need not be running.
-async fn says(cluster: &ProcessCluster, node: usize, from: usize, words: &[&str]) -> String {
-    let what = format!("{} says {words:?}", cluster.node(node).name);
-    let said = wait::until(&what, LIMIT, async || {
+async fn wait_for_log(
+    cluster: &ProcessCluster,
+    node: usize,
+    from: usize,
+    words: &[&str],
+) -> String {
+    let what = format!("{} logs {words:?}", cluster.node(node).name);
+    let logged = wait::until(&what, LIMIT, async || {
         let log = cluster.node(node).log();
         let new = log.get(from..).unwrap_or_default();
         let found = new
@@ -307,13 +316,13 @@ async fn says(cluster: &ProcessCluster, node: usize, from: usize, words: &[&str]
             .map(str::to_owned)
             .ok_or_else(|| Failure::new("it does not"))
     });
-    pass(cluster, said.await)
+    pass(cluster, logged.await)
 }
 
 /// All cases share one cluster, because starting clusters takes most of the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_wrong_secret_or_disk_is_refused_and_the_others_go_on() {
-    let options = ClusterOptions::patient();
+    let options = ClusterOptions::with_long_timeouts();
     let cluster = ProcessCluster::start(options.clone(), LIMIT).await;
     let mut cluster = cluster.unwrap_or_else(|failure| panic!("{failure}"));
     let client = KafkaClient::new(cluster.bootstrap());
@@ -345,7 +354,7 @@ async fn wrong_secret(cluster: &mut ProcessCluster, options: &ClusterOptions) {
         .set_secret("quite another secret of the same length")
         .unwrap();
     cluster.spawn(2).unwrap();
-    let line = says(&*cluster, 2, from, &["secret"]).await;
+    let line = wait_for_log(&*cluster, 2, from, &["secret"]).await;
     println!("wrong secret: {line}");
     let status = cluster.node(2).status().await.unwrap();
     assert!(cluster.node(2).ready().await.is_err(), "{status:?}");
@@ -365,7 +374,7 @@ async fn wrong_secret(cluster: &mut ProcessCluster, options: &ClusterOptions) {
 async fn foreign_cluster(cluster: &mut ProcessCluster) {
     let elsewhere = ClusterOptions {
         nodes: 3,
-        ..ClusterOptions::patient()
+        ..ClusterOptions::with_long_timeouts()
     };
     let other = ProcessCluster::start(elsewhere, LIMIT).await;
     let mut other = other.unwrap_or_else(|failure| panic!("{failure}"));
@@ -379,7 +388,7 @@ async fn foreign_cluster(cluster: &mut ProcessCluster) {
 
     let from = cluster.node(2).log().len();
     cluster.spawn(2).unwrap();
-    let line = says(&*cluster, 2, from, &["cluster", &other_id]).await;
+    let line = wait_for_log(&*cluster, 2, from, &["cluster", &other_id]).await;
     println!("foreign cluster: {line}");
     // It may have ended by itself.
     if cluster.running().contains(&2) {
@@ -397,7 +406,7 @@ async fn lost_disk(cluster: &mut ProcessCluster) {
     std::fs::rename(&own, &aside).unwrap();
     let words = ["node-3", "member of the cluster already", "remove-node"];
     let line = refuses(node, &words).await;
-    println!("blank disk: {line}");
+    println!("empty disk: {line}");
     std::fs::remove_dir_all(&own).unwrap();
     std::fs::rename(&aside, &own).unwrap();
 

@@ -1,10 +1,6 @@
 //! Three whole nodes on a paused clock, with an in-memory network and disks: scenarios for every
 //! injected interface, and a few random seeds. Simulated seconds cost real milliseconds.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test says by panicking what it found"
-)]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 #[path = "simulation/addresses.rs"]
 mod addresses;
@@ -44,9 +40,9 @@ use rivven_tests::sim::{SimCluster, SwarmOptions, Weather, run_swarm};
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn all_active(cluster: &SimCluster) -> bool {
-    cluster.living().all(|c| {
+    cluster.running().all(|c| {
         let health = c.health();
-        health.is_active && health.healthy_nodes == cluster.living().count()
+        health.is_active && health.healthy_nodes == cluster.running().count()
     })
 }
 
@@ -67,7 +63,7 @@ async fn write(cluster: &SimCluster, partition: PartitionId, sequence: i32, valu
 
 async fn write_batch(cluster: &SimCluster, partition: PartitionId, batch: RecordBatch) -> Offset {
     for _ in 0..2_000 {
-        for node in cluster.living() {
+        for node in cluster.running() {
             let Some(replication) = node.replication() else {
                 continue;
             };
@@ -92,11 +88,11 @@ async fn write_batch(cluster: &SimCluster, partition: PartitionId, batch: Record
 /// Reads everything below the high watermark from the leader.
 async fn read(cluster: &SimCluster, partition: PartitionId) -> Vec<String> {
     let mut values = Vec::new();
-    let leader = cluster.living().find_map(|node| {
+    let leader = cluster.running().find_map(|node| {
         let leader = node.cluster_state().partition(&partition)?.leader?;
         (node.session().local?.id == leader).then(|| node.replication())?
     });
-    let leader = leader.expect("a leader lives");
+    let leader = leader.expect("a leader is running");
     let mut offset = Offset::ZERO;
     loop {
         let fetch = Fetch {
@@ -134,7 +130,7 @@ async fn with_topic(cluster: SimCluster) -> (SimCluster, Vec<PartitionId>) {
         "the nodes must form a cluster"
     );
     let topic = SimCluster::topic("smoke", 3).unwrap();
-    let any = cluster.living().next().unwrap();
+    let any = cluster.running().next().unwrap();
     let id = any
         .create_topic(&topic, Duration::from_secs(10))
         .await
@@ -155,7 +151,7 @@ async fn without_a_single_datagram_no_running_member_is_taken_for_dead() {
     };
     cluster.network.set_weather(firewall);
     let accused = |cluster: &SimCluster| {
-        let memberships = cluster.living().filter_map(ClusterCoordinator::membership);
+        let memberships = cluster.running().filter_map(ClusterCoordinator::membership);
         let mut views = memberships.map(|membership| membership.view());
         views.any(|view| view.live().count() < view.members.len())
     };
@@ -216,11 +212,11 @@ async fn power_loss_of_every_node_loses_no_acknowledged_record() {
     write(&cluster, partition, 20, "value-20").await;
     let expected: Vec<_> = (0..=20).map(|i| format!("value-{i}")).collect();
     assert_eq!(read(&cluster, partition).await, expected);
-    let hashes: Vec<_> = cluster.living().map(|c| c.metadata_hash()).collect();
+    let hashes: Vec<_> = cluster.running().map(|c| c.metadata_hash()).collect();
     let agreed = cluster
         .wait(LIMIT, |c| {
             let mut all = c
-                .living()
+                .running()
                 .map(|c| (c.cluster_state().applied(), c.metadata_hash()));
             let first = all.next();
             all.all(|other| Some(other) == first)
@@ -242,7 +238,7 @@ async fn partitions_that_were_never_written_are_led_as_soon_as_two_of_three_are_
         cluster.boot(1).await.unwrap();
         let led = cluster
             .wait(LIMIT, |c| {
-                let state = c.living().next().unwrap().cluster_state();
+                let state = c.running().next().unwrap().cluster_state();
                 let leader = |id| state.partition(id).and_then(|p| p.leader);
                 all_active(c) && partitions.iter().all(|id| leader(id).is_some())
             })
@@ -263,8 +259,8 @@ async fn two_voters_removed_one_right_after_the_other_leave_the_consumer_groups_
     let mut cluster = SimCluster::start(5, 6).await.unwrap();
     // The voters of the consumer groups, once they have followed the metadata to three of the five.
     let voters = |cluster: &SimCluster| {
-        let mut living = cluster.living();
-        let coordinator = living.find(|node| node.groups().is_coordinator())?;
+        let mut running = cluster.running();
+        let coordinator = running.find(|node| node.groups().is_coordinator())?;
         let voters = coordinator.groups().raft_status().voters;
         (voters.len() == 3 && coordinator.raft_status().voters.len() == 3).then_some(voters)
     };
@@ -275,14 +271,17 @@ async fn two_voters_removed_one_right_after_the_other_leave_the_consumer_groups_
         let mut nodes = cluster.nodes.iter();
         let victim = nodes.position(|node| node.coordinator.as_ref().is_some_and(named));
         cluster.kill(victim.unwrap());
-        let other = cluster.living().next().unwrap();
+        let other = cluster.running().next().unwrap();
         other.remove_node(voter.name, false, LIMIT).await.unwrap();
     }
     let coordinated = |cluster: &SimCluster| {
-        let mut living = cluster.living();
-        living.any(|node| node.groups().is_coordinator())
+        let mut running = cluster.running();
+        running.any(|node| node.groups().is_coordinator())
     };
-    assert!(cluster.wait(LIMIT, coordinated).await, "nobody coordinates");
+    assert!(
+        cluster.wait(LIMIT, coordinated).await,
+        "no node coordinates"
+    );
 }
 
 /// If the removed node stopped while the other one is still a learner, no leader could ever be
@@ -292,8 +291,8 @@ async fn a_removed_node_that_alone_votes_goes_only_once_another_does() {
     let cluster = SimCluster::start_and_join(1, 1, 14).await.unwrap();
     assert!(cluster.wait(LIMIT, all_active).await);
     let leads = |node: &&ClusterCoordinator| node.health().is_leader;
-    let voter = cluster.living().find(leads).unwrap();
-    let learner = cluster.living().find(|node| !leads(node)).unwrap();
+    let voter = cluster.running().find(leads).unwrap();
+    let learner = cluster.running().find(|node| !leads(node)).unwrap();
     assert_eq!(voter.raft_status().voters.len(), 1);
     let [a, b] = [0, 1].map(|n| cluster.nodes[n].address);
     cluster.network.set_link(a, b, false);
@@ -346,8 +345,8 @@ async fn a_group_coordinator_that_is_cut_off_answers_for_no_group_any_more() {
         cluster.network.set_link(here, *other, false);
     }
     cluster.network.set_link(others[0], others[1], false);
-    let nobody = |c: &SimCluster| coordinators(c).is_empty();
-    assert!(cluster.wait(within, nobody).await);
+    let no_coordinator = |c: &SimCluster| coordinators(c).is_empty();
+    assert!(cluster.wait(within, no_coordinator).await);
     cluster.network.restore_links();
     assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);
 }
@@ -386,7 +385,7 @@ async fn a_controller_that_is_cut_off_leads_no_partition_for_longer_than_a_sessi
     cluster.wait(session * 2, |_| false).await;
     assert!(replication.produce(produce()).await.is_err());
     let elsewhere = |cluster: &SimCluster| {
-        cluster.living().any(|n| {
+        cluster.running().any(|n| {
             let leader = n.cluster_state().partition(&led).unwrap().leader;
             leader.is_some_and(|leader| leader != own)
         })
@@ -405,10 +404,10 @@ async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there(
         let voters = node.raft_status().voters;
         voters.len() == 3 && voters.iter().any(|v| v.name == node.config().node.name)
     };
-    let settled = |c: &SimCluster| all_active(c) && c.living().filter(|n| votes(n)).count() == 3;
+    let settled = |c: &SimCluster| all_active(c) && c.running().filter(|n| votes(n)).count() == 3;
     assert!(cluster.wait(LIMIT, settled).await, "three of five vote");
     let topic = SimCluster::topic("smoke", 10).unwrap();
-    let any = cluster.living().next().unwrap();
+    let any = cluster.running().next().unwrap();
     let id = any.create_topic(&topic, LIMIT).await.unwrap();
     // Both other voters are down for three sessions. The remaining nodes keep running.
     let leads = |node: &ClusterCoordinator| {
@@ -422,13 +421,13 @@ async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there(
     let fallen: Vec<usize> = (0..5).filter(falls).collect();
     fallen.iter().for_each(|n| cluster.kill(*n));
     let controller = |cluster: &SimCluster| {
-        let controller = cluster.living().find(|node| leads(node)).unwrap();
+        let controller = cluster.running().find(|node| leads(node)).unwrap();
         (controller.raft_status().term, controller.cluster_state())
     };
     let (term, before) = controller(&cluster);
-    let living = cluster.living().map(|n| n.session().local.unwrap().id);
-    let living: Vec<_> = living.collect();
-    let session = cluster.living().next().unwrap().config().session.timeout;
+    let running = cluster.running().map(|n| n.session().local.unwrap().id);
+    let running: Vec<_> = running.collect();
+    let session = cluster.running().next().unwrap().config().session.timeout;
     cluster.wait(session * 3, |_| false).await;
     for n in fallen {
         cluster.boot(n).await.unwrap();
@@ -438,7 +437,7 @@ async fn a_controller_that_finds_its_majority_again_fences_nobody_who_was_there(
     assert_eq!(same_term, term, "the same controller");
     let mut led = 0;
     for old in before.partitions_of_topic(id) {
-        if old.leader.is_some_and(|leader| living.contains(&leader)) {
+        if old.leader.is_some_and(|leader| running.contains(&leader)) {
             led += 1;
             assert_eq!(
                 after.partition(&old.id).unwrap().leader_epoch,
@@ -458,7 +457,7 @@ async fn nobody_is_fenced_because_all_links_were_gone_for_a_while() {
         let six = SimCluster::start_and_join(3, 3, seed).await.unwrap();
         let (cluster, partitions) = with_topic(six).await;
         let epochs = || {
-            let state = cluster.living().next().unwrap().cluster_state();
+            let state = cluster.running().next().unwrap().cluster_state();
             let leader_epoch = |p: &PartitionId| state.partition(p).unwrap().leader_epoch;
             partitions.iter().map(leader_epoch).collect::<Vec<_>>()
         };
@@ -470,7 +469,7 @@ async fn nobody_is_fenced_because_all_links_were_gone_for_a_while() {
             }
         }
         cluster.wait(Duration::from_secs(20), |_| false).await;
-        assert!(cluster.living().all(|n| !n.health().has_controller));
+        assert!(cluster.running().all(|n| !n.health().has_controller));
         cluster.network.restore_links();
         cluster.wait(Duration::from_secs(20), |_| false).await;
         assert!(all_active(&cluster));
@@ -480,7 +479,7 @@ async fn nobody_is_fenced_because_all_links_were_gone_for_a_while() {
 
 /// A machine that was frozen finds all timers due at once.
 #[tokio::test(start_paused = true)]
-async fn a_lone_node_that_stood_still_does_not_fence_itself() {
+async fn a_single_node_that_was_paused_does_not_fence_itself() {
     let cluster = SimCluster::start(1, 13).await.unwrap();
     assert!(cluster.wait(LIMIT, all_active).await);
     let topic = NewTopic {
@@ -488,7 +487,7 @@ async fn a_lone_node_that_stood_still_does_not_fence_itself() {
         min_isr: Some(1),
         ..SimCluster::topic("smoke", 1).unwrap()
     };
-    let node = cluster.living().next().unwrap();
+    let node = cluster.running().next().unwrap();
     let id = node.create_topic(&topic, LIMIT).await.unwrap();
     let partition = PartitionId::new(id, 0);
     let epoch = || {

@@ -10,11 +10,11 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "chaos",
-    about: "kills, freezes, cuts and starves real nodes under load and checks every record",
+    about: "injects faults into real nodes under load and checks every record",
     help: "Usage: cargo xtask chaos [arguments of the program]\n\n\
         Builds rivven-node and the program `chaos` of rivven-tests, and runs it with all arguments:\n\
         --secs N, --hours N, --episodes N, --seed N, --only NAME[,NAME...], --rate N, --json, --list.\n\
-        Cut and lossy networks and full disks need root, iproute2 and nftables, failing disks and\n\
+        Network faults and full disks need root, iproute2 and nftables, failing disks and\n\
         wrong clocks a C compiler; what is missing is reported as SKIPPED by name, and\n\
         REQUIRE=namespaces makes missing namespaces a failure.",
     passes_on: true,

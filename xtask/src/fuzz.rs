@@ -10,7 +10,7 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "fuzz",
-    about: "feeds changed messages to every decoder",
+    about: "feeds mutated messages to every decoder",
     help: "Usage: cargo xtask fuzz [arguments of the program]\n\n\
         Builds and runs the program `fuzz` of rivven-tests with all arguments: --secs N (for each\n\
         target), --executions N, --target NAME, --seed N, --input HEX, --json, --list, --guided (by cargo-fuzz).",

@@ -3,7 +3,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a command-line tool speaks on its standard streams"
+    reason = "a command-line tool prints"
 )]
 
 mod args;

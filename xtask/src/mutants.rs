@@ -9,7 +9,7 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "mutants",
-    about: "changes code in small ways and names the changes that no test notices",
+    about: "mutation testing: lists the code changes that no test detects",
     help: "Usage: cargo xtask mutants -p CRATE [--json] [arguments of cargo gamma run]\n\n\
         Needs cargo-gamma (cargo install cargo-gamma --locked), which compiles all mutants at once.\n\
         Fails if the tests of the crate notice less than 90 % of them, by failing or by not ending.\n\
@@ -19,10 +19,10 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// The minimum percentage of mutants that tests must detect.
-const LEAST_NOTICED: usize = 90;
+const MIN_DETECTED_PERCENT: usize = 90;
 
 /// Makes the random tests shorter and repeatable.
-const BRIEFLY: [(&str, &str); 9] = [
+const SHORT_RUNS: [(&str, &str); 9] = [
     ("RIVVEN_ISR_SEEDS", "40"),
     ("RIVVEN_SWIM_SEEDS", "10"),
     ("RIVVEN_METADATA_SEEDS", "6"),
@@ -54,7 +54,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         ".cargo/gamma.toml",
         "--artifact-dir",
     ]);
-    gamma.arg(&reports).args(&args.rest).envs(BRIEFLY);
+    gamma.arg(&reports).args(&args.rest).envs(SHORT_RUNS);
     // cargo-gamma works offline, but needs the dependencies of every platform.
     if !run_process(cargo(&root).args(["fetch", "--quiet"]))? || !run_process(&mut gamma)? {
         return Ok(Report::failed("mutants"));
@@ -107,8 +107,8 @@ impl Tally {
             report.count("mutants", metric, count);
         }
         let mut noticed = Case::new("mutants", "noticed", percent, "%");
-        noticed.ok = Some(permille >= LEAST_NOTICED * 10);
-        let target = Json::Number(LEAST_NOTICED.to_string());
+        noticed.ok = Some(permille >= MIN_DETECTED_PERCENT * 10);
+        let target = Json::Number(MIN_DETECTED_PERCENT.to_string());
         noticed.more.push(("target".to_owned(), target));
         report.cases.push(noticed);
         report

@@ -22,7 +22,7 @@ pub(crate) const COMMAND: Command = Command {
         --seed N     First seed of the random parts (default: drawn and printed)\n  \
         --list       Describes the parts\n\n\
         A simulator seed that fails is added to tests/regression-seeds.txt, and a fuzzer input to\n\
-        tests/fuzz-corpus. The gate plays both.",
+        tests/fuzz-corpus. The gate runs both.",
     passes_on: false,
     run,
 };

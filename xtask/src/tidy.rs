@@ -20,7 +20,7 @@ use sources::Source;
 
 pub(crate) const COMMAND: Command = Command {
     name: "tidy",
-    about: "checks the rules of the workspace that no compiler knows",
+    about: "checks the project's rules that the compiler cannot check",
     help: "Usage: cargo xtask tidy [--json]\n\n\
         Checks dependencies between crates, manifests, profiles, file lengths, forbidden words, the\n\
         test layout, sleeps and ignored tests, cargo commands in the READMEs and CONTRIBUTING.md,\n\

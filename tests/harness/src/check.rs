@@ -10,7 +10,7 @@ mod stamp;
 mod tests;
 
 pub use append_log::{Anomaly, AppendLog, LogReport, MAX_OFFSETS};
-pub use input::{Verdict, compare_replicas, judge};
+pub use input::{Verdict, compare_records, compare_replicas};
 pub use linearizability::{
     History, Model, Operation, Outcome, Violation, check_linearizable, check_linearizable_by_key,
 };

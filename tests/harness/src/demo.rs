@@ -9,7 +9,7 @@ mod outcome;
 mod results;
 mod run;
 
-pub use console::{Teller, thousands};
+pub use console::{Console, thousands};
 pub use options::{DemoOptions, HELP, Request};
 pub use outcome::{Outcome, Summary};
 pub use run::run_demo;

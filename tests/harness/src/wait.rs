@@ -19,16 +19,16 @@ pub async fn pause(interval: Duration) {
 pub async fn until<T>(
     what: &str,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> Result<T, Failure>,
+    mut probe: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let started = Instant::now();
     loop {
-        match look().await {
+        match probe().await {
             Ok(value) => return Ok(value),
             Err(reason) if started.elapsed() >= limit => {
                 let limit = limit.as_secs_f32();
                 return Err(Failure::new(format!(
-                    "not within {limit} s: {what}; at last: {reason}"
+                    "not within {limit} s: {what}; last error: {reason}"
                 )));
             }
             Err(_) => pause(POLL_INTERVAL).await,

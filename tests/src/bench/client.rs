@@ -18,7 +18,7 @@ const TIMEOUT_MS: i32 = 10_000;
 /// The maximum size of one write that combines small requests, as buffering clients do.
 const WRITE_BYTES: usize = 32 << 10;
 /// How long a response may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why a load failed.
 #[derive(Debug, thiserror::Error)]
@@ -118,18 +118,21 @@ pub(super) fn read_frame(stream: &mut impl Read, buffer: &mut Vec<u8>) -> io::Re
     stream.read_exact(&mut length)?;
     let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(0);
     if length > 1 << 20 {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "a long answer"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the response is too long",
+        ));
     }
     buffer.resize(length, 0);
     stream.read_exact(buffer)
 }
 
-fn code_at(answer: &[u8], at: usize) -> Result<(), LoadError> {
-    let bytes = answer.get(at..at + 2).and_then(|b| b.try_into().ok());
+fn code_at(response: &[u8], at: usize) -> Result<(), LoadError> {
+    let bytes = response.get(at..at + 2).and_then(|b| b.try_into().ok());
     match bytes.map(i16::from_be_bytes) {
         Some(0) => Ok(()),
         Some(code) => Err(LoadError::Refused(code)),
-        None => Err(LoadError::Broken("an answer is too short")),
+        None => Err(LoadError::Broken("a response is too short")),
     }
 }
 
@@ -137,7 +140,7 @@ fn code_at(answer: &[u8], at: usize) -> Result<(), LoadError> {
 pub(super) fn connect(broker: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(broker)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(stream)
 }
 
@@ -162,10 +165,10 @@ pub fn create_topic(
     body.push(0);
     let mut stream = connect(broker)?;
     stream.write_all(&frame(CREATE_TOPICS, CREATE_TOPICS_VERSION, &body))?;
-    let mut answer = Vec::new();
-    read_frame(&mut stream, &mut answer)?;
+    let mut response = Vec::new();
+    read_frame(&mut stream, &mut response)?;
     // Correlation id, throttle time, one topic, its name.
-    code_at(&answer, 4 + 4 + 4 + 2 + name.len())
+    code_at(&response, 4 + 4 + 4 + 2 + name.len())
 }
 
 /// The send time of each request in flight.
@@ -203,14 +206,14 @@ fn run_requests(
     each: usize,
 ) -> Result<Loaded, LoadError> {
     let code_offset = 4 + 4 + 2 + load.topic.len() + 4 + 4;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let pace = Pace {
         in_flight: load.in_flight,
         time: load.time,
     };
     pump_round(connect(broker)?, (requests, each), pace, move |reading| {
-        read_frame(reading, &mut answer)?;
-        code_at(&answer, code_offset)
+        read_frame(reading, &mut response)?;
+        code_at(&response, code_offset)
     })
 }
 
@@ -227,9 +230,9 @@ pub(super) fn pump(
     writing: TcpStream,
     request: &[u8],
     pace: Pace,
-    read_answer: impl FnMut(&mut BufReader<TcpStream>) -> Result<(), LoadError> + Send + 'static,
+    read_response: impl FnMut(&mut BufReader<TcpStream>) -> Result<(), LoadError> + Send + 'static,
 ) -> Result<Loaded, LoadError> {
-    pump_round(writing, (request, request.len()), pace, read_answer)
+    pump_round(writing, (request, request.len()), pace, read_response)
 }
 
 /// Like [`pump`], but cycles through requests of equal length and sends each at least once.
@@ -237,7 +240,7 @@ fn pump_round(
     mut writing: TcpStream,
     (requests, each): (&[u8], usize),
     pace: Pace,
-    mut read_answer: impl FnMut(&mut BufReader<TcpStream>) -> Result<(), LoadError> + Send + 'static,
+    mut read_response: impl FnMut(&mut BufReader<TcpStream>) -> Result<(), LoadError> + Send + 'static,
 ) -> Result<Loaded, LoadError> {
     let mut reading = BufReader::with_capacity(WRITE_BYTES, writing.try_clone()?);
     let window = Arc::new(Window::default());
@@ -246,26 +249,26 @@ fn pump_round(
         let window = Arc::clone(&window);
         std::thread::spawn(move || -> Result<Loaded, LoadError> {
             let mut loaded = Loaded::default();
-            let mut answered = 0;
+            let mut completed = 0;
             loop {
-                match read_answer(&mut reading) {
-                    Ok(()) => answered += 1,
+                match read_response(&mut reading) {
+                    Ok(()) => completed += 1,
                     Err(LoadError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof => break,
                     Err(e) => return Err(e),
                 }
                 let mut sent = window.sent.lock().unwrap_or_else(PoisonError::into_inner);
-                if !reading.buffer().is_empty() && answered < sent.len() {
+                if !reading.buffer().is_empty() && completed < sent.len() {
                     // Handle buffered responses together, so that the next requests go out in one
                     // write.
                     continue;
                 }
-                if sent.len() < answered {
-                    return Err(LoadError::Broken("nothing was asked"));
+                if sent.len() < completed {
+                    return Err(LoadError::Broken("a response without a request"));
                 }
-                let times: Vec<Instant> = sent.drain(..answered).collect();
+                let times: Vec<Instant> = sent.drain(..completed).collect();
                 window.moved.notify_one();
                 drop(sent);
-                loaded.requests += std::mem::take(&mut answered) as u64;
+                loaded.requests += std::mem::take(&mut completed) as u64;
                 loaded.latencies.extend(times.iter().map(Instant::elapsed));
                 loaded.elapsed = started.elapsed();
             }

@@ -118,7 +118,7 @@ fn call<R: Request>(
     request: &R,
     version: i16,
 ) -> Result<R::Response, LoadError> {
-    let broken = |_| LoadError::Broken("a request or answer that is not well formed");
+    let broken = |_| LoadError::Broken("a malformed request or response");
     let mut bytes = BytesMut::new();
     let header = RequestHeader::default()
         .with_request_api_key(R::KEY)
@@ -131,11 +131,11 @@ fn call<R: Request>(
     let length = i32::try_from(bytes.len()).unwrap_or(i32::MAX);
     stream.write_all(&length.to_be_bytes())?;
     stream.write_all(&bytes)?;
-    let mut answer = Vec::new();
-    read_frame(stream, &mut answer)?;
-    let mut answer = Bytes::from(answer);
-    ResponseHeader::decode(&mut answer, R::Response::header_version(version)).map_err(broken)?;
-    R::Response::decode(&mut answer, version).map_err(broken)
+    let mut response = Vec::new();
+    read_frame(stream, &mut response)?;
+    let mut response = Bytes::from(response);
+    ResponseHeader::decode(&mut response, R::Response::header_version(version)).map_err(broken)?;
+    R::Response::decode(&mut response, version).map_err(broken)
 }
 
 fn heartbeat(
@@ -168,35 +168,35 @@ fn join(stream: &mut TcpStream, load: &CommitLoad, number: usize) -> Result<Memb
     );
     let started = Instant::now();
     while started.elapsed() < JOIN_LIMIT {
-        let answer = heartbeat(stream, load, (&group, &member), 0)?;
-        match answer.error_code {
+        let response = heartbeat(stream, load, (&group, &member), 0)?;
+        match response.error_code {
             0 => {}
             // The coordinator is loading, or does not know the topic yet.
             14..=16 => continue,
             code => return Err(LoadError::Refused(code)),
         }
-        let assigned = answer
+        let assigned = response
             .assignment
             .into_iter()
             .flat_map(|a| a.topic_partitions);
         if assigned.map(|t| t.partitions.len()).sum::<usize>() == load.partitions {
-            return Ok(Member::new(load, &group, &member, answer.member_epoch));
+            return Ok(Member::new(load, &group, &member, response.member_epoch));
         }
     }
     Err(LoadError::Broken("a member does not get its partitions"))
 }
 
 /// Checks that every partition of a response has error code 0.
-fn check(answer: &[u8], load: &CommitLoad) -> Result<(), LoadError> {
+fn check(response: &[u8], load: &CommitLoad) -> Result<(), LoadError> {
     // Correlation id, throttle time, one topic, its name, the number of partitions.
     let head = 4 + 4 + 4 + 2 + load.topic.len() + 4;
     for partition in 0..load.partitions {
         let at = head + partition * 6 + 4;
-        let code = answer.get(at..at + 2).and_then(|b| b.try_into().ok());
+        let code = response.get(at..at + 2).and_then(|b| b.try_into().ok());
         match code.map(i16::from_be_bytes) {
             Some(0) => {}
             Some(code) => return Err(LoadError::Refused(code)),
-            None => return Err(LoadError::Broken("an answer is too short")),
+            None => return Err(LoadError::Broken("a response is too short")),
         }
     }
     Ok(())
@@ -267,18 +267,18 @@ impl Schedule {
     /// requests.
     #[allow(
         clippy::disallowed_methods,
-        reason = "a load at even times waits for them"
+        reason = "a paced load waits for its schedule"
     )]
-    fn due(&mut self, room: usize) -> Vec<Instant> {
+    fn due(&mut self, capacity: usize) -> Vec<Instant> {
         let Some(every) = self.every else {
-            return vec![Instant::now(); room];
+            return vec![Instant::now(); capacity];
         };
         let first = self.started + every * self.sent;
         // sleep-ok: a paced load waits for its next scheduled time.
         std::thread::sleep(first.saturating_duration_since(Instant::now()));
         let now = Instant::now();
         let due = std::iter::successors(Some(first), |at| Some(*at + every));
-        let due: Vec<Instant> = due.take(room).take_while(|at| *at <= now).collect();
+        let due: Vec<Instant> = due.take(capacity).take_while(|at| *at <= now).collect();
         self.sent += u32::try_from(due.len()).unwrap_or(u32::MAX);
         due
     }
@@ -292,17 +292,17 @@ fn pump(
 ) -> Result<Vec<Duration>, LoadError> {
     let mut reading = BufReader::new(writing.try_clone()?);
     let (sent, expected) = mpsc::channel::<Instant>();
-    let (answered, room) = mpsc::channel::<()>();
+    let (completed, capacity) = mpsc::channel::<()>();
     let reader = {
         let load = load.clone();
         std::thread::spawn(move || -> Result<Vec<Duration>, LoadError> {
             let mut latencies = Vec::new();
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             while let Ok(at) = expected.recv() {
-                read_frame(&mut reading, &mut answer)?;
-                check(&answer, &load)?;
+                read_frame(&mut reading, &mut response)?;
+                check(&response, &load)?;
                 latencies.push(at.elapsed());
-                if answered.send(()).is_err() {
+                if completed.send(()).is_err() {
                     // The writer is done and no longer counts responses.
                     continue;
                 }
@@ -320,12 +320,12 @@ fn pump(
             break Ok(());
         }
         if free == 0 {
-            match room.recv() {
+            match capacity.recv() {
                 Ok(()) => free += 1,
                 Err(mpsc::RecvError) => break Ok(()),
             }
         }
-        free += room.try_iter().count();
+        free += capacity.try_iter().count();
         several.clear();
         for at in schedule.due(free) {
             order.rotate_left(1);

@@ -115,8 +115,8 @@ fn create_stream(servers: &[SocketAddr]) -> Result<SocketAddr, LoadError> {
     let started = Instant::now();
     while started.elapsed() < START {
         for server in servers {
-            if let Ok(answer) = ask(*server, "$JS.API.STREAM.CREATE.BENCH", config.as_bytes())
-                && let Some(leader) = leader_in(&answer, servers)
+            if let Ok(response) = ask(*server, "$JS.API.STREAM.CREATE.BENCH", config.as_bytes())
+                && let Some(leader) = leader_in(&response, servers)
             {
                 return Ok(leader);
             }
@@ -124,12 +124,12 @@ fn create_stream(servers: &[SocketAddr]) -> Result<SocketAddr, LoadError> {
         // Not up yet, or no leader yet.
         std::thread::park_timeout(Duration::from_millis(100));
     }
-    Err(LoadError::Broken("JetStream makes no stream"))
+    Err(LoadError::Broken("JetStream did not create the stream"))
 }
 
 /// The address of the server that an answer names as the stream's leader.
-fn leader_in(answer: &[u8], servers: &[SocketAddr]) -> Option<SocketAddr> {
-    let text = String::from_utf8_lossy(answer);
+fn leader_in(response: &[u8], servers: &[SocketAddr]) -> Option<SocketAddr> {
+    let text = String::from_utf8_lossy(response);
     let (_, rest) = text.split_once("\"leader\":\"s")?;
     let (index, _) = rest.split_once('"')?;
     servers.get(index.parse::<usize>().ok()?).copied()

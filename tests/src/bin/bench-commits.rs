@@ -1,6 +1,6 @@
 //! Measures durable offset commits through the Kafka port: three node processes, members of many groups,
 //! ten offsets in a request. The client shares the machine with the nodes.
-#![allow(clippy::print_stderr, reason = "a program says how far it is")]
+#![allow(clippy::print_stderr, reason = "a benchmark prints its progress")]
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -149,9 +149,9 @@ async fn load(
 
 /// How many proposals the coordinator has made, and how many seconds they have taken in all.
 async fn proposals(admin: std::net::SocketAddr) -> Result<(f64, f64), Failure> {
-    let answer = http::get(admin, "/metrics").await?;
+    let response = http::get(admin, "/metrics").await?;
     let value = |name: &str| {
-        let line = answer.body.lines().find(|line| {
+        let line = response.body.lines().find(|line| {
             line.strip_prefix(name)
                 .is_some_and(|rest| rest.starts_with([' ', '{']))
         });

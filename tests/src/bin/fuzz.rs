@@ -2,7 +2,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a program that speaks to a person"
+    reason = "a command-line tool prints"
 )]
 
 use std::process::ExitCode;

@@ -131,22 +131,22 @@ async fn ask(
 ) -> (bool, Option<Operation<(), CreateResult>>) {
     let now = || u64::try_from(clock.elapsed().as_micros()).unwrap_or(u64::MAX);
     let called = now();
-    let answer = match KafkaClient::try_create(broker, topic, 1, 3, 2).await {
+    let response = match KafkaClient::try_create(broker, topic, 1, 3, 2).await {
         Ok(()) => Some(CreateResult::Created),
-        Err(ClientError::Answered { code, .. }) if code == TOPIC_ALREADY_EXISTS => {
+        Err(ClientError::Rejected { code, .. }) if code == TOPIC_ALREADY_EXISTS => {
             Some(CreateResult::Exists)
         }
-        Err(ClientError::Answered { code, .. }) if HARMLESS.contains(&code) => {
+        Err(ClientError::Rejected { code, .. }) if HARMLESS.contains(&code) => {
             return (false, None);
         }
         // After any other error the topic may have been created, or may still be.
         Err(_) => None,
     };
-    let returned = answer.map(|answer| (answer, now()));
+    let returned = response.map(|response| (response, now()));
     let operation = Operation {
         op: (),
         called,
         returned,
     };
-    (answer.is_some(), Some(operation))
+    (response.is_some(), Some(operation))
 }

@@ -103,9 +103,9 @@ impl Librdkafka {
         let status = ended.map_err(late)??;
         let lines = std::mem::take(&mut *lock(&self.lines));
         if !status.success() {
-            let said = lines.warnings.join("\n");
+            let output = lines.warnings.join("\n");
             return Err(Failure::new(format!(
-                "librdkafka ended with {status}\n{said}"
+                "librdkafka ended with {status}\n{output}"
             )));
         }
         Ok((self.seen, lines.warnings))
@@ -151,8 +151,8 @@ async fn listen(
     seen: Shared,
     lines: Arc<Mutex<Lines>>,
 ) -> Result<(), Failure> {
-    let mut said = BufReader::new(stdout).lines();
-    while let Some(line) = said.next_line().await? {
+    let mut output = BufReader::new(stdout).lines();
+    while let Some(line) = output.next_line().await? {
         let not_understood = || Failure::new(format!("librdkafka said {line:?}"));
         let (kind, rest) = line.split_once(' ').ok_or_else(not_understood)?;
         let mut words = rest.splitn(3, ' ');
@@ -173,7 +173,7 @@ async fn listen(
                     // A failed delivery means only that the outcome is unknown.
                     *seen
                         .lock()
-                        .setbacks
+                        .errors_by_reason
                         .entry(format!("code {value}"))
                         .or_default() += 1;
                 }

@@ -122,7 +122,7 @@ impl Nemesis {
         match self {
             Self::Kill => "kill -9 a node, then start it again",
             Self::KillAll => "kill -9 all nodes at once",
-            Self::Restart => "stop a node in order with SIGTERM",
+            Self::Restart => "stop a node cleanly with SIGTERM",
             Self::Storm => "kill -9 a node several times, also while it starts",
             Self::Pause => "SIGSTOP a node, then SIGCONT",
             Self::Isolate => "cut a node off from its peers, not from clients (nft)",
@@ -134,7 +134,7 @@ impl Nemesis {
             Self::Delay => "delay what is sent to a node by 20-150 ms (proxy)",
             Self::Stall => "hold back what is sent to a node (proxy)",
             Self::Reset => "break all connections to a node repeatedly (proxy)",
-            Self::Datagrams => "lose, double and reorder datagrams to all nodes (proxy)",
+            Self::Datagrams => "drop, duplicate and reorder datagrams to all nodes (proxy)",
             Self::LowDisk => "leave 1-4 % of a node's disk free (tmpfs)",
             Self::FullDisk => "fill the disk of a node (tmpfs)",
             Self::SyncError => "let fsync fail with EIO (preload)",

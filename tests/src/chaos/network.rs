@@ -218,7 +218,8 @@ impl SmallDisk {
         let (block, mut written) = (vec![0; FILLER_BYTES], 0);
         loop {
             let room = OsVfs.room(self.path())?;
-            let room = room.ok_or_else(|| Failure::new("the disk does not tell its room"))?;
+            let room =
+                room.ok_or_else(|| Failure::new("the disk does not report its free space"))?;
             if percent_left > 0 && room.free * 100 <= room.total * percent_left {
                 return Ok(written);
             }

@@ -8,12 +8,12 @@ use super::nemesis::Nemesis;
 pub const HELP: &str = "\
 Usage: chaos [--secs N | --hours N] [--episodes N] [--seed N] [--only NAME[,NAME...]] [--json]
 
-Runs three rivven-node processes under load and does them harm, one episode after the other, as drawn
+Runs three rivven-node processes under load and injects faults, one episode after the other, as drawn
 from the seed; checks every record at the end.
 
-  --secs N       begin episodes for so many seconds (default 120)
+  --secs N       start episodes for N seconds (default 120)
   --hours N      the same in hours
-  --episodes N   end after so many episodes, whatever the time
+  --episodes N   end after N episodes, whatever the time
   --seed N       the schedule's seed (default: drawn and printed)
   --only NAMES   only these nemeses; --list names them
   --rate N       records per second that our own producers write (default 800)

@@ -12,7 +12,7 @@ use crate::{Doing, Failure};
 
 /// The words of the control file, in the order of `struct control` in `tests/data/faults.c`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum Field {
     SyncErrno = 0,
     SyncDelayMs = 1,
     WriteErrno = 2,
@@ -21,7 +21,7 @@ pub(super) enum Word {
     Failed = 5,
 }
 
-const WORDS: usize = 6;
+const FIELDS: usize = 6;
 /// Input/output error, as Linux numbers it.
 pub(super) const EIO: i64 = 5;
 
@@ -61,7 +61,7 @@ impl Faults {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
         let file = options.open(&path).doing(what)?;
-        file.write_all_at(&[0; WORDS * 8], 0).doing(what)?;
+        file.write_all_at(&[0; FIELDS * 8], 0).doing(what)?;
         Ok(Self {
             file,
             path,
@@ -78,28 +78,28 @@ impl Faults {
     }
 
     /// Sets a word; the node sees it with its next call.
-    pub(super) fn set(&self, word: Word, value: i64) -> Result<(), Failure> {
-        let at = word as u64 * 8;
+    pub(super) fn set(&self, field: Field, value: i64) -> Result<(), Failure> {
+        let at = field as u64 * 8;
         self.file.write_all_at(&value.to_le_bytes(), at)?;
         Ok(())
     }
 
     /// Reads a word.
-    pub(super) fn get(&self, word: Word) -> Result<i64, Failure> {
+    pub(super) fn get(&self, field: Field) -> Result<i64, Failure> {
         let mut bytes = [0; 8];
-        self.file.read_exact_at(&mut bytes, word as u64 * 8)?;
+        self.file.read_exact_at(&mut bytes, field as u64 * 8)?;
         Ok(i64::from_le_bytes(bytes))
     }
 
     /// Clears all faults.
     pub(super) fn clear(&self) -> Result<(), Failure> {
-        for word in [
-            Word::SyncErrno,
-            Word::SyncDelayMs,
-            Word::WriteErrno,
-            Word::RealtimeShiftMs,
+        for field in [
+            Field::SyncErrno,
+            Field::SyncDelayMs,
+            Field::WriteErrno,
+            Field::RealtimeShiftMs,
         ] {
-            self.set(word, 0)?;
+            self.set(field, 0)?;
         }
         Ok(())
     }

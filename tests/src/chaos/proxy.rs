@@ -34,7 +34,7 @@ const MAX_DATAGRAM_BYTES: usize = 65_536;
 
 /// The faults that the proxy applies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Mischief {
+pub(super) struct ProxyFaults {
     /// The delay in milliseconds. Datagrams get up to as much again as jitter.
     pub(super) delay_ms: u64,
     /// Nothing passes.
@@ -49,7 +49,7 @@ pub(super) struct Mischief {
     pub(super) resets: u64,
 }
 
-impl Mischief {
+impl ProxyFaults {
     fn encode(self) -> String {
         format!(
             "{} {} {} {} {} {}\n",
@@ -115,19 +115,19 @@ impl Proxy {
     }
 
     /// Applies these faults from now on.
-    pub(super) fn set(&mut self, mischief: Mischief) -> Result<(), Failure> {
-        let line = Mischief {
+    pub(super) fn set(&mut self, faults: ProxyFaults) -> Result<(), Failure> {
+        let line = ProxyFaults {
             resets: self.resets,
-            ..mischief
+            ..faults
         };
-        let told = self.stdin.write_all(line.encode().as_bytes());
-        told.doing(|| "steering a proxy".to_owned())
+        let command = self.stdin.write_all(line.encode().as_bytes());
+        command.doing(|| "controlling a proxy".to_owned())
     }
 
     /// Breaks all connections that pass through it.
     pub(super) fn reset(&mut self) -> Result<(), Failure> {
         self.resets += 1;
-        self.set(Mischief::default())
+        self.set(ProxyFaults::default())
     }
 }
 
@@ -143,31 +143,31 @@ pub async fn run_proxy(listen: SocketAddr, target: SocketAddr, seed: u64) -> Res
     let what = || format!("the proxy at {listen}");
     let tcp = TcpListener::bind(listen).await.doing(what)?;
     let udp = UdpSocket::bind(listen).await.doing(what)?;
-    let (sender, mischief) = watch::channel(Mischief::default());
+    let (sender, faults) = watch::channel(ProxyFaults::default());
     let mut tasks = JoinSet::new();
-    tasks.spawn(accept(tcp, target, mischief.clone()));
+    tasks.spawn(accept(tcp, target, faults.clone()));
     let rng = Arc::new(Mutex::new(Rng::new(seed)));
-    tasks.spawn(datagrams(Arc::new(udp), target, mischief, rng));
+    tasks.spawn(datagrams(Arc::new(udp), target, faults, rng));
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        let told = Mischief::decode(&line);
-        let told = told.ok_or_else(|| Failure::new(format!("not a command: {line:?}")))?;
-        sender.send_replace(told);
+        let command = ProxyFaults::decode(&line);
+        let command = command.ok_or_else(|| Failure::new(format!("not a command: {line:?}")))?;
+        sender.send_replace(command);
     }
     Ok(())
 }
 
-async fn accept(listener: TcpListener, target: SocketAddr, mischief: watch::Receiver<Mischief>) {
+async fn accept(listener: TcpListener, target: SocketAddr, faults: watch::Receiver<ProxyFaults>) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
         let Ok((near, _)) = listener.accept().await else {
             continue;
         };
-        let mischief = mischief.clone();
+        let faults = faults.clone();
         connections.spawn(async move {
             // While traffic is stalled, new connections stall too.
-            let mut passes = mischief.clone();
+            let mut passes = faults.clone();
             if passes.wait_for(|now| !now.stalls).await.is_err() {
                 return;
             }
@@ -176,10 +176,10 @@ async fn accept(listener: TcpListener, target: SocketAddr, mischief: watch::Rece
             };
             drop((near.set_nodelay(true), far.set_nodelay(true)));
             let (near, far) = (near.into_split(), far.into_split());
-            let began = mischief.borrow().resets;
-            let mut broken = mischief.clone();
+            let began = faults.borrow().resets;
+            let mut broken = faults.clone();
             tokio::select! {
-                _ = async { tokio::join!(pump(near.0, far.1, &mischief), pump(far.0, near.1, &mischief)) } => {}
+                _ = async { tokio::join!(pump(near.0, far.1, &faults), pump(far.0, near.1, &faults)) } => {}
                 _ = broken.wait_for(|now| now.resets != began) => {}
             }
         });
@@ -190,7 +190,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, mischief: watch::Rece
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mischief: &watch::Receiver<Mischief>,
+    faults: &watch::Receiver<ProxyFaults>,
 ) {
     let (sender, mut chunks) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS);
     let read = async move {
@@ -200,13 +200,13 @@ async fn pump(
                 Ok(length) if length > 0 => chunk.truncate(length),
                 _ => return,
             }
-            let due = Instant::now() + Duration::from_millis(mischief.borrow().delay_ms);
+            let due = Instant::now() + Duration::from_millis(faults.borrow().delay_ms);
             if sender.send((due, chunk)).await.is_err() {
                 return;
             }
         }
     };
-    let mut passes = mischief.clone();
+    let mut passes = faults.clone();
     let write = async move {
         while let Some((due, chunk)) = chunks.recv().await {
             // sleep-ok: the delay is what the proxy is for.
@@ -227,7 +227,7 @@ async fn pump(
 async fn datagrams(
     near: Arc<UdpSocket>,
     target: SocketAddr,
-    mischief: watch::Receiver<Mischief>,
+    faults: watch::Receiver<ProxyFaults>,
     rng: Arc<Mutex<Rng>>,
 ) {
     let mut peers: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
@@ -253,7 +253,7 @@ async fn datagrams(
             };
             let far = Arc::new(far);
             peers.insert(from, Arc::clone(&far));
-            let (near, rng, mischief) = (Arc::clone(&near), Arc::clone(&rng), mischief.clone());
+            let (near, rng, faults) = (Arc::clone(&near), Arc::clone(&rng), faults.clone());
             tasks.spawn(async move {
                 let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
                 let mut waiting = JoinSet::new();
@@ -264,13 +264,13 @@ async fn datagrams(
                         continue;
                     };
                     let payload = buffer.get(..length).unwrap_or_default().to_vec();
-                    let now = *mischief.borrow();
+                    let now = *faults.borrow();
                     pass(&mut waiting, &near, from, &payload, &now, &rng);
                 }
             });
         }
         if let Some(far) = peers.get(&from) {
-            let now = *mischief.borrow();
+            let now = *faults.borrow();
             pass(&mut waiting, far, target, &payload, &now, &rng);
         }
     }
@@ -281,20 +281,20 @@ fn pass(
     through: &Arc<UdpSocket>,
     to: SocketAddr,
     payload: &[u8],
-    mischief: &Mischief,
+    faults: &ProxyFaults,
     rng: &Mutex<Rng>,
 ) {
     let mut rng = rng.lock().unwrap_or_else(PoisonError::into_inner);
     let mut happens = |percent: u64| rng.below(100) < percent;
-    if mischief.stalls || happens(mischief.loss_percent) || waiting.len() >= MAX_DATAGRAMS {
+    if faults.stalls || happens(faults.loss_percent) || waiting.len() >= MAX_DATAGRAMS {
         return;
     }
-    let copies = 1 + u64::from(happens(mischief.twice_percent));
-    let is_late = happens(mischief.late_percent);
+    let copies = 1 + u64::from(happens(faults.twice_percent));
+    let is_late = happens(faults.late_percent);
     for copy in 0..copies {
-        let jitter = rng.below(mischief.delay_ms + 1);
+        let jitter = rng.below(faults.delay_ms + 1);
         let late = u64::from(is_late) * (5 + rng.below(60)) + copy * rng.below(200);
-        let delay = Duration::from_millis(mischief.delay_ms + jitter + late);
+        let delay = Duration::from_millis(faults.delay_ms + jitter + late);
         let (through, payload) = (Arc::clone(through), payload.to_vec());
         waiting.spawn(async move {
             // sleep-ok: the delay is what the proxy is for.
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn commands_are_read_as_they_were_written() {
-        let all = Mischief {
+        let all = ProxyFaults {
             delay_ms: 40,
             stalls: true,
             loss_percent: 1,
@@ -318,10 +318,10 @@ mod tests {
             late_percent: 3,
             resets: 4,
         };
-        for mischief in [all, Mischief::default()] {
-            assert_eq!(Mischief::decode(&mischief.encode()), Some(mischief));
+        for faults in [all, ProxyFaults::default()] {
+            assert_eq!(ProxyFaults::decode(&faults.encode()), Some(faults));
         }
-        assert_eq!(Mischief::decode("1 2"), None);
-        assert_eq!(Mischief::decode("1 2 x 4 5 6"), None);
+        assert_eq!(ProxyFaults::decode("1 2"), None);
+        assert_eq!(ProxyFaults::decode("1 2 x 4 5 6"), None);
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::nemesis::Nemesis;
 use super::run::millis;
 use crate::check::{Anomaly, LogReport};
-use crate::demo::{Teller, thousands};
+use crate::demo::{Console, thousands};
 
 /// One figure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Figure {
 }
 
 #[derive(Debug, Default)]
-struct Harm {
+struct FaultStats {
     episodes: usize,
     longest_recovery: Duration,
     longest_wait: Duration,
@@ -47,7 +47,7 @@ pub(super) struct ChaosReport {
     pub(super) secs: u64,
     pub(super) replicas_are_equal: bool,
     pub(super) figures: Vec<Figure>,
-    harms: BTreeMap<Nemesis, Harm>,
+    faults: BTreeMap<Nemesis, FaultStats>,
     acked: usize,
     lost: usize,
     skipped: Vec<String>,
@@ -61,7 +61,7 @@ impl ChaosReport {
             secs: 0,
             replicas_are_equal: false,
             figures: Vec::new(),
-            harms: BTreeMap::new(),
+            faults: BTreeMap::new(),
             acked: 0,
             lost: 0,
             skipped: Vec::new(),
@@ -70,15 +70,15 @@ impl ChaosReport {
     }
 
     /// Records that something could not run on this machine.
-    pub(super) fn skip(&mut self, teller: &Teller, name: &str, reason: &str) {
-        teller.line(&format!("SKIPPED {name}: {reason}"));
+    pub(super) fn skip(&mut self, console: &Console, name: &str, reason: &str) {
+        console.line(&format!("SKIPPED {name}: {reason}"));
         self.skipped.push(name.to_owned());
     }
 
     /// Records a violation.
-    pub(super) fn violation(&mut self, teller: &Teller, who: &str, text: &str) {
+    pub(super) fn violation(&mut self, console: &Console, who: &str, text: &str) {
         let line = format!("VIOLATION ({who}): {text}");
-        teller.line(&line);
+        console.line(&line);
         self.violations.push(line);
     }
 
@@ -89,10 +89,10 @@ impl ChaosReport {
     }
 
     pub(super) fn episode(&mut self, nemesis: Nemesis, recovery: Duration, wait: Duration) {
-        let harm = self.harms.entry(nemesis).or_default();
-        harm.episodes += 1;
-        harm.longest_recovery = harm.longest_recovery.max(recovery);
-        harm.longest_wait = harm.longest_wait.max(wait);
+        let stats = self.faults.entry(nemesis).or_default();
+        stats.episodes += 1;
+        stats.longest_recovery = stats.longest_recovery.max(recovery);
+        stats.longest_wait = stats.longest_wait.max(wait);
     }
 
     pub(super) fn log(&mut self, who: &str, log: &LogReport) {
@@ -118,18 +118,18 @@ impl ChaosReport {
     }
 
     /// Prints the summary.
-    pub(super) fn tell(&self, teller: &Teller) {
-        teller.line("\nnemesis      episodes  longest recovery  longest wait for an ack");
-        for (nemesis, harm) in &self.harms {
-            teller.line(&format!(
+    pub(super) fn print_report(&self, console: &Console) {
+        console.line("\nnemesis      episodes  longest recovery  longest wait for an ack");
+        for (nemesis, stats) in &self.faults {
+            console.line(&format!(
                 "{:<12} {:>8} {:>14} ms {:>21} ms",
                 nemesis.name(),
-                harm.episodes,
-                thousands(millis(harm.longest_recovery)),
-                thousands(millis(harm.longest_wait))
+                stats.episodes,
+                thousands(millis(stats.longest_recovery)),
+                thousands(millis(stats.longest_wait))
             ));
         }
-        let episodes: usize = self.harms.values().map(|harm| harm.episodes).sum();
+        let episodes: usize = self.faults.values().map(|stats| stats.episodes).sum();
         let (acked, lost) = (thousands(self.acked), self.lost);
         let verdict = if self.is_ok() { "ok" } else { "FAILED" };
         let equal = if self.replicas_are_equal {
@@ -137,7 +137,7 @@ impl ChaosReport {
         } else {
             "not shown to be equal"
         };
-        teller.line(&format!(
+        console.line(&format!(
             "{verdict}: {episodes} episodes in {} s, {acked} records acknowledged, {lost} of them lost, \
              {} violations, replicas {equal}; seed {}",
             self.secs, self.violations.len(), self.seed
@@ -160,12 +160,12 @@ impl ChaosReport {
                 ..Figure::count("run", "acknowledged records lost", self.lost)
             },
         ];
-        for (nemesis, harm) in &self.harms {
+        for (nemesis, stats) in &self.faults {
             let (case, unit) = (nemesis.name(), "ms");
-            let recovery = Figure::count(case, "longest recovery", millis(harm.longest_recovery));
-            let wait = Figure::count(case, "longest wait for an ack", millis(harm.longest_wait));
+            let recovery = Figure::count(case, "longest recovery", millis(stats.longest_recovery));
+            let wait = Figure::count(case, "longest wait for an ack", millis(stats.longest_wait));
             figures.extend([
-                Figure::count(case, "episodes", harm.episodes),
+                Figure::count(case, "episodes", stats.episodes),
                 Figure { unit, ..recovery },
                 Figure { unit, ..wait },
             ]);
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_violation_makes_the_run_fail_and_the_json_says_so() {
-        let teller = Teller::new();
+        let console = Console::new();
         let mut report = ChaosReport::new(7);
         report.episode(
             Nemesis::Kill,
@@ -215,9 +215,9 @@ mod tests {
             ..LogReport::default()
         };
         report.log("own clients", &log);
-        report.skip(&teller, "loss", "needs root");
+        report.skip(&console, "loss", "needs root");
         assert!(report.is_ok());
-        report.violation(&teller, "own clients", "a lost write");
+        report.violation(&console, "own clients", "a lost write");
         let json = report.to_json();
         for part in [
             "{\"name\":\"chaos\",\"ok\":false,\"seed\":7,\"skipped\":[\"loss\"]",

@@ -9,11 +9,11 @@ use super::librdkafka::Librdkafka;
 use super::nemesis::{Episode, Nemesis, Schedule};
 use super::options::ChaosOptions;
 use super::report::{ChaosReport, Figure};
-use super::testbed::{LIMIT, NODES, Stage, obstacle};
+use super::testbed::{LIMIT, NODES, Testbed, obstacle};
 use super::workload::Workload;
 use crate::Failure;
 use crate::check::{LogReport, compare_replicas};
-use crate::demo::Teller;
+use crate::demo::Console;
 use crate::kafka::{KafkaClient, ReadPartition, TopicInfo};
 use crate::process::python_with_librdkafka;
 use crate::wait;
@@ -36,7 +36,7 @@ const SECS_PER_EPISODE: u64 = 10;
 
 /// Returns false if a check failed, and an error only if the run could not start.
 pub async fn run_chaos(options: ChaosOptions) -> Result<bool, Failure> {
-    let teller = Teller::new();
+    let console = Console::new();
     let seed = options
         .seed
         .unwrap_or_else(|| RandomState::new().hash_one("chaos") >> 32);
@@ -45,58 +45,58 @@ pub async fn run_chaos(options: ChaosOptions) -> Result<bool, Failure> {
     for nemesis in &options.only {
         match obstacle(*nemesis) {
             None => nemeses.push(*nemesis),
-            Some(reason) => report.skip(&teller, nemesis.name(), &reason),
+            Some(reason) => report.skip(&console, nemesis.name(), &reason),
         }
     }
     if nemeses.is_empty() {
-        teller.line("every nemesis was skipped");
+        console.line("every nemesis was skipped");
         return Ok(true);
     }
     let names: Vec<&str> = nemeses.iter().map(|nemesis| nemesis.name()).collect();
-    teller.line(&format!("seed {seed}; {}", names.join(", ")));
-    let stage = Stage::start(&nemeses, disk_mebibytes(&options), seed).await?;
+    console.line(&format!("seed {seed}; {}", names.join(", ")));
+    let testbed = Testbed::start(&nemeses, disk_mebibytes(&options), seed).await?;
     let mut run = Run {
-        client: KafkaClient::new(stage.cluster.bootstrap()),
-        stage,
-        teller,
+        client: KafkaClient::new(testbed.cluster.bootstrap()),
+        testbed,
+        console,
         options,
         report,
-        under_way: None,
+        active_fault: None,
     };
     let outcome = run.proceed(&nemeses).await;
-    let panicked = run.stage.cluster.check_no_panic();
+    let panicked = run.testbed.cluster.check_no_panic();
     let Run {
-        stage,
-        teller,
+        testbed,
+        console,
         options,
         mut report,
         ..
     } = run;
     for failure in [outcome, panicked].into_iter().filter_map(Result::err) {
-        report.violation(&teller, "run", &failure.to_string());
+        report.violation(&console, "run", &failure.to_string());
     }
     if !report.is_ok() {
-        let files = stage.keep();
+        let files = testbed.keep();
         if let Err(error) = report.keep(&files) {
-            teller.line(&format!("the violations are not written down: {error}"));
+            console.line(&format!("cannot save the violations: {error}"));
         }
-        teller.line(&format!("logs and data of all nodes: {}", files.display()));
+        console.line(&format!("logs and data of all nodes: {}", files.display()));
     }
-    report.tell(&teller);
+    report.print_report(&console);
     if options.json {
-        teller.line(&report.to_json());
+        console.line(&report.to_json());
     }
     Ok(report.is_ok())
 }
 
 struct Run {
-    stage: Stage,
+    testbed: Testbed,
     client: KafkaClient,
-    teller: Teller,
+    console: Console,
     options: ChaosOptions,
     report: ChaosReport,
     /// The fault that has not been healed yet, and its target node.
-    under_way: Option<(Episode, usize)>,
+    active_fault: Option<(Episode, usize)>,
 }
 
 /// All clients of the cluster.
@@ -109,27 +109,27 @@ struct Clients {
 impl Run {
     async fn proceed(&mut self, nemeses: &[Nemesis]) -> Result<(), Failure> {
         let mut clients = self.clients().await?;
-        self.stage.check_preload()?;
+        self.testbed.check_preload()?;
         let started = Instant::now();
         let outcome = self.episodes(nemeses, started, &mut clients).await;
         self.report.secs = started.elapsed().as_secs();
         if let Err(failure) = &outcome {
             // Acknowledged records are checked even after a failed episode.
-            let text = format!("given up: {failure}; now the final judgement");
-            self.teller.line(&text);
-            if let Some((episode, target)) = self.under_way.take()
-                && let Err(failure) = self.stage.heal(&episode, target).await
+            let text = format!("given up: {failure}; running the final checks");
+            self.console.line(&text);
+            if let Some((episode, target)) = self.active_fault.take()
+                && let Err(failure) = self.testbed.heal(&episode, target).await
             {
-                self.teller
+                self.console
                     .line(&format!("           not healed: {failure}"));
             }
         }
-        let judged = self.judge(clients).await;
-        if let (Err(_), Err(failure)) = (&outcome, &judged) {
+        let checked = self.final_checks(clients).await;
+        if let (Err(_), Err(failure)) = (&outcome, &checked) {
             self.report
-                .violation(&self.teller, "judgement", &failure.to_string());
+                .violation(&self.console, "final checks", &failure.to_string());
         }
-        outcome.and(judged)
+        outcome.and(checked)
     }
 
     async fn episodes(
@@ -160,19 +160,19 @@ impl Run {
         let librdkafka = match python_with_librdkafka().await {
             None => {
                 let reason = "confluent-kafka is not installed";
-                self.report.skip(&self.teller, "librdkafka", reason);
+                self.report.skip(&self.console, "librdkafka", reason);
                 None
             }
             Some(python) => {
                 let partitions = i32::try_from(OTHER_PARTITIONS).unwrap_or(1);
                 create(OTHER_TOPIC, partitions).await?;
-                let brokers = self.stage.cluster.bootstrap();
+                let brokers = self.testbed.cluster.bootstrap();
                 let client = Librdkafka::start(&python, &brokers, OTHER_TOPIC, OTHER_PARTITIONS)?;
                 Some(client)
             }
         };
         let own = Workload::start(&self.client, &topic, self.options.rate).await?;
-        let creators = Creators::start(self.stage.cluster.bootstrap());
+        let creators = Creators::start(self.testbed.cluster.bootstrap());
         Ok(Clients {
             own,
             creators,
@@ -190,64 +190,64 @@ impl Run {
         let during = |failure: Failure| failure.during(&format!("episode {number}, {name}"));
         wait::pause(episode.calm).await;
         clients.own.check().map_err(during)?;
-        let target = self.stage.aim(episode, &self.client, TOPIC).await;
+        let target = self.testbed.aim(episode, &self.client, TOPIC).await;
         let target = target.map_err(during)?;
         clients.own.seen.take_longest_wait();
-        self.under_way = Some((*episode, target));
-        let what = self.stage.strike(episode, target).await.map_err(during)?;
+        self.active_fault = Some((*episode, target));
+        let what = self.testbed.inject(episode, target).await.map_err(during)?;
         wait::pause(episode.hold).await;
         let healed = Instant::now();
-        let said = self.stage.heal(episode, target).await.map_err(during)?;
-        self.under_way = None;
-        let whole = self.stage.cluster.wait_in_sync(LIMIT).await;
-        whole.map_err(during)?;
+        let restart_note = self.testbed.heal(episode, target).await.map_err(during)?;
+        self.active_fault = None;
+        let recovered = self.testbed.cluster.wait_in_sync(LIMIT).await;
+        recovered.map_err(during)?;
         clients.own.check().map_err(during)?;
         let took = healed.elapsed();
         let wait = clients.own.seen.take_longest_wait();
         let acked = clients.own.seen.lock().acked;
         let mut text = format!("{number:4} {name:<11} node-{} ", target + 1);
-        for part in [what.as_str(), said.as_str()] {
+        for part in [what.as_str(), restart_note.as_str()] {
             if !part.is_empty() {
                 text.push_str(part);
                 text.push_str("; ");
             }
         }
         text.push_str(&format!(
-            "held {:.1} s, whole again after {:.1} s, longest wait for an ack {:.1} s, {acked} acked",
+            "held {:.1} s, recovered after {:.1} s, longest wait for an ack {:.1} s, {acked} acked",
             episode.hold.as_secs_f64(),
             took.as_secs_f64(),
             wait.as_secs_f64()
         ));
-        self.teller.event(&text);
+        self.console.event(&text);
         self.report.episode(episode.nemesis, took, wait);
         Ok(())
     }
 
-    async fn judge(&mut self, clients: Clients) -> Result<(), Failure> {
+    async fn final_checks(&mut self, clients: Clients) -> Result<(), Failure> {
         let races = clients.creators.finish().await?;
-        self.judge_races(&races);
+        self.check_races(&races);
         let seen = clients.own.stop().await?;
         let (log, mut read) = seen.finish(&self.client, TOPIC, LIMIT).await?;
-        self.judge_log("own clients", &log);
+        self.check_log("own clients", &log);
         if let Some(librdkafka) = clients.librdkafka {
             let (seen, warnings) = librdkafka.stop(2 * LIMIT).await?;
             for warning in warnings {
-                self.teller
+                self.console
                     .line(&format!("           librdkafka: {warning}"));
             }
-            let failed: BTreeMap<String, usize> = seen.lock().setbacks.clone();
+            let failed: BTreeMap<String, usize> = seen.lock().errors_by_reason.clone();
             let (log, others) = seen.finish(&self.client, OTHER_TOPIC, LIMIT).await?;
-            self.judge_log("librdkafka", &log);
+            self.check_log("librdkafka", &log);
             if !failed.is_empty() {
                 let text = format!("librdkafka gave up records: {failed:?}");
-                self.report.violation(&self.teller, "librdkafka", &text);
+                self.report.violation(&self.console, "librdkafka", &text);
             }
             read.extend(others);
         }
         self.compare(&read).await
     }
 
-    fn judge_races(&mut self, races: &Races) {
+    fn check_races(&mut self, races: &Races) {
         self.report.figures.extend([
             Figure::count("create races", "topics", races.topics),
             Figure::count("create races", "operations", races.operations),
@@ -255,31 +255,31 @@ impl Run {
         ]);
         if let Some(violation) = &races.violation {
             let text = format!("CreateTopics is not linearizable: {violation}");
-            self.report.violation(&self.teller, "create races", &text);
+            self.report.violation(&self.console, "create races", &text);
         }
     }
 
-    fn judge_log(&mut self, who: &str, log: &LogReport) {
+    fn check_log(&mut self, who: &str, log: &LogReport) {
         self.report.log(who, log);
         for example in &log.examples {
-            self.report.violation(&self.teller, who, example);
+            self.report.violation(&self.console, who, example);
         }
     }
 
     /// Stops all nodes cleanly and compares their logs.
     async fn compare(&mut self, read: &[ReadPartition]) -> Result<(), Failure> {
-        self.stage.cluster.wait_in_sync(LIMIT).await?;
+        self.testbed.cluster.wait_in_sync(LIMIT).await?;
         for node in 0..NODES {
-            self.stage.cluster.stop(node, LIMIT).await?;
+            self.testbed.cluster.stop(node, LIMIT).await?;
         }
-        let nodes = self.stage.cluster.nodes();
+        let nodes = self.testbed.cluster.nodes();
         let dirs: Vec<_> = nodes.iter().map(|node| node.data_dir()).collect();
         let dirs: Vec<_> = dirs.iter().map(std::path::PathBuf::as_path).collect();
         match compare_replicas(&dirs, read) {
             Ok(()) => self.report.replicas_are_equal = true,
             Err(failure) => {
                 let text = failure.to_string();
-                self.report.violation(&self.teller, "replicas", &text);
+                self.report.violation(&self.console, "replicas", &text);
             }
         }
         Ok(())

@@ -7,8 +7,8 @@ use tempfile::TempDir;
 
 use super::nemesis::{Episode, Need, Nemesis, Target};
 use super::network::{self, Namespaces, SmallDisk};
-use super::preload::{self, EIO, Faults, Word};
-use super::proxy::{Mischief, Proxy};
+use super::preload::{self, EIO, Faults, Field};
+use super::proxy::{Proxy, ProxyFaults};
 use crate::kafka::KafkaClient;
 use crate::process::{ClusterOptions, Ports, ProcessCluster, Site, free_address};
 use crate::wait;
@@ -26,7 +26,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// A cluster, its network, its disks and its clocks.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Testbed {
     // Drop order: the processes end before their network and disks are removed.
     pub(super) cluster: ProcessCluster,
     proxies: Vec<Proxy>,
@@ -50,7 +50,7 @@ pub(super) fn obstacle(nemesis: Nemesis) -> Option<String> {
     }
 }
 
-impl Stage {
+impl Testbed {
     /// Starts the cluster with what `nemeses` need. `disk_mebibytes` is the size of the small disk.
     pub(super) async fn start(
         nemeses: &[Nemesis],
@@ -128,7 +128,7 @@ impl Stage {
     /// Fails if the preloaded library has counted no fsync: its faults would do nothing.
     pub(super) fn check_preload(&self) -> Result<(), Failure> {
         for faults in &self.faults {
-            if faults.get(Word::Syncs)? == 0 {
+            if faults.get(Field::Syncs)? == 0 {
                 return Err(Failure::new("the preloaded library is not in use"));
             }
         }
@@ -175,7 +175,7 @@ impl Stage {
     }
 
     /// Injects the fault, and returns a description of its parameters.
-    pub(super) async fn strike(
+    pub(super) async fn inject(
         &mut self,
         episode: &Episode,
         node: usize,
@@ -235,17 +235,17 @@ impl Stage {
                 disk.fill(percent)?;
                 return Ok(format!("{percent} %"));
             }
-            Nemesis::SyncError => self.faults(node)?.set(Word::SyncErrno, EIO)?,
-            Nemesis::WriteError => self.faults(node)?.set(Word::WriteErrno, EIO)?,
+            Nemesis::SyncError => self.faults(node)?.set(Field::SyncErrno, EIO)?,
+            Nemesis::WriteError => self.faults(node)?.set(Field::WriteErrno, EIO)?,
             Nemesis::SlowSync => {
                 let delay = i64::try_from(50 + strength % 751).unwrap_or(50);
-                self.faults(node)?.set(Word::SyncDelayMs, delay)?;
+                self.faults(node)?.set(Field::SyncDelayMs, delay)?;
                 return Ok(format!("{delay} ms"));
             }
             Nemesis::Clock => {
                 let shift = i64::try_from(strength % (2 * DAY_MS)).unwrap_or(0);
                 let shift = shift - i64::try_from(DAY_MS).unwrap_or(0);
-                self.faults(node)?.set(Word::RealtimeShiftMs, shift)?;
+                self.faults(node)?.set(Field::RealtimeShiftMs, shift)?;
                 return Ok(format!("{shift} ms"));
             }
         }
@@ -255,10 +255,10 @@ impl Stage {
     /// Injects a fault through the proxies.
     async fn interfere(&mut self, episode: &Episode, node: usize) -> Result<String, Failure> {
         let strength = episode.strength;
-        let mut mischief = Mischief::default();
+        let mut faults = ProxyFaults::default();
         match episode.nemesis {
-            Nemesis::Delay => mischief.delay_ms = 20 + strength % 131,
-            Nemesis::Stall => mischief.stalls = true,
+            Nemesis::Delay => faults.delay_ms = 20 + strength % 131,
+            Nemesis::Stall => faults.stalls = true,
             Nemesis::Reset => {
                 for _ in 0..5 {
                     self.proxy(node)?.reset()?;
@@ -266,20 +266,20 @@ impl Stage {
                 }
             }
             _ => {
-                mischief.loss_percent = strength % 31;
-                mischief.twice_percent = (strength >> 8) % 31;
-                mischief.late_percent = (strength >> 16) % 51;
+                faults.loss_percent = strength % 31;
+                faults.twice_percent = (strength >> 8) % 31;
+                faults.late_percent = (strength >> 16) % 51;
                 for proxy in &mut self.proxies {
-                    proxy.set(mischief)?;
+                    proxy.set(faults)?;
                 }
                 return Ok(format!(
                     "{} % lost, {} % twice, {} % late, everywhere",
-                    mischief.loss_percent, mischief.twice_percent, mischief.late_percent
+                    faults.loss_percent, faults.twice_percent, faults.late_percent
                 ));
             }
         }
-        self.proxy(node)?.set(mischief)?;
-        Ok(match mischief.delay_ms {
+        self.proxy(node)?.set(faults)?;
+        Ok(match faults.delay_ms {
             0 => String::new(),
             delay => format!("{delay} ms"),
         })
@@ -299,7 +299,7 @@ impl Stage {
     /// Heals the fault and restarts the nodes that it stopped. Any other node that has exited is a
     /// failure.
     pub(super) async fn heal(&mut self, episode: &Episode, node: usize) -> Result<String, Failure> {
-        let mut said = String::new();
+        let mut note = String::new();
         match episode.nemesis {
             Nemesis::Kill | Nemesis::Restart => self.cluster.spawn(node)?,
             Nemesis::KillAll => {
@@ -319,10 +319,10 @@ impl Stage {
             network.heal()?;
         }
         for proxy in &mut self.proxies {
-            proxy.set(Mischief::default())?;
+            proxy.set(ProxyFaults::default())?;
         }
         if episode.nemesis.is_fatal() {
-            said = self.replace(episode.nemesis, node)?;
+            note = self.replace(episode.nemesis, node)?;
         }
         for faults in &self.faults {
             faults.clear()?;
@@ -330,11 +330,11 @@ impl Stage {
         let running = self.cluster.running().len();
         if running < NODES {
             let failure = Failure::new(format!(
-                "{running} of {NODES} nodes run: one ended by itself"
+                "{running} of {NODES} nodes run: one exited unexpectedly"
             ));
             return Err(self.cluster.explain(failure));
         }
-        Ok(said)
+        Ok(note)
     }
 
     /// Replaces the process of a node whose disk failed.
@@ -343,7 +343,7 @@ impl Stage {
         if !ended {
             self.cluster.kill(node)?;
         }
-        let mut said = if ended {
+        let mut note = if ended {
             "it had ended"
         } else {
             "it was killed"
@@ -355,12 +355,12 @@ impl Stage {
             }
         } else {
             let faults = self.faults(node)?;
-            let failed = faults.get(Word::Failed)?;
-            said.push_str(&format!(", {failed} calls had failed so far"));
+            let failed = faults.get(Field::Failed)?;
+            note.push_str(&format!(", {failed} calls had failed so far"));
             faults.clear()?;
         }
         self.cluster.spawn(node)?;
-        Ok(said)
+        Ok(note)
     }
 
     /// Ends the processes and keeps their files, which includes their logs.

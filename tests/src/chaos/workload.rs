@@ -39,7 +39,7 @@ pub(super) struct Seen {
     /// The longest that a record has waited for its acknowledgement since this was last reset.
     pub(super) longest_wait: Duration,
     /// Why consumers had to look for a leader again, and how often.
-    pub(super) setbacks: BTreeMap<String, usize>,
+    pub(super) errors_by_reason: BTreeMap<String, usize>,
 }
 
 /// The observations of one topic, shared by its clients.
@@ -175,8 +175,8 @@ impl Feed {
     async fn run(mut self, stopped: watch::Receiver<bool>) -> Result<(), Failure> {
         let progress = self.producer.progress();
         let (done, ended) = watch::channel(false);
-        let mut telling = JoinSet::new();
-        telling.spawn(tell_acks(progress, self.id, self.seen.clone(), ended));
+        let mut reporting = JoinSet::new();
+        reporting.spawn(report_acks(progress, self.id, self.seen.clone(), ended));
         let (started, mut sent) = (Instant::now(), 0u64);
         while !*stopped.borrow() {
             let elapsed = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -191,8 +191,8 @@ impl Feed {
         }
         self.producer.finish().await?;
         done.send_replace(true);
-        while let Some(ended) = telling.join_next().await {
-            ended.doing(|| "the teller of acknowledgements".to_owned())?;
+        while let Some(ended) = reporting.join_next().await {
+            ended.doing(|| "the task that reports acknowledgements".to_owned())?;
         }
         Ok(())
     }
@@ -214,7 +214,7 @@ impl Feed {
 }
 
 /// Reports acknowledgements to the checker until everything is acknowledged.
-async fn tell_acks(
+async fn report_acks(
     progress: Arc<Progress>,
     producer: u32,
     seen: Shared,
@@ -253,7 +253,11 @@ async fn follow(
                 }
             }
             Err(error) if error.is_retriable() => {
-                *seen.lock().setbacks.entry(error.to_string()).or_default() += 1;
+                *seen
+                    .lock()
+                    .errors_by_reason
+                    .entry(error.to_string())
+                    .or_default() += 1;
                 wait::pause(ERROR_PAUSE).await;
             }
             Err(error) => {

@@ -7,7 +7,7 @@ const MAX_BYTES: usize = 8 << 10;
 /// The longest piece that is removed, duplicated or inserted.
 const MAX_PIECE: usize = 64;
 /// Boundary values of integer types.
-const EDGES: [u64; 16] = [
+const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,
     2,
@@ -91,7 +91,10 @@ fn change(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
 
 /// Writes a number of 1, 2, 4 or 8 bytes, in either byte order.
 fn overwrite(rng: &mut Rng, bytes: &mut [u8], at: usize) {
-    let value = EDGES.get(below(rng, EDGES.len())).copied().unwrap_or(0);
+    let value = BOUNDARY_VALUES
+        .get(below(rng, BOUNDARY_VALUES.len()))
+        .copied()
+        .unwrap_or(0);
     let width = 1 << rng.below(4);
     let big = value.to_be_bytes();
     let mut number = big[8 - width..].to_vec();

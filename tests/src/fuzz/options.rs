@@ -7,12 +7,12 @@ pub const HELP: &str = "\
 Usage: fuzz [--secs N] [--executions N] [--target NAME] [--seed N] [--json | --guided]
        fuzz --target NAME --input HEX
 
-Feeds changed messages to every decoder, and reports how many of them decode.
+Feeds mutated messages to every decoder, and reports how many of them decode.
 
   --secs N         seconds for each target (default 6)
-  --executions N   end each target after so many inputs, whatever the time
+  --executions N   end each target after N inputs, whatever the time
   --target NAME    only this one; --list names them
-  --seed N         what the changes are drawn from (default: drawn and printed)
+  --seed N         the seed of the mutations (default: drawn and printed)
   --input HEX      this input alone, as a finding printed it
   --json           one JSON object with all figures as the last line
   --guided         by libFuzzer, which follows coverage (cargo install cargo-fuzz --locked)

@@ -2,7 +2,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "the fuzzer speaks to a person"
+    reason = "the fuzzer prints its results"
 )]
 
 use std::hash::{BuildHasher, RandomState};

@@ -55,8 +55,8 @@ pub(super) fn frames() -> Samples {
         let encoded = encoder.encode(header, &meta, body, &mut batch);
         encoded.doing(|| "a sample frame".to_owned())?;
         batch.close_segment();
-        let mut room = [IoSlice::new(&[]); _];
-        let slices = batch.slices(&mut room);
+        let mut buffer = [IoSlice::new(&[]); _];
+        let slices = batch.slices(&mut buffer);
         samples.push(slices.iter().flat_map(|slice| slice.to_vec()).collect());
     }
     Ok(samples)
@@ -88,8 +88,8 @@ pub(super) fn handshakes() -> Samples {
     samples.push([&[2], &challenge[..]].concat());
     if let InitiatorStep::Send(claim) = initiator.receive(&challenge).doing(what)? {
         samples.push([&[1], &claim[..]].concat());
-        let answered = responder.receive(&claim, &entropy).doing(what)?;
-        if let ResponderStep::Done(reply, _) = answered {
+        let step = responder.receive(&claim, &entropy).doing(what)?;
+        if let ResponderStep::Done(reply, _) = step {
             samples.push([&[3], &reply[..]].concat());
         }
     }
@@ -115,7 +115,7 @@ fn address(port: u16) -> Result<Address, Failure> {
 }
 
 /// Repairs the checksum of a datagram to `b`.
-pub(super) fn reseal_datagram(input: &mut [u8]) {
+pub(super) fn repair_datagram(input: &mut [u8]) {
     if let Ok(receiver) = NodeName::new("b") {
         rivven_swim::fuzzing::reseal(&receiver, input);
     }

@@ -19,7 +19,7 @@ use crate::{Doing, Failure};
 /// Longest payload of a frame here, in bytes.
 pub(super) const MAX_PAYLOAD: usize = 1 << 20;
 /// Inputs that one detector or state machine is given before it is replaced.
-const LIFE: u64 = 1_000;
+const INPUTS_PER_INSTANCE: u64 = 1_000;
 
 /// A decoder with its state: whether an input decodes.
 pub(super) type Decode = Box<dyn FnMut(&[u8]) -> bool>;
@@ -40,20 +40,20 @@ pub struct Target {
 
 /// All of them.
 pub const fn targets() -> [Target; 14] {
-    const fn leave(_: &mut Rng, _: &mut [u8]) {}
+    const fn no_repair(_: &mut Rng, _: &mut [u8]) {}
     [
         Target {
             name: "frame",
             about: "transport frames, in pieces",
             samples: samples::frames,
-            repair: leave,
+            repair: no_repair,
             decoder: || Ok(Box::new(frame)),
         },
         Target {
             name: "handshake",
             about: "handshake messages of both sides",
             samples: samples::handshakes,
-            repair: leave,
+            repair: no_repair,
             decoder: handshake,
         },
         Target {
@@ -62,7 +62,7 @@ pub const fn targets() -> [Target; 14] {
             samples: samples::datagrams,
             repair: |rng, input| {
                 if rng.below(2) == 0 {
-                    samples::reseal_datagram(input);
+                    samples::repair_datagram(input);
                 }
             },
             decoder: swim,
@@ -71,42 +71,42 @@ pub const fn targets() -> [Target; 14] {
             name: "raft",
             about: "Raft messages, entries and memberships",
             samples: samples::raft,
-            repair: leave,
+            repair: no_repair,
             decoder: || Ok(tagged(rivven_raft_store::fuzzing::decodes)),
         },
         Target {
             name: "fetch",
-            about: "fetches of followers, and their answers",
+            about: "fetches of followers, and their responses",
             samples: samples::fetches,
-            repair: leave,
+            repair: no_repair,
             decoder: || Ok(tagged(rivven_isr::fuzzing::decodes)),
         },
         Target {
             name: "coordination",
             about: "messages of forming, joining, heartbeats and recovery",
             samples: samples::coordination,
-            repair: leave,
+            repair: no_repair,
             decoder: || Ok(Box::new(rivven_coordinator::fuzzing::decodes)),
         },
         Target {
             name: "command",
             about: "metadata commands, applied to a state machine",
             samples: samples::commands,
-            repair: leave,
+            repair: no_repair,
             decoder: command,
         },
         Target {
             name: "snapshot",
             about: "images of the metadata, restored",
             samples: samples::images,
-            repair: leave,
+            repair: no_repair,
             decoder: || Ok(image(MetadataStateMachine::new(Arc::new(|_| ())))),
         },
         Target {
             name: "snapshot-file",
             about: "snapshot files as they arrive, restored",
             samples: samples::snapshot_files,
-            repair: |_, input| reseal_snapshot(input),
+            repair: |_, input| repair_snapshot(input),
             decoder: || {
                 let machine = MetadataStateMachine::new(Arc::new(|_| ()));
                 Ok(Box::new(move |input| {
@@ -119,28 +119,28 @@ pub const fn targets() -> [Target; 14] {
             name: "group-command",
             about: "operations on consumer groups, applied to a state machine",
             samples: samples::group_operations,
-            repair: leave,
+            repair: no_repair,
             decoder: group_command,
         },
         Target {
             name: "group-image",
             about: "images of the consumer groups, restored",
             samples: samples::group_images,
-            repair: leave,
+            repair: no_repair,
             decoder: || Ok(image(GroupsStateMachine::new(Arc::new(|_| ())))),
         },
         Target {
             name: "batch",
             about: "record batches and their records",
             samples: samples::batches,
-            repair: put_checksum_right,
+            repair: repair_checksum,
             decoder: || Ok(Box::new(batch)),
         },
         Target {
             name: "kafka",
             about: "Kafka requests of all kinds and versions",
             samples: samples::requests,
-            repair: leave,
+            repair: no_repair,
             decoder: || {
                 Ok(Box::new(|input| {
                     rivven_kafka::fuzzing::decodes(Bytes::copy_from_slice(input))
@@ -151,7 +151,7 @@ pub const fn targets() -> [Target; 14] {
             name: "config",
             about: "configuration files",
             samples: samples::configs,
-            repair: leave,
+            repair: no_repair,
             decoder: || {
                 Ok(Box::new(|input| {
                     let text = std::str::from_utf8(input).unwrap_or_default();
@@ -216,7 +216,7 @@ fn group_command() -> Result<Decode, Failure> {
 
 /// Repairs the checksums of a snapshot file, as far as its length fields are valid
 /// (docs/formats.md).
-fn reseal_snapshot(mut rest: &mut [u8]) {
+fn repair_snapshot(mut rest: &mut [u8]) {
     // The header and each frame start with a prefix that ends in the length of what follows.
     let (mut head, mut crc) = (10, 0);
     while let Some(length) = rest.get(..head).and_then(<[u8]>::last_chunk) {
@@ -288,7 +288,7 @@ fn swim() -> Result<Decode, Failure> {
     let from = ([127, 0, 0, 1], 7_000).into();
     Ok(Box::new(move |payload| {
         inputs += 1;
-        if inputs % LIFE == 0
+        if inputs % INPUTS_PER_INSTANCE == 0
             && let Ok(fresh) = samples::detector("b", 7_100, inputs)
         {
             detector = fresh;
@@ -319,7 +319,7 @@ fn command() -> Result<Decode, Failure> {
     let mut index = 100;
     Ok(Box::new(move |input| {
         index += 1;
-        if index % LIFE == 0 {
+        if index % INPUTS_PER_INSTANCE == 0 {
             machine = fresh.clone();
         }
         let applied = machine.apply(&entry(index, input));
@@ -351,7 +351,7 @@ fn command() -> Result<Decode, Failure> {
 const CRC_AT: usize = 17;
 const CRC_FROM: usize = 21;
 
-fn put_checksum_right(rng: &mut Rng, input: &mut [u8]) {
+fn repair_checksum(rng: &mut Rng, input: &mut [u8]) {
     if rng.below(2) == 0 {
         return;
     }

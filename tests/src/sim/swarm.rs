@@ -13,23 +13,23 @@ use rivven_segment_log::dump_bytes_from;
 use tokio::task::JoinSet;
 
 use super::checks::groups::settled;
-use super::checks::health::{diagnose, level, replicated, whole};
+use super::checks::health::{are_logs_equal, diagnose, is_healthy, replicated};
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
 use super::clients::administrator::{Administrator, create_topic, move_replicas};
 use super::clients::classic_member::ClassicConsumer;
 use super::clients::consumer_member::Member;
-use super::clients::offset_committer::Reader;
+use super::clients::offset_committer::OffsetCommitter;
 use super::clients::produce_fetch::{Consumer, Producer, records};
 use super::faults::lifecycle;
-use super::faults::membership::{Staff, staffed};
+use super::faults::membership::{MembershipChanger, is_membership_settled};
 use super::faults::nemesis::{ENOUGH_CRASHES, Nemesis};
 use super::faults::operational::addresses::check_addresses;
 use super::faults::operational::timestamps::RetainedTopic;
 use super::faults::operational::{OperationalFault, OperationalNemesis};
 use super::faults::plan::Plan;
-use super::state::context::{RECOVERY_LIMIT, Stage, Violation};
-use super::state::history::{LOOSE, check_log};
+use super::state::context::{RECOVERY_LIMIT, RunContext, Violation};
+use super::state::history::{FIRST_NON_IDEMPOTENT_ID, check_log};
 use super::state::marks::Mark;
 use super::world::cluster::{LOGS, SimCluster};
 use super::world::network::Weather;
@@ -37,7 +37,7 @@ use super::world::network::Weather;
 /// Nodes of a simulated cluster.
 const NODES: u16 = 3;
 /// The maximum number of topics created at the start.
-const MOST_TOPICS: u64 = 3;
+const MAX_TOPICS: u64 = 3;
 /// Members of each group.
 const MEMBERS: u64 = 3;
 
@@ -67,7 +67,7 @@ pub struct SwarmOptions {
 const ENOUGH_ACKED: usize = 500;
 const ENOUGH_COMMANDS: u64 = 100;
 /// The limit on the extra time for reaching that minimum, as a multiple of the planned time.
-const MOST_OVERTIME: u64 = 3;
+const MAX_OVERTIME_FACTOR: u64 = 3;
 
 impl Default for SwarmOptions {
     fn default() -> Self {
@@ -191,58 +191,58 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
     if operational.contains(&OperationalFault::WrongTimestamps) {
         cluster.synchronise_wall_clocks();
     }
-    let stage = Stage::new(cluster, seed, options.story, plan.durability);
+    let ctx = RunContext::new(cluster, seed, options.story, plan.durability);
     let mut actors = JoinSet::new();
-    actors.spawn(observe(Arc::clone(&stage)));
-    actors.spawn(watch_in_sync_sets(Arc::clone(&stage)));
+    actors.spawn(observe(Arc::clone(&ctx)));
+    actors.spawn(watch_in_sync_sets(Arc::clone(&ctx)));
     let boundary = options.power_lost_after_syncs;
     actors.spawn(lifecycle::lose_power_after_syncs(
-        Arc::clone(&stage),
+        Arc::clone(&ctx),
         boundary,
     ));
-    actors.spawn(lifecycle::supervise(Arc::clone(&stage)));
+    actors.spawn(lifecycle::supervise(Arc::clone(&ctx)));
     for n in 0..usize::from(NODES) {
-        lifecycle::start(&stage, n).await;
+        lifecycle::start(&ctx, n).await;
     }
     let mut recovery_millis = 0;
-    if let Some(partitions) = form(&stage, &plan).await {
+    if let Some(partitions) = form(&ctx, &plan).await {
         let retained = if operational.contains(&OperationalFault::WrongTimestamps) {
-            RetainedTopic::start(&stage, seed, &mut actors).await
+            RetainedTopic::start(&ctx, seed, &mut actors).await
         } else {
             None
         };
         let mut producers = JoinSet::new();
-        start_clients(&stage, &partitions, &mut producers, &mut actors);
+        start_clients(&ctx, &partitions, &mut producers, &mut actors);
         if plan.members_change {
-            actors.spawn(Staff::new(Arc::clone(&stage)).run());
+            actors.spawn(MembershipChanger::new(Arc::clone(&ctx)).run());
         }
         if options.moves {
-            actors.spawn(move_replicas(Arc::clone(&stage), partitions.clone()));
+            actors.spawn(move_replicas(Arc::clone(&ctx), partitions.clone()));
         }
-        actors.spawn(Administrator::new(Arc::clone(&stage)).run());
+        actors.spawn(Administrator::new(Arc::clone(&ctx)).run());
         let (mut nemeses, only) = (JoinSet::new(), options.only.as_deref());
         if has_faults {
-            nemeses.spawn(Nemesis::new(Arc::clone(&stage), plan, only).run());
-            let nemesis = OperationalNemesis::new(&stage, seed, operational, &partitions, only);
+            nemeses.spawn(Nemesis::new(Arc::clone(&ctx), plan, only).run());
+            let nemesis = OperationalNemesis::new(&ctx, seed, operational, &partitions, only);
             nemeses.spawn(nemesis.run());
         }
-        wait_out_faults(&stage, &partitions, options, has_faults).await;
+        wait_out_faults(&ctx, &partitions, options, has_faults).await;
         nemeses.abort_all();
-        if stage.violation().is_none() {
-            let ended = stage.millis();
-            recover(&stage, &partitions).await;
-            recovery_millis = stage.millis() - ended;
+        if ctx.violation().is_none() {
+            let ended = ctx.millis();
+            recover(&ctx, &partitions).await;
+            recovery_millis = ctx.millis() - ended;
         }
         if let Some(retained) = retained {
-            retained.wait_until_expired(&stage, RECOVERY_LIMIT).await;
+            retained.wait_until_expired(&ctx, RECOVERY_LIMIT).await;
         }
-        if stage.violation().is_none() {
-            check(&stage, &partitions);
+        if ctx.violation().is_none() {
+            check(&ctx, &partitions);
         }
     }
-    let report = report(&stage, seed, recovery_millis);
+    let report = report(&ctx, seed, recovery_millis);
     // The nodes and the network form a reference cycle, which would leak without this.
-    let mut cluster = stage.cluster();
+    let mut cluster = ctx.cluster();
     (0..cluster.nodes.len()).for_each(|n| cluster.kill(n));
     cluster.kill_clone();
     drop(cluster);
@@ -251,84 +251,88 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
 
 /// Waits for the planned time, and longer if too little has happened by then.
 async fn wait_out_faults(
-    stage: &Stage,
+    ctx: &RunContext,
     partitions: &[PartitionId],
     options: &SwarmOptions,
     has_faults: bool,
 ) {
-    let over = |stage: &Stage| options.power_lost_after_syncs.is_some() && has_lost_power(stage);
-    stage.wait(Duration::from_secs(options.seconds), over).await;
-    let enough = |stage: &Stage| !has_faults || has_enough(stage);
-    if !enough(stage) {
-        stage.overtime.store(true, Ordering::Relaxed);
-        undo_faults(stage);
-        goes_on(stage, partitions).await;
+    let over = |ctx: &RunContext| options.power_lost_after_syncs.is_some() && has_lost_power(ctx);
+    ctx.wait(Duration::from_secs(options.seconds), over).await;
+    let enough = |ctx: &RunContext| !has_faults || has_enough(ctx);
+    if !enough(ctx) {
+        ctx.overtime.store(true, Ordering::Relaxed);
+        undo_faults(ctx);
+        check_writes_resume(ctx, partitions).await;
     }
-    let most = Duration::from_secs(options.seconds * MOST_OVERTIME);
-    stage.wait(most, enough).await;
+    let most = Duration::from_secs(options.seconds * MAX_OVERTIME_FACTOR);
+    ctx.wait(most, enough).await;
 }
 
 /// Checks that every partition accepts writes again, so that the extra time cannot hide one that is
 /// stuck.
-async fn goes_on(stage: &Stage, partitions: &[PartitionId]) {
-    let acked = |stage: &Stage| -> Vec<usize> {
-        let mut history = stage.history();
+async fn check_writes_resume(ctx: &RunContext, partitions: &[PartitionId]) {
+    let acked = |ctx: &RunContext| -> Vec<usize> {
+        let mut history = ctx.history();
         let each = partitions.iter();
         each.map(|partition| history.seen(*partition).acked.len())
             .collect()
     };
-    let before = acked(stage);
-    let has_moved = |stage: &Stage| acked(stage).iter().zip(&before).all(|(now, was)| now > was);
-    if !stage.wait(RECOVERY_LIMIT, has_moved).await {
-        stage.violate("everything recovers by itself", diagnose(stage));
+    let before = acked(ctx);
+    let has_moved = |ctx: &RunContext| acked(ctx).iter().zip(&before).all(|(now, was)| now > was);
+    if !ctx.wait(RECOVERY_LIMIT, has_moved).await {
+        ctx.violate("everything recovers by itself", diagnose(ctx));
     }
 }
 
-fn has_enough(stage: &Stage) -> bool {
-    let history = stage.history();
+fn has_enough(ctx: &RunContext) -> bool {
+    let history = ctx.history();
     history.acked() >= ENOUGH_ACKED
         && history.applied >= ENOUGH_COMMANDS
-        && stage.counter("crashes") >= ENOUGH_CRASHES
+        && ctx.counter("crashes") >= ENOUGH_CRASHES
 }
 
-fn has_lost_power(stage: &Stage) -> bool {
-    let cluster = stage.cluster();
+fn has_lost_power(ctx: &RunContext) -> bool {
+    let cluster = ctx.cluster();
     cluster.nodes.iter().any(|node| node.lost_power_in_change)
 }
 
 /// Waits for the cluster and creates the topics.
-async fn form(stage: &Arc<Stage>, plan: &Plan) -> Option<Vec<PartitionId>> {
-    if !stage.wait(RECOVERY_LIMIT, whole).await {
-        stage.violate("a cluster forms", diagnose(stage));
+async fn form(ctx: &Arc<RunContext>, plan: &Plan) -> Option<Vec<PartitionId>> {
+    if !ctx.wait(RECOVERY_LIMIT, is_healthy).await {
+        ctx.violate("a cluster forms", diagnose(ctx));
         return None;
     }
-    let mut rng = stage.fork_rng();
+    let mut rng = ctx.fork_rng();
     let mut partitions = Vec::new();
-    for n in 0..MOST_TOPICS - rng.below(2) {
+    for n in 0..MAX_TOPICS - rng.below(2) {
         let count = 1 + u32::try_from(rng.below(2)).unwrap_or(0);
         let mut topic = SimCluster::topic(&format!("topic-{n}"), count).ok()?;
         topic.durability = plan.durability;
         topic.log.segment_ms = plan.segment_ms;
-        let id = create_topic(stage, &topic).await?;
+        let id = create_topic(ctx, &topic).await?;
         partitions.extend((0..count).map(|index| PartitionId::new(id, index)));
     }
-    stage.tell(format!("{} partitions", partitions.len()));
+    ctx.log(format!("{} partitions", partitions.len()));
     Some(partitions)
 }
 
 fn start_clients(
-    stage: &Arc<Stage>,
+    ctx: &Arc<RunContext>,
     partitions: &[PartitionId],
     producers: &mut JoinSet<()>,
     actors: &mut JoinSet<()>,
 ) {
-    let mut rng = stage.fork_rng();
+    let mut rng = ctx.fork_rng();
     let think_millis = 150 << rng.below(4);
     let mut id = 1_000_000;
     let mut start = |partition: PartitionId, acks: Acks, rng: &mut Rng| {
         id += 1;
         let producer = Producer {
-            id: if acks == Acks::All { id } else { id + LOOSE },
+            id: if acks == Acks::All {
+                id
+            } else {
+                id + FIRST_NON_IDEMPOTENT_ID
+            },
             partition,
             acks,
             in_flight: 1 + usize::try_from(rng.below(5)).unwrap_or(0),
@@ -336,7 +340,7 @@ fn start_clients(
             max_padding: 200,
             writes_once: false,
         };
-        producers.spawn(producer.run(Arc::clone(stage)));
+        producers.spawn(producer.run(Arc::clone(ctx)));
     };
     for partition in partitions {
         start(*partition, Acks::All, &mut rng);
@@ -346,39 +350,38 @@ fn start_clients(
             start(*partition, acks, &mut rng);
         }
         let partition = *partition;
-        actors.spawn(Consumer { partition }.run(Arc::clone(stage)));
+        actors.spawn(Consumer { partition }.run(Arc::clone(ctx)));
     }
     for (n, partition) in partitions.iter().enumerate() {
-        if let Some(reader) = Reader::new(Arc::clone(stage), *partition, n) {
+        if let Some(reader) = OffsetCommitter::new(Arc::clone(ctx), *partition, n) {
             actors.spawn(reader.run());
         }
     }
-    start_members(stage, actors);
+    start_members(ctx, actors);
     // The producers end by themselves.
     producers.detach_all();
 }
 
 /// Two groups that read everything, one of each protocol.
-fn start_members(stage: &Arc<Stage>, actors: &mut JoinSet<()>) {
-    let topics: Vec<_> = (0..MOST_TOPICS)
+fn start_members(ctx: &Arc<RunContext>, actors: &mut JoinSet<()>) {
+    let topics: Vec<_> = (0..MAX_TOPICS)
         .filter_map(|n| TopicName::new(format!("topic-{n}")).ok())
         .collect();
     let (Ok(new), Ok(classic)) = (GroupId::new("members"), GroupId::new("classic")) else {
         return;
     };
     for number in 0..MEMBERS {
-        let (stage, topics) = (Arc::clone(stage), topics.clone());
-        let joins =
-            ClassicConsumer::new(Arc::clone(&stage), classic.clone(), number, topics.clone());
+        let (ctx, topics) = (Arc::clone(ctx), topics.clone());
+        let joins = ClassicConsumer::new(Arc::clone(&ctx), classic.clone(), number, topics.clone());
         actors.spawn(joins.run());
-        if let Some(member) = Member::new(stage, new.clone(), number, topics) {
+        if let Some(member) = Member::new(ctx, new.clone(), number, topics) {
             actors.spawn(member.run());
         }
     }
 }
 
-fn undo_faults(stage: &Stage) {
-    let cluster = stage.cluster();
+fn undo_faults(ctx: &RunContext) {
+    let cluster = ctx.cluster();
     cluster.network.restore_links();
     cluster.network.set_weather(Weather::default());
     cluster.network.set_bandwidth(None);
@@ -390,35 +393,32 @@ fn undo_faults(stage: &Stage) {
 }
 
 /// Ends all faults and waits until the cluster has recovered by itself.
-async fn recover(stage: &Arc<Stage>, partitions: &[PartitionId]) {
-    stage.tell("the faults end");
-    stage.healing.store(true, Ordering::Relaxed);
-    undo_faults(stage);
+async fn recover(ctx: &Arc<RunContext>, partitions: &[PartitionId]) {
+    ctx.log("the faults end");
+    ctx.healing.store(true, Ordering::Relaxed);
+    undo_faults(ctx);
     // Lets faults that are still being undone finish before recovery is checked.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    if !stage
-        .wait(RECOVERY_LIMIT, |s| whole(s) && replicated(s))
+    if !ctx
+        .wait(RECOVERY_LIMIT, |s| is_healthy(s) && replicated(s))
         .await
     {
-        stage.violate("everything recovers by itself", diagnose(stage));
+        ctx.violate("everything recovers by itself", diagnose(ctx));
         return;
     }
-    stage.tell("all partitions are fully replicated");
-    if !stage.wait(RECOVERY_LIMIT, staffed).await {
-        stage.violate(
-            "who has left is removed, and another votes",
-            diagnose(stage),
-        );
+    ctx.log("all partitions are fully replicated");
+    if !ctx.wait(RECOVERY_LIMIT, is_membership_settled).await {
+        ctx.violate("who has left is removed, and another votes", diagnose(ctx));
         return;
     }
-    stage.draining.store(true, Ordering::Relaxed);
-    let drained = |s: &Stage| s.unacked.load(Ordering::Relaxed) == 0;
-    if !stage.wait(RECOVERY_LIMIT, drained).await {
-        stage.violate("every partition is writable again", diagnose(stage));
+    ctx.draining.store(true, Ordering::Relaxed);
+    let drained = |s: &RunContext| s.unacked.load(Ordering::Relaxed) == 0;
+    if !ctx.wait(RECOVERY_LIMIT, drained).await {
+        ctx.violate("every partition is writable again", diagnose(ctx));
         return;
     }
-    stage.tell("all writes are acknowledged");
-    let read = |s: &Stage| {
+    ctx.log("all writes are acknowledged");
+    let read = |s: &RunContext| {
         partitions.iter().all(|partition| {
             let mut history = s.history();
             let seen = history.seen(*partition);
@@ -426,52 +426,54 @@ async fn recover(stage: &Arc<Stage>, partitions: &[PartitionId]) {
             last.is_none_or(|last| seen.read.contains_key(last))
         })
     };
-    if !stage.wait(RECOVERY_LIMIT, read).await {
-        stage.violate("consumers reach the end", diagnose(stage));
+    if !ctx.wait(RECOVERY_LIMIT, read).await {
+        ctx.violate("consumers reach the end", diagnose(ctx));
     }
-    if !stage.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
-        let groups = format!("{:?}", stage.history().groups);
-        stage.violate("groups come to rest", groups);
+    if !ctx.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
+        let groups = format!("{:?}", ctx.history().groups);
+        ctx.violate("groups come to rest", groups);
     }
-    if !stage
-        .wait(RECOVERY_LIMIT, |s| whole(s) && replicated(s) && level(s))
+    if !ctx
+        .wait(RECOVERY_LIMIT, |s| {
+            is_healthy(s) && replicated(s) && are_logs_equal(s)
+        })
         .await
     {
-        stage.violate("replicas become equal", diagnose(stage));
+        ctx.violate("replicas become equal", diagnose(ctx));
     }
 }
 
 /// The final checks, which read the disks directly.
-fn check(stage: &Stage, partitions: &[PartitionId]) {
-    check_addresses(stage);
+fn check(ctx: &RunContext, partitions: &[PartitionId]) {
+    check_addresses(ctx);
     for partition in partitions {
-        if let Err((invariant, detail)) = check_partition(stage, *partition) {
-            stage.violate(invariant, detail);
+        if let Err((invariant, detail)) = check_partition(ctx, *partition) {
+            ctx.violate(invariant, detail);
         }
     }
 }
 
 /// The disks of the nodes that hold a partition.
-fn disks_of(stage: &Stage, partition: PartitionId) -> Vec<(usize, MemVfs)> {
-    let living = stage.living();
-    let state = living.first().map(|node| node.coordinator.cluster_state());
+fn disks_of(ctx: &RunContext, partition: PartitionId) -> Vec<(usize, MemVfs)> {
+    let running = ctx.running();
+    let state = running.first().map(|node| node.coordinator.cluster_state());
     let record = state.as_ref().and_then(|state| state.partition(&partition));
     let replicas = record.map(|r| r.replicas.clone()).unwrap_or_default();
-    let cluster = stage.cluster();
+    let cluster = ctx.cluster();
     let numbers = replicas.iter().filter_map(|id| cluster.node_of(*id));
     numbers
         .map(|n| (n, cluster.nodes[n].disk.clone()))
         .collect()
 }
 
-fn check_partition(stage: &Stage, partition: PartitionId) -> Result<(), (&'static str, String)> {
-    let statuses = stage.living().into_iter().filter_map(|node| {
+fn check_partition(ctx: &RunContext, partition: PartitionId) -> Result<(), (&'static str, String)> {
+    let statuses = ctx.running().into_iter().filter_map(|node| {
         let status = node.coordinator.replication()?.status(partition)?;
         Some(status.high_watermark)
     });
     let high_watermark = statuses.max().unwrap_or_default();
     let mut first: Option<Vec<u8>> = None;
-    for (n, disk) in disks_of(stage, partition) {
+    for (n, disk) in disks_of(ctx, partition) {
         let vfs: &dyn Vfs = &disk;
         let dumped = match dump_bytes_from(vfs, LOGS.as_ref(), partition, high_watermark) {
             // Injected corruption that no read has detected yet, and that any read would detect.
@@ -495,26 +497,26 @@ fn check_partition(stage: &Stage, partition: PartitionId) -> Result<(), (&'stati
     }
     let bytes = bytes::Bytes::from(first.unwrap_or_default());
     let log = records(bytes).map_err(|e| ("a log holds whole batches", e))?;
-    check_log(partition, stage.history().seen(partition), &log)
+    check_log(partition, ctx.history().seen(partition), &log)
 }
 
-fn report(stage: &Stage, seed: u64, recovery_millis: u64) -> SwarmReport {
-    let (trace, events, marks) = stage.trace().read();
-    let traffic = stage.cluster().network.traffic();
+fn report(ctx: &RunContext, seed: u64, recovery_millis: u64) -> SwarmReport {
+    let (trace, events, marks) = ctx.trace().read();
+    let traffic = ctx.cluster().network.traffic();
     let delivered = [
         (RpcKind::RAFT_SNAPSHOT, Mark::SnapshotSent),
         (RpcKind::LOG_CLAIMS, Mark::LogsClaimed),
     ];
     for (kind, mark) in delivered {
-        if stage.cluster().network.delivered(kind) > 0 {
-            stage.mark(mark);
+        if ctx.cluster().network.delivered(kind) > 0 {
+            ctx.mark(mark);
         }
     }
-    let history = stage.history();
+    let history = ctx.history();
     SwarmReport {
         seed,
-        violation: stage.violation(),
-        simulated_millis: stage.millis(),
+        violation: ctx.violation(),
+        simulated_millis: ctx.millis(),
         acked: history.acked(),
         read: history.read(),
         metadata_commands: history.applied,
@@ -522,15 +524,15 @@ fn report(stage: &Stage, seed: u64, recovery_millis: u64) -> SwarmReport {
         isr_changes: history.isr_changes,
         shrunk_to_one: history.shrunk_to_one,
         leaderless: history.leaderless,
-        crashes: stage.counter("crashes"),
-        steps: stage.steps(),
+        crashes: ctx.counter("crashes"),
+        steps: ctx.steps(),
         messages: traffic.calls + traffic.datagrams,
         disturbed: traffic.disturbed,
         recovery_millis,
         trace,
         events,
         marks,
-        counters: stage.counters(),
-        story: stage.story(),
+        counters: ctx.counters(),
+        story: ctx.story(),
     }
 }

@@ -9,7 +9,8 @@ use rivven_tests::flights::InputRecord;
 use rivven_tests::{Failure, http, wait};
 
 use super::{
-    Client, LIMIT, RECORDS, Scene, by_key, is_there, parse, print, python, some_flights, works,
+    Client, Fixture, LIMIT, RECORDS, by_key, is_installed, parse, print, python, some_flights,
+    works,
 };
 
 /// How long a reader that must receive nothing is watched.
@@ -17,15 +18,15 @@ const SILENCE: Duration = Duration::from_secs(1);
 
 fn has_confluent() -> bool {
     let found = works(Command::new(python()).args(["-c", "import confluent_kafka"]));
-    is_there("confluent", "confluent-kafka", found)
+    is_installed("confluent", "confluent-kafka", found)
 }
 
 /// A client in the rack of `node` that writes what it is given, and prints what it reads.
-fn client(scene: &Scene, topic: &str, node: usize, acks: &str) -> Client {
+fn client(fixture: &Fixture, topic: &str, node: usize, acks: &str) -> Client {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/confluent.py");
-    let rack = &scene.cluster.node(node).name;
+    let rack = &fixture.cluster.node(node).name;
     let mut command = Command::new(python());
-    let arguments = [&scene.brokers, topic, &RECORDS.to_string(), rack, acks];
+    let arguments = [&fixture.brokers, topic, &RECORDS.to_string(), rack, acks];
     Client::start(command.arg(script).args(arguments))
 }
 
@@ -40,17 +41,17 @@ fn read_until(client: &Client, read: &mut Vec<String>, count: usize) {
 }
 
 /// The leader of the only partition, and the two other nodes.
-async fn roles(scene: &mut Scene, topic: &str) -> [usize; 3] {
-    let info = scene.client.led_topic(topic, LIMIT).await;
-    let (leader, _) = scene.pass(info).partitions[0].leader.unwrap();
-    let leader = scene.cluster.node_of_broker(leader).await.unwrap();
+async fn roles(fixture: &mut Fixture, topic: &str) -> [usize; 3] {
+    let info = fixture.client.led_topic(topic, LIMIT).await;
+    let (leader, _) = fixture.pass(info).partitions[0].leader.unwrap();
+    let leader = fixture.cluster.node_of_broker(leader).await.unwrap();
     [leader, (leader + 1) % 3, (leader + 2) % 3]
 }
 
 /// Bytes of records that a node has served as a follower.
-async fn served_as_follower(scene: &Scene, node: usize) -> usize {
-    let metrics = http::get(scene.cluster.node(node).ports.admin, "/metrics").await;
-    let metrics = scene.pass(metrics).body;
+async fn served_as_follower(fixture: &Fixture, node: usize) -> usize {
+    let metrics = http::get(fixture.cluster.node(node).ports.admin, "/metrics").await;
+    let metrics = fixture.pass(metrics).body;
     let mut values = metrics
         .lines()
         .filter_map(|line| line.strip_prefix("rivven_isr_follower_read_bytes_total "));
@@ -66,30 +67,30 @@ async fn a_consumer_reads_from_its_rack_and_misses_nothing_when_follower_and_lea
     if !has_confluent() {
         return;
     }
-    let mut scene = Scene::new().await;
-    scene.topic("near", 1).await;
-    let [_, near, _] = roles(&mut scene, "near").await;
+    let mut fixture = Fixture::new().await;
+    fixture.topic("near", 1).await;
+    let [_, near, _] = roles(&mut fixture, "near").await;
     let records = some_flights();
     let third = RECORDS / 3;
-    let mut client = client(&scene, "near", near, "all");
+    let mut client = client(&fixture, "near", near, "all");
     let mut read = Vec::new();
     client.write(&print(&records[..third]));
     read_until(&client, &mut read, third);
-    let served = served_as_follower(&scene, near).await;
+    let served = served_as_follower(&fixture, near).await;
     assert!(served >= bytes(&records[..third]), "{served} bytes");
 
-    scene.cluster.kill(near).unwrap();
+    fixture.cluster.kill(near).unwrap();
     client.write(&print(&records[third..2 * third]));
     read_until(&client, &mut read, 2 * third);
-    scene.restart(near).await;
+    fixture.restart(near).await;
 
-    let killed = scene.kill_leader("near").await;
+    let killed = fixture.kill_leader("near").await;
     client.write(&print(&records[2 * third..]));
     read.extend(client.finish("confluent-kafka with client.rack").await);
     assert_eq!(by_key(&parse(&read)), by_key(&records));
-    scene.restart(killed).await;
-    scene.check("near", &records).await;
-    scene.cluster.check_no_panic().unwrap();
+    fixture.restart(killed).await;
+    fixture.check("near", &records).await;
+    fixture.cluster.check_no_panic().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,23 +98,23 @@ async fn a_consumer_at_a_follower_sees_no_record_before_it_is_committed() {
     if !has_confluent() {
         return;
     }
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     // All three must have a record before it is committed (KIP-966).
-    let created = scene.client.create_topic("strict", 1, 3, 3, LIMIT).await;
-    scene.pass(created);
-    scene.cluster.wait_in_sync(LIMIT).await.unwrap();
-    let [_, near, third] = roles(&mut scene, "strict").await;
+    let created = fixture.client.create_topic("strict", 1, 3, 3, LIMIT).await;
+    fixture.pass(created);
+    fixture.cluster.wait_in_sync(LIMIT).await.unwrap();
+    let [_, near, third] = roles(&mut fixture, "strict").await;
     let records = some_flights();
     let (committed, held_back) = records.split_at(RECORDS / 2);
-    let mut client = client(&scene, "strict", near, "1");
+    let mut client = client(&fixture, "strict", near, "1");
     let mut read = Vec::new();
     client.write(&print(committed));
     read_until(&client, &mut read, committed.len());
-    assert!(served_as_follower(&scene, near).await >= bytes(committed));
+    assert!(served_as_follower(&fixture, near).await >= bytes(committed));
 
-    scene.cluster.kill(third).unwrap();
-    let short = wait::until("the in-sync set is short", LIMIT, async || {
-        let status = scene.cluster.node(near).status().await?;
+    fixture.cluster.kill(third).unwrap();
+    let short = wait::until("the ISR has shrunk", LIMIT, async || {
+        let status = fixture.cluster.node(near).status().await?;
         if status.under_replicated_partitions > 0 {
             return Ok(());
         }
@@ -122,7 +123,7 @@ async fn a_consumer_at_a_follower_sees_no_record_before_it_is_committed() {
     short.await.unwrap();
     client.write(&print(held_back));
     let last = &held_back.last().unwrap().value;
-    let files = scene.cluster.node(near).dir().join("data");
+    let files = fixture.cluster.node(near).dir().join("data");
     let copied = wait::until("the follower holds the records", LIMIT, async || {
         if holds(&files, last.as_bytes())? {
             return Ok(());
@@ -132,10 +133,10 @@ async fn a_consumer_at_a_follower_sees_no_record_before_it_is_committed() {
     copied.await.unwrap();
     let early = client.lines.recv_timeout(SILENCE);
     assert!(early.is_err(), "read before it was committed: {early:?}");
-    scene.restart(third).await;
+    fixture.restart(third).await;
     read.extend(client.finish("confluent-kafka with acks=1").await);
     assert_eq!(by_key(&parse(&read)), by_key(&records));
-    scene.cluster.check_no_panic().unwrap();
+    fixture.cluster.check_no_panic().unwrap();
 }
 
 /// Whether a segment file below the directory contains the text.

@@ -10,7 +10,7 @@ use rivven_tests::flights::{flights, flights_from};
 use rivven_tests::{Failure, wait};
 
 use super::groups::{group, script};
-use super::{Client, Scene, is_there, python, works};
+use super::{Client, Fixture, is_installed, python, works};
 
 /// A CSV file of flights, compressed by zstd, to be read instead of those of January.
 const FLIGHTS: &str = "RIVVEN_FLIGHTS";
@@ -47,11 +47,11 @@ impl Group {
         }
     }
 
-    fn join(&mut self, scene: &Scene) {
+    fn join(&mut self, fixture: &Fixture) {
         let (client, strategy) = self.kind;
         let mut command = if client == "kcat" {
             let mut command = Command::new("kcat");
-            command.args(["-b", &scene.brokers, "-G", &self.name, "-u", "-q"]);
+            command.args(["-b", &fixture.brokers, "-G", &self.name, "-u", "-q"]);
             // librdkafka counts a broker as down until it needs it again, so after a rolling
             // restart it reports that all brokers are down. It recovers, but kcat exits unless it
             // gets `-E`.
@@ -69,7 +69,7 @@ impl Group {
         } else {
             let mut command = Command::new(python());
             command.arg(script("member.py"));
-            command.args([&scene.brokers, TOPIC, &self.name, client, strategy]);
+            command.args([&fixture.brokers, TOPIC, &self.name, client, strategy]);
             command
         };
         self.members.push(Client::start(&mut command));
@@ -111,7 +111,7 @@ impl Group {
 }
 
 /// Waits until every group has processed `count` records.
-async fn processed(scene: &Scene, groups: &mut [Group], count: usize) {
+async fn processed(fixture: &Fixture, groups: &mut [Group], count: usize) {
     let what = format!("every group has processed {count} records");
     let done = wait::until(&what, STEP, async || {
         let missing = groups.iter_mut().filter_map(|group| {
@@ -125,20 +125,20 @@ async fn processed(scene: &Scene, groups: &mut [Group], count: usize) {
         Err(Failure::new(missing.join(", ")))
     });
     let done = done.await;
-    scene.pass(done);
+    fixture.pass(done);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: cargo xtask soak clients"]
 async fn every_record_is_processed_though_members_and_their_coordinator_are_killed() {
     let module = |name: &str| works(Command::new(python()).args(["-c", &format!("import {name}")]));
-    let confluent = is_there("confluent", "confluent-kafka", module("confluent_kafka"));
-    let python = is_there(
+    let confluent = is_installed("confluent", "confluent-kafka", module("confluent_kafka"));
+    let python = is_installed(
         "kafka-python",
         "kafka-python",
         module("kafka.coordinator.assignors"),
     );
-    let kcat = is_there("kcat", "kcat", works(Command::new("kcat").arg("-V")));
+    let kcat = is_installed("kcat", "kcat", works(Command::new("kcat").arg("-V")));
     if !confluent {
         return;
     }
@@ -151,8 +151,8 @@ async fn every_record_is_processed_though_members_and_their_coordinator_are_kill
         .into_iter()
         .map(|r| r.value + "\n")
         .collect();
-    let mut scene = Scene::new().await;
-    scene.topic(TOPIC, PARTITIONS).await;
+    let mut fixture = Fixture::new().await;
+    fixture.topic(TOPIC, PARTITIONS).await;
     let there = |(client, _): &(&str, &str)| match *client {
         "kcat" => kcat,
         "kafka-python" => python,
@@ -161,41 +161,41 @@ async fn every_record_is_processed_though_members_and_their_coordinator_are_kill
     let kinds = KINDS.into_iter().filter(there);
     let mut groups: Vec<Group> = kinds.map(Group::new).collect();
     for group in &mut groups {
-        group.join(&scene);
-        group.join(&scene);
+        group.join(&fixture);
+        group.join(&fixture);
     }
-    let mut writer = super::groups::writer(&scene, TOPIC);
+    let mut writer = super::groups::writer(&fixture, TOPIC);
     let third = lines.len() / 3;
 
     writer.write(&lines[..third].concat());
-    processed(&scene, &mut groups, third / 2).await;
+    processed(&fixture, &mut groups, third / 2).await;
     for group in &mut groups {
         group.kill_one();
-        group.join(&scene);
+        group.join(&fixture);
     }
     writer.write(&lines[third..2 * third].concat());
     // More than the survivors can process without the partitions of the killed members.
-    processed(&scene, &mut groups, 2 * third - third / 10).await;
+    processed(&fixture, &mut groups, 2 * third - third / 10).await;
 
-    let found = scene.client.group_coordinator(STEP).await;
-    let (coordinator, _) = scene.pass(found);
-    let node = scene.cluster.node_of_broker(coordinator).await.unwrap();
-    scene.cluster.kill(node).unwrap();
+    let found = fixture.client.group_coordinator(STEP).await;
+    let (coordinator, _) = fixture.pass(found);
+    let node = fixture.cluster.node_of_broker(coordinator).await.unwrap();
+    fixture.cluster.kill(node).unwrap();
     writer.write(&lines[2 * third..].concat());
     for group in &mut groups {
         group.kill_one();
-        group.join(&scene);
+        group.join(&fixture);
     }
-    scene.restart(node).await;
-    for node in 0..scene.cluster.nodes().len() {
-        scene.cluster.stop(node, STEP).await.unwrap();
-        scene.restart(node).await;
+    fixture.restart(node).await;
+    for node in 0..fixture.cluster.nodes().len() {
+        fixture.cluster.stop(node, STEP).await.unwrap();
+        fixture.restart(node).await;
     }
     writer.finish_within("writing for the groups", STEP).await;
-    processed(&scene, &mut groups, lines.len()).await;
+    processed(&fixture, &mut groups, lines.len()).await;
 
     for group in &mut groups {
-        removed_members_come_back(&scene, group).await;
+        removed_members_come_back(&fixture, group).await;
         // Nothing is there that was not written, and each partition is read without a gap.
         assert_eq!(group.count(), lines.len(), "{}", group.name);
         for (partition, offsets) in &group.processed {
@@ -204,16 +204,16 @@ async fn every_record_is_processed_though_members_and_their_coordinator_are_kill
             assert_eq!(missing, 0, "{} skipped some of {partition}", group.name);
         }
     }
-    scene.cluster.check_no_panic().unwrap();
+    fixture.cluster.check_no_panic().unwrap();
 }
 
 /// An operator removes a member. It rejoins, and the group has two members again.
-async fn removed_members_come_back(scene: &Scene, readers: &mut Group) {
+async fn removed_members_come_back(fixture: &Fixture, readers: &mut Group) {
     let name = readers.name.clone();
     // A KIP-848 consumer rejoins with the same member id, in a later epoch.
     let mut members = async || {
         readers.count();
-        let described = group(scene, &format!("describe {name} --json")).await;
+        let described = group(fixture, &format!("describe {name} --json")).await;
         let described: serde_json::Value =
             serde_json::from_str(&described.map_err(Failure::new)?).unwrap();
         let found = &described[0];
@@ -226,10 +226,10 @@ async fn removed_members_come_back(scene: &Scene, readers: &mut Group) {
     };
     let what = format!("{name} has two members");
     let before = wait::until(&what, STEP, &mut members).await;
-    let before = scene.pass(before);
+    let before = fixture.pass(before);
     let gone = before.0.first().unwrap().trim_matches('"');
-    let removed = group(scene, &format!("remove-member {name} --member {gone}")).await;
-    scene.pass(removed.map_err(Failure::new));
+    let removed = group(fixture, &format!("remove-member {name} --member {gone}")).await;
+    fixture.pass(removed.map_err(Failure::new));
     let after = wait::until(&what, STEP, async || {
         let after = members().await?;
         if after == before {
@@ -238,5 +238,5 @@ async fn removed_members_come_back(scene: &Scene, readers: &mut Group) {
         Ok(())
     });
     let after = after.await;
-    scene.pass(after);
+    fixture.pass(after);
 }

@@ -7,7 +7,7 @@ use super::membership::Load;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_come_back_on_new_addresses_or_on_each_others() {
-    let started = ProcessCluster::start(ClusterOptions::patient(), LIMIT).await;
+    let started = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
     let mut cluster = started.unwrap();
     let mut load = Load::new(&cluster).await;
     load.write(&cluster).await;
@@ -33,7 +33,7 @@ async fn nodes_come_back_on_new_addresses_or_on_each_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_is_the_node_itself_under_another_name_is_ignored() {
-    let prepared = ProcessCluster::prepare(ClusterOptions::patient()).await;
+    let prepared = ProcessCluster::prepare(ClusterOptions::with_long_timeouts()).await;
     let mut cluster = prepared.unwrap();
     let ports = cluster.nodes().iter().map(|node| node.ports.cluster.port());
     let seeds: Vec<String> = ports.map(|port| format!("localhost:{port}")).collect();
@@ -42,7 +42,7 @@ async fn a_seed_that_is_the_node_itself_under_another_name_is_ignored() {
         let (common, _) = yaml.split_once("  initial_members:").unwrap();
         let yaml = format!(
             "{common}  seeds: {seeds:?}\n{}",
-            ClusterOptions::patient().extra
+            ClusterOptions::with_long_timeouts().extra
         );
         cluster.node(node).configure(&yaml).unwrap();
         cluster.spawn(node).unwrap();

@@ -8,7 +8,7 @@ use super::{LIMIT, refuses};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clone_is_refused_and_the_original_keeps_its_registration() {
-    let started = ProcessCluster::start(ClusterOptions::patient(), LIMIT).await;
+    let started = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
     let mut cluster = started.unwrap();
     cluster.stop(0, LIMIT).await.unwrap();
     let (original, ports) = (cluster.node(0), Ports::free().unwrap());

@@ -64,7 +64,7 @@ async fn partition_and_timestamp_limits_hold_across_a_restart() {
     becomes_ready(&node).await;
     assert_eq!(create(&node, "t", 3, false).await, 0);
     old_record_gets(&node, INVALID_TIMESTAMP).await;
-    ends_well(&mut node).await;
+    stops_cleanly(&mut node).await;
 
     node.spawn(&node_binary().await.unwrap(), false).unwrap();
     becomes_ready(&node).await;
@@ -97,5 +97,5 @@ async fn partition_and_timestamp_limits_hold_across_a_restart() {
             .unwrap();
         assert_eq!(response.results[0].error_code, code);
     }
-    ends_well(&mut node).await;
+    stops_cleanly(&mut node).await;
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use rivven_tests::Failure;
-use rivven_tests::check::judge;
+use rivven_tests::check::compare_records;
 use rivven_tests::flights::{InputRecord, flights};
 use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, TopicInfo, read_all};
 use rivven_tests::process::{ClusterOptions, ProcessCluster, node_binary};
@@ -93,7 +93,7 @@ impl Load {
         let read = async || {
             let none = std::collections::BTreeMap::new();
             let read = read_all(&client, &self.topic.name, &none, LIMIT).await?;
-            let verdict = judge(written, &read);
+            let verdict = compare_records(written, &read);
             let failure = Failure::new(format!("{verdict:?}"));
             verdict.is_clean().then_some(()).ok_or(failure)
         };
@@ -106,7 +106,7 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_to_five_voters_shrinks_and_replaces_a_lost_disk_without_loss() {
-    let mut options = ClusterOptions::patient();
+    let mut options = ClusterOptions::with_long_timeouts();
     options.extra.push_str("    voters: 5\n");
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
     let mut load = Load::new(&cluster).await;
@@ -147,8 +147,8 @@ async fn grow(cluster: &mut ProcessCluster) {
 /// reason.
 async fn shrink(cluster: &mut ProcessCluster) {
     for name in ["node-4", "node-5"] {
-        let said = done(cluster, 1, &["remove-node", name]).await;
-        assert!(said.contains(name), "{said}");
+        let printed = done(cluster, 1, &["remove-node", name]).await;
+        assert!(printed.contains(name), "{printed}");
     }
     let three = ["node-1", "node-2", "node-3"];
     until_role(cluster, 0, &["leader", "voter"], &three).await;

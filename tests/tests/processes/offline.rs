@@ -32,7 +32,7 @@ fn parsed(text: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
-    let started = ProcessCluster::start(ClusterOptions::patient(), LIMIT).await;
+    let started = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
     let mut cluster = started.unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
     pass(
@@ -58,8 +58,13 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
     let lost = (last + 1) % 3;
     let journal = cluster.node(lost).data_dir().join("raft/log.journal");
     std::fs::write(journal, "what a broken disk has left").unwrap();
-    let damage = parsed(&raft(&cluster, lost, "verify --json", 3).await);
-    assert!(damage["problems"][0].as_str().unwrap().contains("journal"));
+    let corruption = parsed(&raft(&cluster, lost, "verify --json", 3).await);
+    assert!(
+        corruption["problems"][0]
+            .as_str()
+            .unwrap()
+            .contains("journal")
+    );
     raft(&cluster, lost, "force-single --yes", 1).await;
 
     run(&cluster, lost, "recover-quorum --yes", 1).await;
@@ -105,22 +110,22 @@ async fn log_verify_fails_for_a_flipped_bit_that_log_inspect_does_not_look_for()
         .unwrap();
 
     let binary = node_binary().await.unwrap();
-    let says = |verb, status, words| {
+    let assert_prints = |verb, status, words| {
         let output = Command::new(&binary)
             .args(["log", verb])
             .arg(dir.path())
             .output()
             .unwrap();
-        let is_said = String::from_utf8_lossy(&output.stdout).contains(words);
+        let is_printed = String::from_utf8_lossy(&output.stdout).contains(words);
         assert!(
-            output.status.code() == Some(status) && is_said,
+            output.status.code() == Some(status) && is_printed,
             "{output:?}"
         );
     };
-    says("verify", 0, "offsets 0..1, durable to 1");
+    assert_prints("verify", 0, "offsets 0..1, durable to 1");
     let mut bytes = batch.bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(logs.join(format!("{partition}/{:020}.log", 0)), bytes).unwrap();
-    says("inspect", 0, "epoch 4 from 0");
-    says("verify", 1, "DAMAGED");
+    assert_prints("inspect", 0, "epoch 4 from 0");
+    assert_prints("verify", 1, "DAMAGED");
 }

@@ -37,7 +37,7 @@ async fn unpack(release: &str) -> (ProcessCluster, Value) {
             ..Ports::free().unwrap()
         })
     };
-    let mut options = ClusterOptions::patient();
+    let mut options = ClusterOptions::with_long_timeouts();
     options.sites = (1..=3).map(site).collect();
     let cluster = ProcessCluster::prepare(options).await.unwrap();
     let archive = workspace_root().join(format!("tests/data/released/{release}.tar.zst"));
@@ -170,7 +170,7 @@ async fn check_topic(cluster: &ProcessCluster, name: &str, expected: &Value) {
     assert_eq!(info.partitions.len(), partitions.len(), "{name}");
     for (index, expected) in partitions.iter().enumerate() {
         // A new leader serves the last records only once its high watermark has caught up.
-        let what = format!("{name}-{index} is whole");
+        let what = format!("{name}-{index} is complete");
         let read = wait::until(&what, LIMIT, async || {
             let start = expected["start"].as_i64().unwrap();
             let found = read_partition(&client, name, index, start).await?;
@@ -210,7 +210,7 @@ async fn append(cluster: &ProcessCluster, name: &str, old: &Value) -> Vec<ReadPa
     ends.collect()
 }
 
-async fn opens_whole(release: &str) {
+async fn opens_without_loss(release: &str) {
     let lock = async || Ok(TcpListener::bind(loopback(CLUSTER_PORT))?);
     let _lock = wait::until("the fixed ports are free", LIMIT * 3, lock)
         .await
@@ -255,5 +255,5 @@ async fn opens_whole(release: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_5c6055e_opens_whole() {
-    opens_whole("5c6055e").await;
+    opens_without_loss("5c6055e").await;
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use rivven_tests::process::{ClusterOptions, ProcessCluster};
 use rivven_tests::{Failure, http};
 
-use super::{LIMIT, pass, says};
+use super::{LIMIT, pass, wait_for_log};
 
 const NEW: &str = "the secret that comes after it";
 
 /// The value of one of a node's metrics.
 async fn metric(cluster: &ProcessCluster, node: usize, name: &str) -> Result<f64, Failure> {
-    let answer = http::get(cluster.node(node).ports.admin, "/metrics").await?;
-    let mut lines = answer.body.lines();
+    let response = http::get(cluster.node(node).ports.admin, "/metrics").await?;
+    let mut lines = response.body.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
     value.ok_or_else(|| Failure::new(format!("no {name}")))
 }
@@ -44,10 +44,12 @@ async fn give_all(cluster: &mut ProcessCluster, secret: &str, previous: &str, ti
 async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     // Nodes only stop cleanly here. With a suspicion timeout longer than any stall of a busy
     // machine, a death is a real flap.
-    let patient = ClusterOptions::patient();
+    let with_long_timeouts = ClusterOptions::with_long_timeouts();
     let options = ClusterOptions {
-        extra: patient.extra.replace("multiplier: 10", "multiplier: 60"),
-        ..patient
+        extra: with_long_timeouts
+            .extra
+            .replace("multiplier: 10", "multiplier: 60"),
+        ..with_long_timeouts
     };
     let cluster = ProcessCluster::start(options.clone(), LIMIT).await;
     let mut cluster = cluster.unwrap_or_else(|failure| panic!("{failure}"));
@@ -56,7 +58,7 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     // An invalid secret is refused and changes nothing.
     let from = cluster.node(0).log().len();
     cluster.node(0).set_secrets("short", "").unwrap();
-    says(&cluster, 0, from, &["not used", "has 5"]).await;
+    wait_for_log(&cluster, 0, from, &["not used", "has 5"]).await;
 
     give_all(&mut cluster, NEW, &options.secret, 1).await;
     give_all(&mut cluster, NEW, "", 2).await;
@@ -68,7 +70,11 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     cluster.wait_ready(LIMIT).await.unwrap();
     assert!(!cluster.node(0).log()[from..].contains("refused"));
     for (node, process) in processes.iter().enumerate().take(2) {
-        assert_eq!(cluster.node(node).pid(), *process, "nobody was restarted");
+        assert_eq!(
+            cluster.node(node).pid(),
+            *process,
+            "the process must not restart"
+        );
         let log = cluster.node(node).log();
         let deaths = log.lines().filter(|line| line.contains("state=dead"));
         assert_eq!(deaths.count(), 0, "{log}");
@@ -79,7 +85,7 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     let from = cluster.node(2).log().len();
     cluster.node(2).set_secret(&options.secret).unwrap();
     cluster.spawn(2).unwrap();
-    says(&cluster, 2, from, &["secret"]).await;
+    wait_for_log(&cluster, 2, from, &["secret"]).await;
     assert!(cluster.node(2).ready().await.is_err());
     cluster.stop(2, Duration::from_secs(20)).await.unwrap();
     for node in 0..2 {

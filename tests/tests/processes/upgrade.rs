@@ -9,7 +9,7 @@ use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
-use rivven_tests::check::judge;
+use rivven_tests::check::compare_records;
 use rivven_tests::flights::{InputRecord, flights};
 use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, Progress, read_all};
 use rivven_tests::process::{ClusterOptions, ProcessCluster};
@@ -125,7 +125,7 @@ async fn upgrade(cluster: &mut ProcessCluster, writers: &[Writer], committed: &A
 async fn rolling_upgrade_under_load_loses_nothing() {
     let released = std::env::var_os("RIVVEN_RELEASED_NODE").map(PathBuf::from);
     let released = released.expect("RIVVEN_RELEASED_NODE names the binary to upgrade from");
-    let cluster = ProcessCluster::prepare(ClusterOptions::patient()).await;
+    let cluster = ProcessCluster::prepare(ClusterOptions::with_long_timeouts()).await;
     let mut cluster = cluster.unwrap();
     (0..3).for_each(|node| cluster.node_mut(node).spawn(&released, false).unwrap());
     cluster.wait_ready(LIMIT).await.unwrap();
@@ -148,7 +148,7 @@ async fn rolling_upgrade_under_load_loses_nothing() {
         let sent = pass(&cluster, writer.task.await.unwrap());
         let read = read_all(&client, topic, &writer.progress.highest_offsets(), LIMIT).await;
         let read = pass(&cluster, read);
-        let verdict = judge(&sent, &read);
+        let verdict = compare_records(&sent, &read);
         println!("{topic}: {} records, {verdict:?}", sent.len());
         assert!(verdict.is_clean(), "{topic}: {verdict:?}");
         partitions.extend(read);

@@ -2,20 +2,20 @@
 
 use rivven_core_types::Address;
 
-use super::backups::Scene;
+use super::backups::Fixture;
 use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn nodes_on_new_addresses_or_on_each_others_are_healthy_within_five_seconds() {
-    let mut scene = Scene::new(3, 3, 2).await;
-    let controller = scene.cluster.controller().unwrap();
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    let controller = fixture.cluster.controller().unwrap();
     for (nodes, swaps) in [
         (vec![controller], false),
         (vec![0, 1, 2], false),
         (vec![0, 1], true),
         (vec![0, 1, 2], true),
     ] {
-        let cluster = &mut scene.cluster;
+        let cluster = &mut fixture.cluster;
         let mut addresses = Vec::new();
         for &n in &nodes {
             cluster.kill(n);
@@ -31,9 +31,9 @@ async fn nodes_on_new_addresses_or_on_each_others_are_healthy_within_five_second
         }
         let is_healthy = cluster.wait(Duration::from_secs(5), all_active).await;
         assert!(is_healthy, "{nodes:?}, swapped: {swaps}");
-        scene.assert_nothing_lost().await;
-        let state = scene.cluster.living().next().unwrap().cluster_state();
-        for node in &scene.cluster.nodes {
+        fixture.assert_nothing_lost().await;
+        let state = fixture.cluster.running().next().unwrap().cluster_state();
+        for node in &fixture.cluster.nodes {
             let name = &node.coordinator.as_ref().unwrap().config().node.name;
             let registered = &state.broker_by_name(name).unwrap().info.cluster_addr;
             assert_eq!(*registered, Address::from(node.address));

@@ -6,13 +6,13 @@ use rivven_core_types::test_util::MemVfs;
 use super::*;
 
 /// A cluster with one topic, and how many records each of its partitions has acknowledged.
-pub(super) struct Scene {
+pub(super) struct Fixture {
     pub(super) cluster: SimCluster,
     pub(super) partitions: Vec<PartitionId>,
     pub(super) written: i32,
 }
 
-impl Scene {
+impl Fixture {
     pub(super) async fn new(nodes: u16, replicas: u32, min_isr: u32) -> Self {
         let cluster = SimCluster::start(nodes, 24).await.unwrap();
         assert!(cluster.wait(LIMIT, all_active).await);
@@ -21,15 +21,15 @@ impl Scene {
             min_isr: Some(min_isr),
             ..SimCluster::topic("kept", 3).unwrap()
         };
-        let any = cluster.living().next().unwrap();
+        let any = cluster.running().next().unwrap();
         let id = any.create_topic(&topic, LIMIT).await.unwrap();
-        let mut scene = Self {
+        let mut fixture = Self {
             cluster,
             partitions: (0..3).map(|index| PartitionId::new(id, index)).collect(),
             written: 0,
         };
-        scene.write(3).await;
-        scene
+        fixture.write(3).await;
+        fixture
     }
 
     pub(super) async fn write(&mut self, count: i32) {
@@ -68,7 +68,7 @@ impl Scene {
                 let state = node.cluster_state();
                 state.partitions().all(|p| p.isr.len() == p.replicas.len())
             };
-            all_active(cluster) && cluster.living().all(in_sync)
+            all_active(cluster) && cluster.running().all(in_sync)
         };
         let describe = |node: &ClusterCoordinator| {
             let failure = node.watch_failure().borrow().clone();
@@ -78,7 +78,7 @@ impl Scene {
         assert!(
             self.cluster.wait(LIMIT, is_healthy).await,
             "{:#?}",
-            self.cluster.living().map(describe).collect::<Vec<_>>()
+            self.cluster.running().map(describe).collect::<Vec<_>>()
         );
     }
 
@@ -98,85 +98,90 @@ impl Scene {
 #[tokio::test(start_paused = true)]
 async fn one_node_restored_while_the_cluster_is_down_loses_nothing() {
     for (min_isr, backup_while_running) in [(2, false), (2, true), (1, false), (1, true)] {
-        let mut scene = Scene::new(3, 3, min_isr).await;
+        let mut fixture = Fixture::new(3, 3, min_isr).await;
         if !backup_while_running {
-            scene.stop(0).await;
+            fixture.stop(0).await;
         }
-        let backup = scene.back_up(0);
+        let backup = fixture.back_up(0);
         if !backup_while_running {
-            scene.cluster.boot(0).await.unwrap();
-            scene.wait_healthy().await;
+            fixture.cluster.boot(0).await.unwrap();
+            fixture.wait_healthy().await;
         }
-        scene.write(10).await;
+        fixture.write(10).await;
         for n in [1, 2, 0] {
-            scene.stop(n).await;
+            fixture.stop(n).await;
         }
-        scene.restore(0, backup).await;
-        scene.cluster.boot(1).await.unwrap();
+        fixture.restore(0, backup).await;
+        fixture.cluster.boot(1).await.unwrap();
         // Only the third node knows the last committed entries, so these two must not elect a leader.
         let leads = |c: &SimCluster| {
-            c.living()
+            c.running()
                 .any(|n| n.raft_status().state == RaftState::Leader)
         };
-        assert!(!scene.cluster.wait(Duration::from_secs(8), leads).await);
-        scene.cluster.boot(2).await.unwrap();
-        scene.assert_nothing_lost().await;
+        assert!(!fixture.cluster.wait(Duration::from_secs(8), leads).await);
+        fixture.cluster.boot(2).await.unwrap();
+        fixture.assert_nothing_lost().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_restored_into_a_running_cluster_catches_up_and_votes_again() {
     for (nodes, was_controller) in [(3, false), (3, true), (2, false)] {
-        let mut scene = Scene::new(nodes, nodes.into(), 2).await;
-        let n = (scene.cluster.controller().unwrap() + usize::from(!was_controller))
+        let mut fixture = Fixture::new(nodes, nodes.into(), 2).await;
+        let n = (fixture.cluster.controller().unwrap() + usize::from(!was_controller))
             % usize::from(nodes);
-        let backup = scene.back_up(n);
-        let any = scene.cluster.living().next().unwrap();
+        let backup = fixture.back_up(n);
+        let any = fixture.cluster.running().next().unwrap();
         let later = NewTopic {
             replication_factor: Some(2),
             ..SimCluster::topic("later", 1).unwrap()
         };
         any.create_topic(&later, LIMIT).await.unwrap();
-        scene.write(10).await;
-        scene.pass(2).await;
-        scene.cluster.kill(n);
-        scene.restore(n, backup).await;
-        scene.assert_nothing_lost().await;
+        fixture.write(10).await;
+        fixture.pass(2).await;
+        fixture.cluster.kill(n);
+        fixture.restore(n, backup).await;
+        fixture.assert_nothing_lost().await;
         assert!(
-            scene
+            fixture
                 .cluster
-                .living()
+                .running()
                 .all(|n| n.raft_status().restarts == 0)
         );
         if nodes == 3 {
-            scene.cluster.kill((n + 1) % 3);
-            scene.write(1).await;
+            fixture.cluster.kill((n + 1) % 3);
+            fixture.write(1).await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_node_stays_stale_when_it_restarts_before_it_has_caught_up() {
-    let mut scene = Scene::new(3, 3, 2).await;
-    let backup = scene.back_up(0);
-    scene.write(10).await;
-    scene.pass(3).await;
-    (0..3).for_each(|n| scene.cluster.kill(n));
-    scene.cluster.nodes[0].disk = backup;
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    let backup = fixture.back_up(0);
+    fixture.write(10).await;
+    fixture.pass(3).await;
+    (0..3).for_each(|n| fixture.cluster.kill(n));
+    fixture.cluster.nodes[0].disk = backup;
     // The node starts alone ten times, and then twice with a peer that detects the backup.
     for round in 0..12 {
         if round == 10 {
-            scene.cluster.boot(1).await.unwrap();
+            fixture.cluster.boot(1).await.unwrap();
         }
-        scene.cluster.boot(0).await.unwrap();
+        fixture.cluster.boot(0).await.unwrap();
         let has_leader = |cluster: &SimCluster| cluster.controller().is_some();
-        assert!(!scene.cluster.wait(Duration::from_secs(5), has_leader).await);
-        scene.cluster.lose_power(0);
+        assert!(
+            !fixture
+                .cluster
+                .wait(Duration::from_secs(5), has_leader)
+                .await
+        );
+        fixture.cluster.lose_power(0);
     }
     for n in [0, 2] {
-        scene.cluster.boot(n).await.unwrap();
+        fixture.cluster.boot(n).await.unwrap();
     }
-    scene.assert_nothing_lost().await;
+    fixture.assert_nothing_lost().await;
 }
 
 /// Backups of running nodes are made one after the other, so all but the last one are stale.
@@ -184,20 +189,20 @@ async fn a_restored_node_stays_stale_when_it_restarts_before_it_has_caught_up() 
 async fn all_nodes_restored_from_one_backup_serve_what_it_holds() {
     for (replicas, seconds_apart) in [(3, 0), (3, 3), (1, 3)] {
         println!("{replicas} replicas, {seconds_apart} s apart");
-        let mut scene = Scene::new(3, replicas, replicas.min(2)).await;
+        let mut fixture = Fixture::new(3, replicas, replicas.min(2)).await;
         let mut backups = Vec::new();
         for n in 0..3 {
-            backups.push(scene.back_up(n));
+            backups.push(fixture.back_up(n));
             if seconds_apart > 0 {
-                scene.pass(seconds_apart).await;
+                fixture.pass(seconds_apart).await;
             }
         }
-        scene.write(5).await;
-        scene.written -= 5;
-        (0..3).for_each(|n| scene.cluster.kill(n));
+        fixture.write(5).await;
+        fixture.written -= 5;
+        (0..3).for_each(|n| fixture.cluster.kill(n));
         for (n, backup) in backups.into_iter().enumerate() {
-            scene.restore(n, backup).await;
+            fixture.restore(n, backup).await;
         }
-        scene.assert_nothing_lost().await;
+        fixture.assert_nothing_lost().await;
     }
 }

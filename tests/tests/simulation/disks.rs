@@ -62,13 +62,13 @@ async fn a_partition_whose_holders_all_lost_a_tail_recovers_once_all_are_back() 
     assert!(cluster.wait(LIMIT, all_active).await);
     cluster.wait(Duration::from_secs(5), |_| false).await;
     let leader_of = |c: &SimCluster| {
-        let state = c.living().next().unwrap().cluster_state();
+        let state = c.running().next().unwrap().cluster_state();
         state.partition(&partition).unwrap().leader
     };
     assert_eq!(
         leader_of(&cluster),
         None,
-        "every holder is lossy, and one is missing"
+        "every replica has lost records, and one is down"
     );
     cluster.boot(2).await.unwrap();
     let led = cluster.wait(LIMIT, |c| leader_of(c).is_some()).await;
@@ -81,7 +81,7 @@ async fn a_partition_whose_holders_all_lost_a_tail_recovers_once_all_are_back() 
 /// The election must compare logs, not take the first member of the last ISR.
 #[tokio::test(start_paused = true)]
 async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an_empty_one() {
-    for [damaged, wiped, torn] in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
+    for [corrupt, wiped, torn] in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
         let recorder = PrometheusBuilder::new().build_recorder();
         let _of_all_nodes = metrics::set_default_local_recorder(&recorder);
         let (mut cluster, partition) = with_twenty_records(3).await;
@@ -89,8 +89,8 @@ async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an
         cluster.wait(Duration::from_secs(11), |_| false).await;
         (0..3).for_each(|n| cluster.kill(n));
         let disk = |n: usize| &cluster.nodes[n].disk;
-        let segment = active_segment(disk(damaged), partition);
-        disk(damaged).flip_bit(&segment, 70, 0).unwrap();
+        let segment = active_segment(disk(corrupt), partition);
+        disk(corrupt).flip_bit(&segment, 70, 0).unwrap();
         disk(wiped).remove_dir_all("/data/logs".as_ref()).unwrap();
         tear_tail(disk(torn), partition);
         // The first node back leaves the ISR, which is still large enough without it.
@@ -98,16 +98,16 @@ async fn an_unclean_election_takes_the_longest_sound_log_and_not_a_damaged_or_an
             cluster.boot(n).await.unwrap();
         }
         assert!(cluster.wait(LIMIT, all_active).await);
-        cluster.boot(damaged).await.unwrap();
+        cluster.boot(corrupt).await.unwrap();
         assert!(cluster.wait(LIMIT, all_active).await);
         let record = |c: &SimCluster| {
-            let state = c.living().next().unwrap().cluster_state();
+            let state = c.running().next().unwrap().cluster_state();
             state.partition(&partition).unwrap().clone()
         };
         let led = cluster.wait(Duration::from_secs(5), |c| record(c).leader.is_some());
-        assert!(!led.await, "the damaged log may have more than the others");
+        assert!(!led.await, "the corrupt log may have more than the others");
 
-        let any = cluster.living().next().unwrap();
+        let any = cluster.running().next().unwrap();
         let elected = any.elect_unclean(partition, LIMIT).await.unwrap();
         assert_eq!(cluster.node_of(elected.leader.unwrap()), Some(torn));
         let healed = cluster.wait(LIMIT, |c| record(c).isr.len() == 3).await;
@@ -137,11 +137,11 @@ async fn a_recovery_takes_the_longest_log_though_it_has_left_the_last_in_sync_se
         for n in [torn, second, third] {
             cluster.boot(n).await.unwrap();
         }
-        let is_whole = |c: &SimCluster| {
-            let state = c.living().next().unwrap().cluster_state();
+        let is_fully_replicated = |c: &SimCluster| {
+            let state = c.running().next().unwrap().cluster_state();
             all_active(c) && state.partition(&partition).unwrap().isr.len() == 3
         };
-        assert!(cluster.wait(LIMIT, is_whole).await);
+        assert!(cluster.wait(LIMIT, is_fully_replicated).await);
         cluster.wait(Duration::from_secs(1), |_| false).await;
         assert_eq!(read(&cluster, partition).await.len(), 20, "node {torn}");
     }
@@ -158,10 +158,10 @@ async fn a_leader_whose_disk_hangs_is_fenced() {
             let state = node.cluster_state();
             state.partition(&partition).unwrap().leader
         };
-        let old = leader_at(cluster.living().next().unwrap());
+        let old = leader_at(cluster.running().next().unwrap());
         let hanging = cluster.node_of(old.unwrap()).unwrap();
         cluster.nodes[hanging].slow_disk(u64::from(u32::MAX));
-        let other = cluster.living().nth((hanging + 1) % 3).unwrap();
+        let other = cluster.running().nth((hanging + 1) % 3).unwrap();
         let has_moved = |_: &SimCluster| leader_at(other).is_some_and(|new| Some(new) != old);
         assert!(cluster.wait(LIMIT, has_moved).await, "partition {index}");
         assert_eq!(write(&cluster, partition, 1, "after").await.get(), 1);
@@ -184,7 +184,7 @@ async fn damage_in_the_active_segment_of_a_running_node_is_found_and_healed() {
         disk.flip_bit(&active_segment(disk, partition), 70, 0)
             .unwrap();
         let is_healed = |c: &SimCluster| {
-            let state = c.living().next().unwrap().cluster_state();
+            let state = c.running().next().unwrap().cluster_state();
             let in_sync = state.partition(&partition).unwrap().isr.len();
             !disk.is_damaged("/data/logs".as_ref()) && in_sync == 3
         };

@@ -1,6 +1,6 @@
 //! A sync that fails, a restart of the process, and then a loss of power.
 
-use super::backups::Scene;
+use super::backups::Fixture;
 use super::*;
 
 fn topic(name: &str) -> NewTopic {
@@ -12,15 +12,15 @@ fn topic(name: &str) -> NewTopic {
 }
 
 /// Makes the only node sync each of its files: for records, for a metadata command, and at a start.
-async fn cause_syncs(scene: &mut Scene) {
+async fn cause_syncs(fixture: &mut Fixture) {
     let (node, timeout) = (
-        scene.cluster.living().next().unwrap(),
+        fixture.cluster.running().next().unwrap(),
         Duration::from_secs(1),
     );
-    let produced = scene.partitions.iter().map(|&partition| {
+    let produced = fixture.partitions.iter().map(|&partition| {
         node.replication().unwrap().produce(Produce {
             partition,
-            batch: batch(scene.written, &scene.written.to_string()),
+            batch: batch(fixture.written, &fixture.written.to_string()),
             acks: Acks::All,
             timeout,
         })
@@ -31,10 +31,10 @@ async fn cause_syncs(scene: &mut Scene) {
         drop(response.await);
     }
     drop(node.create_topic(&topic("during"), timeout).await);
-    if scene.cluster.nodes[0].disk.failed_syncs() == 0 {
-        scene.cluster.kill(0);
-        drop(scene.cluster.boot(0).await);
-        scene.pass(1).await;
+    if fixture.cluster.nodes[0].disk.failed_syncs() == 0 {
+        fixture.cluster.kill(0);
+        drop(fixture.cluster.boot(0).await);
+        fixture.pass(1).await;
     }
 }
 
@@ -42,21 +42,23 @@ async fn cause_syncs(scene: &mut Scene) {
 async fn survives_failed_syncs(pattern: &str, count: u64) {
     for syncs in 0..count {
         let case = format!("{pattern} fails after {syncs} syncs");
-        let mut scene = Scene::new(1, 1, 1).await;
-        scene.cluster.nodes[0].disk.fail_sync_after(pattern, syncs);
-        cause_syncs(&mut scene).await;
-        assert_eq!(scene.cluster.nodes[0].disk.failed_syncs(), 1, "{case}");
+        let mut fixture = Fixture::new(1, 1, 1).await;
+        fixture.cluster.nodes[0]
+            .disk
+            .fail_sync_after(pattern, syncs);
+        cause_syncs(&mut fixture).await;
+        assert_eq!(fixture.cluster.nodes[0].disk.failed_syncs(), 1, "{case}");
 
-        scene.cluster.kill(0);
-        scene.cluster.boot(0).await.unwrap();
-        scene.assert_nothing_lost().await;
-        let (node, after) = (scene.cluster.living().next().unwrap(), topic("after"));
+        fixture.cluster.kill(0);
+        fixture.cluster.boot(0).await.unwrap();
+        fixture.assert_nothing_lost().await;
+        let (node, after) = (fixture.cluster.running().next().unwrap(), topic("after"));
         node.create_topic(&after, LIMIT).await.unwrap();
 
-        scene.cluster.lose_power(0);
-        scene.cluster.boot(0).await.unwrap();
-        scene.assert_nothing_lost().await;
-        let state = scene.cluster.living().next().unwrap().cluster_state();
+        fixture.cluster.lose_power(0);
+        fixture.cluster.boot(0).await.unwrap();
+        fixture.assert_nothing_lost().await;
+        let state = fixture.cluster.running().next().unwrap().cluster_state();
         assert!(state.topic(&after.name).is_some(), "{case}");
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Cuts every link between the nodes in `side` and the others.
-fn cut_off(cluster: &SimCluster, side: &[usize]) {
+fn isolate(cluster: &SimCluster, side: &[usize]) {
     for (a, b) in side
         .iter()
         .flat_map(|a| (0..cluster.nodes.len()).map(move |b| (*a, b)))
@@ -18,9 +18,9 @@ fn cut_off(cluster: &SimCluster, side: &[usize]) {
 #[tokio::test(start_paused = true)]
 async fn a_leader_is_isolated_only_where_it_cannot_commit() {
     let (cluster, _) = with_topic(SimCluster::start(5, 1).await.unwrap()).await;
-    let nodes: Vec<_> = cluster.living().cloned().collect();
+    let nodes: Vec<_> = cluster.running().cloned().collect();
     // Two nodes without a vote, so that the others keep a controller.
-    let three_vote = |c: &SimCluster| c.living().all(|n| n.raft_status().voters.len() == 3);
+    let three_vote = |c: &SimCluster| c.running().all(|n| n.raft_status().voters.len() == 3);
     assert!(cluster.wait(LIMIT, three_vote).await);
     let voters = nodes[0].raft_status().voters;
     let votes = |n: &usize| {
@@ -51,7 +51,7 @@ async fn a_leader_is_isolated_only_where_it_cannot_commit() {
             .await
     );
 
-    cut_off(&cluster, &side);
+    isolate(&cluster, &side);
     let expected = [false, true, false];
     assert!(
         cluster

@@ -13,7 +13,7 @@ fn leader(cluster: &SimCluster, partition: PartitionId) -> usize {
     (0..3).find(leads).unwrap()
 }
 
-fn cut_off(cluster: &SimCluster, node: usize) {
+fn isolate(cluster: &SimCluster, node: usize) {
     for other in (0..3).filter(|n| *n != node) {
         let [here, there] = [node, other].map(|n| cluster.nodes[n].address);
         cluster.network.set_link(here, there, false);
@@ -87,7 +87,7 @@ async fn nats_2_12_1_one_loss_of_power_and_a_partition_leave_no_second_history()
     let partition = partitions[0];
     write_numbers(&cluster, partition, 0..5).await;
     let old = leader(&cluster, partition);
-    cut_off(&cluster, old);
+    isolate(&cluster, old);
     cluster.lose_power((old + 1) % 3);
     assert!(!acknowledges(&cluster, old, partition).await);
     cluster.boot((old + 1) % 3).await.unwrap();
@@ -104,7 +104,7 @@ async fn bufstream_0_1_0_a_write_that_times_out_gets_an_error_and_not_offset_zer
     write_numbers(&cluster, partition, 0..5).await;
     assert_one_history(&cluster, partition, 5).await;
     let old = leader(&cluster, partition);
-    cut_off(&cluster, old);
+    isolate(&cluster, old);
     assert!(!acknowledges(&cluster, old, partition).await);
     write_numbers(&cluster, partition, 3..8).await;
     cluster.network.restore_links();

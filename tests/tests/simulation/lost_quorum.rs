@@ -8,7 +8,7 @@ use rivven_core_types::test_util::{DiskFault, MemVfs};
 use rivven_core_types::{Durability, NodeName, RaftGroupId, Vfs};
 use rivven_metadata::TopicChange;
 
-use super::backups::Scene;
+use super::backups::Fixture;
 use super::*;
 
 const DATA: &str = "/data";
@@ -17,7 +17,7 @@ fn name(n: usize) -> NodeName {
     NodeName::new(format!("node-{}", n + 1)).unwrap()
 }
 
-impl Scene {
+impl Fixture {
     fn node(&self, n: usize) -> &ClusterCoordinator {
         self.cluster.nodes[n].coordinator.as_ref().unwrap()
     }
@@ -101,27 +101,27 @@ async fn an_in_sync_survivor_keeps_every_record_and_the_cluster_grows_back() {
         (1, true, PartitionOutlook::InSync),
         (2, false, PartitionOutlook::InSyncUnlessPowerLost),
     ] {
-        let mut scene = Scene::new(3, 3, 2).await;
+        let mut fixture = Fixture::new(3, 3, 2).await;
         if outlook != PartitionOutlook::InSync {
-            scene.make_replicated().await;
+            fixture.make_replicated().await;
         }
         let lost: Vec<usize> = (0..3).filter(|n| *n != survivor).collect();
-        lost.iter().for_each(|n| scene.cluster.kill(*n));
+        lost.iter().for_each(|n| fixture.cluster.kill(*n));
         if stops_cleanly {
-            scene.pass(5).await;
-            scene.stop(survivor).await;
+            fixture.pass(5).await;
+            fixture.stop(survivor).await;
         }
-        scene.kill_all();
-        scene.recover(survivor, outlook, false).await;
-        scene.wait_led(survivor).await;
-        scene.pass(1).await;
-        for partition in &scene.partitions {
-            let records = read(&scene.cluster, *partition).await;
-            assert_eq!(records.len(), usize::try_from(scene.written).unwrap());
+        fixture.kill_all();
+        fixture.recover(survivor, outlook, false).await;
+        fixture.wait_led(survivor).await;
+        fixture.pass(1).await;
+        for partition in &fixture.partitions {
+            let records = read(&fixture.cluster, *partition).await;
+            assert_eq!(records.len(), usize::try_from(fixture.written).unwrap());
         }
-        scene.replace(survivor, &lost).await;
-        scene.assert_nothing_lost().await;
-        scene.assert_three_voters(survivor).await;
+        fixture.replace(survivor, &lost).await;
+        fixture.assert_nothing_lost().await;
+        fixture.assert_three_voters(survivor).await;
     }
 }
 
@@ -131,28 +131,28 @@ async fn partitions_that_may_lack_records_stay_offline_until_the_loss_is_accepte
         PartitionOutlook::Behind,
         PartitionOutlook::InSyncUnlessPowerLost,
     ] {
-        let mut scene = Scene::new(3, 3, 2).await;
+        let mut fixture = Fixture::new(3, 3, 2).await;
         if outlook == PartitionOutlook::Behind {
-            scene.stop(0).await;
-            scene.write(2).await;
-            scene.written -= 2;
+            fixture.stop(0).await;
+            fixture.write(2).await;
+            fixture.written -= 2;
         } else {
-            scene.make_replicated().await;
-            scene.pass(3).await;
-            scene.cluster.lose_power(0);
+            fixture.make_replicated().await;
+            fixture.pass(3).await;
+            fixture.cluster.lose_power(0);
         }
-        scene.kill_all();
-        scene.recover(0, outlook, false).await;
-        scene.pass(15).await;
-        assert!(scene.node(0).session().is_active());
-        assert_eq!(scene.node(0).cluster_state().leaderless().count(), 3);
+        fixture.kill_all();
+        fixture.recover(0, outlook, false).await;
+        fixture.pass(15).await;
+        assert!(fixture.node(0).session().is_active());
+        assert_eq!(fixture.node(0).cluster_state().leaderless().count(), 3);
 
-        scene.cluster.kill(0);
-        scene.plan(0, &[]).apply(true).unwrap();
-        scene.cluster.boot(0).await.unwrap();
-        scene.wait_led(0).await;
-        scene.replace(0, &[1, 2]).await;
-        scene.assert_nothing_lost().await;
+        fixture.cluster.kill(0);
+        fixture.plan(0, &[]).apply(true).unwrap();
+        fixture.cluster.boot(0).await.unwrap();
+        fixture.wait_led(0).await;
+        fixture.replace(0, &[1, 2]).await;
+        fixture.assert_nothing_lost().await;
     }
 }
 
@@ -160,119 +160,128 @@ async fn partitions_that_may_lack_records_stay_offline_until_the_loss_is_accepte
 #[tokio::test(start_paused = true)]
 async fn two_survivors_wait_for_each_other_and_continue_from_the_longer_log() {
     for lags in [0, 1] {
-        let mut scene = Scene::new(5, 5, 2).await;
-        scene.assert_three_voters(0).await;
-        let status = scene.node(0).raft_status();
+        let mut fixture = Fixture::new(5, 5, 2).await;
+        fixture.assert_three_voters(0).await;
+        let status = fixture.node(0).raft_status();
         let number = |node: &NodeName| (0..5).find(|n| name(*n) == *node).unwrap();
         let survivors = [&status.voters[2], &status.learners[0]].map(|m| number(&m.name));
         let (behind, ahead) = (survivors[lags], survivors[1 - lags]);
-        scene.cluster.kill(behind);
-        scene.write(2).await;
+        fixture.cluster.kill(behind);
+        fixture.write(2).await;
         let late = SimCluster::topic("late", 1).unwrap();
         let late = NewTopic {
             replication_factor: Some(4),
             ..late
         };
-        scene.node(ahead).create_topic(&late, LIMIT).await.unwrap();
-        scene.kill_all();
+        fixture
+            .node(ahead)
+            .create_topic(&late, LIMIT)
+            .await
+            .unwrap();
+        fixture.kill_all();
 
         // Twice, which must not make its log look newer.
-        scene.plan(behind, &survivors).apply(false).unwrap();
-        scene.plan(behind, &survivors).apply(false).unwrap();
+        fixture.plan(behind, &survivors).apply(false).unwrap();
+        fixture.plan(behind, &survivors).apply(false).unwrap();
         for n in survivors {
-            scene.cluster.boot(n).await.unwrap();
+            fixture.cluster.boot(n).await.unwrap();
         }
         let has_leader = |cluster: &SimCluster| cluster.controller().is_some();
-        assert!(!scene.cluster.wait(Duration::from_secs(3), has_leader).await);
-        scene.cluster.kill(ahead);
-        scene.plan(ahead, &survivors).apply(false).unwrap();
-        scene.cluster.boot(ahead).await.unwrap();
-        scene.wait_led(behind).await;
         assert!(
-            scene
+            !fixture
+                .cluster
+                .wait(Duration::from_secs(3), has_leader)
+                .await
+        );
+        fixture.cluster.kill(ahead);
+        fixture.plan(ahead, &survivors).apply(false).unwrap();
+        fixture.cluster.boot(ahead).await.unwrap();
+        fixture.wait_led(behind).await;
+        assert!(
+            fixture
                 .node(behind)
                 .cluster_state()
                 .topic(&late.name)
                 .is_some()
         );
-        scene.write(1).await;
+        fixture.write(1).await;
         let lost: Vec<usize> = (0..5).filter(|n| !survivors.contains(n)).collect();
-        scene.replace(ahead, &lost).await;
-        scene.assert_nothing_lost().await;
-        scene.assert_three_voters(ahead).await;
+        fixture.replace(ahead, &lost).await;
+        fixture.assert_nothing_lost().await;
+        fixture.assert_three_voters(ahead).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_does_not_start_after_an_interrupted_recovery_until_that_is_repeated() {
-    let mut scene = Scene::new(3, 3, 2).await;
-    scene.kill_all();
-    let (plan, disk) = (scene.plan(0, &[]), scene.cluster.nodes[0].disk.clone());
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    fixture.kill_all();
+    let (plan, disk) = (fixture.plan(0, &[]), fixture.cluster.nodes[0].disk.clone());
     disk.inject("log.redb", DiskFault::FailWrite);
     plan.apply(false).unwrap_err();
     disk.heal();
     let voters = |plan: RecoveryPlan| plan.groups.into_iter().map(|group| group.voters.len());
-    assert!(voters(scene.plan(0, &[])).eq([3, 1]));
-    let refused = scene.cluster.boot(0).await.unwrap_err();
+    assert!(voters(fixture.plan(0, &[])).eq([3, 1]));
+    let refused = fixture.cluster.boot(0).await.unwrap_err();
     assert!(matches!(refused, CoordinatorError::RecoveryInterrupted));
-    scene.cluster.lose_power(0);
-    scene.recover(0, PartitionOutlook::InSync, false).await;
-    scene.wait_led(0).await;
+    fixture.cluster.lose_power(0);
+    fixture.recover(0, PartitionOutlook::InSync, false).await;
+    fixture.wait_led(0).await;
 }
 
 /// The two lost nodes are a majority of the former voters, and have continued without the survivor.
 #[tokio::test(start_paused = true)]
 async fn lost_nodes_that_come_back_stop_and_change_nothing() {
     for were_only_partitioned in [false, true] {
-        let mut scene = Scene::new(3, 3, 2).await;
-        scene.cluster.kill(0);
-        scene.write(2).await;
-        scene.written -= 2;
-        let issued = scene.node(1).next_producer_id(LIMIT).await.unwrap();
+        let mut fixture = Fixture::new(3, 3, 2).await;
+        fixture.cluster.kill(0);
+        fixture.write(2).await;
+        fixture.written -= 2;
+        let issued = fixture.node(1).next_producer_id(LIMIT).await.unwrap();
         for n in [1, 2] {
-            let [a, b] = [0, n].map(|n| scene.cluster.nodes[n].address);
-            scene.cluster.network.set_link(a, b, false);
+            let [a, b] = [0, n].map(|n| fixture.cluster.nodes[n].address);
+            fixture.cluster.network.set_link(a, b, false);
             if !were_only_partitioned {
-                scene.cluster.kill(n);
+                fixture.cluster.kill(n);
             }
         }
         for group in [RaftGroupId::METADATA, RaftGroupId::GROUPS] {
-            force_single(&scene.disk(0), Path::new(DATA), group).unwrap();
+            force_single(&fixture.disk(0), Path::new(DATA), group).unwrap();
         }
-        scene.cluster.boot(0).await.unwrap();
-        scene.wait_led(0).await;
-        assert!(scene.node(0).next_producer_id(LIMIT).await.unwrap() > issued);
-        let term = scene.node(0).raft_status().term;
-        scene.cluster.network.restore_links();
+        fixture.cluster.boot(0).await.unwrap();
+        fixture.wait_led(0).await;
+        assert!(fixture.node(0).next_producer_id(LIMIT).await.unwrap() > issued);
+        let term = fixture.node(0).raft_status().term;
+        fixture.cluster.network.restore_links();
         for n in [1, 2] {
             if !were_only_partitioned {
-                scene.cluster.boot(n).await.unwrap();
+                fixture.cluster.boot(n).await.unwrap();
             }
         }
         for n in [1, 2] {
-            scene.assert_excluded(n).await;
+            fixture.assert_excluded(n).await;
         }
-        assert_eq!(scene.node(0).raft_status().term, term);
-        (1..3).for_each(|n| scene.cluster.kill(n));
-        scene.replace(0, &[1, 2]).await;
-        scene.assert_nothing_lost().await;
+        assert_eq!(fixture.node(0).raft_status().term, term);
+        (1..3).for_each(|n| fixture.cluster.kill(n));
+        fixture.replace(0, &[1, 2]).await;
+        fixture.assert_nothing_lost().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_survivor_that_is_known_to_be_an_older_copy_is_not_taken_for_in_sync() {
-    let mut scene = Scene::new(3, 3, 2).await;
-    let backup = scene.back_up(0);
-    scene.write(2).await;
-    scene.written -= 2;
-    scene.pass(3).await;
-    scene.kill_all();
-    scene.cluster.boot(1).await.unwrap();
-    scene.restore(0, backup).await;
-    scene.pass(5).await;
-    scene.kill_all();
-    scene.recover(0, PartitionOutlook::Incomplete, true).await;
-    scene.wait_led(0).await;
-    scene.replace(0, &[1, 2]).await;
-    scene.assert_nothing_lost().await;
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    let backup = fixture.back_up(0);
+    fixture.write(2).await;
+    fixture.written -= 2;
+    fixture.pass(3).await;
+    fixture.kill_all();
+    fixture.cluster.boot(1).await.unwrap();
+    fixture.restore(0, backup).await;
+    fixture.pass(5).await;
+    fixture.kill_all();
+    fixture.recover(0, PartitionOutlook::Incomplete, true).await;
+    fixture.wait_led(0).await;
+    fixture.replace(0, &[1, 2]).await;
+    fixture.assert_nothing_lost().await;
 }

@@ -25,7 +25,7 @@ async fn batches_with_wrong_timestamps_are_kept_for_the_retention_time_and_then_
         },
         ..SimCluster::topic("retained", kinds.len().try_into().unwrap()).unwrap()
     };
-    let any = cluster.living().next().unwrap();
+    let any = cluster.running().next().unwrap();
     let id = any.create_topic(&topic, LIMIT).await.unwrap();
     let began = tokio::time::Instant::now();
     for (index, kind) in (0..).zip(&kinds) {
@@ -39,7 +39,9 @@ async fn batches_with_wrong_timestamps_are_kept_for_the_retention_time_and_then_
     }
     // The kind of each replica that has deleted its record.
     let emptied = |cluster: &SimCluster| -> Vec<Timestamps> {
-        let managers = cluster.living().filter_map(ClusterCoordinator::replication);
+        let managers = cluster
+            .running()
+            .filter_map(ClusterCoordinator::replication);
         let statuses = managers.flat_map(|manager| manager.statuses());
         let emptied = statuses.filter(|status| status.log_start > Offset::ZERO);
         emptied

@@ -18,26 +18,26 @@ fn topic(n: usize) -> NewTopic {
 /// Five nodes of which three vote.
 async fn five(seed: u64) -> SimCluster {
     let (cluster, _) = with_topic(SimCluster::start(5, seed).await.unwrap()).await;
-    let three_vote = |c: &SimCluster| c.living().all(|n| n.raft_status().voters.len() == 3);
+    let three_vote = |c: &SimCluster| c.running().all(|n| n.raft_status().voters.len() == 3);
     assert!(cluster.wait(LIMIT, three_vote).await);
     cluster
 }
 
 /// Waits until all nodes have applied the same index.
-async fn level(cluster: &SimCluster) {
+async fn wait_until_applied(cluster: &SimCluster) {
     let agree = |c: &SimCluster| {
-        let applied: Vec<_> = c.living().map(|n| n.cluster_state().applied()).collect();
+        let applied: Vec<_> = c.running().map(|n| n.cluster_state().applied()).collect();
         applied.iter().all(|index| *index == applied[0])
     };
     assert!(cluster.wait(LIMIT, agree).await);
 }
 
 async fn create_three(cluster: &SimCluster, topic: impl Fn(usize) -> NewTopic) {
-    let any = cluster.living().next().unwrap();
+    let any = cluster.running().next().unwrap();
     for n in 0..3 {
         any.create_topic(&topic(n), LIMIT).await.unwrap();
     }
-    level(cluster).await;
+    wait_until_applied(cluster).await;
 }
 
 /// Three nodes send a request, each for its own topic. The controller replicates the entries and
@@ -50,7 +50,7 @@ async fn all_succeed<T: std::fmt::Debug>(
         stalled_kind: Some((RpcKind::RAFT_APPEND, 300)),
         ..Weather::default()
     });
-    let others = cluster.living().filter(|node| !node.health().is_leader);
+    let others = cluster.running().filter(|node| !node.health().is_leader);
     let others: Vec<_> = others.collect();
     let controller = &cluster.nodes[cluster.controller().unwrap()];
     controller.disk.inject("raft", DiskFault::FailSync);
@@ -59,7 +59,7 @@ async fn all_succeed<T: std::fmt::Debug>(
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_creator_of_a_topic_is_never_told_that_it_exists() {
+async fn a_retried_topic_creation_succeeds() {
     for seed in SEEDS {
         let cluster = five(seed).await;
         all_succeed(&cluster, async |node, topic| {
@@ -70,7 +70,7 @@ async fn the_only_creator_of_a_topic_is_never_told_that_it_exists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_alone_deletes_a_topic_is_never_told_that_there_is_none() {
+async fn a_retried_topic_deletion_succeeds() {
     for seed in SEEDS {
         let cluster = five(seed).await;
         create_three(&cluster, topic).await;
@@ -85,7 +85,7 @@ async fn who_alone_deletes_a_topic_is_never_told_that_there_is_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_alone_adds_partitions_is_never_told_that_they_are_there() {
+async fn a_retried_addition_of_partitions_succeeds() {
     for seed in SEEDS {
         let cluster = five(seed).await;
         create_three(&cluster, topic).await;
@@ -100,7 +100,7 @@ async fn who_alone_adds_partitions_is_never_told_that_they_are_there() {
 
 /// The reassignment only removes a replica, so cancelling it changes no epoch.
 #[tokio::test(start_paused = true)]
-async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
+async fn a_retried_cancellation_of_a_reassignment_succeeds() {
     for seed in SEEDS {
         let mut cluster = five(seed).await;
         let name_of = |node: &ClusterCoordinator| node.config().node.name.clone();
@@ -108,7 +108,7 @@ async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
             let voters = node.raft_status().voters;
             voters.iter().any(|voter| voter.name == name_of(node))
         };
-        let (voters, learners): (Vec<_>, Vec<_>) = cluster.living().partition(votes);
+        let (voters, learners): (Vec<_>, Vec<_>) = cluster.running().partition(votes);
         let holders = [voters[0], voters[1], learners[0]];
         let replicas = holders.map(|node| node.session().local.unwrap().id);
         let target = [holders[0], holders[2]].map(name_of);
@@ -122,11 +122,11 @@ async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
         cluster.kill(cluster.node_of(replicas[2]).unwrap());
         assert!(cluster.wait(LIMIT, all_active).await);
         let names: [TopicName; 3] = [0, 1, 2].map(|n| topic(n).name);
-        let any = cluster.living().next().unwrap();
+        let any = cluster.running().next().unwrap();
         for name in &names {
             any.reassign(name, 0, Some(&target), LIMIT).await.unwrap();
         }
-        level(&cluster).await;
+        wait_until_applied(&cluster).await;
         assert_eq!(any.cluster_state().reassignments().count(), 3);
         all_succeed(&cluster, async |node, topic| {
             node.reassign(&topic.name, 0, None, LIMIT).await
@@ -139,7 +139,7 @@ async fn who_alone_cancels_a_reassignment_is_never_told_that_there_is_none() {
 async fn a_new_node_under_a_drained_and_removed_name_is_given_replicas() {
     let mut cluster = SimCluster::start_and_join(3, 1, 5).await.unwrap();
     assert!(cluster.wait(LIMIT, all_active).await);
-    let admin = cluster.living().next().unwrap().clone();
+    let admin = cluster.running().next().unwrap().clone();
     let name: rivven_core_types::NodeName = "node-4".parse().unwrap();
     admin.set_draining(&name, true, LIMIT).await.unwrap();
     cluster.kill(3);

@@ -30,7 +30,7 @@ const RAFT_BENCH: &str = "rivven-raft-bench";
 const TESTS: &str = "rivven-tests";
 
 /// Whether `package` may depend on `other`; `None` if `package` belongs to no layer.
-fn may_see(package: &str, other: &str) -> Option<bool> {
+fn may_depend_on(package: &str, other: &str) -> Option<bool> {
     let sibling = SIBLINGS.contains(&other);
     Some(match package {
         CORE | "xtask" => false,
@@ -57,10 +57,10 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
     let mut find = |place: &str, text: String| findings.push(Finding::new(RULE, place, text));
     for package in packages {
         let name = package.name.as_str();
-        if may_see(name, CORE).is_none() {
+        if may_depend_on(name, CORE).is_none() {
             find(
                 name,
-                "has no place in the layers: give it one in the tidy rule".to_owned(),
+                "belongs to no layer: add it to xtask/src/tidy/edges.rs".to_owned(),
             );
             continue;
         }
@@ -82,7 +82,7 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
             let for_examples = SIBLINGS.contains(&name) && EXAMPLE_PARTS.contains(&other);
             let tests_only = dependency.kind == Kind::Dev
                 && (harnessed || for_examples || (other == CORE && name != CORE));
-            if !tests_only && may_see(name, other) != Some(true) {
+            if !tests_only && may_depend_on(name, other) != Some(true) {
                 let kind = match dependency.kind {
                     Kind::Normal => "depends on",
                     Kind::Dev => "depends in its tests on",
@@ -90,7 +90,7 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
                 };
                 find(
                     name,
-                    format!("{kind} {other}, which its layer must not see"),
+                    format!("{kind} {other}, which its layer does not allow"),
                 );
             }
             let test_util = dependency.features.iter().any(|f| f == "test-util");

@@ -11,7 +11,7 @@ pub(super) struct Masks {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sort {
+enum Kind {
     Code,
     Comment,
     Text,
@@ -23,13 +23,13 @@ pub(super) fn split(source: &str) -> Masks {
     let mut masks = Masks::default();
     let mut at = 0;
     while at < chars.len() {
-        let (sort, length) = next(&chars, at);
+        let (kind, length) = next(&chars, at);
         let end = chars.len().min(at + length.max(1));
         for c in chars.get(at..end).unwrap_or_default() {
             let blank = if *c == '\n' { '\n' } else { ' ' };
-            let is = |wanted| if sort == wanted { *c } else { blank };
-            masks.code.push(is(Sort::Code));
-            masks.comments.push(is(Sort::Comment));
+            let is = |wanted| if kind == wanted { *c } else { blank };
+            masks.code.push(is(Kind::Code));
+            masks.comments.push(is(Kind::Comment));
         }
         at = end;
     }
@@ -37,24 +37,24 @@ pub(super) fn split(source: &str) -> Masks {
 }
 
 /// The kind of token that starts at `at`, and its length in characters.
-fn next(chars: &[char], at: usize) -> (Sort, usize) {
+fn next(chars: &[char], at: usize) -> (Kind, usize) {
     let rest = chars.get(at..).unwrap_or_default();
     let after_word = at > 0
         && chars
             .get(at - 1)
             .is_some_and(|c| c.is_alphanumeric() || *c == '_');
     match rest {
-        ['/', '/', ..] => (Sort::Comment, count_until(rest, |c| c == '\n')),
-        ['/', '*', ..] => (Sort::Comment, block_comment(rest)),
-        ['"', ..] => (Sort::Text, string(rest)),
+        ['/', '/', ..] => (Kind::Comment, count_until(rest, |c| c == '\n')),
+        ['/', '*', ..] => (Kind::Comment, block_comment(rest)),
+        ['"', ..] => (Kind::Text, string(rest)),
         ['r', '"' | '#', ..] | ['b' | 'c', 'r', '"' | '#', ..] if !after_word => {
-            raw_string(rest).map_or((Sort::Code, 1), |length| (Sort::Text, length))
+            raw_string(rest).map_or((Kind::Code, 1), |length| (Kind::Text, length))
         }
         ['\'', ..] => match character(rest) {
-            Some(length) => (Sort::Text, length),
-            None => (Sort::Code, 1),
+            Some(length) => (Kind::Text, length),
+            None => (Kind::Code, 1),
         },
-        _ => (Sort::Code, 1),
+        _ => (Kind::Code, 1),
     }
 }
 

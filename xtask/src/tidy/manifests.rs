@@ -20,7 +20,7 @@ fn lines(toml: &str) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-fn says(toml: &str, table: &str, line: &str) -> bool {
+fn has_line(toml: &str, table: &str, line: &str) -> bool {
     lines(toml).any(|(t, l)| t == table && l == line)
 }
 
@@ -53,7 +53,7 @@ fn check_package(package: &Package, toml: &str) -> Vec<Finding> {
         ("package", "edition.workspace=true"),
         ("package", "version.workspace=true"),
     ] {
-        if !says(toml, table, line) {
+        if !has_line(toml, table, line) {
             let text = format!("[{table}] lacks {line}");
             findings.push(Finding::new("manifest", &package.name, text));
         }
@@ -78,8 +78,8 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
     }
     for profile in profiles {
         // Each profile states it, so that a reader need not follow the inheritance.
-        let unwinds =
-            says(root, &profile, "panic=\"unwind\"") || says(config, &profile, "panic=\"unwind\"");
+        let unwinds = has_line(root, &profile, "panic=\"unwind\"")
+            || has_line(config, &profile, "panic=\"unwind\"");
         if !unwinds {
             find(format!("[{profile}] lacks panic = \"unwind\""));
         }

@@ -99,7 +99,7 @@ impl LogReport {
 
 /// The outcome of an append, as its producer knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum AppendOutcome {
     Unknown,
     Acked,
     Refused,
@@ -112,7 +112,7 @@ const NOWHERE: i64 = -1;
 #[derive(Debug, Clone, Copy)]
 struct Sent {
     partition: u32,
-    fate: Fate,
+    outcome: AppendOutcome,
     /// The offset in its acknowledgement.
     acked_at: i64,
     /// The offset at which it was first read.
@@ -156,7 +156,7 @@ impl AppendLog {
         let number = self.sent_by(producer);
         self.producers.entry(producer).or_default().push(Sent {
             partition,
-            fate: Fate::Unknown,
+            outcome: AppendOutcome::Unknown,
             acked_at: NOWHERE,
             read_at: NOWHERE,
         });
@@ -185,7 +185,7 @@ impl AppendLog {
             });
             return;
         };
-        sent.fate = Fate::Acked;
+        sent.outcome = AppendOutcome::Acked;
         let (partition, read_at) = (sent.partition, sent.read_at);
         if at == NOWHERE {
             return;
@@ -203,7 +203,7 @@ impl AppendLog {
     pub fn refused(&mut self, stamp: Stamp) {
         self.report.refused += 1;
         if let Some(sent) = self.sent(stamp) {
-            sent.fate = Fate::Refused;
+            sent.outcome = AppendOutcome::Refused;
         }
     }
 
@@ -266,7 +266,7 @@ impl AppendLog {
         };
         let Sent {
             partition: wanted,
-            fate,
+            outcome,
             acked_at,
             read_at,
         } = *sent;
@@ -286,7 +286,7 @@ impl AppendLog {
                 sent.read_at = offset;
             }
             self.report.read += 1;
-            if fate == Fate::Refused {
+            if outcome == AppendOutcome::Refused {
                 self.report.add(Anomaly::AbortedRead, where_from);
             }
             if acked_at != NOWHERE && acked_at != offset {
@@ -332,7 +332,7 @@ impl AppendLog {
 
     /// Runs the final checks and returns the report.
     pub fn finish(mut self) -> LogReport {
-        self.judge_skips();
+        self.check_skips();
         // The last known offset of each producer in each partition.
         let mut last: BTreeMap<(u32, u32), (u32, i64)> = BTreeMap::new();
         for (producer, all) in &self.producers {
@@ -346,7 +346,7 @@ impl AppendLog {
                 let read_end = state.map_or(0, |state| state.read_end);
                 let complete = state.is_some_and(|state| state.complete);
                 let is_behind = sent.acked_at != NOWHERE && sent.acked_at < read_end;
-                let is_acked = sent.fate == Fate::Acked;
+                let is_acked = sent.outcome == AppendOutcome::Acked;
                 if is_acked && sent.read_at == NOWHERE && (complete || is_behind) {
                     self.report.add(Anomaly::LostWrite, || {
                         let at = sent.acked_at;
@@ -373,7 +373,7 @@ impl AppendLog {
         self.report
     }
 
-    fn judge_skips(&mut self) {
+    fn check_skips(&mut self) {
         for skip in std::mem::take(&mut self.skips) {
             let Skip {
                 consumer,

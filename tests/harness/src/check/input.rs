@@ -30,7 +30,7 @@ impl Verdict {
 }
 
 /// Compares everything that was read with everything that was written.
-pub fn judge(written: &[InputRecord], read: &[ReadPartition]) -> Verdict {
+pub fn compare_records(written: &[InputRecord], read: &[ReadPartition]) -> Verdict {
     let mut places: BTreeMap<(Option<&str>, &str), VecDeque<usize>> = BTreeMap::new();
     for (place, record) in written.iter().enumerate() {
         let identity = (record.key.as_deref(), record.value.as_str());
@@ -159,13 +159,13 @@ mod tests {
             read(0, &[("a", "1"), ("a", "2"), ("a", "2")]),
             read(1, &[("b", "1"), ("b", "3")]),
         ];
-        assert!(judge(&input, &same).is_clean());
+        assert!(compare_records(&input, &same).is_clean());
         let lost = [
             read(0, &[("a", "1"), ("a", "2")]),
             read(1, &[("b", "1"), ("b", "3")]),
         ];
         assert_eq!(
-            judge(&input, &lost),
+            compare_records(&input, &lost),
             Verdict {
                 lost: 1,
                 ..Verdict::default()
@@ -176,7 +176,7 @@ mod tests {
             read(1, &[("b", "1"), ("b", "3")]),
         ];
         assert_eq!(
-            judge(&input, &twice),
+            compare_records(&input, &twice),
             Verdict {
                 duplicates: 1,
                 ..Verdict::default()
@@ -187,7 +187,7 @@ mod tests {
             read(1, &[("b", "1"), ("b", "3")]),
         ];
         assert_eq!(
-            judge(&input, &swapped),
+            compare_records(&input, &swapped),
             Verdict {
                 order_violations: 1,
                 ..Verdict::default()
@@ -202,12 +202,12 @@ mod tests {
             read(0, &[("", "1"), ("", "3")]),
             read(1, &[("", "2"), ("", "4")]),
         ];
-        assert!(judge(&input, &right).is_clean());
+        assert!(compare_records(&input, &right).is_clean());
         let wrong = [
             read(0, &[("", "3"), ("", "1")]),
             read(1, &[("", "2"), ("", "4")]),
         ];
-        assert_eq!(judge(&input, &wrong).order_violations, 1);
+        assert_eq!(compare_records(&input, &wrong).order_violations, 1);
     }
 
     /// A data directory whose log of partition 0 holds these values, one batch each.

@@ -17,7 +17,7 @@ pub trait Model {
     /// An operation on the object.
     type Op: Debug;
     /// The response to an operation.
-    type Answer: Debug;
+    type Response: Debug;
 
     /// The initial state.
     fn initial(&self) -> Self::State;
@@ -28,7 +28,7 @@ pub trait Model {
         &self,
         state: &Self::State,
         op: &Self::Op,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State>;
 }
 
@@ -45,7 +45,7 @@ pub struct Operation<O, A> {
 }
 
 /// What clients did to one object, in no particular order.
-pub type History<M> = Vec<Operation<<M as Model>::Op, <M as Model>::Answer>>;
+pub type History<M> = Vec<Operation<<M as Model>::Op, <M as Model>::Response>>;
 
 /// What a check found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Outcome {
 /// same time count as concurrent.
 pub fn check_linearizable<M: Model>(
     model: &M,
-    history: &[Operation<M::Op, M::Answer>],
+    history: &[Operation<M::Op, M::Response>],
     max_steps: u64,
 ) -> Outcome {
     Search::new(model, history).run(max_steps)
@@ -129,14 +129,14 @@ struct Event {
 
 struct Search<'a, M: Model> {
     model: &'a M,
-    history: &'a [Operation<M::Op, M::Answer>],
+    history: &'a [Operation<M::Op, M::Response>],
     events: Vec<Event>,
     /// How many returns are still in the list. At zero the history is linearized.
     returns: usize,
 }
 
 impl<'a, M: Model> Search<'a, M> {
-    fn new(model: &'a M, history: &'a [Operation<M::Op, M::Answer>]) -> Self {
+    fn new(model: &'a M, history: &'a [Operation<M::Op, M::Response>]) -> Self {
         // (time, is a return, operation). At equal times, calls sort before returns.
         let mut order = Vec::with_capacity(history.len() * 2);
         for (index, operation) in history.iter().enumerate() {
@@ -247,8 +247,8 @@ impl<'a, M: Model> Search<'a, M> {
                 }
                 steps += 1;
                 let Operation { op, returned, .. } = &self.history[operation];
-                let answer = returned.as_ref().map(|(answer, _)| answer);
-                if let Some(after) = self.model.step(&state, op, answer) {
+                let response = returned.as_ref().map(|(response, _)| response);
+                if let Some(after) = self.model.step(&state, op, response) {
                     done.insert(operation);
                     if seen.insert((done.key(), after.clone())) {
                         stack.push((at, std::mem::replace(&mut state, after)));

@@ -31,13 +31,13 @@ pub enum RegisterResult {
 impl Model for Register {
     type State = u64;
     type Op = RegisterOp;
-    type Answer = RegisterResult;
+    type Response = RegisterResult;
 
     fn initial(&self) -> u64 {
         0
     }
 
-    fn step(&self, state: &u64, op: &RegisterOp, answer: Option<&RegisterResult>) -> Option<u64> {
+    fn step(&self, state: &u64, op: &RegisterOp, response: Option<&RegisterResult>) -> Option<u64> {
         let (after, right) = match *op {
             RegisterOp::Read => (*state, RegisterResult::Value(*state)),
             RegisterOp::Write(value) => (value, RegisterResult::Written),
@@ -47,7 +47,9 @@ impl Model for Register {
                 (after, RegisterResult::Swapped(swaps))
             }
         };
-        answer.is_none_or(|given| *given == right).then_some(after)
+        response
+            .is_none_or(|given| *given == right)
+            .then_some(after)
     }
 }
 
@@ -67,14 +69,14 @@ pub enum CreateResult {
 impl Model for CreateOnce {
     type State = bool;
     type Op = ();
-    type Answer = CreateResult;
+    type Response = CreateResult;
 
     fn initial(&self) -> bool {
         false
     }
 
-    fn step(&self, taken: &bool, (): &(), answer: Option<&CreateResult>) -> Option<bool> {
-        match answer {
+    fn step(&self, taken: &bool, (): &(), response: Option<&CreateResult>) -> Option<bool> {
+        match response {
             Some(CreateResult::Created) => (!taken).then_some(true),
             Some(CreateResult::Exists) => taken.then_some(true),
             None => Some(true),

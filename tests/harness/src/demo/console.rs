@@ -2,7 +2,7 @@
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "the demo speaks to a person"
+    reason = "the demo prints its progress"
 )]
 
 use std::io::{IsTerminal, Write as _};
@@ -18,7 +18,7 @@ const PLAIN_STEP: usize = 10;
 
 /// Prints events with the time since its creation.
 #[derive(Debug)]
-pub struct Teller {
+pub struct Console {
     started: Instant,
     bar: Mutex<Bar>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Position {
     pub(super) elapsed: Duration,
 }
 
-impl Teller {
+impl Console {
     /// Begins the timeline.
     pub fn new() -> Self {
         let is_terminal = std::io::stderr().is_terminal();
@@ -114,7 +114,7 @@ impl Teller {
     }
 }
 
-impl Default for Teller {
+impl Default for Console {
     fn default() -> Self {
         Self::new()
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::console::{Position, Teller};
+use super::console::{Console, Position};
 use crate::failure::Failure;
 use crate::flights::InputRecord;
 use crate::kafka::Producer;
@@ -82,7 +82,7 @@ pub(super) async fn feed(
     mut producer: Producer,
     records: Arc<Vec<InputRecord>>,
     pace: Arc<Pace>,
-    teller: Arc<Teller>,
+    console: Arc<Console>,
 ) -> Result<Producer, Failure> {
     let progress = producer.progress();
     let started = Instant::now();
@@ -93,7 +93,7 @@ pub(super) async fn feed(
             let now = Instant::now();
             credit += pace.credit(now - last);
             last = now;
-            teller.progress(Position {
+            console.progress(Position {
                 acked: progress.acked(),
                 records: records.len(),
                 in_flight: progress.in_flight(None),

@@ -1,12 +1,12 @@
 //! `--keep`: leaves the cluster running for the user.
 
-use super::console::Teller;
+use super::console::Console;
 use super::run::{LIMIT, TOPIC};
 use crate::failure::Failure;
 use crate::process::ProcessCluster;
 
 /// Leaves the cluster running and prints how to use it.
-pub(super) async fn keep(mut cluster: ProcessCluster, teller: &Teller) {
+pub(super) async fn keep(mut cluster: ProcessCluster, console: &Console) {
     let stopped: Vec<usize> = {
         let running = cluster.running();
         (0..cluster.nodes().len())
@@ -19,7 +19,7 @@ pub(super) async fn keep(mut cluster: ProcessCluster, teller: &Teller) {
         Err(failure) => Err(failure),
     };
     if let Err(failure) = ready {
-        teller.line(&format!("\nThe cluster does not come up again: {failure}"));
+        console.line(&format!("\nThe cluster does not come up again: {failure}"));
         return;
     }
     let brokers: Vec<String> = cluster
@@ -41,13 +41,13 @@ pub(super) async fn keep(mut cluster: ProcessCluster, teller: &Teller) {
         .collect();
     let dir = cluster.detach();
     let mut lines = vec![
-        "\nThe cluster goes on running. With kcat (Debian: apt install kcat):".to_owned(),
+        "\nThe cluster keeps running. With kcat (Debian: apt install kcat):".to_owned(),
         format!("  kcat -b {brokers} -L"),
         format!("  kcat -b {brokers} -C -t {TOPIC} -o beginning -e -f '%p/%o %k %s\\n' | head"),
         format!(
             "  echo UA,hello | kcat -b {brokers} -P -t {TOPIC} -K, -X partitioner=murmur2_random -X acks=all"
         ),
-        "The nodes speak HTTP:".to_owned(),
+        "Admin endpoints:".to_owned(),
     ];
     lines.extend(
         admin
@@ -61,6 +61,6 @@ pub(super) async fn keep(mut cluster: ProcessCluster, teller: &Teller) {
         dir.display()
     ));
     for line in lines {
-        teller.line(&line);
+        console.line(&line);
     }
 }

@@ -99,7 +99,7 @@ impl DemoOptions {
             return Err("--key needs --input".to_owned());
         }
         if this.keep && this.runs > 1 {
-            return Err("--keep leaves one cluster running; it goes with one run".to_owned());
+            return Err("--keep leaves one cluster running; it allows only one run".to_owned());
         }
         Ok(Request::Run(this))
     }

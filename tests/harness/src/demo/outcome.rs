@@ -65,7 +65,7 @@ impl Summary {
     }
 
     /// The sum of a count of the verdicts; null if a run has none.
-    fn judged(&self, count: impl Fn(&Verdict) -> usize) -> String {
+    fn verdict_count(&self, count: impl Fn(&Verdict) -> usize) -> String {
         let counts: Option<Vec<usize>> = self
             .runs
             .iter()
@@ -115,9 +115,9 @@ impl Summary {
             self.runs.len(),
             self.sum(|run| run.records),
             self.sum(|run| run.acked),
-            self.judged(|verdict| verdict.lost),
-            self.judged(|verdict| verdict.duplicates),
-            self.judged(|verdict| verdict.order_violations),
+            self.verdict_count(|verdict| verdict.lost),
+            self.verdict_count(|verdict| verdict.duplicates),
+            self.verdict_count(|verdict| verdict.order_violations),
             self.runs.iter().all(|run| run.replicas_identical),
             flat(|run| &run.unsent_at_kill),
             flat(|run| &run.inflight_at_kill),

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::console::{Teller, rate, thousands};
+use super::console::{Console, rate, thousands};
 use super::feed::{Pace, feed};
 use super::keep::keep;
 use super::options::DemoOptions;
 use super::outcome::{Outcome, Summary};
-use super::results::{tell_summary, tell_verdict};
-use crate::check::judge;
+use super::results::{print_summary, print_verdict};
+use crate::check::compare_records;
 use crate::failure::{Doing, Failure};
 use crate::flights::{self, InputRecord};
 use crate::kafka::{
@@ -40,13 +40,13 @@ const DOWN: Duration = Duration::from_millis(1_500);
 /// How long to wait for a request in flight to the victim, before a request to any node suffices.
 const IN_FLIGHT_LIMIT: Duration = Duration::from_secs(3);
 /// The polling interval around a kill.
-const SHARP_LOOK: Duration = Duration::from_millis(5);
+const FAST_POLL: Duration = Duration::from_millis(5);
 /// After a kill, the demo waits only for partitions with more than 1/`BUSY_SHARE` of the records.
 const BUSY_SHARE: usize = 50;
 
 /// Runs the demo as often as requested and prints its progress. Returns whether every run passed.
 pub async fn run_demo(options: DemoOptions) -> bool {
-    let teller = Arc::new(Teller::new());
+    let console = Arc::new(Console::new());
     let mut summary = Summary::default();
     let input = match &options.input {
         Some(path) => flights::from_file(path, options.key.as_deref()),
@@ -57,14 +57,14 @@ pub async fn run_demo(options: DemoOptions) -> bool {
             let records = Arc::new(records);
             for number in 1..=options.runs {
                 if options.runs > 1 {
-                    teller.line(&format!("\nRun {number} of {}", options.runs));
+                    console.line(&format!("\nRun {number} of {}", options.runs));
                 }
-                let run = run_once(&options, &records, &Arc::new(Teller::new())).await;
+                let run = run_once(&options, &records, &Arc::new(Console::new())).await;
                 summary.runs.push(run);
             }
         }
         Err(failure) => {
-            teller.line(&format!("demo: {failure}"));
+            console.line(&format!("demo: {failure}"));
             let errors = vec![failure.to_string()];
             summary.runs.push(Outcome {
                 errors,
@@ -73,10 +73,10 @@ pub async fn run_demo(options: DemoOptions) -> bool {
         }
     }
     if options.runs > 1 {
-        tell_summary(&teller, &summary);
+        print_summary(&console, &summary);
     }
     if options.json {
-        teller.line(&summary.to_json());
+        console.line(&summary.to_json());
     }
     summary.is_ok()
 }
@@ -84,37 +84,37 @@ pub async fn run_demo(options: DemoOptions) -> bool {
 async fn run_once(
     options: &DemoOptions,
     records: &Arc<Vec<InputRecord>>,
-    teller: &Arc<Teller>,
+    console: &Arc<Console>,
 ) -> Outcome {
     let mut outcome = Outcome {
         records: records.len(),
         ..Outcome::default()
     };
-    let mut run = match Run::start(options, Arc::clone(records), Arc::clone(teller)).await {
+    let mut run = match Run::start(options, Arc::clone(records), Arc::clone(console)).await {
         Ok(run) => run,
         Err(failure) => {
-            fail(teller, &mut outcome, &failure);
+            fail(console, &mut outcome, &failure);
             return outcome;
         }
     };
     let result = run.proceed(&mut outcome).await;
-    teller.progress_done();
+    console.progress_done();
     let result = match result {
         Ok(()) => run.cluster.check_no_panic(),
         Err(failure) => Err(run.cluster.explain(failure)),
     };
     if let Err(failure) = result {
-        fail(teller, &mut outcome, &failure);
+        fail(console, &mut outcome, &failure);
     }
-    tell_verdict(teller, &outcome);
+    print_verdict(console, &outcome);
     if options.keep {
-        keep(run.cluster, teller).await;
+        keep(run.cluster, console).await;
     }
     outcome
 }
 
-fn fail(teller: &Teller, outcome: &mut Outcome, failure: &Failure) {
-    teller.event(&format!("FAILED: {failure}"));
+fn fail(console: &Console, outcome: &mut Outcome, failure: &Failure) {
+    console.event(&format!("FAILED: {failure}"));
     outcome.errors.push(failure.to_string());
 }
 
@@ -123,7 +123,7 @@ struct Run {
     cluster: ProcessCluster,
     client: KafkaClient,
     records: Arc<Vec<InputRecord>>,
-    teller: Arc<Teller>,
+    console: Arc<Console>,
 }
 
 /// A node that was killed.
@@ -149,7 +149,7 @@ impl Run {
     async fn start(
         options: &DemoOptions,
         records: Arc<Vec<InputRecord>>,
-        teller: Arc<Teller>,
+        console: Arc<Console>,
     ) -> Result<Self, Failure> {
         if records.len() < FEWEST_RECORDS {
             let text = format!("{} records; the demo needs {FEWEST_RECORDS}", records.len());
@@ -165,7 +165,7 @@ impl Run {
         let controller = cluster.controller(LIMIT).await?;
         let node = cluster.node(controller);
         let term = node.status().await?.term;
-        teller.event(&format!(
+        console.event(&format!(
             "three nodes run in {}; after {} ms {} is the controller, term {term}",
             cluster.dir().display(),
             started.elapsed().as_millis(),
@@ -176,7 +176,7 @@ impl Run {
             cluster,
             client,
             records,
-            teller,
+            console,
         })
     }
 
@@ -186,25 +186,25 @@ impl Run {
             .create_topic(TOPIC, PARTITIONS, REPLICAS, MIN_ISR, LIMIT)
             .await?;
         self.cluster.wait_in_sync(LIMIT).await?;
-        self.teller.event(&format!(
+        self.console.event(&format!(
             "topic {TOPIC}: {PARTITIONS} partitions, {REPLICAS} replicas, min.insync.replicas {MIN_ISR}"
         ));
         let mut feeding = self.feed(&topic).await?;
         let first = self.kill_controller(&mut feeding, outcome).await?;
         self.restart(&first, &mut feeding).await?;
         self.cluster.wait_in_sync(LIMIT).await?;
-        self.teller
+        self.console
             .event(&format!("{} is back in sync", self.name(first.node)));
         let second = self.kill_busiest_leader(&mut feeding, outcome).await?;
         feeding.pace.set_limit(self.records.len());
         self.restart(&second, &mut feeding).await?;
         let progress = self.finish(feeding, &[first, second], outcome).await?;
         self.cluster.wait_in_sync(LIMIT).await?;
-        self.teller.event("all replicas are in sync");
+        self.console.event("all replicas are in sync");
         let read = self.read_back(&progress, outcome).await?;
         self.cluster.stop_and_compare(&read, LIMIT).await?;
-        self.teller
-            .event("the nodes have stopped in order, and their logs are equal");
+        self.console
+            .event("the nodes have stopped cleanly, and their logs are equal");
         outcome.replicas_identical = true;
         Ok(())
     }
@@ -221,13 +221,13 @@ impl Run {
         let producer = Producer::start(&self.client, topic, &ProducerOptions::default()).await?;
         let pace = Arc::new(Pace::new(self.records.len(), self.share(FIRST_KILL.1)));
         let progress = producer.progress();
-        self.teller.event(&format!(
+        self.console.event(&format!(
             "writing {} records, acks=all, idempotent",
             thousands(self.records.len())
         ));
         let mut task = JoinSet::new();
-        let (records, teller) = (Arc::clone(&self.records), Arc::clone(&self.teller));
-        task.spawn(feed(producer, records, Arc::clone(&pace), teller));
+        let (records, console) = (Arc::clone(&self.records), Arc::clone(&self.console));
+        task.spawn(feed(producer, records, Arc::clone(&pace), console));
         Ok(Feeding {
             pace,
             progress,
@@ -267,7 +267,7 @@ impl Run {
             )
             .await?;
         outcome.election_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-        self.teller.event(&format!(
+        self.console.event(&format!(
             "{elected} is the controller, {} ms after the kill",
             after.as_millis()
         ));
@@ -317,7 +317,7 @@ impl Run {
     async fn wait_sent(&mut self, feeding: &mut Feeding, percent: usize) -> Result<(), Failure> {
         let wanted = self.share(percent);
         self.cluster
-            .until("the producer gets on", LIMIT, async |_| {
+            .until("the producer makes progress", LIMIT, async |_| {
                 feeding.check()?;
                 if feeding.pace.sent() >= wanted {
                     return Ok(());
@@ -375,7 +375,7 @@ impl Run {
             at,
             led,
         };
-        self.teller.event(&format!(
+        self.console.event(&format!(
             "kill -9 {}, {role}; it led {} partitions; {} records unsent, {in_flight} requests in flight",
             self.name(node),
             kill.led.len(),
@@ -407,17 +407,17 @@ impl Run {
                     "no other node took over the partitions of the killed one",
                 ));
             }
-            wait::pause(SHARP_LOOK).await;
+            wait::pause(FAST_POLL).await;
         }
         if let Some(longest) = kill.failover(&feeding.progress) {
             let longest = longest.as_millis();
-            self.teller.event(&format!(
+            self.console.event(&format!(
                 "its partitions acknowledge again, after at most {longest} ms"
             ));
         }
         wait::pause(DOWN.saturating_sub(kill.at.elapsed())).await;
         self.cluster.spawn(kill.node)?;
-        self.teller
+        self.console
             .event(&format!("{} is started again", self.name(kill.node)));
         Ok(())
     }
@@ -434,7 +434,7 @@ impl Run {
         let producer = feeding.done.take();
         let producer = producer.ok_or_else(|| Failure::new("the producer is gone"))?;
         let progress = producer.finish().await?;
-        self.teller.progress_done();
+        self.console.progress_done();
         let acks = progress.acks();
         let last = acks
             .iter()
@@ -449,18 +449,18 @@ impl Run {
         let failovers = kills.iter().filter_map(|kill| kill.failover(&progress));
         let longest = failovers.max().unwrap_or_default();
         outcome.failover_ms_max = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
-        self.teller.event(&format!(
+        self.console.event(&format!(
             "{} records acknowledged in {:.1} s",
             thousands(outcome.acked),
             took.as_secs_f64()
         ));
-        let setbacks = progress.setbacks();
-        if !setbacks.is_empty() {
-            let list: Vec<String> = setbacks
+        let errors_by_reason = progress.errors_by_reason();
+        if !errors_by_reason.is_empty() {
+            let list: Vec<String> = errors_by_reason
                 .iter()
                 .map(|(reason, count)| format!("{reason}: {count}"))
                 .collect();
-            self.teller.event(&format!(
+            self.console.event(&format!(
                 "the producer had to try again ({})",
                 list.join(", ")
             ));
@@ -475,9 +475,9 @@ impl Run {
     ) -> Result<Vec<ReadPartition>, Failure> {
         let acknowledged = progress.highest_offsets();
         let read = read_all(&self.client, TOPIC, &acknowledged, LIMIT).await?;
-        outcome.verdict = Some(judge(&self.records, &read));
+        outcome.verdict = Some(compare_records(&self.records, &read));
         let count: usize = read.iter().map(|partition| partition.records.len()).sum();
-        self.teller
+        self.console
             .event(&format!("read back {} records", thousands(count)));
         Ok(read)
     }

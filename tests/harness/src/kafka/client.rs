@@ -91,7 +91,7 @@ impl KafkaClient {
                 read(connection.call(request, version).await?)
             };
             match asked.await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 // One broker's error code is more informative than another broker's connection
                 // error.
                 Err(ClientError::Connection(_)) if !matches!(last, ClientError::Connection(_)) => {}
@@ -102,7 +102,7 @@ impl KafkaClient {
     }
 
     /// Repeats [`Self::ask`] until a deadline. An error that cannot be retried ends it at once.
-    pub(super) async fn insist<R: Request, T>(
+    pub(super) async fn retry<R: Request, T>(
         &self,
         what: &str,
         limit: Duration,
@@ -112,7 +112,7 @@ impl KafkaClient {
     ) -> Result<T, Failure> {
         let asked = wait::until(what, limit, async || {
             match self.ask(request, version, &read).await {
-                Ok(answer) => Ok(Ok(answer)),
+                Ok(response) => Ok(Ok(response)),
                 Err(error) if error.is_retriable() => Err(Failure::new(error.to_string())),
                 Err(error) => Ok(Err(Failure::new(format!("{what}: {error}")))),
             }
@@ -163,7 +163,7 @@ impl KafkaClient {
     ) -> Result<TopicInfo, Failure> {
         let request = create_request(topic, partitions, replicas, min_isr);
         let what = format!("creating {topic}");
-        self.insist(&what, limit, &request, CREATE_TOPICS_VERSION, |response| {
+        self.retry(&what, limit, &request, CREATE_TOPICS_VERSION, |response| {
             let result = response.topics.into_iter().next();
             let result = result.ok_or_else(|| ClientError::malformed("no topic"))?;
             if result.error_code == TOPIC_ALREADY_EXISTS {
@@ -199,7 +199,7 @@ impl KafkaClient {
     pub async fn group_coordinator(&self, limit: Duration) -> Result<(i32, SocketAddr), Failure> {
         let request = FindCoordinatorRequest::default().with_key(StrBytes::from_static_str("any"));
         let what = "finding the group coordinator";
-        self.insist(
+        self.retry(
             what,
             limit,
             &request,
@@ -222,7 +222,7 @@ impl KafkaClient {
             .with_producer_id((-1).into())
             .with_producer_epoch(-1);
         let what = "getting a producer id";
-        self.insist(
+        self.retry(
             what,
             limit,
             &request,

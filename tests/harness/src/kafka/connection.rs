@@ -17,11 +17,11 @@ use super::error::ClientError;
 /// How long a broker may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker may take to respond. It exceeds every timeout field in a request.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many responses are read ahead of their processing.
 const MAX_READ_AHEAD: usize = 16;
 /// The maximum size of a response, in bytes.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A connection to a broker, to be split for pipelining.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl Connection {
         version: i16,
     ) -> Result<R::Response, ClientError> {
         let correlation = self.writing.send(request, version).await?;
-        self.reading.answer::<R>(correlation, version).await
+        self.reading.response::<R>(correlation, version).await
     }
 }
 
@@ -101,21 +101,21 @@ impl Writing {
 }
 
 impl Reading {
-    async fn answer<R: Request>(
+    async fn response<R: Request>(
         &mut self,
         correlation: i32,
         version: i16,
     ) -> Result<R::Response, ClientError> {
-        let reading = tokio::time::timeout(ANSWER_TIMEOUT, self.frame());
+        let reading = tokio::time::timeout(RESPONSE_TIMEOUT, self.frame());
         let Ok(frame) = reading.await else {
-            return Err(ClientError::Connection("no answer in time".to_owned()));
+            return Err(ClientError::Connection("no response in time".to_owned()));
         };
         decode::<R>(frame?, correlation, version)
     }
 
     async fn frame(&mut self) -> Result<Bytes, ClientError> {
         let length = usize::try_from(self.0.read_i32().await?).map_err(ClientError::malformed)?;
-        if length > MAX_ANSWER_BYTES {
+        if length > MAX_RESPONSE_BYTES {
             return Err(ClientError::Malformed(format!("a frame of {length} bytes")));
         }
         let mut frame = vec![0; length];
@@ -177,7 +177,7 @@ pub(super) fn decode<R: Request>(
     }
     let response = R::Response::decode(&mut frame, version).map_err(ClientError::malformed)?;
     if frame.has_remaining() {
-        let text = format!("{} bytes after the answer", frame.remaining());
+        let text = format!("{} bytes after the response", frame.remaining());
         return Err(ClientError::Malformed(text));
     }
     Ok(response)

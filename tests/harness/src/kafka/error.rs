@@ -9,11 +9,11 @@ pub enum ClientError {
     #[error("{0}")]
     Connection(String),
     /// The broker's response cannot be decoded.
-    #[error("an answer that cannot be understood: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(String),
     /// The broker responded with an error code.
     #[error("{what}: {}", describe(*.code))]
-    Answered {
+    Rejected {
         /// The request.
         what: String,
         /// The code.
@@ -27,7 +27,7 @@ impl ClientError {
         match self {
             Self::Connection(_) => true,
             Self::Malformed(_) => false,
-            Self::Answered { code, .. } => {
+            Self::Rejected { code, .. } => {
                 ResponseError::try_from_code(*code).is_some_and(|error| error.is_retriable())
             }
         }
@@ -38,7 +38,7 @@ impl ClientError {
         if code == 0 {
             Ok(())
         } else {
-            Err(Self::Answered { what: what(), code })
+            Err(Self::Rejected { what: what(), code })
         }
     }
 

@@ -35,7 +35,7 @@ impl KafkaClient {
             .with_group_id(group_id(group))
             .with_topics(vec![topic]);
         let what = format!("committing an offset of {group}");
-        self.insist(&what, limit, &request, OFFSET_COMMIT_VERSION, |response| {
+        self.retry(&what, limit, &request, OFFSET_COMMIT_VERSION, |response| {
             let result = response.topics.first().and_then(|t| t.partitions.first());
             let result = result.ok_or_else(|| ClientError::malformed("no partition"))?;
             ClientError::check(result.error_code, || what.clone())
@@ -53,7 +53,7 @@ impl KafkaClient {
             .with_group_id(group_id(group))
             .with_topics(None);
         let what = format!("fetching the offsets of {group}");
-        self.insist(&what, limit, &request, OFFSET_FETCH_VERSION, |response| {
+        self.retry(&what, limit, &request, OFFSET_FETCH_VERSION, |response| {
             ClientError::check(response.error_code, || what.clone())?;
             let mut offsets = BTreeMap::new();
             for topic in response.topics {

@@ -104,14 +104,14 @@ impl Tail {
             .with_topics(vec![wanted]);
         let response = connection.call(&request, FETCH_VERSION).await?;
         ClientError::check(response.error_code, || "fetch".to_owned())?;
-        let answer = response.responses.into_iter().next();
-        let answer = answer.and_then(|topic| topic.partitions.into_iter().next());
-        let answer = answer.ok_or_else(|| ClientError::malformed("no partition"))?;
-        ClientError::check(answer.error_code, || {
+        let response = response.responses.into_iter().next();
+        let response = response.and_then(|topic| topic.partitions.into_iter().next());
+        let response = response.ok_or_else(|| ClientError::malformed("no partition"))?;
+        ClientError::check(response.error_code, || {
             format!("fetch of {}-{index}", self.topic)
         })?;
-        let records = self.take(answer.records.unwrap_or_default())?;
-        let high_watermark = answer.high_watermark;
+        let records = self.take(response.records.unwrap_or_default())?;
+        let high_watermark = response.high_watermark;
         // A new leader's high watermark may be behind its predecessor's. It then serves nothing.
         if let Some(last) = records.last().filter(|last| last.offset >= high_watermark) {
             let last = last.offset;

@@ -12,7 +12,7 @@ use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId};
 use tokio::sync::mpsc;
 
 use super::client::{KafkaClient, topic_name};
-use super::connection::{ANSWER_TIMEOUT, Connection, Frames, Writing, decode};
+use super::connection::{Connection, Frames, RESPONSE_TIMEOUT, Writing, decode};
 use super::error::{ClientError, describe};
 use super::producer::ProducerOptions;
 use crate::failure::{Doing, Failure};
@@ -49,18 +49,18 @@ pub struct Ack {
 
 /// The acknowledgements and in-flight requests of a producer's writers.
 #[derive(Debug, Default)]
-pub struct Progress(Mutex<Achieved>);
+pub struct Progress(Mutex<ProgressState>);
 
 #[derive(Debug, Default)]
-struct Achieved {
+struct ProgressState {
     acks: Vec<Ack>,
     /// By partition: the broker, and the number of requests in flight to it.
     in_flight: BTreeMap<u32, (i32, usize)>,
-    setbacks: BTreeMap<String, usize>,
+    errors_by_reason: BTreeMap<String, usize>,
 }
 
 impl Progress {
-    fn lock(&self) -> MutexGuard<'_, Achieved> {
+    fn lock(&self) -> MutexGuard<'_, ProgressState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -81,8 +81,8 @@ impl Progress {
 
     /// The number of requests in flight to `broker`, or to any broker.
     pub fn in_flight(&self, broker: Option<i32>) -> usize {
-        let achieved = self.lock();
-        let to = achieved
+        let state = self.lock();
+        let to = state
             .in_flight
             .values()
             .filter(|(to, _)| broker.is_none_or(|b| b == *to));
@@ -91,15 +91,15 @@ impl Progress {
 
     /// The first acknowledgement in a partition after `since` that came from a broker other than `not`.
     pub fn first_ack_after(&self, partition: u32, since: Instant, not: i32) -> Option<Ack> {
-        let achieved = self.lock();
-        let mut acks = achieved.acks.iter();
+        let state = self.lock();
+        let mut acks = state.acks.iter();
         acks.find(|ack| ack.partition == partition && ack.at > since && ack.broker != not)
             .copied()
     }
 
     /// Why requests had to be repeated, and how often.
-    pub fn setbacks(&self) -> BTreeMap<String, usize> {
-        self.lock().setbacks.clone()
+    pub fn errors_by_reason(&self) -> BTreeMap<String, usize> {
+        self.lock().errors_by_reason.clone()
     }
 
     /// The highest acknowledged offset of each partition.
@@ -217,12 +217,17 @@ impl Writer {
                 return Err(Failure::new(text));
             }
             let reason = match &error {
-                ClientError::Answered { code, .. } => describe(*code),
+                ClientError::Rejected { code, .. } => describe(*code),
                 ClientError::Connection(_) | ClientError::Malformed(_) => {
                     "connection lost".to_owned()
                 }
             };
-            *self.progress.lock().setbacks.entry(reason).or_default() += 1;
+            *self
+                .progress
+                .lock()
+                .errors_by_reason
+                .entry(reason)
+                .or_default() += 1;
             if self.last_success > started {
                 pause = FIRST_PAUSE;
             }
@@ -291,15 +296,15 @@ impl Writer {
             if self.unacked.is_empty() && self.is_closed {
                 return Ok(());
             }
-            let has_room = session.sent.len() < MAX_IN_FLIGHT && !self.is_closed;
+            let has_capacity = session.sent.len() < MAX_IN_FLIGHT && !self.is_closed;
             tokio::select! {
-                frame = tokio::time::timeout(ANSWER_TIMEOUT, session.frames.next()),
+                frame = tokio::time::timeout(RESPONSE_TIMEOUT, session.frames.next()),
                     if !session.sent.is_empty() =>
                 {
-                    let late = |_| ClientError::Connection("no answer in time".to_owned());
+                    let late = |_| ClientError::Connection("no response in time".to_owned());
                     self.acknowledge(&mut session, frame.map_err(late)??)?;
                 }
-                collected = self.collect(), if has_room => {
+                collected = self.collect(), if has_capacity => {
                     collected.map_err(ClientError::malformed)?;
                 }
             }
@@ -315,7 +320,7 @@ impl Writer {
             .find(|partition| partition.id.index.get() == index);
         let Some((broker, address)) = partition.and_then(|partition| partition.leader) else {
             let what = format!("the leader of {}-{index}", self.options.topic);
-            return Err(ClientError::Answered {
+            return Err(ClientError::Rejected {
                 what,
                 code: LEADER_NOT_AVAILABLE,
             });
@@ -362,23 +367,23 @@ impl Writer {
     fn acknowledge(&mut self, session: &mut Session, frame: Bytes) -> Result<(), ClientError> {
         let correlation = session.sent.pop_front();
         let correlation =
-            correlation.ok_or_else(|| ClientError::malformed("an answer to nothing"))?;
+            correlation.ok_or_else(|| ClientError::malformed("a response without a request"))?;
         self.count_in_flight(session);
         let response = decode::<ProduceRequest>(frame, correlation, PRODUCE_VERSION)?;
         let topic = response.responses.into_iter().next();
-        let answer = topic.and_then(|topic| topic.partition_responses.into_iter().next());
-        let answer = answer.ok_or_else(|| ClientError::malformed("no partition"))?;
-        let is_duplicate = answer.error_code == DUPLICATE_SEQUENCE_NUMBER;
+        let response = topic.and_then(|topic| topic.partition_responses.into_iter().next());
+        let response = response.ok_or_else(|| ClientError::malformed("no partition"))?;
+        let is_duplicate = response.error_code == DUPLICATE_SEQUENCE_NUMBER;
         if !is_duplicate {
-            ClientError::check(answer.error_code, || {
+            ClientError::check(response.error_code, || {
                 format!("produce to {}", session.broker)
             })?;
         }
         let batch = self.unacked.pop_front();
-        let batch = batch.ok_or_else(|| ClientError::malformed("an answer to nothing"))?;
+        let batch = batch.ok_or_else(|| ClientError::malformed("a response without a request"))?;
         let at = Instant::now();
         self.last_success = at;
-        let first = (!is_duplicate && answer.base_offset >= 0).then_some(answer.base_offset);
+        let first = (!is_duplicate && response.base_offset >= 0).then_some(response.base_offset);
         let acks = batch
             .records
             .iter()

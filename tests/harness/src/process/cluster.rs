@@ -53,7 +53,7 @@ impl ClusterOptions {
     /// that gets no CPU for a second loses its leaderships. The configuration ends inside the
     /// `raft:` section.
     #[must_use]
-    pub fn patient() -> Self {
+    pub fn with_long_timeouts() -> Self {
         let extra = "  swim:\n    suspicion_multiplier: 10\n  raft:\n    election_timeout_min_ms: 1000\n    \
                      election_timeout_max_ms: 2000\n";
         Self {
@@ -290,21 +290,23 @@ impl ProcessCluster {
         &mut self,
         what: &str,
         limit: Duration,
-        mut look: impl AsyncFnMut(&mut Self) -> Result<T, Failure>,
+        mut probe: impl AsyncFnMut(&mut Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let expected = self
             .nodes
             .iter()
             .filter(|node| node.pid().is_some())
             .count();
-        let looked = wait::until(what, limit, async || {
+        let polled = wait::until(what, limit, async || {
             if self.running().len() < expected {
-                return Ok(Err(Failure::new(format!("{what}: a node ended by itself"))));
+                return Ok(Err(Failure::new(format!(
+                    "{what}: a node exited unexpectedly"
+                ))));
             }
-            look(self).await.map(Ok)
+            probe(self).await.map(Ok)
         })
         .await;
-        looked
+        polled
             .and_then(|inner| inner)
             .map_err(|failure| self.explain(failure))
     }
@@ -375,7 +377,7 @@ impl ProcessCluster {
         if status.success() {
             return Ok(());
         }
-        let failure = Failure::new(format!("{} did not end in order: {status}", node.name));
+        let failure = Failure::new(format!("{} did not stop cleanly: {status}", node.name));
         Err(node.explain(failure))
     }
 

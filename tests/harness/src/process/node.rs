@@ -283,11 +283,11 @@ impl NodeProcess {
 
     /// Succeeds if `/readyz` does.
     pub async fn ready(&self) -> Result<(), Failure> {
-        let answer = http::get(self.ports.admin, "/readyz").await?;
-        if answer.code == 200 {
+        let response = http::get(self.ports.admin, "/readyz").await?;
+        if response.code == 200 {
             return Ok(());
         }
-        let reasons = answer.body.replace('\n', " ");
+        let reasons = response.body.replace('\n', " ");
         Err(Failure::new(format!(
             "{} is not ready: {reasons}",
             self.name

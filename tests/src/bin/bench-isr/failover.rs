@@ -96,7 +96,7 @@ async fn write_by(client: Option<&mut Child>) -> Result<Option<Instant>, Failure
     };
     stdin.write_all(b"a record\n").await?;
     match BufReader::new(stdout).lines().next_line().await? {
-        Some(said) if said == "ok" => Ok(Some(Instant::now())),
-        said => Err(Failure::new(format!("librdkafka says {said:?}"))),
+        Some(printed) if printed == "ok" => Ok(Some(Instant::now())),
+        printed => Err(Failure::new(format!("librdkafka says {printed:?}"))),
     }
 }

@@ -1,6 +1,6 @@
 //! Measures replication through the Kafka port: three node processes, replication factor 3, min ISR 2,
 //! acks=all, one partition. The client shares the machine with the nodes.
-#![allow(clippy::print_stderr, reason = "a program says how far it is")]
+#![allow(clippy::print_stderr, reason = "a benchmark prints its progress")]
 
 mod failover;
 mod loads;

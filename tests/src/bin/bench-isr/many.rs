@@ -73,7 +73,7 @@ async fn write_first(topic: &str, led: &Led) -> Result<(), Failure> {
         match write_all(topic, led, 64, Duration::ZERO).await {
             Ok(_) => return Ok(()),
             Err(failure) if started.elapsed() > MANY_LIMIT => return Err(failure),
-            Err(_) => rest(Duration::from_millis(100)).await,
+            Err(_) => stay_idle(Duration::from_millis(100)).await,
         }
     }
 }
@@ -110,7 +110,7 @@ fn growth(before: &[Footprint], after: &[Footprint], of: impl Fn(&Footprint) -> 
 /// measures how long a node with a replica of each takes to stop cleanly and get back in sync.
 pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
     let empty = footprints(cluster)?;
-    rest(time).await;
+    stay_idle(time).await;
     let before = footprints(cluster)?;
     let percent = growth(&empty, &before, |f| f.ticks) / time.as_secs_f64();
     Figure::new(
@@ -122,19 +122,22 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
     )
     .print();
     let topic = make_topic(cluster, "idle", IDLE, "fsync").await?;
-    rest(time).await;
+    stay_idle(time).await;
     let case = format!("{IDLE} partitions that nobody has written, 3 replicas");
-    at_rest(cluster, &case, IDLE.into(), &before, time).await?;
+    measure_idle(cluster, &case, IDLE.into(), &before, time).await?;
     let started = Instant::now();
     write_first("idle", &led(&topic)?).await?;
     let case = format!("{IDLE} partitions of one record, 3 replicas");
     let took = started.elapsed().as_secs_f64();
     Figure::new(&case, "first writes", took, "s", None).print();
     // An idle log is closed in the second retention round after its last record.
-    let until_rest = ReplicationConfig::default().retention_interval * 2 + time;
-    eprintln!("{} s until the logs rest", until_rest.as_secs());
-    rest(until_rest).await;
-    at_rest(cluster, &case, IDLE.into(), &before, time).await?;
+    let until_closed = ReplicationConfig::default().retention_interval * 2 + time;
+    eprintln!(
+        "{} s until the idle logs are closed",
+        until_closed.as_secs()
+    );
+    stay_idle(until_closed).await;
+    measure_idle(cluster, &case, IDLE.into(), &before, time).await?;
     let started = Instant::now();
     cluster.stop(2, MANY_LIMIT).await?;
     let took = started.elapsed().as_secs_f64();
@@ -148,19 +151,19 @@ pub(crate) async fn idle(cluster: &mut ProcessCluster, time: Duration) -> Result
 
 /// Measures a hundred thousand partitions, where a node's fixed costs matter less.
 pub(crate) async fn very_many(cluster: &mut ProcessCluster, time: Duration) -> Result<(), Failure> {
-    rest(time).await;
+    stay_idle(time).await;
     let before = footprints(cluster)?;
     for n in 0..TOPICS {
         make_topic(cluster, &format!("idle-{n}"), IDLE, "fsync").await?;
     }
-    rest(time).await;
+    stay_idle(time).await;
     let count = u32::from(IDLE) * TOPICS;
     let case = format!("{count} partitions that nobody has written, 3 replicas");
-    at_rest(cluster, &case, count, &before, time).await
+    measure_idle(cluster, &case, count, &before, time).await
 }
 
 /// Prints the growth of the nodes' resources since `before`, and their CPU use while idle.
-async fn at_rest(
+async fn measure_idle(
     cluster: &ProcessCluster,
     case: &str,
     partitions: u32,
@@ -168,7 +171,7 @@ async fn at_rest(
     time: Duration,
 ) -> Result<(), Failure> {
     let now = footprints(cluster)?;
-    rest(time).await;
+    stay_idle(time).await;
     let later = footprints(cluster)?;
     let bytes = growth(before, &now, |f| f.memory_bytes) / f64::from(partitions);
     let most = Some(Target::AtMost(1024.0));
@@ -184,11 +187,8 @@ async fn at_rest(
     Ok(())
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "what rests is measured over time"
-)]
-async fn rest(time: Duration) {
+#[allow(clippy::disallowed_methods, reason = "idle cost is measured over time")]
+async fn stay_idle(time: Duration) {
     // sleep-ok: idle cost is measured over time.
     tokio::time::sleep(time).await;
 }

@@ -2,30 +2,30 @@
 
 use rivven_tests::sim::{SwarmOptions, SwarmReport, run_swarm};
 
-pub(crate) const USAGE: &str = "sim: plays seeds of a simulated cluster of three whole nodes
+pub(crate) const USAGE: &str = "sim: runs seeds of a simulated cluster of three whole nodes
 
   --seed S     first seed (default 1)
-  --seeds N    how many seeds (default 10)
-  --minutes M  goes on with further seeds until M minutes of wall time are over;
+  --seeds N    number of seeds (default 10)
+  --minutes M  continues with further seeds until M minutes of wall time have passed;
                with --planted: starts no further bug after M minutes
   --secs T     simulated seconds with faults per seed (default 30)
-  --jobs J     seeds that are played side by side (default: the number of cores)
-  --replay S   plays one seed and tells its story; if it breaks an invariant, finds the few faults
-               that it takes
-  --only A,B   with --replay: plays only the faults of these steps
+  --jobs J     seeds that run in parallel (default: the number of cores)
+  --replay S   runs one seed and prints its events; if it breaks an invariant, finds a small set of
+               faults that suffices
+  --only A,B   with --replay: injects only the faults of these steps
   --dense      fails if a seed is thin: too little has happened in it to prove anything
-  --marks      fails if something that must happen sometimes never did
-  --traces     prints the trace of each seed alone, for comparing two processes
-  --planted    plants each known bug and counts the seeds until it is found
-               (in builds with the feature planted); fails if one is not found in --seeds seeds.
-               Those that the tests of a crate find are named with that crate
-  --bug NAME   with --planted: this bug alone; with --replay: plays with this bug
-  --members    in a third of the seeds nodes join the cluster and leave it for good
-  --moves      the partitions that clients write are reassigned meanwhile
+  --marks      fails if no seed reached one of the coverage marks
+  --traces     prints only the trace of each seed, for comparing two processes
+  --planted    plants each known bug and counts the seeds until it is found; fails if one is not
+               found in --seeds seeds. Bugs that are left to a crate's tests are only listed.
+               Needs the patched build that `cargo xtask sim --planted` makes
+  --bug NAME   with --planted: only this bug; with --replay: replays with this bug
+  --members    in a third of the seeds, nodes join the cluster and leave it permanently
+  --moves      reassigns the partitions that clients write
   --calm       no faults
-  --boundaries a seed is the number of a sync instead: the power goes there, for one node (an odd
-               number) or for all, and the cluster must come back (try --secs 20)
-  --every E    plays every E-th seed alone
+  --boundaries treats a seed as the number of a sync at which the power fails, for one node (an odd
+               number) or for all; the cluster must recover (try --secs 20)
+  --every E    runs only every E-th seed
   --json       prints one JSON object as the last line
 
 Exit code 1: an invariant was broken; the seed and the invariant are printed.";

@@ -12,7 +12,7 @@ use crate::arguments::Arguments;
 /// A run that takes more wall time than this is stuck in a task that never yields.
 const STUCK: Duration = Duration::from_secs(600);
 /// The interval between checks for stuck runs.
-const LOOK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the seeds that the arguments select, and passes each report to `take` as it arrives.
 pub(crate) fn each_seed(
@@ -40,11 +40,11 @@ pub(crate) fn each_seed(
                     if !more(seed) {
                         return;
                     }
-                    let begun = Instant::now();
-                    running().insert(seed, begun);
+                    let started = Instant::now();
+                    running().insert(seed, started);
                     let report = arguments.run(seed, &arguments.options);
                     running().remove(&seed);
-                    if sender.send(report.map(|r| (r, begun.elapsed()))).is_err() {
+                    if sender.send(report.map(|r| (r, started.elapsed()))).is_err() {
                         return;
                     }
                 }
@@ -52,14 +52,14 @@ pub(crate) fn each_seed(
         }
         drop(sender);
         loop {
-            match results.recv_timeout(LOOK) {
+            match results.recv_timeout(CHECK_INTERVAL) {
                 Ok(Ok((report, wall))) => take(report, wall),
                 Ok(Err(error)) => return Err(format!("the runtime cannot be built: {error}")),
                 Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(()),
                 Err(mpsc::RecvTimeoutError::Timeout) => {
                     let running = running.lock().unwrap_or_else(PoisonError::into_inner);
                     if let Some((seed, _)) = running.iter().find(|(_, at)| at.elapsed() > STUCK) {
-                        eprintln!("seed {seed} stands still: its clock does not move");
+                        eprintln!("seed {seed} is stuck: its simulated clock does not advance");
                         // Its thread cannot be stopped.
                         std::process::exit(1);
                     }

@@ -124,7 +124,7 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
 }
 
 fn seek(bug: PlantedBug, arguments: &Arguments) -> Result<Found, String> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let planted = plant(bug.name).map_err(|e| e.to_string())?;
     let mut found = Found {
         bug,
@@ -146,7 +146,7 @@ fn seek(bug: PlantedBug, arguments: &Arguments) -> Result<Found, String> {
         }
     }
     found.hits = planted.hits();
-    found.wall_millis = begun.elapsed().as_millis();
+    found.wall_millis = started.elapsed().as_millis();
     Ok(found)
 }
 

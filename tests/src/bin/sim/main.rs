@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn tell(report: &SwarmReport, wall_millis: u128) {
+fn print_report(report: &SwarmReport, wall_millis: u128) {
     println!(
         "seed {}: {} acked, {} read, {} commands, {} crashes, {} leader changes, {} isr changes, \
          {} faults, recovered in {} ms, trace {:016x} of {} events, {} s in {wall_millis} ms",
@@ -97,7 +97,7 @@ fn play(arguments: &Arguments) -> Result<bool, String> {
     let mut totals = Totals::default();
     campaign::each_seed(arguments, |report, wall| {
         if !arguments.json || report.violation.is_some() {
-            tell(&report, wall.as_millis());
+            print_report(&report, wall.as_millis());
         }
         totals.add(&report, wall);
     })?;
@@ -133,7 +133,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
         .map(rivven_core_types::plant)
         .transpose()
         .map_err(|e| e.to_string())?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let run = |options| {
         arguments
             .run(arguments.first, options)
@@ -144,7 +144,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
     for (what, n) in &report.counters {
         println!("{n:>8} {what}");
     }
-    tell(&report, begun.elapsed().as_millis());
+    print_report(&report, started.elapsed().as_millis());
     if report.violation.is_none() || arguments.boundaries {
         return Ok(report.violation.is_none());
     }
@@ -166,7 +166,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
         .map(ToString::to_string)
         .collect();
     println!(
-        "sim: `cargo xtask sim --replay {} --secs {} --only {}` plays just these",
+        "sim: `cargo xtask sim --replay {} --secs {} --only {}` replays only these",
         arguments.first,
         arguments.options.seconds,
         only.join(",")

@@ -12,114 +12,114 @@ use rivven_isr::{PartitionStatus, ReplicaRole};
 use rivven_metadata::ClusterState;
 use rivven_segment_log::{SegmentLogConfig, SegmentLogStore, dump_bytes_from};
 
-use super::health::{replicated, whole};
-use crate::sim::state::context::{Node, Stage};
+use super::health::{is_healthy, replicated};
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 use crate::sim::world::cluster::{LOG_JOURNAL_BYTES, LOGS};
 
 /// The replicas on one running node.
-struct Copies {
+struct NodeReplicas {
     node: Node,
     statuses: Vec<PartitionStatus>,
 }
 
 /// A replica that the metadata lists, on a running node.
-struct Copy<'a> {
+struct Replica<'a> {
     node: usize,
     record: &'a PartitionState,
     status: &'a PartitionStatus,
     /// Whether it is in the ISR or the ELR, and its log is online.
-    is_promised: bool,
+    is_electable: bool,
     has_all: bool,
 }
 
 /// Checks that every replica in the ISR or the ELR holds all records that were ever committed
 /// (KIP-497, KIP-966). A replica holds a record if it would count for the high watermark.
-pub(crate) fn look_at_copies(stage: &Stage) {
-    let living = gather(stage);
-    let Some(state) = newest_metadata(stage, &living) else {
+pub(crate) fn check_replicas(ctx: &RunContext) {
+    let running = gather(ctx);
+    let Some(state) = newest_metadata(ctx, &running) else {
         return;
     };
-    for copy in known(stage, &state, &living) {
-        if copy.is_promised && !copy.has_all {
+    for copy in known(ctx, &state, &running) {
+        if copy.is_electable && !copy.has_all {
             let record = copy.record;
             let detail = format!(
                 "{} is committed up to {}, node {} holds it up to {}: {record:?}",
-                stage.label(record.id),
-                stage.history().seen(record.id).committed,
+                ctx.label(record.id),
+                ctx.history().seen(record.id).committed,
                 copy.node + 1,
                 counted_end(record, copy.status),
             );
-            stage.violate("who is in sync or eligible holds what is committed", detail);
+            ctx.violate("who is in sync or eligible holds what is committed", detail);
         }
     }
-    let Some(lost) = stage.lost_copies() else {
+    let Some(lost) = ctx.node_with_lost_data() else {
         return;
     };
-    if stage.damaged.load(Ordering::Relaxed) && !is_damaged(stage, lost) {
-        stage.damaged.store(false, Ordering::Relaxed);
-        stage.mark(Mark::DamageHealed);
-        stage.tell(format!("the logs of node {} are sound again", lost + 1));
+    if ctx.has_corrupt_logs.load(Ordering::Relaxed) && !is_corrupt(ctx, lost) {
+        ctx.has_corrupt_logs.store(false, Ordering::Relaxed);
+        ctx.mark(Mark::DamageHealed);
+        ctx.log(format!("the logs of node {} are sound again", lost + 1));
     }
     // Corruption that no read has detected yet does not show in the metadata.
-    if whole(stage) && replicated(stage) && !is_damaged(stage, lost) {
-        stage.set_lost_copies(None);
+    if is_healthy(ctx) && replicated(ctx) && !is_corrupt(ctx, lost) {
+        ctx.set_node_with_lost_data(None);
     }
 }
 
 /// Whether node `n` may lose its data. No other node may have lost data since all replicas were
 /// last in sync, and for every partition another replica in the ISR or the ELR must hold all
 /// committed records. The caller must destroy the data before it yields, or not at all.
-pub(crate) fn may_lose_copies(stage: &Stage, n: usize) -> bool {
-    if stage.lost_copies().is_some_and(|lost| lost != n) {
+pub(crate) fn may_lose_data(ctx: &RunContext, n: usize) -> bool {
+    if ctx.node_with_lost_data().is_some_and(|lost| lost != n) {
         return false;
     }
-    let living = gather(stage);
-    let Some(state) = newest_metadata(stage, &living) else {
+    let running = gather(ctx);
+    let Some(state) = newest_metadata(ctx, &running) else {
         return false;
     };
-    let kept: BTreeSet<_> = known(stage, &state, &living)
-        .filter(|copy| copy.node != n && copy.is_promised && copy.has_all)
+    let kept: BTreeSet<_> = known(ctx, &state, &running)
+        .filter(|copy| copy.node != n && copy.is_electable && copy.has_all)
         .map(|copy| copy.record.id)
         .collect();
     let may = state.partitions().all(|record| kept.contains(&record.id));
     if may {
-        stage.set_lost_copies(Some(n));
+        ctx.set_node_with_lost_data(Some(n));
     }
     may
 }
 
-fn is_damaged(stage: &Stage, n: usize) -> bool {
-    stage.cluster().nodes[n].disk.is_damaged(LOGS.as_ref())
+fn is_corrupt(ctx: &RunContext, n: usize) -> bool {
+    ctx.cluster().nodes[n].disk.is_damaged(LOGS.as_ref())
 }
 
-fn gather(stage: &Stage) -> Vec<Copies> {
-    let living = stage.living().into_iter();
-    let living: Vec<_> = living
+fn gather(ctx: &RunContext) -> Vec<NodeReplicas> {
+    let running = ctx.running().into_iter();
+    let running: Vec<_> = running
         .map(|node| {
             let statuses = node.coordinator.replication().map(|r| r.statuses());
             let statuses = statuses.unwrap_or_default();
-            Copies { node, statuses }
+            NodeReplicas { node, statuses }
         })
         .collect();
-    let mut history = stage.history();
-    for status in living.iter().flat_map(|copies| &copies.statuses) {
+    let mut history = ctx.history();
+    for status in running.iter().flat_map(|copies| &copies.statuses) {
         let seen = history.seen(status.partition);
         seen.committed = seen.committed.max(status.high_watermark);
     }
     drop(history);
-    living
+    running
 }
 
 /// The controller's metadata, if nothing newer can have been committed: the controller leads in the
 /// highest known term and has applied its whole log.
-fn newest_metadata(stage: &Stage, living: &[Copies]) -> Option<Arc<ClusterState>> {
-    let statuses: Vec<_> = living
+fn newest_metadata(ctx: &RunContext, running: &[NodeReplicas]) -> Option<Arc<ClusterState>> {
+    let statuses: Vec<_> = running
         .iter()
         .map(|copies| (&copies.node, copies.node.coordinator.raft_status()))
         .collect();
     let highest = statuses.iter().map(|(_, status)| status.term).max()?;
-    let highest = stage.history().highest_term(highest.get());
+    let highest = ctx.history().highest_term(highest.get());
     let (leader, _) = statuses.iter().find(|(_, status)| {
         status.state == RaftState::Leader
             && status.term.get() == highest
@@ -130,11 +130,11 @@ fn newest_metadata(stage: &Stage, living: &[Copies]) -> Option<Arc<ClusterState>
 
 /// The replicas on those nodes whose current node epoch is in the metadata.
 fn known<'a>(
-    stage: &'a Stage,
+    ctx: &'a RunContext,
     state: &'a ClusterState,
-    living: &'a [Copies],
-) -> impl Iterator<Item = Copy<'a>> {
-    living.iter().flat_map(move |copies| {
+    running: &'a [NodeReplicas],
+) -> impl Iterator<Item = Replica<'a>> {
+    running.iter().flat_map(move |copies| {
         let local = copies.node.coordinator.session().local;
         let registered = local.filter(|local| {
             let broker = state.broker(local.id);
@@ -144,12 +144,12 @@ fn known<'a>(
         copies.statuses.iter().filter_map(move |status| {
             let (broker, record) = (registered?, state.partition(&status.partition)?);
             let promised = record.isr.contains(&broker) || record.elr.contains(&broker);
-            let committed = stage.history().seen(record.id).committed;
-            Some(Copy {
+            let committed = ctx.history().seen(record.id).committed;
+            Some(Replica {
                 node: copies.node.number,
                 record,
                 status,
-                is_promised: promised && status.role != ReplicaRole::Offline,
+                is_electable: promised && status.role != ReplicaRole::Offline,
                 has_all: counted_end(record, status) >= committed,
             })
         })
@@ -165,12 +165,12 @@ fn counted_end(record: &PartitionState, status: &PartitionStatus) -> Offset {
 
 /// The durable end of each log of a node that is about to lose power. Leaves out offline logs, and
 /// all logs if the disk is corrupt or failed during a write.
-pub(crate) fn durable_ends(stage: &Stage, n: usize) -> Vec<(PartitionId, Offset)> {
-    if stage.cluster().nodes[n].disk.is_blown() || is_damaged(stage, n) {
+pub(crate) fn durable_ends(ctx: &RunContext, n: usize) -> Vec<(PartitionId, Offset)> {
+    if ctx.cluster().nodes[n].disk.is_blown() || is_corrupt(ctx, n) {
         return Vec::new();
     }
-    let mut living = stage.living().into_iter();
-    let node = living.find(|node| node.number == n);
+    let mut running = ctx.running().into_iter();
+    let node = running.find(|node| node.number == n);
     let replication = node.and_then(|node| node.coordinator.replication());
     let statuses = replication.map(|r| r.statuses()).unwrap_or_default();
     let serving = statuses.iter().filter(|s| s.role != ReplicaRole::Offline);
@@ -181,7 +181,7 @@ pub(crate) fn durable_ends(stage: &Stage, n: usize) -> Vec<(PartitionId, Offset)
 
 /// Checks that the records that a node reported as durable are on its disk after a power loss.
 pub(crate) fn check_durable(
-    stage: &Stage,
+    ctx: &RunContext,
     n: usize,
     disk: &MemVfs,
     durable: &[(PartitionId, Offset)],
@@ -195,7 +195,7 @@ pub(crate) fn check_durable(
     };
     if let Err(error) = SegmentLogStore::open(LOGS, Arc::new(disk.clone()), config) {
         let detail = format!("node {}: {error}", n + 1);
-        stage.violate("the logs open after a loss of power", detail);
+        ctx.violate("the logs open after a loss of power", detail);
     }
     for (partition, end) in durable {
         // A missing log was deleted, or never received a record.
@@ -209,10 +209,10 @@ pub(crate) fn check_durable(
         if last.unwrap_or_default() < *end {
             let detail = format!(
                 "{} was durable up to {end} on node {}, which has it up to {last:?} without power",
-                stage.label(*partition),
+                ctx.label(*partition),
                 n + 1
             );
-            stage.violate("what is durable survives a loss of power", detail);
+            ctx.violate("what is durable survives a loss of power", detail);
         }
     }
 }

@@ -3,31 +3,33 @@
 use rivven_coordinator::consumer_groups::Group;
 use rivven_core_types::PartitionId;
 
-use crate::sim::state::context::{Node, Stage};
+use crate::sim::state::context::{Node, RunContext};
 
 /// Checks the group state that a node has applied.
-pub(crate) fn look_at_groups(stage: &Stage, node: &Node) {
+pub(crate) fn check_groups(ctx: &RunContext, node: &Node) {
     let groups = node.coordinator.groups();
     let state = groups.applied_state();
-    let mut history = stage.history();
+    let mut history = ctx.history();
     let at = (state.applied().get(), state.hash());
-    if history.group_hashes.get(&node.number) == Some(&(node.life, at)) {
+    if history.group_hashes.get(&node.number) == Some(&(node.instance, at)) {
         return;
     }
-    history.group_hashes.insert(node.number, (node.life, at));
+    history
+        .group_hashes
+        .insert(node.number, (node.instance, at));
     let known = *history.group_states.entry(at.0).or_insert(at.1);
     drop(history);
     if known != at.1 {
         let detail = format!("at index {}: {known:016x} and {:016x}", at.0, at.1);
-        stage.violate("equal index, equal groups", detail);
+        ctx.violate("equal index, equal groups", detail);
     }
     if groups.is_coordinator() {
-        state.groups().for_each(|group| look_at_group(stage, group));
+        state.groups().for_each(|group| check_group(ctx, group));
     }
 }
 
-fn look_at_group(stage: &Stage, group: &Group) {
-    let mut history = stage.history();
+fn check_group(ctx: &RunContext, group: &Group) {
+    let mut history = ctx.history();
     let Some(seen) = history.groups.get_mut(group.id()) else {
         return;
     };
@@ -38,20 +40,20 @@ fn look_at_group(stage: &Stage, group: &Group) {
     drop(history);
     for (invariant, found) in checked {
         if let Err(detail) = found {
-            stage.violate(invariant, format!("{:?}: {detail}", group.id()));
+            ctx.violate(invariant, format!("{:?}: {detail}", group.id()));
         }
     }
 }
 
 /// Whether every group with members is stable.
-pub(crate) fn settled(stage: &Stage, partitions: &[PartitionId]) -> bool {
-    let coordinator = stage.living().into_iter();
+pub(crate) fn settled(ctx: &RunContext, partitions: &[PartitionId]) -> bool {
+    let coordinator = ctx.running().into_iter();
     let mut coordinator = coordinator.filter(|node| node.coordinator.groups().is_coordinator());
     let Some(node) = coordinator.next() else {
         return false;
     };
     let state = node.coordinator.groups().applied_state();
-    let history = stage.history();
+    let history = ctx.history();
     history.groups.iter().all(|(id, seen)| {
         let group = state.group(id);
         group.is_some_and(|group| seen.is_settled(group, partitions))

@@ -7,23 +7,18 @@ use std::sync::atomic::Ordering;
 use rivven_core_types::{Durability, Offset, PartitionId};
 use rivven_isr::ReplicaRole;
 
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 
 /// Whether all nodes are active in one cluster and agree on its metadata.
-pub(crate) fn whole(stage: &Stage) -> bool {
-    let nodes = stage
-        .cluster()
-        .nodes
-        .iter()
-        .filter(|n| n.in_service)
-        .count();
-    let living = stage.living();
-    let all = living.len() == nodes;
-    let active = living.iter().all(|node| {
+pub(crate) fn is_healthy(ctx: &RunContext) -> bool {
+    let nodes = ctx.cluster().nodes.iter().filter(|n| n.in_service).count();
+    let running = ctx.running();
+    let all = running.len() == nodes;
+    let active = running.iter().all(|node| {
         let health = node.coordinator.health();
         health.is_active && health.healthy_nodes == nodes
     });
-    let mut states = living.iter().map(|node| {
+    let mut states = running.iter().map(|node| {
         let state = node.coordinator.cluster_state();
         (state.applied(), state.hash())
     });
@@ -32,8 +27,8 @@ pub(crate) fn whole(stage: &Stage) -> bool {
 }
 
 /// Whether every partition has a leader and all of its replicas in the ISR.
-pub(crate) fn replicated(stage: &Stage) -> bool {
-    stage.living().first().is_some_and(|node| {
+pub(crate) fn replicated(ctx: &RunContext) -> bool {
+    ctx.running().first().is_some_and(|node| {
         let state = node.coordinator.cluster_state();
         state
             .partitions()
@@ -43,9 +38,9 @@ pub(crate) fn replicated(stage: &Stage) -> bool {
 
 /// Whether all replicas have the same log end, and all records are committed and, with fsync
 /// durability, synced.
-pub(crate) fn level(stage: &Stage) -> bool {
+pub(crate) fn are_logs_equal(ctx: &RunContext) -> bool {
     let mut ends: BTreeMap<PartitionId, Offset> = BTreeMap::new();
-    stage.living().iter().all(|node| {
+    ctx.running().iter().all(|node| {
         let statuses = node.coordinator.replication().map(|r| r.statuses());
         let state = node.coordinator.cluster_state();
         statuses.iter().flatten().all(|status| {
@@ -62,9 +57,9 @@ pub(crate) fn level(stage: &Stage) -> bool {
 }
 
 /// Describes what is unhealthy.
-pub(crate) fn diagnose(stage: &Stage) -> String {
-    let mut text = format!("{} unacknowledged; ", stage.unacked.load(Ordering::Relaxed));
-    for node in stage.living() {
+pub(crate) fn diagnose(ctx: &RunContext) -> String {
+    let mut text = format!("{} unacknowledged; ", ctx.unacked.load(Ordering::Relaxed));
+    for node in ctx.running() {
         let health = node.coordinator.health();
         let raft = node.coordinator.raft_status();
         let session = node.coordinator.session();
@@ -104,7 +99,7 @@ pub(crate) fn diagnose(stage: &Stage) -> String {
                 let _ok = write!(
                     text,
                     "{} {:?} epoch {}.{} hw {} end {} durable {} followers {:?} {:?}; ",
-                    stage.label(s.partition),
+                    ctx.label(s.partition),
                     s.role,
                     s.leader_epoch,
                     s.partition_epoch,

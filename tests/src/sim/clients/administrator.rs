@@ -9,8 +9,8 @@ use rivven_coordinator::NewTopic;
 use rivven_core_types::{NodeName, PartitionId, Rng, TopicId, TopicName};
 use tokio::time::timeout;
 
-use crate::sim::checks::observer::OBSERVE;
-use crate::sim::state::context::{Node, RECOVERY_LIMIT, Stage};
+use crate::sim::checks::observer::OBSERVE_INTERVAL;
+use crate::sim::state::context::{Node, RECOVERY_LIMIT, RunContext};
 use crate::sim::state::marks::Mark;
 use crate::sim::world::cluster::SimCluster;
 
@@ -30,23 +30,23 @@ fn some_nodes(rng: &mut Rng, count: usize) -> Vec<NodeName> {
 }
 
 /// Pauses, then picks a random node. Returns `None` if that node is unreachable.
-async fn next_node(stage: &Stage, rng: &mut Rng) -> Option<Node> {
+async fn next_node(ctx: &RunContext, rng: &mut Rng) -> Option<Node> {
     let pause = 200 + rng.below(1_500);
     tokio::time::sleep(Duration::from_millis(pause)).await;
-    let living = stage.living();
-    let count = u64::try_from(living.len()).unwrap_or(0);
+    let running = ctx.running();
+    let count = u64::try_from(running.len()).unwrap_or(0);
     let at = usize::try_from(rng.below(count)).unwrap_or(0);
-    let node = living.into_iter().nth(at)?;
+    let node = running.into_iter().nth(at)?;
     timeout(DEADLINE, node.reached()).await.ok()?;
     Some(node)
 }
 
 /// Until the faults end, reassigns partitions that clients write to two or three nodes, and cancels
 /// some of the reassignments (KIP-455).
-pub(crate) async fn move_replicas(stage: Arc<Stage>, mut partitions: Vec<PartitionId>) {
-    let mut rng = stage.fork_rng();
-    while !stage.healing.load(Ordering::Relaxed) {
-        let Some(node) = next_node(&stage, &mut rng).await else {
+pub(crate) async fn move_replicas(ctx: Arc<RunContext>, mut partitions: Vec<PartitionId>) {
+    let mut rng = ctx.fork_rng();
+    while !ctx.healing.load(Ordering::Relaxed) {
+        let Some(node) = next_node(&ctx, &mut rng).await else {
             continue;
         };
         rng.shuffle(&mut partitions);
@@ -62,24 +62,24 @@ pub(crate) async fn move_replicas(stage: Arc<Stage>, mut partitions: Vec<Partiti
         let (name, index) = (&topic.name, id.index.get());
         let asked = node.coordinator.reassign(name, index, target, DEADLINE);
         if asked.await.is_ok() {
-            stage.mark(Mark::RecordsMoved);
-            stage.tell(format!("{} is to be on {target:?}", stage.label(*id)));
+            ctx.mark(Mark::RecordsMoved);
+            ctx.log(format!("{} is to be on {target:?}", ctx.label(*id)));
         }
     }
 }
 
 pub(crate) struct Administrator {
-    stage: Arc<Stage>,
+    ctx: Arc<RunContext>,
     rng: Rng,
     /// How many topics it has tried to create.
     created: u64,
 }
 
 impl Administrator {
-    pub(crate) fn new(stage: Arc<Stage>) -> Self {
+    pub(crate) fn new(ctx: Arc<RunContext>) -> Self {
         Self {
-            rng: stage.fork_rng(),
-            stage,
+            rng: ctx.fork_rng(),
+            ctx,
             created: 0,
         }
     }
@@ -87,7 +87,7 @@ impl Administrator {
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
         loop {
-            let Some(node) = &next_node(&self.stage, &mut self.rng).await else {
+            let Some(node) = &next_node(&self.ctx, &mut self.rng).await else {
                 continue;
             };
             match self.rng.below(16) {
@@ -103,7 +103,7 @@ impl Administrator {
 
     fn count(&self, what: &str, ok: bool) {
         let outcome = if ok { "done" } else { "refused" };
-        self.stage.count(&format!("{what}: {outcome}"));
+        self.ctx.count(&format!("{what}: {outcome}"));
     }
 
     async fn create(&mut self, node: &Node) {
@@ -114,7 +114,7 @@ impl Administrator {
         let Ok(mut topic) = SimCluster::topic(&format!("more-{}", self.created), 1) else {
             return;
         };
-        topic.durability = self.stage.durability;
+        topic.durability = self.ctx.durability;
         topic.replication_factor = Some(2 + u32::try_from(self.rng.below(2)).unwrap_or(0));
         let created = node.coordinator.create_topic(&topic, DEADLINE).await;
         self.count("topic created", created.is_ok());
@@ -133,7 +133,7 @@ impl Administrator {
             let (name, id) = (topic.name.clone(), topic.id);
             let deleted = node.coordinator.delete_topic(&name, id, DEADLINE).await;
             if deleted.is_ok() {
-                self.stage.mark(Mark::TopicDeleted);
+                self.ctx.mark(Mark::TopicDeleted);
             }
             self.count("topic deleted", deleted.is_ok());
         }
@@ -148,7 +148,7 @@ impl Administrator {
         let target = (self.rng.below(5) > 0).then_some(&*names);
         let asked = node.coordinator.reassign(&topic, 0, target, DEADLINE).await;
         if asked.is_ok() {
-            self.stage.mark(Mark::Reassigned);
+            self.ctx.mark(Mark::Reassigned);
         }
         self.count("reassignment", asked.is_ok());
     }
@@ -156,7 +156,7 @@ impl Administrator {
     async fn prefer(&mut self, node: &Node) {
         let elected = node.coordinator.elect_preferred(DEADLINE).await;
         if elected.as_ref().is_ok_and(|leaders| *leaders > 0) {
-            self.stage.mark(Mark::PreferredLeader);
+            self.ctx.mark(Mark::PreferredLeader);
         }
         self.count("preferred leaders", elected.is_ok());
     }
@@ -171,34 +171,34 @@ impl Administrator {
 
     async fn take_producer_id(&mut self, node: &Node) {
         if let Ok(id) = node.coordinator.next_producer_id(DEADLINE).await
-            && self.stage.is_alive(node)
-            && let Err(detail) = self.stage.history().on_producer_id(id.get())
+            && self.ctx.is_alive(node)
+            && let Err(detail) = self.ctx.history().on_producer_id(id.get())
         {
-            self.stage.violate("producer ids are unique", detail);
+            self.ctx.violate("producer ids are unique", detail);
         }
     }
 }
 
 /// Creates a topic, with retries. The node that handles the request may crash before or after the
 /// topic is created.
-pub(crate) async fn create_topic(stage: &Stage, topic: &NewTopic) -> Option<TopicId> {
-    let until = stage.millis() + u64::try_from(RECOVERY_LIMIT.as_millis()).unwrap_or(0);
-    let mut last = "no node lives".to_owned();
-    while stage.millis() < until && stage.violation().is_none() {
-        if let Some(node) = stage.living().into_iter().next() {
+pub(crate) async fn create_topic(ctx: &RunContext, topic: &NewTopic) -> Option<TopicId> {
+    let until = ctx.millis() + u64::try_from(RECOVERY_LIMIT.as_millis()).unwrap_or(0);
+    let mut last = "no node is running".to_owned();
+    while ctx.millis() < until && ctx.violation().is_none() {
+        if let Some(node) = ctx.running().into_iter().next() {
             let state = node.coordinator.cluster_state();
             if let Some(found) = state.topic(&topic.name) {
                 return Some(found.id);
             }
-            let patience = Duration::from_secs(10);
-            match node.coordinator.create_topic(topic, patience).await {
-                Ok(id) if stage.is_alive(&node) => return Some(id),
+            let time_limit = Duration::from_secs(10);
+            match node.coordinator.create_topic(topic, time_limit).await {
+                Ok(id) if ctx.is_alive(&node) => return Some(id),
                 Ok(_) => last = "the node that was asked has died".to_owned(),
                 Err(error) => last = error.to_string(),
             }
         }
-        tokio::time::sleep(OBSERVE).await;
+        tokio::time::sleep(OBSERVE_INTERVAL).await;
     }
-    stage.violate("a topic can be created", last);
+    ctx.violate("a topic can be created", last);
     None
 }

@@ -12,13 +12,13 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_core_types::{PartitionId, TopicId, TopicName};
 
-use super::group_client::{Seat, subscribed};
-use crate::sim::state::context::{Node, Stage};
+use super::group_client::{GroupClient, subscribed};
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 
 /// Request timeouts. JoinGroup and SyncGroup take longer, because they wait for the slowest member.
-const PATIENCE: Duration = Duration::from_secs(4);
-const JOIN_PATIENCE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const SESSION_MILLIS: u32 = 6_000;
 const REBALANCE_MILLIS: u32 = 8_000;
 /// The encoded size of a partition in an assignment: topic id and index.
@@ -26,7 +26,7 @@ const PARTITION_BYTES: usize = 20;
 
 /// A member of a classic group.
 pub(crate) struct ClassicConsumer {
-    seat: Seat,
+    client: GroupClient,
     topics: Vec<TopicName>,
     id: Option<MemberId>,
     /// The generation of its current assignment; `None` while it has to join.
@@ -36,13 +36,13 @@ pub(crate) struct ClassicConsumer {
 
 impl ClassicConsumer {
     pub(crate) fn new(
-        stage: Arc<Stage>,
+        ctx: Arc<RunContext>,
         group: GroupId,
         number: u64,
         topics: Vec<TopicName>,
     ) -> Self {
         Self {
-            seat: Seat::new(stage, group, number),
+            client: GroupClient::new(ctx, group, number),
             topics,
             id: None,
             generation: None,
@@ -52,82 +52,84 @@ impl ClassicConsumer {
 
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
-        while self.seat.stage.violation().is_none() {
-            self.seat.pause(100, 700).await;
-            if self.seat.rng.below(50) == 0 && !self.seat.stage.is_draining() {
-                self.go().await;
+        while self.client.ctx.violation().is_none() {
+            self.client.pause(100, 700).await;
+            if self.client.rng.below(50) == 0 && !self.client.ctx.is_draining() {
+                self.leave().await;
             }
-            let Some(node) = self.seat.coordinator().await else {
+            let Some(node) = self.client.coordinator().await else {
                 continue;
             };
             match (self.id.clone(), self.generation) {
-                (Some(id), Some(generation)) => self.stay(&node, id, generation).await,
+                (Some(id), Some(generation)) => {
+                    self.heartbeat_and_commit(&node, id, generation).await
+                }
                 _ => self.join(&node).await,
             }
         }
     }
 
     /// Leaves the group, or disappears without notice. A new member then takes its place.
-    async fn go(&mut self) {
+    async fn leave(&mut self) {
         let Some(id) = self.id.take() else { return };
-        self.give_up(&id);
-        self.seat.is_gone(&id);
-        if self.seat.rng.below(2) == 0
-            && let Some(node) = self.seat.coordinator().await
+        self.revoke_all(&id);
+        self.client.record_gone(&id);
+        if self.client.rng.below(2) == 0
+            && let Some(node) = self.client.coordinator().await
         {
             let leaving = Leaving {
                 member: Some(id),
                 instance: None,
             };
             let leave = Request::Leave(LeaveRequest {
-                group: self.seat.group.clone(),
+                group: self.client.group.clone(),
                 members: vec![leaving],
             });
-            drop(self.seat.ask(&node, leave, PATIENCE).await);
+            drop(self.client.ask(&node, leave, REQUEST_TIMEOUT).await);
         }
-        self.seat.pause(1, 8_000).await;
+        self.client.pause(1, 8_000).await;
     }
 
     /// Revokes all partitions until the member has rejoined.
-    fn give_up(&mut self, id: &MemberId) {
+    fn revoke_all(&mut self, id: &MemberId) {
         if let Some(generation) = self.generation.take() {
             self.owned.clear();
-            self.seat.owns(id, generation, &self.owned);
+            self.client.record_owned(id, generation, &self.owned);
         }
     }
 
-    async fn stay(&mut self, node: &Node, id: MemberId, generation: Epoch) {
+    async fn heartbeat_and_commit(&mut self, node: &Node, id: MemberId, generation: Epoch) {
         let beat = Request::ClassicHeartbeat(ClassicHeartbeat {
-            group: self.seat.group.clone(),
+            group: self.client.group.clone(),
             member: id.clone(),
             instance: None,
             generation,
         });
-        match self.seat.ask(node, beat, PATIENCE).await {
+        match self.client.ask(node, beat, REQUEST_TIMEOUT).await {
             Some(Response::Done(Ok(()))) => {}
-            Some(Response::Done(Err(error))) => return self.refused(&error),
+            Some(Response::Done(Err(error))) => return self.on_error(&error),
             _ => return,
         }
         let owned: Vec<_> = self.owned.iter().copied().collect();
         let count = u64::try_from(owned.len()).unwrap_or(0);
-        let at = usize::try_from(self.seat.rng.below(count)).unwrap_or(0);
+        let at = usize::try_from(self.client.rng.below(count)).unwrap_or(0);
         if let Some(partition) = owned.get(at) {
-            if self.seat.rng.below(3) == 0 {
-                self.seat.read(node, *partition).await;
+            if self.client.rng.below(3) == 0 {
+                self.client.read(node, *partition).await;
             } else {
-                self.seat.commit(node, &id, generation, *partition).await;
+                self.client.commit(node, &id, generation, *partition).await;
             }
         }
     }
 
-    fn refused(&mut self, error: &GroupError) {
+    fn on_error(&mut self, error: &GroupError) {
         let Some(id) = self.id.clone() else { return };
         match error {
-            GroupError::RebalanceInProgress | GroupError::IllegalGeneration => self.give_up(&id),
+            GroupError::RebalanceInProgress | GroupError::IllegalGeneration => self.revoke_all(&id),
             GroupError::UnknownMember => {
-                self.seat.stage.mark(Mark::MemberFenced);
-                self.give_up(&id);
-                self.seat.is_gone(&id);
+                self.client.ctx.mark(Mark::MemberFenced);
+                self.revoke_all(&id);
+                self.client.record_gone(&id);
                 self.id = None;
             }
             _ => {}
@@ -135,11 +137,11 @@ impl ClassicConsumer {
     }
 
     async fn join(&mut self, node: &Node) {
-        let Some(fresh_id) = self.seat.fresh_id() else {
+        let Some(fresh_id) = self.client.fresh_id() else {
             return;
         };
         let join = Request::Join(JoinRequest {
-            group: self.seat.group.clone(),
+            group: self.client.group.clone(),
             member: self.id.clone(),
             fresh_id,
             instance: None,
@@ -151,24 +153,24 @@ impl ClassicConsumer {
             knows_member_id_required: false,
             knows_skip_assignment: false,
         });
-        match self.seat.ask(node, join, JOIN_PATIENCE).await {
+        match self.client.ask(node, join, JOIN_TIMEOUT).await {
             Some(Response::Joined(Ok(joined))) => {
                 self.id = Some(joined.member.clone());
                 self.sync(node, &joined).await;
             }
-            Some(Response::Joined(Err(error))) => self.refused(&error),
+            Some(Response::Joined(Err(error))) => self.on_error(&error),
             _ => {}
         }
     }
 
     async fn sync(&mut self, node: &Node, joined: &Joined) {
         let assignments = if joined.leader == joined.member.as_str() {
-            assign(joined, &subscribed(&self.seat.stage, &self.topics))
+            assign(joined, &subscribed(&self.client.ctx, &self.topics))
         } else {
             Vec::new()
         };
         let sync = Request::Sync(SyncRequest {
-            group: self.seat.group.clone(),
+            group: self.client.group.clone(),
             member: joined.member.clone(),
             instance: None,
             generation: joined.generation,
@@ -176,15 +178,15 @@ impl ClassicConsumer {
             protocol: None,
             assignments,
         });
-        match self.seat.ask(node, sync, JOIN_PATIENCE).await {
+        match self.client.ask(node, sync, JOIN_TIMEOUT).await {
             Some(Response::Synced(Ok(synced))) => {
-                self.seat.stage.mark(Mark::ClassicRound);
+                self.client.ctx.mark(Mark::ClassicRound);
                 self.generation = Some(joined.generation);
                 self.owned = decode(&synced.assignment);
                 let (generation, owned) = (joined.generation, &self.owned);
-                self.seat.owns(&joined.member, generation, owned);
+                self.client.record_owned(&joined.member, generation, owned);
             }
-            Some(Response::Synced(Err(error))) => self.refused(&error),
+            Some(Response::Synced(Err(error))) => self.on_error(&error),
             _ => {}
         }
     }

@@ -11,16 +11,16 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_core_types::{PartitionId, TopicName};
 
-use super::group_client::Seat;
-use crate::sim::state::context::{Node, Stage};
+use super::group_client::GroupClient;
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 
 /// The timeout of a heartbeat.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A member.
 pub(crate) struct Member {
-    seat: Seat,
+    client: GroupClient,
     topics: Vec<TopicName>,
     id: MemberId,
     epoch: Epoch,
@@ -33,15 +33,15 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn new(
-        stage: Arc<Stage>,
+        ctx: Arc<RunContext>,
         group: GroupId,
         number: u64,
         topics: Vec<TopicName>,
     ) -> Option<Self> {
-        let mut seat = Seat::new(stage, group, number);
+        let mut client = GroupClient::new(ctx, group, number);
         Some(Self {
-            id: seat.fresh_id()?,
-            seat,
+            id: client.fresh_id()?,
+            client,
             topics,
             epoch: Epoch::JOIN,
             owned: BTreeSet::new(),
@@ -52,47 +52,47 @@ impl Member {
 
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
-        while self.seat.stage.violation().is_none() {
-            self.seat.pause(100, 600).await;
-            if self.seat.rng.below(40) == 0 && !self.seat.stage.is_draining() {
-                self.go().await;
+        while self.client.ctx.violation().is_none() {
+            self.client.pause(100, 600).await;
+            if self.client.rng.below(40) == 0 && !self.client.ctx.is_draining() {
+                self.leave().await;
             }
-            let Some(node) = self.seat.coordinator().await else {
+            let Some(node) = self.client.coordinator().await else {
                 continue;
             };
             self.beat(&node).await;
             let owned: Vec<_> = self.owned.iter().copied().collect();
             let count = u64::try_from(owned.len()).unwrap_or(0);
-            let at = usize::try_from(self.seat.rng.below(count)).unwrap_or(0);
+            let at = usize::try_from(self.client.rng.below(count)).unwrap_or(0);
             if let Some(partition) = owned.get(at) {
-                if self.seat.rng.below(3) == 0 {
-                    self.seat.read(&node, *partition).await;
+                if self.client.rng.below(3) == 0 {
+                    self.client.read(&node, *partition).await;
                 } else {
                     let (id, epoch) = (&self.id, self.epoch);
-                    self.seat.commit(&node, id, epoch, *partition).await;
+                    self.client.commit(&node, id, epoch, *partition).await;
                 }
             }
         }
     }
 
     /// Leaves the group, or disappears without notice. A new member then takes its place.
-    async fn go(&mut self) {
+    async fn leave(&mut self) {
         self.owned.clear();
-        self.seat.is_gone(&self.id);
-        if self.seat.rng.below(2) == 0
-            && let Some(node) = self.seat.coordinator().await
+        self.client.record_gone(&self.id);
+        if self.client.rng.below(2) == 0
+            && let Some(node) = self.client.coordinator().await
         {
             let beat = Request::Heartbeat(Box::new(self.heartbeat(Epoch::LEAVE)));
-            drop(self.seat.ask(&node, beat, PATIENCE).await);
+            drop(self.client.ask(&node, beat, REQUEST_TIMEOUT).await);
         }
-        self.seat.pause(1, 8_000).await;
-        if let Some(id) = self.seat.fresh_id() {
+        self.client.pause(1, 8_000).await;
+        if let Some(id) = self.client.fresh_id() {
             self.id = id;
         }
-        self.join_anew();
+        self.rejoin();
     }
 
-    fn join_anew(&mut self) {
+    fn rejoin(&mut self) {
         self.epoch = Epoch::JOIN;
         self.owned.clear();
         self.full = true;
@@ -101,7 +101,7 @@ impl Member {
     fn heartbeat(&self, epoch: Epoch) -> Heartbeat {
         let full = self.full || epoch == Epoch::JOIN;
         Heartbeat {
-            group: self.seat.group.clone(),
+            group: self.client.group.clone(),
             member: self.id.clone(),
             instance: None,
             epoch,
@@ -118,31 +118,31 @@ impl Member {
     async fn beat(&mut self, node: &Node) {
         let beat = Request::Heartbeat(Box::new(self.heartbeat(self.epoch)));
         self.changed = false;
-        match self.seat.ask(node, beat, PATIENCE).await {
-            Some(Response::Heartbeat(Ok(answer))) => self.told(answer),
+        match self.client.ask(node, beat, REQUEST_TIMEOUT).await {
+            Some(Response::Heartbeat(Ok(response))) => self.on_response(response),
             Some(Response::Heartbeat(Err(
                 GroupError::FencedMemberEpoch(_) | GroupError::UnknownMember,
             ))) => {
-                self.seat.stage.mark(Mark::MemberFenced);
-                self.join_anew();
-                self.seat.owns(&self.id, self.epoch, &self.owned);
+                self.client.ctx.mark(Mark::MemberFenced);
+                self.rejoin();
+                self.client.record_owned(&self.id, self.epoch, &self.owned);
             }
             _ => self.full = true,
         }
     }
 
-    fn told(&mut self, answer: HeartbeatAnswer) {
-        self.epoch = answer.epoch;
+    fn on_response(&mut self, response: HeartbeatAnswer) {
+        self.epoch = response.epoch;
         self.full = false;
-        if let Some(assignment) = answer.assignment {
-            let told = assigned(&assignment);
-            if told != self.owned {
-                self.seat.stage.mark(Mark::GroupRebalanced);
+        if let Some(assignment) = response.assignment {
+            let received = assigned(&assignment);
+            if received != self.owned {
+                self.client.ctx.mark(Mark::GroupRebalanced);
                 self.changed = true;
-                self.owned = told;
+                self.owned = received;
             }
         }
-        self.seat.owns(&self.id, self.epoch, &self.owned);
+        self.client.record_owned(&self.id, self.epoch, &self.owned);
     }
 }
 

@@ -9,47 +9,47 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::{PartitionId, Rng, TopicName};
 use tokio::time::timeout;
 
-use crate::sim::state::context::{Node, Stage};
-use crate::sim::state::group_history::GroupSeen;
+use crate::sim::state::context::{Node, RunContext};
+use crate::sim::state::group_history::GroupHistory;
 use crate::sim::state::marks::Mark;
 
 /// The timeout of one request.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A member's client for its group.
-pub(crate) struct Seat {
-    pub(crate) stage: Arc<Stage>,
+pub(crate) struct GroupClient {
+    pub(crate) ctx: Arc<RunContext>,
     pub(crate) group: GroupId,
     pub(crate) rng: Rng,
     number: u64,
-    lives: u64,
+    ids_issued: u64,
 }
 
-impl Seat {
-    pub(crate) fn new(stage: Arc<Stage>, group: GroupId, number: u64) -> Self {
+impl GroupClient {
+    pub(crate) fn new(ctx: Arc<RunContext>, group: GroupId, number: u64) -> Self {
         Self {
-            rng: stage.fork_rng(),
-            stage,
+            rng: ctx.fork_rng(),
+            ctx,
             group,
             number,
-            lives: 0,
+            ids_issued: 0,
         }
     }
 
     /// A member id that has never been used.
     pub(crate) fn fresh_id(&mut self) -> Option<MemberId> {
-        self.lives += 1;
+        self.ids_issued += 1;
         MemberId::new(format!(
             "{}-{}.{}",
             self.group.as_str(),
             self.number,
-            self.lives
+            self.ids_issued
         ))
         .ok()
     }
 
-    pub(crate) fn seen<T>(&self, change: impl FnOnce(&mut GroupSeen) -> T) -> T {
-        let mut history = self.stage.history();
+    pub(crate) fn seen<T>(&self, change: impl FnOnce(&mut GroupHistory) -> T) -> T {
+        let mut history = self.ctx.history();
         change(history.groups.entry(self.group.clone()).or_default())
     }
 
@@ -60,17 +60,17 @@ impl Seat {
 
     /// A random node that considers itself the coordinator. Several nodes may do so.
     pub(crate) async fn coordinator(&mut self) -> Option<Node> {
-        let living = self.stage.living().into_iter();
-        let mut believe: Vec<Node> = living
+        let running = self.ctx.running().into_iter();
+        let mut candidates: Vec<Node> = running
             .filter(|node| node.coordinator.groups().is_coordinator())
             .collect();
-        let count = u64::try_from(believe.len()).unwrap_or(0);
+        let count = u64::try_from(candidates.len()).unwrap_or(0);
         if count == 0 {
             return None;
         }
         let at = usize::try_from(self.rng.below(count)).unwrap_or(0);
-        let node = believe.swap_remove(at);
-        timeout(PATIENCE, node.reached()).await.ok()?;
+        let node = candidates.swap_remove(at);
+        timeout(REQUEST_TIMEOUT, node.reached()).await.ok()?;
         Some(node)
     }
 
@@ -79,10 +79,10 @@ impl Seat {
         &self,
         node: &Node,
         request: Request,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Option<Response> {
-        let answer = timeout(patience, node.coordinator.groups().call(request)).await;
-        answer.ok().filter(|_| self.stage.is_alive(node))
+        let response = timeout(time_limit, node.coordinator.groups().call(request)).await;
+        response.ok().filter(|_| self.ctx.is_alive(node))
     }
 
     /// Commits the next offset of a partition, as member `id` of epoch or generation `epoch`.
@@ -108,12 +108,15 @@ impl Seat {
                 metadata: "".into(),
             }],
         };
-        match self.ask(node, Request::Propose(commit), PATIENCE).await {
+        match self
+            .ask(node, Request::Propose(commit), REQUEST_TIMEOUT)
+            .await
+        {
             Some(Response::Done(Ok(()))) => {
-                self.stage.mark(Mark::MemberCommitted);
+                self.ctx.mark(Mark::MemberCommitted);
                 self.seen(|seen| seen.on_commit(partition, offset));
             }
-            Some(_) => self.stage.mark(Mark::CommitFenced),
+            Some(_) => self.ctx.mark(Mark::CommitFenced),
             None => {}
         }
     }
@@ -121,21 +124,21 @@ impl Seat {
     /// Fetches the committed offset of a partition and checks it.
     pub(crate) async fn read(&self, node: &Node, partition: PartitionId) {
         let acked = self.seen(|seen| seen.acked(&partition));
-        let state = timeout(PATIENCE, node.coordinator.groups().read()).await;
+        let state = timeout(REQUEST_TIMEOUT, node.coordinator.groups().read()).await;
         let Ok(Ok(state)) = state else { return };
-        if !self.stage.is_alive(node) {
+        if !self.ctx.is_alive(node) {
             return;
         }
         let found = state.group(&self.group).and_then(|g| g.offset(&partition));
         let found = found.map_or(-1, |committed| committed.offset);
         if let Err(detail) = self.seen(|seen| seen.on_offset(partition, acked, found)) {
             let detail = format!("{:?} on node {}: {detail}", self.group, node.number + 1);
-            self.stage.violate("a committed offset stays", detail);
+            self.ctx.violate("a committed offset stays", detail);
         }
     }
 
     /// Records the partitions that the member now owns.
-    pub(crate) fn owns(
+    pub(crate) fn record_owned(
         &self,
         id: &MemberId,
         epoch: Epoch,
@@ -143,21 +146,21 @@ impl Seat {
     ) {
         if let Err(detail) = self.seen(|seen| seen.on_owned(id, epoch, owned)) {
             let detail = format!("{:?}: {detail}", self.group);
-            self.stage
+            self.ctx
                 .violate("one owner per partition and epoch", detail);
         }
     }
 
     /// Records that the member is gone, even if the coordinator does not know yet.
-    pub(crate) fn is_gone(&self, id: &MemberId) {
+    pub(crate) fn record_gone(&self, id: &MemberId) {
         self.seen(|seen| seen.members.remove(id));
     }
 }
 
 /// The partitions of the topics that all groups read, according to the first running node.
-pub(crate) fn subscribed(stage: &Stage, topics: &[TopicName]) -> Vec<PartitionId> {
-    let living = stage.living();
-    let Some(node) = living.first() else {
+pub(crate) fn subscribed(ctx: &RunContext, topics: &[TopicName]) -> Vec<PartitionId> {
+    let running = ctx.running();
+    let Some(node) = running.first() else {
         return Vec::new();
     };
     let state = node.coordinator.cluster_state();

@@ -10,15 +10,15 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::{PartitionId, Rng};
 use tokio::time::timeout;
 
-use crate::sim::state::context::{Node, Stage};
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 
 /// The timeout of one request.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Commits growing offsets of one partition for a group of its own, one at a time, and reads them back.
-pub(crate) struct Reader {
-    stage: Arc<Stage>,
+pub(crate) struct OffsetCommitter {
+    ctx: Arc<RunContext>,
     partition: PartitionId,
     group: GroupId,
     rng: Rng,
@@ -27,11 +27,11 @@ pub(crate) struct Reader {
     sent: i64,
 }
 
-impl Reader {
-    pub(crate) fn new(stage: Arc<Stage>, partition: PartitionId, n: usize) -> Option<Self> {
+impl OffsetCommitter {
+    pub(crate) fn new(ctx: Arc<RunContext>, partition: PartitionId, n: usize) -> Option<Self> {
         Some(Self {
-            rng: stage.fork_rng(),
-            stage,
+            rng: ctx.fork_rng(),
+            ctx,
             partition,
             group: GroupId::new(format!("readers-{n}")).ok()?,
             acked: -1,
@@ -41,10 +41,10 @@ impl Reader {
 
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
-        while self.stage.violation().is_none() {
+        while self.ctx.violation().is_none() {
             let pause = 50 + self.rng.below(400);
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            let coordinator = self.stage.living().into_iter();
+            let coordinator = self.ctx.running().into_iter();
             let coordinator = coordinator
                 .filter(|node| node.coordinator.groups().is_coordinator())
                 .nth(0);
@@ -78,24 +78,24 @@ impl Reader {
             },
             offsets: vec![offset],
         };
-        let answer = node.coordinator.groups().call(Request::Propose(commit));
-        let answer = timeout(PATIENCE, answer).await;
-        if let Ok(Response::Done(Ok(()))) = answer
-            && self.stage.is_alive(node)
+        let response = node.coordinator.groups().call(Request::Propose(commit));
+        let response = timeout(REQUEST_TIMEOUT, response).await;
+        if let Ok(Response::Done(Ok(()))) = response
+            && self.ctx.is_alive(node)
         {
-            self.stage.mark(Mark::OffsetCommitted);
+            self.ctx.mark(Mark::OffsetCommitted);
             self.acked = self.sent;
         } else {
-            self.stage.count("offset commits refused");
+            self.ctx.count("offset commits refused");
         }
     }
 
     async fn read(&self, node: &Node) {
-        let read = timeout(PATIENCE, node.coordinator.groups().read()).await;
+        let read = timeout(REQUEST_TIMEOUT, node.coordinator.groups().read()).await;
         let Ok(Ok(state)) = read else {
             return;
         };
-        if !self.stage.is_alive(node) {
+        if !self.ctx.is_alive(node) {
             return;
         }
         let group = state.group(&self.group);
@@ -109,7 +109,7 @@ impl Reader {
                 self.sent,
                 node.number + 1
             );
-            self.stage.violate("a committed offset stays", detail);
+            self.ctx.violate("a committed offset stays", detail);
         }
     }
 }

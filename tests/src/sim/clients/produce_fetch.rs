@@ -14,7 +14,7 @@ use rivven_isr::{
 };
 use tokio::time::timeout;
 
-use crate::sim::state::context::{Node, Stage};
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::history::Value;
 use crate::sim::state::marks::Mark;
 
@@ -47,9 +47,9 @@ impl Route {
     }
 
     /// Asks a random running node for the leader.
-    pub(crate) fn refresh(&mut self, stage: &Stage, rng: &mut Rng) {
-        let living = stage.living();
-        let Some(asked) = pick(rng, &living) else {
+    pub(crate) fn refresh(&mut self, ctx: &RunContext, rng: &mut Rng) {
+        let running = ctx.running();
+        let Some(asked) = pick(rng, &running) else {
             self.leader = None;
             return;
         };
@@ -61,7 +61,7 @@ impl Route {
             return;
         }
         self.epoch = record.leader_epoch;
-        self.leader = record.leader.and_then(|id| node_of(&living, id));
+        self.leader = record.leader.and_then(|id| node_of(&running, id));
     }
 
     pub(crate) fn target(&self) -> Option<(Node, ReplicationManager)> {
@@ -80,13 +80,13 @@ impl Route {
 }
 
 /// The running node that is registered as `broker`.
-fn node_of(living: &[Node], broker: BrokerId) -> Option<Node> {
+fn node_of(running: &[Node], broker: BrokerId) -> Option<Node> {
     let is_it = |node: &&Node| {
         let state = node.coordinator.cluster_state();
         let record = state.broker(broker);
         record.is_some_and(|record| record.info.name == node.coordinator.config().node.name)
     };
-    living.iter().find(is_it).cloned()
+    running.iter().find(is_it).cloned()
 }
 
 fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> Option<&'a T> {
@@ -114,28 +114,28 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
-    pub(crate) async fn run(self, stage: Arc<Stage>) {
-        let rng = stage.fork_rng();
-        self.run_with(stage, rng).await;
+    pub(crate) async fn run(self, ctx: Arc<RunContext>) {
+        let rng = ctx.fork_rng();
+        self.run_with(ctx, rng).await;
     }
 
-    pub(crate) async fn run_with(self, stage: Arc<Stage>, mut rng: Rng) {
+    pub(crate) async fn run_with(self, ctx: Arc<RunContext>, mut rng: Rng) {
         let mut route = Route::new(self.partition);
         let mut window: VecDeque<Pending> = VecDeque::new();
         let mut next = 0;
-        while stage.violation().is_none() {
+        while ctx.violation().is_none() {
             // New batches wait until all retries are done, because a broker remembers only the last
             // five batches.
             let fresh = window.is_empty() && !(self.writes_once && next > 0);
-            while fresh && window.len() < self.in_flight && !stage.is_draining() {
+            while fresh && window.len() < self.in_flight && !ctx.is_draining() {
                 let records = 1 + i32::try_from(rng.below(3)).unwrap_or(0);
-                if let Some(batch) = self.batch(&stage, &mut rng, next, records) {
+                if let Some(batch) = self.batch(&ctx, &mut rng, next, records) {
                     window.push_back(Pending {
                         batch,
                         first: next,
                         records,
                     });
-                    stage.unacked.fetch_add(1, Ordering::Relaxed);
+                    ctx.unacked.fetch_add(1, Ordering::Relaxed);
                 }
                 next += records;
             }
@@ -144,17 +144,23 @@ impl Producer {
             }
             pause(&mut rng, self.think_millis).await;
             if route.leader.is_none() {
-                route.refresh(&stage, &mut rng);
+                route.refresh(&ctx, &mut rng);
             }
-            if !self.send(&stage, &mut rng, &mut route, &mut window).await {
+            if !self.send(&ctx, &mut rng, &mut route, &mut window).await {
                 route.leader = None;
                 pause(&mut rng, MAX_BACKOFF_MILLIS).await;
             }
         }
     }
 
-    fn batch(&self, stage: &Stage, rng: &mut Rng, first: i32, records: i32) -> Option<RecordBatch> {
-        let now = i64::try_from(stage.millis()).ok()?;
+    fn batch(
+        &self,
+        ctx: &RunContext,
+        rng: &mut Rng,
+        first: i32,
+        records: i32,
+    ) -> Option<RecordBatch> {
+        let now = i64::try_from(ctx.millis()).ok()?;
         let mut batch = BatchBuilder::new(now);
         if self.acks == Acks::All {
             batch = batch.producer(ProducerId::new(self.id), ProducerEpoch::new(0), first);
@@ -164,7 +170,7 @@ impl Producer {
                 producer: self.id,
                 sequence,
             };
-            stage.history().seen(self.partition).sent.insert(value);
+            ctx.history().seen(self.partition).sent.insert(value);
             let padding = usize::try_from(rng.below(self.max_padding)).unwrap_or(0);
             batch = batch.record(now, None, Some(value.encode(padding).as_bytes()));
         }
@@ -174,7 +180,7 @@ impl Producer {
     /// Sends the window in order; true if all of it was acknowledged.
     async fn send(
         &self,
-        stage: &Stage,
+        ctx: &RunContext,
         rng: &mut Rng,
         route: &mut Route,
         window: &mut VecDeque<Pending>,
@@ -182,73 +188,73 @@ impl Producer {
         let Some((node, replication)) = route.target() else {
             return false;
         };
-        let patience = Duration::from_millis(500 + rng.below(2_500));
-        if timeout(patience, node.reached()).await.is_err() {
-            stage.count("produce: nobody is there");
+        let time_limit = Duration::from_millis(500 + rng.below(2_500));
+        if timeout(time_limit, node.reached()).await.is_err() {
+            ctx.count("produce: node unreachable");
             return false;
         }
-        let answers: Vec<_> = window
+        let responses: Vec<_> = window
             .iter()
             .map(|pending| {
                 replication.produce(Produce {
                     partition: self.partition,
                     batch: pending.batch.clone(),
                     acks: self.acks,
-                    timeout: patience,
+                    timeout: time_limit,
                 })
             })
             .collect();
         // Some clients time out before the broker does.
-        let give_up = patience.mul_f64(if rng.below(4) == 0 { 0.5 } else { 1.5 });
+        let give_up = time_limit.mul_f64(if rng.below(4) == 0 { 0.5 } else { 1.5 });
         let mut all = true;
         let mut left = VecDeque::new();
-        for answer in answers {
+        for response in responses {
             let Some(pending) = window.pop_front() else {
                 break;
             };
-            match timeout(give_up, answer).await {
-                Ok(Ok(produced)) if stage.is_alive(&node) => {
-                    self.on_ack(stage, &pending, produced.base_offset);
+            match timeout(give_up, response).await {
+                Ok(Ok(produced)) if ctx.is_alive(&node) => {
+                    self.on_ack(ctx, &pending, produced.base_offset);
                     continue;
                 }
-                Ok(Ok(_)) => stage.count("answers of dead nodes"),
+                Ok(Ok(_)) => ctx.count("responses of crashed nodes"),
                 Ok(Err(error)) => {
-                    stage.count(&format!("produce: {}", name_of(&error)));
-                    mark_error(stage, &error);
+                    ctx.count(&format!("produce: {}", name_of(&error)));
+                    mark_error(ctx, &error);
                     if let ReplicationError::OutOfOrderSequence { expected, found } = error
                         && all
-                        && stage.is_alive(&node)
+                        && ctx.is_alive(&node)
                     {
-                        stage.count("out of order at the head of the window");
-                        stage.tell(format!(
+                        ctx.count("out of order at the head of the window");
+                        ctx.log(format!(
                             "producer {} at {} epoch {} ({}): sent {found}, expected {expected}",
                             self.id,
-                            stage.label(self.partition),
+                            ctx.label(self.partition),
                             route.epoch,
                             node.number + 1,
                         ));
                     }
                 }
-                Err(_elapsed) => stage.count("produce: client gave up"),
+                Err(_elapsed) => ctx.count("produce: client gave up"),
             }
             all = false;
             if self.acks == Acks::All {
                 left.push_back(pending);
             } else {
-                stage.unacked.fetch_sub(1, Ordering::Relaxed);
+                ctx.unacked.fetch_sub(1, Ordering::Relaxed);
             }
         }
         *window = left;
         all
     }
 
-    fn on_ack(&self, stage: &Stage, pending: &Pending, base: Offset) {
-        stage.unacked.fetch_sub(1, Ordering::Relaxed);
+    fn on_ack(&self, ctx: &RunContext, pending: &Pending, base: Offset) {
+        ctx.unacked.fetch_sub(1, Ordering::Relaxed);
         if self.acks != Acks::All {
-            stage.mark(Mark::LooseAck);
+            ctx.mark(Mark::LooseAck);
             return;
         }
-        let mut history = stage.history();
+        let mut history = ctx.history();
         let seen = history.seen(self.partition);
         for n in 0..pending.records {
             let value = Value {
@@ -270,12 +276,12 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
-    pub(crate) async fn run(self, stage: Arc<Stage>) {
-        let mut rng = stage.fork_rng();
+    pub(crate) async fn run(self, ctx: Arc<RunContext>) {
+        let mut rng = ctx.fork_rng();
         let mut route = Route::new(self.partition);
         let (mut position, mut end) = (Offset::ZERO, Offset::ZERO);
         let mut rack: Arc<[BrokerId]> = Arc::default();
-        while stage.violation().is_none() {
+        while ctx.violation().is_none() {
             pause(&mut rng, 50).await;
             if rng.below(50) == 0 {
                 // A new group member starts from the beginning and must read the same records.
@@ -288,10 +294,10 @@ impl Consumer {
                 route.read_replica = None;
             }
             if route.leader.is_none() {
-                route.refresh(&stage, &mut rng);
+                route.refresh(&ctx, &mut rng);
             }
-            let looks = rng.below(4) == 0;
-            let target = if looks {
+            let lists_offset = rng.below(4) == 0;
+            let target = if lists_offset {
                 route.target()
             } else {
                 route.read_target()
@@ -301,12 +307,12 @@ impl Consumer {
                 pause(&mut rng, MAX_BACKOFF_MILLIS).await;
                 continue;
             };
-            let done = if looks {
-                self.look_at_end(&stage, &node, &replication, route.epoch, &mut end)
+            let done = if lists_offset {
+                self.check_latest_offset(&ctx, &node, &replication, route.epoch, &mut end)
                     .await
             } else {
                 self.read(
-                    &stage,
+                    &ctx,
                     (&node, &replication),
                     &mut route,
                     &rack,
@@ -321,9 +327,9 @@ impl Consumer {
     }
 
     /// Checks that the latest offset visible to consumers never decreases (KIP-207).
-    async fn look_at_end(
+    async fn check_latest_offset(
         &self,
-        stage: &Stage,
+        ctx: &RunContext,
         node: &Node,
         replication: &ReplicationManager,
         epoch: LeaderEpoch,
@@ -332,10 +338,10 @@ impl Consumer {
         let asked = replication.list_offset(self.partition, OffsetSpec::Latest, Some(epoch));
         let asked = node.scope.hold(asked);
         let latest = match timeout(Duration::from_secs(2), asked).await.ok()? {
-            Ok(latest) if stage.is_alive(node) => latest?.offset,
+            Ok(latest) if ctx.is_alive(node) => latest?.offset,
             Ok(_) => return None,
             Err(error) => {
-                stage.count(&format!("list offset: {}", name_of(&error)));
+                ctx.count(&format!("list offset: {}", name_of(&error)));
                 return None;
             }
         };
@@ -345,7 +351,7 @@ impl Consumer {
                 "{}: {end} was followed by {latest} of node {node}",
                 self.partition
             );
-            stage.violate("the visible end never goes back", detail);
+            ctx.violate("the visible end never goes back", detail);
         }
         *end = latest;
         Some(())
@@ -353,7 +359,7 @@ impl Consumer {
 
     async fn read(
         &self,
-        stage: &Stage,
+        ctx: &RunContext,
         (node, replication): (&Node, &ReplicationManager),
         route: &mut Route,
         rack: &Arc<[BrokerId]>,
@@ -374,48 +380,48 @@ impl Consumer {
         let fetched = node.scope.hold(replication.fetch(fetch));
         let fetched = timeout(Duration::from_secs(2), fetched).await;
         let fetched = match fetched.ok()?.pop()?.result {
-            Ok(fetched) if stage.is_alive(node) => fetched,
+            Ok(fetched) if ctx.is_alive(node) => fetched,
             Ok(_) => return None,
             Err(error) => {
-                stage.count(&format!("fetch: {}", name_of(&error)));
-                mark_error(stage, &error);
+                ctx.count(&format!("fetch: {}", name_of(&error)));
+                mark_error(ctx, &error);
                 if let ReplicationError::OffsetOutOfRange { .. } = error
-                    && stage.is_alive(node)
+                    && ctx.is_alive(node)
                 {
                     let detail = format!("{} at {position}: {error}", self.partition);
-                    stage.violate("what was read stays", detail);
+                    ctx.violate("what was read stays", detail);
                 }
                 return None;
             }
         };
         if let Some(broker) = fetched.preferred_read_replica {
-            route.read_replica = node_of(&stage.living(), broker);
+            route.read_replica = node_of(&ctx.running(), broker);
         }
         match records(fetched.bytes) {
             Ok(records) => {
                 if route.read_replica.is_some() && !records.is_empty() {
-                    stage.mark(Mark::FollowerRead);
+                    ctx.mark(Mark::FollowerRead);
                 }
                 for (offset, value) in records {
                     if offset > *position {
                         let detail = format!("{}: {offset} came at {position}", self.partition);
-                        stage.violate("a consumer misses no record", detail);
+                        ctx.violate("a consumer misses no record", detail);
                     }
-                    let read = stage.history().on_read(self.partition, offset, value);
+                    let read = ctx.history().on_read(self.partition, offset, value);
                     if let Err(detail) = read {
-                        stage.violate("what was read stays", detail);
+                        ctx.violate("what was read stays", detail);
                     }
                     *position = (*position).max(offset.checked_add(1)?);
                 }
             }
-            Err(detail) => stage.violate("a fetch returns whole batches", detail),
+            Err(detail) => ctx.violate("a fetch returns whole batches", detail),
         }
         if *position > fetched.high_watermark {
             let detail = format!(
                 "{}: read up to {position}, {}",
                 self.partition, fetched.high_watermark
             );
-            stage.violate("nobody reads above the high watermark", detail);
+            ctx.violate("nobody reads above the high watermark", detail);
         }
         Some(())
     }
@@ -442,13 +448,13 @@ fn name_of(error: &ReplicationError) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-fn mark_error(stage: &Stage, error: &ReplicationError) {
+fn mark_error(ctx: &RunContext, error: &ReplicationError) {
     match error {
-        ReplicationError::NotEnoughReplicas { .. } => stage.mark(Mark::TooFewInSync),
-        ReplicationError::RequestTimedOut { .. } => stage.mark(Mark::WriteTimedOut),
-        ReplicationError::OffsetNotAvailable => stage.mark(Mark::EndNotKnown),
-        ReplicationError::FencedLeaderEpoch { .. } => stage.mark(Mark::ClientFenced),
-        ReplicationError::LogUnavailable { .. } => stage.mark(Mark::LogOffline),
+        ReplicationError::NotEnoughReplicas { .. } => ctx.mark(Mark::TooFewInSync),
+        ReplicationError::RequestTimedOut { .. } => ctx.mark(Mark::WriteTimedOut),
+        ReplicationError::OffsetNotAvailable => ctx.mark(Mark::EndNotKnown),
+        ReplicationError::FencedLeaderEpoch { .. } => ctx.mark(Mark::ClientFenced),
+        ReplicationError::LogUnavailable { .. } => ctx.mark(Mark::LogOffline),
         _ => {}
     }
 }

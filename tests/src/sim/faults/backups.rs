@@ -9,8 +9,8 @@ use rivven_core_types::Vfs as _;
 use rivven_core_types::test_util::MemVfs;
 
 use super::lifecycle::{crash, restart_after};
-use crate::sim::checks::durability::may_lose_copies;
-use crate::sim::state::context::Stage;
+use crate::sim::checks::durability::may_lose_data;
+use crate::sim::state::context::RunContext;
 
 /// The counter of restored backups.
 const RESTORED: &str = "backups restored";
@@ -35,8 +35,8 @@ pub(crate) fn remembered_generation(disk: &MemVfs, n: usize) -> Option<u64> {
 
 /// Whether every other node has durably stored a later generation of node `n` than the backup has.
 /// Only then is the cluster guaranteed to detect the backup.
-pub(crate) fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool {
-    let cluster = stage.cluster();
+pub(crate) fn is_recognisable(ctx: &RunContext, n: usize, backup: &MemVfs) -> bool {
+    let cluster = ctx.cluster();
     let copied = generation(backup, "generation = ").unwrap_or(0);
     // The newest value may not be durable yet, but the one before it is.
     let remembers = |disk| remembered_generation(disk, n).is_some_and(|seen| seen > copied + 1);
@@ -50,26 +50,26 @@ pub(crate) fn is_recognisable(stage: &Stage, n: usize, backup: &MemVfs) -> bool 
 
 /// Copies the disk of node `n`. After `age`, once the other nodes hold all committed records, kills
 /// the node, and starts it on the copy after `down`.
-pub(crate) fn back_up_and_restore(stage: &Arc<Stage>, n: usize, age: Duration, down: Duration) {
-    let backup = stage.cluster().nodes[n].disk.copy().restart_process();
+pub(crate) fn back_up_and_restore(ctx: &Arc<RunContext>, n: usize, age: Duration, down: Duration) {
+    let backup = ctx.cluster().nodes[n].disk.copy().restart_process();
     backup.heal();
     if backup.is_damaged(Path::new("/data")) {
         return;
     }
-    let stage = Arc::clone(stage);
+    let ctx = Arc::clone(ctx);
     drop(tokio::spawn(async move {
         tokio::time::sleep(age).await;
         for _ in 0..50 {
-            if stage.healing.load(Ordering::Relaxed) {
+            if ctx.healing.load(Ordering::Relaxed) {
                 return;
             }
-            let is_damaged = stage.damaged.load(Ordering::Relaxed);
-            if !is_damaged && is_recognisable(&stage, n, &backup) && may_lose_copies(&stage, n) {
-                crash(&stage, n, false);
-                stage.cluster().nodes[n].disk = backup;
-                stage.count(RESTORED);
-                stage.tell(format!("node {} is restored from a backup", n + 1));
-                return restart_after(&stage, n, down);
+            let is_corrupt = ctx.has_corrupt_logs.load(Ordering::Relaxed);
+            if !is_corrupt && is_recognisable(&ctx, n, &backup) && may_lose_data(&ctx, n) {
+                crash(&ctx, n, false);
+                ctx.cluster().nodes[n].disk = backup;
+                ctx.count(RESTORED);
+                ctx.log(format!("node {} is restored from a backup", n + 1));
+                return restart_after(&ctx, n, down);
             }
             tokio::time::sleep(POLL).await;
         }

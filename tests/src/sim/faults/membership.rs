@@ -10,7 +10,7 @@ use rivven_core_types::{NodeName, Rng};
 use tokio::time::timeout;
 
 use super::lifecycle::{crash, start};
-use crate::sim::state::context::{Node, Stage};
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 
 /// How long one request may take.
@@ -21,16 +21,16 @@ const DRAIN_MILLIS: u64 = 60_000;
 const VOTERS: usize = 3;
 
 /// Changes the members of a cluster that has one node more than it needs.
-pub(crate) struct Staff {
-    stage: Arc<Stage>,
+pub(crate) struct MembershipChanger {
+    ctx: Arc<RunContext>,
     rng: Rng,
 }
 
-impl Staff {
-    pub(crate) fn new(stage: Arc<Stage>) -> Self {
+impl MembershipChanger {
+    pub(crate) fn new(ctx: Arc<RunContext>) -> Self {
         Self {
-            rng: stage.fork_rng(),
-            stage,
+            rng: ctx.fork_rng(),
+            ctx,
         }
     }
 
@@ -43,7 +43,7 @@ impl Staff {
                 return;
             }
             let (out, nodes) = {
-                let cluster = self.stage.cluster();
+                let cluster = self.ctx.cluster();
                 let out = cluster.nodes.iter().position(|node| !node.in_service);
                 (out, u64::try_from(cluster.nodes.len()).unwrap_or(1))
             };
@@ -58,37 +58,37 @@ impl Staff {
     }
 
     fn is_over(&self) -> bool {
-        self.stage.healing.load(Ordering::Relaxed)
+        self.ctx.healing.load(Ordering::Relaxed)
     }
 
     async fn join(&mut self, n: usize) {
-        self.stage.cluster().enlist(n);
-        self.stage.tell(format!("node {} joins", n + 1));
-        start(&self.stage, n).await;
+        self.ctx.cluster().enlist(n);
+        self.ctx.log(format!("node {} joins", n + 1));
+        start(&self.ctx, n).await;
         while !self.is_over() && !self.is_member(n) {
             // The operator waits until the node has joined before requesting anything else.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        self.stage.mark(Mark::NodeJoined);
+        self.ctx.mark(Mark::NodeJoined);
         if let Ok(name) = name_of(n) {
             // A node that was a member before is still marked as draining.
-            self.stay(&name).await;
+            self.stop_draining(&name).await;
         }
     }
 
     /// Drains, stops and removes a node.
     async fn leave(&mut self, n: usize) {
         let Ok(name) = name_of(n) else { return };
-        self.stage.tell(format!("node {} is to leave", n + 1));
+        self.ctx.log(format!("node {} is to leave", n + 1));
         if !self.drain(&name).await {
-            self.stay(&name).await;
+            self.stop_draining(&name).await;
             return;
         }
         let votes = self.votes(&name);
-        self.stage.cluster().nodes[n].in_service = false;
-        crash(&self.stage, n, false);
-        while self.stage.violation().is_none() {
-            if let Some(node) = self.someone() {
+        self.ctx.cluster().nodes[n].in_service = false;
+        crash(&self.ctx, n, false);
+        while self.ctx.violation().is_none() {
+            if let Some(node) = self.random_node() {
                 let asked = node.coordinator.remove_node(name.clone(), false, DEADLINE);
                 if let Ok(Ok(())) = timeout(DEADLINE, asked).await {
                     break;
@@ -96,13 +96,13 @@ impl Staff {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        self.stage.tell(format!("node {} is removed", n + 1));
-        self.look_once_more(&name).await;
-        self.stage.mark(Mark::NodeLeft);
+        self.ctx.log(format!("node {} is removed", n + 1));
+        self.drain_late_replicas(&name).await;
+        self.ctx.mark(Mark::NodeLeft);
         if votes {
-            while self.stage.violation().is_none() {
+            while self.ctx.violation().is_none() {
                 if self.voters() >= VOTERS {
-                    self.stage.mark(Mark::VoterReplaced);
+                    self.ctx.mark(Mark::VoterReplaced);
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(200)).await;
@@ -112,10 +112,10 @@ impl Staff {
 
     /// Returns whether the node was drained in time.
     async fn drain(&mut self, name: &NodeName) -> bool {
-        let until = self.stage.millis() + DRAIN_MILLIS;
+        let until = self.ctx.millis() + DRAIN_MILLIS;
         let mut asked = false;
-        while self.stage.millis() < until && !self.is_over() {
-            if let Some(node) = self.someone() {
+        while self.ctx.millis() < until && !self.is_over() {
+            if let Some(node) = self.random_node() {
                 if !asked {
                     let draining = node.coordinator.set_draining(name, true, DEADLINE);
                     asked = matches!(timeout(DEADLINE, draining).await, Ok(Ok(())));
@@ -130,13 +130,13 @@ impl Staff {
 
     /// Moves away replicas that a delayed request assigned to the removed node after it was
     /// drained.
-    async fn look_once_more(&mut self, name: &NodeName) {
-        while self.stage.violation().is_none() {
-            let living = self.stage.living();
-            if !living.is_empty() && living.iter().all(|node| is_empty(node, name)) {
+    async fn drain_late_replicas(&mut self, name: &NodeName) {
+        while self.ctx.violation().is_none() {
+            let running = self.ctx.running();
+            if !running.is_empty() && running.iter().all(|node| is_empty(node, name)) {
                 return;
             }
-            if let Some(node) = self.someone() {
+            if let Some(node) = self.random_node() {
                 let draining = node.coordinator.set_draining(name, true, DEADLINE);
                 drop(timeout(DEADLINE, draining).await);
             }
@@ -145,10 +145,10 @@ impl Staff {
     }
 
     /// Ends the draining of a node.
-    async fn stay(&mut self, name: &NodeName) {
-        let until = self.stage.millis() + DRAIN_MILLIS;
-        while self.stage.millis() < until && self.stage.violation().is_none() {
-            if let Some(node) = self.someone() {
+    async fn stop_draining(&mut self, name: &NodeName) {
+        let until = self.ctx.millis() + DRAIN_MILLIS;
+        while self.ctx.millis() < until && self.ctx.violation().is_none() {
+            if let Some(node) = self.random_node() {
                 let stays = node.coordinator.set_draining(name, false, DEADLINE);
                 if let Ok(Ok(())) = timeout(DEADLINE, stays).await {
                     return;
@@ -167,7 +167,8 @@ impl Staff {
     fn is_member(&mut self, n: usize) -> bool {
         let name = name_of(n);
         let mut members = self.members().into_iter();
-        members.any(|node| name.as_ref() == Ok(&node.name) && is_in(&node) && node.broker.is_some())
+        members
+            .any(|node| name.as_ref() == Ok(&node.name) && has_role(&node) && node.broker.is_some())
     }
 
     fn voters(&mut self) -> usize {
@@ -176,24 +177,24 @@ impl Staff {
 
     /// The members of the cluster, according to a random node.
     fn members(&mut self) -> Vec<ClusterNode> {
-        let somebody = self.someone();
-        let nodes = somebody.and_then(|node| node.coordinator.nodes().ok());
+        let asked = self.random_node();
+        let nodes = asked.and_then(|node| node.coordinator.nodes().ok());
         nodes.unwrap_or_default()
     }
 
-    fn someone(&mut self) -> Option<Node> {
-        let mut living = self.stage.living();
-        let count = u64::try_from(living.len()).unwrap_or(0);
+    fn random_node(&mut self) -> Option<Node> {
+        let mut running = self.ctx.running();
+        let count = u64::try_from(running.len()).unwrap_or(0);
         if count == 0 {
             return None;
         }
         let at = usize::try_from(self.rng.below(count)).unwrap_or(0);
-        Some(living.swap_remove(at))
+        Some(running.swap_remove(at))
     }
 }
 
 /// Whether the node is a member. Former brokers stay listed, without a role.
-const fn is_in(node: &ClusterNode) -> bool {
+const fn has_role(node: &ClusterNode) -> bool {
     !matches!(node.role, MemberRole::None)
 }
 
@@ -202,15 +203,15 @@ const fn is_voter(node: &ClusterNode) -> bool {
 }
 
 /// Whether every node lists three voters and no node that has left.
-pub(crate) fn staffed(stage: &Stage) -> bool {
-    let living = stage.living();
-    let cluster = stage.cluster();
+pub(crate) fn is_membership_settled(ctx: &RunContext) -> bool {
+    let running = ctx.running();
+    let cluster = ctx.cluster();
     let is_left = |node: &ClusterNode| {
         let nodes = cluster.nodes.iter().enumerate();
         let mut left = nodes.filter(|(_, known)| !known.in_service);
-        is_in(node) && left.any(|(n, _)| name_of(n).is_ok_and(|name| name == node.name))
+        has_role(node) && left.any(|(n, _)| name_of(n).is_ok_and(|name| name == node.name))
     };
-    living.iter().all(|node| {
+    running.iter().all(|node| {
         let members = node.coordinator.nodes().unwrap_or_default();
         members.iter().filter(|node| is_voter(node)).count() >= VOTERS
             && !members.iter().any(is_left)

@@ -11,10 +11,10 @@ use rivven_core_types::{PartitionId, Rng, RpcKind};
 use super::backups::back_up_and_restore;
 use super::kinds::Fault;
 use super::lifecycle::{
-    about_to_join, crash, damage, pause, restart_after, start, tear_tail, wipe,
+    about_to_join, corrupt_log, crash, pause, restart_after, start, tear_tail, wipe,
 };
 use super::plan::Plan;
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 use crate::sim::state::marks::Mark;
 use crate::sim::world::cluster::SimCluster;
 use crate::sim::world::network::Weather;
@@ -26,7 +26,7 @@ pub(crate) const ENOUGH_CRASHES: u64 = 3;
 /// Injects the faults of one seed. Every step has its own random generator, so that a step can be
 /// left out without changing the others.
 pub(crate) struct Nemesis {
-    stage: Arc<Stage>,
+    ctx: Arc<RunContext>,
     seed: u64,
     rng: Rng,
     plan: Plan,
@@ -34,12 +34,12 @@ pub(crate) struct Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) fn new(stage: Arc<Stage>, plan: Plan, only: Option<&[u64]>) -> Self {
-        let rng = stage.fork_rng();
-        stage.tell(format!("plan: {plan:?}"));
+    pub(crate) fn new(ctx: Arc<RunContext>, plan: Plan, only: Option<&[u64]>) -> Self {
+        let rng = ctx.fork_rng();
+        ctx.log(format!("plan: {plan:?}"));
         Self {
             seed: rng.clone().next_u64(),
-            stage,
+            ctx,
             rng,
             plan,
             only: only.map(|steps| steps.iter().copied().collect()),
@@ -48,39 +48,39 @@ impl Nemesis {
 
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
-        let mut lull_at = self.stage.millis() + self.plan.busy_millis;
+        let mut lull_at = self.ctx.millis() + self.plan.busy_millis;
         for step in 0.. {
             self.rng = Rng::new(mix(self.seed, step));
             let pause = self.rng.below(self.plan.mean_pause_millis * 2);
             tokio::time::sleep(Duration::from_millis(1 + pause)).await;
-            if self.stage.millis() >= lull_at {
+            if self.ctx.millis() >= lull_at {
                 // If faults are so frequent that nothing commits, the run finds no bugs.
                 tokio::time::sleep(Duration::from_millis(self.plan.lull_millis)).await;
-                lull_at = self.stage.millis() + self.plan.busy_millis;
+                lull_at = self.ctx.millis() + self.plan.busy_millis;
             }
             let kinds = u64::try_from(self.plan.kinds.len()).unwrap_or(0);
             let n = usize::try_from(self.rng.below(kinds));
             let mut fault = n.ok().and_then(|n| self.plan.kinds.get(n).copied());
-            if self.stage.overtime.load(Ordering::Relaxed) {
-                fault = (self.stage.counter("crashes") < ENOUGH_CRASHES).then_some(Fault::Kill);
+            if self.ctx.overtime.load(Ordering::Relaxed) {
+                fault = (self.ctx.counter("crashes") < ENOUGH_CRASHES).then_some(Fault::Kill);
             }
             if let Some(fault) =
                 fault.filter(|_| self.only.as_ref().is_none_or(|only| only.contains(&step)))
             {
-                self.stage.count(&format!("fault: {fault:?}"));
-                self.stage.struck(step, format!("{fault:?}"));
-                self.strike(fault);
+                self.ctx.count(&format!("fault: {fault:?}"));
+                self.ctx.record_fault(step, format!("{fault:?}"));
+                self.inject(fault);
             }
         }
     }
 
     /// Undoes a fault after a delay, unless all faults have been undone by then.
     fn later(&self, after: Duration, undo: impl FnOnce(&SimCluster) + Send + 'static) {
-        let stage = Arc::clone(&self.stage);
+        let ctx = Arc::clone(&self.ctx);
         drop(tokio::spawn(async move {
             tokio::time::sleep(after).await;
-            if !stage.healing.load(Ordering::Relaxed) {
-                undo(&stage.cluster());
+            if !ctx.healing.load(Ordering::Relaxed) {
+                undo(&ctx.cluster());
             }
         }));
     }
@@ -90,7 +90,7 @@ impl Nemesis {
     }
 
     fn nodes(&self) -> usize {
-        self.stage.cluster().nodes.len()
+        self.ctx.cluster().nodes.len()
     }
 
     fn node(&mut self) -> usize {
@@ -98,7 +98,7 @@ impl Nemesis {
         usize::try_from(self.rng.below(nodes)).unwrap_or(0)
     }
 
-    fn strike(&mut self, fault: Fault) {
+    fn inject(&mut self, fault: Fault) {
         let node = self.node();
         match fault {
             Fault::Kill => self.crash(node, false),
@@ -110,7 +110,7 @@ impl Nemesis {
             Fault::Storm => self.storm(node),
             Fault::KillController => {
                 let power = self.rng.below(2) == 0;
-                let controller = self.stage.cluster().controller();
+                let controller = self.ctx.cluster().controller();
                 self.crash(controller.unwrap_or(node), power);
             }
             Fault::KillLeader => {
@@ -121,7 +121,7 @@ impl Nemesis {
             Fault::KillOnJoin => self.kill_on_join(),
             Fault::Isolate => self.isolate(node),
             Fault::IsolateController => {
-                let controller = self.stage.cluster().controller();
+                let controller = self.ctx.cluster().controller();
                 self.isolate(controller.unwrap_or(node));
             }
             Fault::IsolateLeader => {
@@ -142,24 +142,24 @@ impl Nemesis {
             Fault::BitFlip => self.flip_bit(node),
             Fault::RestoredBackup => {
                 let (age, down) = (self.length(), self.length());
-                back_up_and_restore(&self.stage, node, age, down);
+                back_up_and_restore(&self.ctx, node, age, down);
             }
         }
     }
 
     fn leader(&mut self) -> Option<usize> {
-        let living = self.stage.living();
-        let state = living.first()?.coordinator.cluster_state();
+        let running = self.ctx.running();
+        let state = running.first()?.coordinator.cluster_state();
         let leaders: Vec<_> = state.partitions().filter_map(|p| p.leader).collect();
         let count = u64::try_from(leaders.len()).unwrap_or(0);
         let n = usize::try_from(self.rng.below(count)).ok()?;
-        self.stage.cluster().node_of(*leaders.get(n)?)
+        self.ctx.cluster().node_of(*leaders.get(n)?)
     }
 
     fn crash(&mut self, n: usize, power: bool) {
         let down = self.length();
-        crash(&self.stage, n, power);
-        restart_after(&self.stage, n, down);
+        crash(&self.ctx, n, power);
+        restart_after(&self.ctx, n, down);
     }
 
     /// Kills all nodes. Half of the time each is left with a torn append to the same partition, so
@@ -167,20 +167,20 @@ impl Nemesis {
     /// are being restored from the others. If they are torn while a log is corrupt, recovery needs
     /// an operator.
     fn kill_all(&mut self) {
-        let is_damaged = self.stage.damaged.load(Ordering::Relaxed);
-        let may_tear = self.stage.lost_copies().is_none() || is_damaged;
+        let is_corrupt = self.ctx.has_corrupt_logs.load(Ordering::Relaxed);
+        let may_tear = self.ctx.node_with_lost_data().is_none() || is_corrupt;
         let torn = (self.rng.below(2) == 0 && may_tear).then(|| self.partition());
         for n in 0..self.nodes() {
             self.crash(n, false);
             if let Some(partition) = torn.flatten() {
-                tear_tail(&self.stage, n, partition);
+                tear_tail(&self.ctx, n, partition);
             }
         }
     }
 
     fn partition(&mut self) -> Option<PartitionId> {
-        let living = self.stage.living();
-        let state = living.first()?.coordinator.cluster_state();
+        let running = self.ctx.running();
+        let state = running.first()?.coordinator.cluster_state();
         let partitions: Vec<_> = state.partitions().map(|partition| partition.id).collect();
         let count = u64::try_from(partitions.len()).unwrap_or(0);
         let n = usize::try_from(self.rng.below(count)).ok()?;
@@ -191,10 +191,10 @@ impl Nemesis {
     /// and the leader may not know yet.
     fn kill_on_join(&mut self) {
         let (length, down) = (self.length(), self.length());
-        let stage = Arc::clone(&self.stage);
-        stage.tell(format!("for {length:?} leaders die when a replica joins"));
+        let ctx = Arc::clone(&self.ctx);
+        ctx.log(format!("for {length:?} leaders die when a replica joins"));
         drop(tokio::spawn(async move {
-            let Some(watched) = stage.living().into_iter().next() else {
+            let Some(watched) = ctx.running().into_iter().next() else {
                 return;
             };
             let mut states = watched.coordinator.watch_cluster_state();
@@ -207,11 +207,10 @@ impl Nemesis {
                         (new.isr.len() > old.isr.len()).then_some(new.leader?)
                     });
                     before = now;
-                    let leader = grown.and_then(|broker| stage.cluster().node_of(broker));
-                    if let Some(leader) = leader.filter(|_| !stage.healing.load(Ordering::Relaxed))
-                    {
-                        crash(&stage, leader, false);
-                        restart_after(&stage, leader, down);
+                    let leader = grown.and_then(|broker| ctx.cluster().node_of(broker));
+                    if let Some(leader) = leader.filter(|_| !ctx.healing.load(Ordering::Relaxed)) {
+                        crash(&ctx, leader, false);
+                        restart_after(&ctx, leader, down);
                     }
                 }
             };
@@ -233,48 +232,48 @@ impl Nemesis {
             self.length(),
         );
         let slow = 20 + self.rng.below(200);
-        let stage = Arc::clone(&self.stage);
-        stage.tell(format!(
+        let ctx = Arc::clone(&self.ctx);
+        ctx.log(format!(
             "all disks take up to {slow} ms, then the power goes"
         ));
         drop(tokio::spawn(async move {
             let pace = |millis| {
-                let cluster = stage.cluster();
+                let cluster = ctx.cluster();
                 cluster.nodes.iter().for_each(|node| node.slow_disk(millis));
             };
             pace(slow);
             tokio::time::sleep(length).await;
-            if stage.healing.load(Ordering::Relaxed) {
+            if ctx.healing.load(Ordering::Relaxed) {
                 return;
             }
-            (0..nodes).for_each(|n| crash(&stage, n, true));
+            (0..nodes).for_each(|n| crash(&ctx, n, true));
             pace(0);
-            (0..nodes).for_each(|n| restart_after(&stage, n, down));
+            (0..nodes).for_each(|n| restart_after(&ctx, n, down));
         }));
     }
 
     fn storm(&mut self, n: usize) {
         let mut rng = Rng::new(self.rng.next_u64());
-        let stage = Arc::clone(&self.stage);
+        let ctx = Arc::clone(&self.ctx);
         drop(tokio::spawn(async move {
             for _ in 0..3 + rng.below(6) {
-                if stage.healing.load(Ordering::Relaxed) {
+                if ctx.healing.load(Ordering::Relaxed) {
                     return;
                 }
-                crash(&stage, n, rng.below(3) == 0);
-                start(&stage, n).await;
+                crash(&ctx, n, rng.below(3) == 0);
+                start(&ctx, n).await;
                 tokio::time::sleep(Duration::from_millis(rng.below(800))).await;
             }
         }));
     }
 
     fn address(&self, n: usize) -> std::net::SocketAddr {
-        self.stage.cluster().nodes[n].address
+        self.ctx.cluster().nodes[n].address
     }
 
     fn isolate(&mut self, n: usize) {
         let (length, one_way) = (self.length(), self.rng.below(3));
-        self.stage.tell(format!(
+        self.ctx.log(format!(
             "node {} isolated for {length:?} ({})",
             n + 1,
             ["both ways", "deaf", "mute"][usize::try_from(one_way).unwrap_or(0)]
@@ -295,8 +294,8 @@ impl Nemesis {
         let other = (n + 1) % self.nodes();
         let length = self.length();
         let way = if both { "<->" } else { "->" };
-        self.stage
-            .tell(format!("cut {} {way} {} for {length:?}", n + 1, other + 1));
+        self.ctx
+            .log(format!("cut {} {way} {} for {length:?}", n + 1, other + 1));
         let (here, there) = (self.address(n), self.address(other));
         self.cut_for(here, there, length);
         if both {
@@ -305,7 +304,7 @@ impl Nemesis {
     }
 
     fn cut_for(&self, from: std::net::SocketAddr, to: std::net::SocketAddr, length: Duration) {
-        let network = self.stage.cluster().network.clone();
+        let network = self.ctx.cluster().network.clone();
         network.set_way(from, to, false);
         self.later(length, move |cluster| {
             cluster.network.set_way(from, to, true)
@@ -315,14 +314,14 @@ impl Nemesis {
     fn flap(&mut self, n: usize) {
         let other = (n + 1) % self.nodes();
         let (here, there) = (self.address(n), self.address(other));
-        let network = self.stage.cluster().network.clone();
+        let network = self.ctx.cluster().network.clone();
         let mut rng = Rng::new(self.rng.next_u64());
-        let stage = Arc::clone(&self.stage);
-        self.stage
-            .tell(format!("the link {} <-> {} flaps", n + 1, other + 1));
+        let ctx = Arc::clone(&self.ctx);
+        self.ctx
+            .log(format!("the link {} <-> {} flaps", n + 1, other + 1));
         drop(tokio::spawn(async move {
             for round in 0..20 {
-                if stage.healing.load(Ordering::Relaxed) {
+                if ctx.healing.load(Ordering::Relaxed) {
                     return;
                 }
                 network.set_link(here, there, round % 2 == 1);
@@ -342,8 +341,8 @@ impl Nemesis {
             doubled_datagrams: self.rng.below(300),
         };
         let length = self.length();
-        self.stage.tell(format!("{weather:?} for {length:?}"));
-        let network = self.stage.cluster().network.clone();
+        self.ctx.log(format!("{weather:?} for {length:?}"));
+        let network = self.ctx.cluster().network.clone();
         network.set_weather(weather);
         self.later(length, |cluster| {
             cluster.network.set_weather(Weather::default())
@@ -352,11 +351,11 @@ impl Nemesis {
 
     fn slow_disk(&mut self, n: usize) {
         let (length, millis) = (self.length(), 4 << self.rng.below(8));
-        self.stage.tell(format!(
+        self.ctx.log(format!(
             "the disk of node {} takes up to {millis} ms for {length:?}",
             n + 1
         ));
-        self.stage.cluster().nodes[n].slow_disk(millis);
+        self.ctx.cluster().nodes[n].slow_disk(millis);
         self.later(length, move |cluster| cluster.nodes[n].slow_disk(0));
     }
 
@@ -371,20 +370,20 @@ impl Nemesis {
         let fault = FAULTS[usize::try_from(self.rng.below(4)).unwrap_or(0)];
         let pattern = PLACES[usize::try_from(self.rng.below(3)).unwrap_or(0)];
         let (length, power) = (self.length(), self.rng.below(2) == 0);
-        self.stage.tell(format!(
+        self.ctx.log(format!(
             "{fault:?} under {pattern} of node {} for {length:?}",
             n + 1
         ));
-        self.stage.cluster().nodes[n].disk.inject(pattern, fault);
-        let stage = Arc::clone(&self.stage);
+        self.ctx.cluster().nodes[n].disk.inject(pattern, fault);
+        let ctx = Arc::clone(&self.ctx);
         drop(tokio::spawn(async move {
             tokio::time::sleep(length).await;
-            if stage.healing.load(Ordering::Relaxed) {
+            if ctx.healing.load(Ordering::Relaxed) {
                 return;
             }
-            crash(&stage, n, power);
-            stage.cluster().nodes[n].disk.heal();
-            start(&stage, n).await;
+            crash(&ctx, n, power);
+            ctx.cluster().nodes[n].disk.heal();
+            start(&ctx, n).await;
         }));
     }
 
@@ -392,18 +391,18 @@ impl Nemesis {
     /// time the node is the controller. Half of the time its disk is slow, so that many writes are
     /// in flight.
     fn lose_power_in_commit(&mut self, n: usize) {
-        let controller = self.stage.cluster().controller();
+        let controller = self.ctx.cluster().controller();
         let n = controller.filter(|_| self.rng.below(2) == 0).unwrap_or(n);
         let slow = self.rng.below(2) * (10 + self.rng.below(200));
-        self.stage.cluster().nodes[n].slow_disk(slow);
+        self.ctx.cluster().nodes[n].slow_disk(slow);
         let length = Duration::from_secs(3);
         self.later(length, move |cluster| cluster.nodes[n].slow_disk(0));
         let also = (self.rng.below(3) == 0).then(|| (n + 1) % self.nodes());
         for n in std::iter::once(n).chain(also) {
             let (operations, down) = (1 + self.rng.below(24), self.length());
-            let stage = Arc::clone(&self.stage);
-            let disk = stage.cluster().nodes[n].disk.clone();
-            stage.tell(format!(
+            let ctx = Arc::clone(&self.ctx);
+            let disk = ctx.cluster().nodes[n].disk.clone();
+            ctx.log(format!(
                 "node {} loses power after {operations} writes",
                 n + 1
             ));
@@ -416,10 +415,10 @@ impl Nemesis {
                     }
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
-                if disk.is_blown() && !stage.healing.load(Ordering::Relaxed) {
-                    stage.mark(Mark::PowerLostInCommit);
-                    crash(&stage, n, true);
-                    restart_after(&stage, n, down);
+                if disk.is_blown() && !ctx.healing.load(Ordering::Relaxed) {
+                    ctx.mark(Mark::PowerLostInCommit);
+                    crash(&ctx, n, true);
+                    restart_after(&ctx, n, down);
                 } else {
                     disk.heal();
                 }
@@ -432,27 +431,27 @@ impl Nemesis {
         let (down, address) = (self.length(), self.address(n));
         let slow = 50 + self.rng.below(400);
         let pause = Duration::from_millis(self.rng.below(slow));
-        let stage = Arc::clone(&self.stage);
-        stage.tell(format!("node {} is slow until it gets a snapshot", n + 1));
-        stage.cluster().nodes[n].slow_disk(slow);
-        let network = stage.cluster().network.clone();
+        let ctx = Arc::clone(&self.ctx);
+        ctx.log(format!("node {} is slow until it gets a snapshot", n + 1));
+        ctx.cluster().nodes[n].slow_disk(slow);
+        let network = ctx.cluster().network.clone();
         let before = network.delivered_to(RpcKind::RAFT_SNAPSHOT, address);
         drop(tokio::spawn(async move {
             for _ in 0..1_500 {
                 let now = network.delivered_to(RpcKind::RAFT_SNAPSHOT, address);
-                if stage.healing.load(Ordering::Relaxed) {
+                if ctx.healing.load(Ordering::Relaxed) {
                     return;
                 }
                 if now > before {
                     tokio::time::sleep(pause).await;
-                    stage.mark(Mark::PowerLostOnSnapshot);
-                    crash(&stage, n, true);
-                    restart_after(&stage, n, down);
+                    ctx.mark(Mark::PowerLostOnSnapshot);
+                    crash(&ctx, n, true);
+                    restart_after(&ctx, n, down);
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-            stage.cluster().nodes[n].slow_disk(0);
+            ctx.cluster().nodes[n].slow_disk(0);
         }));
     }
 
@@ -461,29 +460,29 @@ impl Nemesis {
     fn wipe_logs(&mut self, n: usize) {
         // The node often restarts before its failure is detected.
         let down = self.length() * u32::try_from(self.rng.below(2)).unwrap_or(0);
-        wipe(&self.stage, n, down);
+        wipe(&self.ctx, n, down);
     }
 
     /// Removes the logs of the next replica that has caught up and is about to join the ISR, while
     /// proposals are delayed.
     fn wipe_on_catch_up(&mut self) {
         let length = self.length();
-        let stage = Arc::clone(&self.stage);
-        stage.tell(format!("for {length:?} who catches up is wiped"));
+        let ctx = Arc::clone(&self.ctx);
+        ctx.log(format!("for {length:?} who catches up is wiped"));
         let weather = Weather {
             // Delays ISR change proposals.
             stalled_kind: Some((RpcKind::PROPOSE, 700)),
             ..Weather::default()
         };
-        stage.cluster().network.set_weather(weather);
+        ctx.cluster().network.set_weather(weather);
         self.later(length, |cluster| {
             cluster.network.set_weather(Weather::default());
         });
-        let until = stage.millis() + u64::try_from(length.as_millis()).unwrap_or(0);
+        let until = ctx.millis() + u64::try_from(length.as_millis()).unwrap_or(0);
         drop(tokio::spawn(async move {
-            while stage.millis() < until && !stage.healing.load(Ordering::Relaxed) {
-                if let Some(n) = about_to_join(&stage) {
-                    wipe(&stage, n, Duration::ZERO);
+            while ctx.millis() < until && !ctx.healing.load(Ordering::Relaxed) {
+                if let Some(n) = about_to_join(&ctx) {
+                    wipe(&ctx, n, Duration::ZERO);
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -494,17 +493,17 @@ impl Nemesis {
     /// Flips a bit in a node's log while the node is down.
     fn flip_bit(&mut self, n: usize) {
         let (down, mut rng) = (self.length(), Rng::new(self.rng.next_u64()));
-        damage(&self.stage, n, &mut rng, down);
+        corrupt_log(&self.ctx, n, &mut rng, down);
     }
 
     fn clock(&mut self, n: usize) {
         let by = Duration::from_millis(1 + self.rng.below(5_000));
         let jumps = self.rng.below(2) == 0;
         let what = if jumps { "jumps by" } else { "stalls for" };
-        self.stage.mark(Mark::ClockMoved);
-        self.stage
-            .tell(format!("the clock of node {} {what} {by:?}", n + 1));
-        let scope = self.stage.cluster().nodes[n].scope.clone();
+        self.ctx.mark(Mark::ClockMoved);
+        self.ctx
+            .log(format!("the clock of node {} {what} {by:?}", n + 1));
+        let scope = self.ctx.cluster().nodes[n].scope.clone();
         if jumps {
             scope.jump_clock(by);
         } else {
@@ -516,30 +515,30 @@ impl Nemesis {
     /// ranges from a moment to longer than any lease.
     fn pause(&mut self, n: usize) {
         let n = match self.rng.below(4) {
-            0 | 1 => self.stage.cluster().controller(),
+            0 | 1 => self.ctx.cluster().controller(),
             2 => self.leader(),
             _ => None,
         }
         .unwrap_or(n);
         let most = 200 << self.rng.below(9);
         let length = Duration::from_millis(most / 2 + self.rng.below(most / 2));
-        pause(&self.stage, n, length);
+        pause(&self.ctx, n, length);
     }
 
     fn stop(&mut self, n: usize) {
         let down = self.length();
-        let stage = Arc::clone(&self.stage);
-        let Some(node) = stage.living().into_iter().find(|node| node.number == n) else {
+        let ctx = Arc::clone(&self.ctx);
+        let Some(node) = ctx.running().into_iter().find(|node| node.number == n) else {
             return;
         };
-        stage.tell(format!("node {} is stopped in order", n + 1));
+        ctx.log(format!("node {} is stopped in order", n + 1));
         drop(tokio::spawn(async move {
             node.reached().await;
             node.coordinator.shutdown().await;
-            if stage.is_alive(&node) {
-                crash(&stage, n, false);
+            if ctx.is_alive(&node) {
+                crash(&ctx, n, false);
                 tokio::time::sleep(down).await;
-                start(&stage, n).await;
+                start(&ctx, n).await;
             }
         }));
     }

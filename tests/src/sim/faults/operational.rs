@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rivven_core_types::{Durability, PartitionId, Rng};
 
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 use crate::sim::world::trace::mix;
 
 /// Separates this stream from the others of a seed. With this value the seeds in `regression-seeds.txt`
@@ -61,7 +61,7 @@ impl OperationalFault {
 /// Injects the operational faults of one seed. Every step has its own random generator, so that a
 /// step can be left out without changing the others.
 pub(crate) struct OperationalNemesis {
-    stage: Arc<Stage>,
+    ctx: Arc<RunContext>,
     seed: u64,
     kinds: Vec<OperationalFault>,
     partitions: Vec<PartitionId>,
@@ -70,18 +70,18 @@ pub(crate) struct OperationalNemesis {
 
 impl OperationalNemesis {
     pub(crate) fn new(
-        stage: &Arc<Stage>,
+        ctx: &Arc<RunContext>,
         seed: u64,
         mut kinds: Vec<OperationalFault>,
         partitions: &[PartitionId],
         only: Option<&[u64]>,
     ) -> Self {
         if !kinds.is_empty() {
-            stage.tell(format!("operational faults: {kinds:?}"));
+            ctx.log(format!("operational faults: {kinds:?}"));
         }
         kinds.retain(|kind| *kind != OperationalFault::WrongTimestamps);
         Self {
-            stage: Arc::clone(stage),
+            ctx: Arc::clone(ctx),
             seed: mix(seed, STREAM),
             kinds,
             partitions: partitions.to_vec(),
@@ -98,21 +98,21 @@ impl OperationalNemesis {
                 return;
             };
             tokio::time::sleep(up_to(&mut rng, MEAN_PAUSE_MILLIS * 2)).await;
-            if self.stage.is_calm() {
+            if self.ctx.is_calm() {
                 return;
             }
             if self.only.as_ref().is_none_or(|only| only.contains(&step)) {
-                self.stage.count(&format!("fault: {fault:?}"));
-                self.stage.struck(step, format!("{fault:?}"));
-                self.strike(fault, step, rng);
+                self.ctx.count(&format!("fault: {fault:?}"));
+                self.ctx.record_fault(step, format!("{fault:?}"));
+                self.inject(fault, step, rng);
             }
         }
     }
 
-    fn strike(&self, fault: OperationalFault, step: u64, mut rng: Rng) {
-        let stage = Arc::clone(&self.stage);
+    fn inject(&self, fault: OperationalFault, step: u64, mut rng: Rng) {
+        let ctx = Arc::clone(&self.ctx);
         let mut nodes: Vec<usize> = {
-            let cluster = stage.cluster();
+            let cluster = ctx.cluster();
             let numbers = 0..cluster.nodes.len();
             numbers.filter(|n| cluster.nodes[*n].in_service).collect()
         };
@@ -121,22 +121,20 @@ impl OperationalNemesis {
             return;
         };
         match fault {
-            OperationalFault::ChangedAddresses => addresses::change(&stage, nodes, &mut rng),
+            OperationalFault::ChangedAddresses => addresses::change(&ctx, nodes, &mut rng),
             OperationalFault::ClonedDirectory => {
-                drop(tokio::spawn(clones::copy_and_start(stage, node, rng)));
+                drop(tokio::spawn(clones::copy_and_start(ctx, node, rng)));
             }
             OperationalFault::WrongTimestamps => {}
             OperationalFault::SlowLinks => {
                 let mut partitions = self.partitions.clone();
                 rng.shuffle(&mut partitions);
                 if let Some(&partition) = partitions.first() {
-                    drop(tokio::spawn(slow_links::burst(stage, partition, step, rng)));
+                    drop(tokio::spawn(slow_links::burst(ctx, partition, step, rng)));
                 }
             }
             OperationalFault::FailedSync => {
-                drop(tokio::spawn(failed_syncs::fail_and_restart(
-                    stage, node, rng,
-                )));
+                drop(tokio::spawn(failed_syncs::fail_and_restart(ctx, node, rng)));
             }
         }
     }

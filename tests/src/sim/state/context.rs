@@ -35,7 +35,7 @@ pub struct Violation {
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) number: usize,
-    pub(crate) life: u64,
+    pub(crate) instance: u64,
     pub(crate) scope: NodeScope,
     pub(crate) coordinator: ClusterCoordinator,
 }
@@ -49,7 +49,7 @@ impl Node {
 
 /// The shared state of a run. Locks are never held across an await.
 #[derive(Debug)]
-pub(crate) struct Stage {
+pub(crate) struct RunContext {
     started: Instant,
     cluster: Mutex<SimCluster>,
     history: Mutex<History>,
@@ -63,9 +63,9 @@ pub(crate) struct Stage {
     /// The durability of all topics.
     pub(crate) durability: Durability,
     /// The node that has lost data since all replicas were last in sync.
-    lost_copies: Mutex<Option<usize>>,
+    node_with_lost_data: Mutex<Option<usize>>,
     /// Whether the logs of that node are corrupt.
-    pub(crate) damaged: AtomicBool,
+    pub(crate) has_corrupt_logs: AtomicBool,
     /// Set if too little has happened by the end of the fault phase. The run then continues with no
     /// faults except the crashes that it still needs.
     pub(crate) overtime: AtomicBool,
@@ -77,7 +77,7 @@ pub(crate) struct Stage {
     pub(crate) unacked: AtomicU64,
 }
 
-impl Stage {
+impl RunContext {
     pub(crate) fn new(
         cluster: SimCluster,
         seed: u64,
@@ -96,8 +96,8 @@ impl Stage {
             steps: Mutex::default(),
             keep_story,
             durability,
-            lost_copies: Mutex::default(),
-            damaged: AtomicBool::new(false),
+            node_with_lost_data: Mutex::default(),
+            has_corrupt_logs: AtomicBool::new(false),
             overtime: AtomicBool::new(false),
             healing: AtomicBool::new(false),
             draining: AtomicBool::new(false),
@@ -125,7 +125,7 @@ impl Stage {
 
     /// Adds a line to the story. The text feeds the trace, so rewording it changes the trace of
     /// every seed.
-    pub(crate) fn tell(&self, line: impl AsRef<str>) {
+    pub(crate) fn log(&self, line: impl AsRef<str>) {
         let millis = self.millis();
         let line = format!(
             "{:>4}.{:03} {}",
@@ -170,7 +170,7 @@ impl Stage {
     }
 
     /// Records an injected fault with the number of its step.
-    pub(crate) fn struck(&self, step: u64, fault: String) {
+    pub(crate) fn record_fault(&self, step: u64, fault: String) {
         let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
         steps.push((step, fault));
     }
@@ -190,7 +190,7 @@ impl Stage {
     /// Records a broken invariant. Only the first one is kept.
     pub(crate) fn violate(&self, invariant: &'static str, detail: impl Into<String>) {
         let detail = detail.into();
-        self.tell(format!("VIOLATION {invariant}: {detail}"));
+        self.log(format!("VIOLATION {invariant}: {detail}"));
         let at_millis = self.millis();
         let mut violation = self
             .violation
@@ -210,16 +210,16 @@ impl Stage {
             .clone()
     }
 
-    pub(crate) fn lost_copies(&self) -> Option<usize> {
+    pub(crate) fn node_with_lost_data(&self) -> Option<usize> {
         *self
-            .lost_copies
+            .node_with_lost_data
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set_lost_copies(&self, node: Option<usize>) {
+    pub(crate) fn set_node_with_lost_data(&self, node: Option<usize>) {
         *self
-            .lost_copies
+            .node_with_lost_data
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = node;
     }
@@ -233,14 +233,14 @@ impl Stage {
         self.draining.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn living(&self) -> Vec<Node> {
+    pub(crate) fn running(&self) -> Vec<Node> {
         let cluster = self.cluster();
         let nodes = cluster.nodes.iter().enumerate();
         nodes
             .filter_map(|(number, node)| {
                 Some(Node {
                     number,
-                    life: node.life,
+                    instance: node.instance,
                     scope: node.scope.clone(),
                     coordinator: node.coordinator.clone()?,
                 })
@@ -251,7 +251,7 @@ impl Stage {
     /// Whether this process instance is still running. Responses from a crashed one must be
     /// ignored.
     pub(crate) fn is_alive(&self, node: &Node) -> bool {
-        self.cluster().nodes[node.number].life == node.life
+        self.cluster().nodes[node.number].instance == node.instance
     }
 
     /// A short name for a partition in the story.

@@ -7,7 +7,7 @@ use rivven_core_types::PartitionId;
 
 /// A group as its members have observed it.
 #[derive(Debug, Default)]
-pub(crate) struct GroupSeen {
+pub(crate) struct GroupHistory {
     /// The owner of each partition in each epoch or generation.
     owners: BTreeMap<(PartitionId, Epoch), MemberId>,
     /// The running members and the partitions that each owns.
@@ -20,7 +20,7 @@ pub(crate) struct GroupSeen {
     covered: usize,
 }
 
-impl GroupSeen {
+impl GroupHistory {
     /// Records that a member owns these partitions in this epoch.
     pub(crate) fn on_owned(
         &mut self,

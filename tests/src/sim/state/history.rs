@@ -6,12 +6,12 @@ use rivven_coordinator::consumer_groups::GroupId;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, PartitionState};
 use rivven_isr::{PartitionStatus, ReplicaRole};
 
-use super::group_history::GroupSeen;
+use super::group_history::GroupHistory;
 use super::marks::Mark;
 
 /// Producers with ids from this value upwards use acks=0 or acks=1. Their records may be lost, or
 /// be in the log without an acknowledgement.
-pub(crate) const LOOSE: i64 = 1_000_000_000;
+pub(crate) const FIRST_NON_IDEMPOTENT_ID: i64 = 1_000_000_000;
 
 /// The value of a record: its producer and its sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ impl Value {
 
 /// One partition as the clients have observed it.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct PartitionHistory {
     /// Acknowledged records and the offsets in their acknowledgements.
     pub(crate) acked: BTreeMap<Value, Offset>,
     /// Everything that was ever sent.
@@ -52,8 +52,8 @@ pub(crate) struct Seen {
 /// Everything that was observed in a run.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    pub(crate) partitions: BTreeMap<PartitionId, Seen>,
-    pub(crate) groups: BTreeMap<GroupId, GroupSeen>,
+    pub(crate) partitions: BTreeMap<PartitionId, PartitionHistory>,
+    pub(crate) groups: BTreeMap<GroupId, GroupHistory>,
     /// The hash of all groups at each index, and the last observation of each node: process
     /// instance, index and hash.
     pub(crate) group_states: BTreeMap<u64, u64>,
@@ -82,7 +82,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn seen(&mut self, partition: PartitionId) -> &mut Seen {
+    pub(crate) fn seen(&mut self, partition: PartitionId) -> &mut PartitionHistory {
         self.partitions.entry(partition).or_default()
     }
 
@@ -192,12 +192,12 @@ impl History {
         }
         self.leaderless += u64::from(record.leader.is_none());
         self.shrunk_to_one += u64::from(record.isr.len() <= 1);
-        for (is_so, mark) in [
+        for (holds, mark) in [
             (record.leader.is_none(), Mark::Leaderless),
             (record.isr.len() == 1, Mark::AloneInSync),
             (!record.elr.is_empty(), Mark::Eligible),
         ] {
-            marks.extend(is_so.then_some(mark));
+            marks.extend(holds.then_some(mark));
         }
         self.records.insert(key, record.clone());
         Ok(Some(marks))
@@ -266,7 +266,7 @@ impl History {
 /// Checks the final log of one partition against what the clients know.
 pub(crate) fn check_log(
     partition: PartitionId,
-    seen: &Seen,
+    seen: &PartitionHistory,
     log: &[(Offset, Value)],
 ) -> Result<(), (&'static str, String)> {
     let mut positions: BTreeMap<Value, Offset> = BTreeMap::new();
@@ -286,7 +286,7 @@ pub(crate) fn check_log(
             return Err(("no record twice", detail));
         }
         let expected = last.get(&value.producer).map_or(0, |last| last + 1);
-        let in_order = if value.producer >= LOOSE {
+        let in_order = if value.producer >= FIRST_NON_IDEMPOTENT_ID {
             value.sequence >= expected
         } else {
             value.sequence == expected
@@ -297,17 +297,18 @@ pub(crate) fn check_log(
         }
         last.insert(value.producer, value.sequence);
     }
-    for (value, said) in &seen.acked {
+    for (value, acked_at) in &seen.acked {
         match positions.get(value) {
             None => {
                 let detail = format!(
-                    "{partition}: {value:?} was acknowledged at {said}; the log ends at {}",
+                    "{partition}: {value:?} was acknowledged at {acked_at}; the log ends at {}",
                     log.len()
                 );
                 return Err(("no acknowledged record lost", detail));
             }
-            Some(at) if at != said => {
-                let detail = format!("{partition}: {value:?} acknowledged at {said}, is at {at}");
+            Some(at) if at != acked_at => {
+                let detail =
+                    format!("{partition}: {value:?} acknowledged at {acked_at}, is at {at}");
                 return Err(("an acknowledgement names the offset", detail));
             }
             Some(_) => {}

@@ -52,7 +52,7 @@ pub struct SimNode {
     /// The coordinator, while the node runs.
     pub coordinator: Option<ClusterCoordinator>,
     /// Identifies the process instance. It grows at every crash and every start.
-    pub life: u64,
+    pub instance: u64,
     /// Its clock, its randomness and its tasks.
     pub scope: NodeScope,
     /// Whether it has ever lost power during a disk write.
@@ -73,7 +73,7 @@ impl SimNode {
             address: address_of(n),
             disk: MemVfs::new(),
             coordinator: None,
-            life: 0,
+            instance: 0,
             lost_power_in_change: false,
             in_service: false,
             starting: false,
@@ -90,7 +90,7 @@ impl SimNode {
         self.scope.crash();
         self.threads.kill();
         if let Some(dead) = self.coordinator.take() {
-            bury(dead);
+            dispose(dead);
         }
     }
 
@@ -113,7 +113,7 @@ fn address_of(machine: u16) -> SocketAddr {
 #[derive(Debug)]
 pub struct Boot {
     /// The process instance that this start creates.
-    pub life: u64,
+    pub instance: u64,
     scope: NodeScope,
     config: CoordinatorConfig,
     ports: CoordinatorPorts,
@@ -142,7 +142,7 @@ pub struct SimCluster {
     settings: Settings,
     /// How many nodes form the cluster; others may join it.
     founders: usize,
-    lives: u64,
+    last_instance: u64,
     /// How many addresses have been handed out.
     machines: u16,
     /// When the wall clocks were synchronised.
@@ -171,7 +171,7 @@ impl SimCluster {
             seed,
             settings,
             founders: usize::from(count),
-            lives: 0,
+            last_instance: 0,
             machines: count + spare,
             wall_origin: None,
             rng: Rng::new(seed ^ 0x5eed),
@@ -199,17 +199,17 @@ impl SimCluster {
     /// Starts node `n` on its disk.
     pub async fn boot(&mut self, n: usize) -> Result<(), CoordinatorError> {
         let boot = self.begin_boot(n)?;
-        let life = boot.life;
+        let instance = boot.instance;
         let started = boot.run().await?;
-        self.end_boot(n, life, started);
+        self.end_boot(n, instance, started);
         Ok(())
     }
 
     /// Begins a start of node `n`, which must be down.
     pub fn begin_boot(&mut self, n: usize) -> Result<Boot, CoordinatorError> {
-        self.lives += 1;
+        self.last_instance += 1;
         let node = &mut self.nodes[n];
-        node.life = self.lives;
+        node.instance = self.last_instance;
         node.starting = true;
         node.scope = node.scope.next_life();
         let threads = DiskThreads::new(Arc::clone(&node.pace), node.scope.clone());
@@ -231,7 +231,7 @@ impl SimCluster {
             vfs: Arc::new(machine.disk.clone()),
             clock,
             entropy: Arc::new(SeededEntropy::new(
-                self.seed.wrapping_mul(1000) + machine.life,
+                self.seed.wrapping_mul(1000) + machine.instance,
             )),
             io: machine.threads.clone(),
             network: self.network.factory(machine.address, scope.clone()),
@@ -240,7 +240,7 @@ impl SimCluster {
             data: Handle::current(),
         };
         Ok(Boot {
-            life: machine.life,
+            instance: machine.instance,
             scope,
             config,
             ports,
@@ -275,11 +275,11 @@ impl SimCluster {
     pub fn begin_clone(&mut self, n: usize, disk: MemVfs) -> Result<Boot, CoordinatorError> {
         self.kill_clone();
         self.network.use_address_books();
-        self.lives += 1;
+        self.last_instance += 1;
         self.machines += 1;
         let clone = SimNode {
             disk,
-            life: self.lives,
+            instance: self.last_instance,
             ..SimNode::new(self.machines - 1, self.seed)
         };
         let boot = self.boot_on(&clone, n);
@@ -291,7 +291,7 @@ impl SimCluster {
     pub fn end_clone_boot(&mut self, started: ClusterCoordinator) {
         match &mut self.clone {
             Some(clone) => clone.coordinator = Some(started),
-            None => bury(started),
+            None => dispose(started),
         }
     }
 
@@ -304,10 +304,10 @@ impl SimCluster {
     }
 
     /// Completes a start. Returns false if the node was killed meanwhile.
-    pub fn end_boot(&mut self, n: usize, life: u64, started: ClusterCoordinator) -> bool {
+    pub fn end_boot(&mut self, n: usize, instance: u64, started: ClusterCoordinator) -> bool {
         let node = &mut self.nodes[n];
-        if node.life != life {
-            bury(started);
+        if node.instance != instance {
+            dispose(started);
             return false;
         }
         node.starting = false;
@@ -324,8 +324,8 @@ impl SimCluster {
     }
 
     /// Records a failed start.
-    pub fn give_up_boot(&mut self, n: usize, life: u64) {
-        if self.nodes[n].life == life {
+    pub fn fail_boot(&mut self, n: usize, instance: u64) {
+        if self.nodes[n].instance == instance {
             self.kill(n);
         }
     }
@@ -337,20 +337,20 @@ impl SimCluster {
             return self.lose_power(n);
         }
         self.nodes[n].disk = self.nodes[n].disk.restart_process();
-        self.end_life(n);
+        self.end_instance(n);
     }
 
     /// Cuts the power of node `n`: unsynced writes are lost in part or whole.
     pub fn lose_power(&mut self, n: usize) {
         self.nodes[n].lost_power_in_change |= self.nodes[n].disk.is_blown();
         self.nodes[n].disk = self.nodes[n].disk.lose_power(&mut self.rng);
-        self.end_life(n);
+        self.end_instance(n);
     }
 
-    fn end_life(&mut self, n: usize) {
-        self.lives += 1;
+    fn end_instance(&mut self, n: usize) {
+        self.last_instance += 1;
         let node = &mut self.nodes[n];
-        node.life = self.lives;
+        node.instance = self.last_instance;
         node.end_process(&self.network);
     }
 
@@ -370,7 +370,7 @@ impl SimCluster {
     }
 
     /// The running nodes.
-    pub fn living(&self) -> impl Iterator<Item = &ClusterCoordinator> {
+    pub fn running(&self) -> impl Iterator<Item = &ClusterCoordinator> {
         self.nodes
             .iter()
             .filter_map(|node| node.coordinator.as_ref())
@@ -471,7 +471,7 @@ impl SimCluster {
 }
 
 /// Frees the memory of a crashed node.
-fn bury(dead: ClusterCoordinator) {
+fn dispose(dead: ClusterCoordinator) {
     drop(tokio::spawn(async move {
         // Its tasks can have no effect, so one that does not end in time only leaks memory.
         drop(tokio::time::timeout(CLEANUP, dead.abandon()).await);

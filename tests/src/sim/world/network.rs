@@ -32,7 +32,7 @@ pub struct SimNetwork {
 }
 
 /// A node's address as a value for the trace.
-fn word(address: SocketAddr) -> u64 {
+fn trace_id(address: SocketAddr) -> u64 {
     u64::from(address.port())
 }
 
@@ -46,10 +46,10 @@ fn note(
     (from, to): (SocketAddr, SocketAddr),
     event: &MemoryEvent<'_>,
 ) {
-    let (from_word, to_word) = (word(from), word(to));
+    let (from_id, to_id) = (trace_id(from), trace_id(to));
     let message = |request: &RpcRequest| {
         let (meta, body) = (digest(&request.meta), digest(&request.body));
-        [from_word, to_word, u64::from(request.kind.0), meta, body]
+        [from_id, to_id, u64::from(request.kind.0), meta, body]
     };
     match event {
         MemoryEvent::Sent(request) => trace.note(Event::Request, &message(request)),
@@ -57,15 +57,15 @@ fn note(
             trace.note(Event::Delivery, &message(request));
             *locked(delivered).entry((request.kind, to)).or_default() += 1;
         }
-        MemoryEvent::Answered(request, answer) => {
-            let content = answer.as_ref().map_or([0; 2], |answer| {
-                [digest(&answer.meta), digest(&answer.body)]
+        MemoryEvent::Answered(request, response) => {
+            let content = response.as_ref().map_or([0; 2], |response| {
+                [digest(&response.meta), digest(&response.body)]
             });
-            trace.note(Event::Answer, &message(request));
-            trace.note(Event::Answer, &content);
+            trace.note(Event::Response, &message(request));
+            trace.note(Event::Response, &content);
         }
         MemoryEvent::Datagram(payload) => {
-            trace.note(Event::Datagram, &[from_word, to_word, digest(payload)]);
+            trace.note(Event::Datagram, &[from_id, to_id, digest(payload)]);
         }
         // The enum is non-exhaustive. Other events are not traced.
         _ => {}
@@ -217,7 +217,7 @@ struct Paused {
 impl RpcHandler for Paused {
     fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         match self.handler.handle(peer, request) {
-            Reply::Later(answer) => Reply::Later(Box::pin(self.scope.hold(answer))),
+            Reply::Later(response) => Reply::Later(Box::pin(self.scope.hold(response))),
             now @ Reply::Now(_) => now,
         }
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 pub(crate) enum Event {
     Request,
     Delivery,
-    Answer,
+    Response,
     Datagram,
     Story,
     Disk,

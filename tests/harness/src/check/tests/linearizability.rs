@@ -15,11 +15,11 @@ type Op = Operation<RegisterOp, RegisterResult>;
 
 const MANY_STEPS: u64 = 10_000_000;
 
-fn op(called: u64, returned: u64, op: RegisterOp, answer: RegisterResult) -> Op {
+fn op(called: u64, returned: u64, op: RegisterOp, response: RegisterResult) -> Op {
     Operation {
         op,
         called,
-        returned: Some((answer, returned)),
+        returned: Some((response, returned)),
     }
 }
 
@@ -126,10 +126,10 @@ fn a_violation_names_the_operation_that_cannot_be_explained() {
 
 #[test]
 fn a_name_is_taken_once() {
-    let ask = |called, answer: Option<(CreateResult, u64)>| Operation {
+    let ask = |called, response: Option<(CreateResult, u64)>| Operation {
         op: (),
         called,
-        returned: answer,
+        returned: response,
     };
     let created = |at| Some((CreateResult::Created, at));
     let exists = |at| Some((CreateResult::Exists, at));
@@ -202,7 +202,7 @@ fn random_history(
     struct Running {
         op: RegisterOp,
         called: u64,
-        answer: Option<RegisterResult>,
+        response: Option<RegisterResult>,
     }
     let mut register = Reference::default();
     let mut running: BTreeMap<u64, Running> = BTreeMap::new();
@@ -226,28 +226,35 @@ fn random_history(
                 1 => Write(rng.below(4)),
                 _ => CompareAndSet(rng.below(4), rng.below(4)),
             };
-            let answer = None;
+            let response = None;
             let called = now;
-            running.insert(thread, Running { op, called, answer });
+            running.insert(
+                thread,
+                Running {
+                    op,
+                    called,
+                    response,
+                },
+            );
             continue;
         };
         // The client crashes, before or after the effect, and its thread stops.
         if rng.below(loses) == 0 {
             history.push((thread, lost(current.called, current.op)));
             ended.push(thread);
-        } else if current.answer.is_none() {
-            current.answer = Some(register.invoke(&current.op));
+        } else if current.response.is_none() {
+            current.response = Some(register.invoke(&current.op));
             running.insert(thread, current);
         } else {
-            let mut answer = current.answer.unwrap();
+            let mut response = current.response.unwrap();
             if lies && rng.below(3) == 0 {
-                answer = match answer {
+                response = match response {
                     Value(_) => Value(rng.below(4)),
                     Swapped(swapped) => Swapped(!swapped),
                     Written => Written,
                 };
             }
-            history.push((thread, op(current.called, now, current.op, answer)));
+            history.push((thread, op(current.called, now, current.op, response)));
         }
     }
     history
@@ -268,8 +275,8 @@ fn reference_verdict(history: &[(u64, Op)]) -> bool {
     for (_, is_return, thread, index) in events {
         let (_, op) = &history[index];
         if is_return {
-            let (answer, _) = op.returned.unwrap();
-            tester.on_return(thread, answer).unwrap();
+            let (response, _) = op.returned.unwrap();
+            tester.on_return(thread, response).unwrap();
         } else {
             tester.on_invoke(thread, op.op).unwrap();
         }
@@ -294,7 +301,7 @@ fn thousands_of_random_histories_are_judged_as_stateright_judges_them() {
             bad += 1;
         }
         if number % 2 == 1 {
-            assert!(expected, "nobody lied: {history:?}");
+            assert!(expected, "no response was falsified: {history:?}");
         }
     }
     assert!(good > 500 && bad > 500, "{good} good, {bad} bad");

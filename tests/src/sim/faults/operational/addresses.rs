@@ -8,14 +8,14 @@ use rivven_core_types::{Address, NodeName, Rng};
 
 use super::up_to;
 use crate::sim::faults::lifecycle::{crash, restart_after};
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 use crate::sim::state::marks::Mark;
 
 /// How long to wait for a moved node to register. The next move may supersede it.
 const WATCH: Duration = Duration::from_secs(20);
 
 /// Kills the first one, the first two or all of `nodes`, and starts them on other addresses.
-pub(crate) fn change(stage: &Arc<Stage>, mut nodes: Vec<usize>, rng: &mut Rng) {
+pub(crate) fn change(ctx: &Arc<RunContext>, mut nodes: Vec<usize>, rng: &mut Rng) {
     let (count, swaps) = match rng.below(5) {
         0 | 1 => (1, false),
         2 => (nodes.len(), false),
@@ -25,8 +25,8 @@ pub(crate) fn change(stage: &Arc<Stage>, mut nodes: Vec<usize>, rng: &mut Rng) {
     nodes.truncate(count);
     let mut addresses = Vec::new();
     for &n in &nodes {
-        crash(stage, n, false);
-        let mut cluster = stage.cluster();
+        crash(ctx, n, false);
+        let mut cluster = ctx.cluster();
         let old = cluster.nodes[n].address;
         addresses.push(if swaps { old } else { cluster.new_address() });
     }
@@ -37,25 +37,25 @@ pub(crate) fn change(stage: &Arc<Stage>, mut nodes: Vec<usize>, rng: &mut Rng) {
         Mark::AddressChanged
     };
     for (n, address) in nodes.into_iter().zip(addresses) {
-        stage.cluster().move_node(n, address);
-        stage.tell(format!("node {} moves to {address}", n + 1));
-        restart_after(stage, n, up_to(rng, 1_000));
-        let stage = Arc::clone(stage);
+        ctx.cluster().move_node(n, address);
+        ctx.log(format!("node {} moves to {address}", n + 1));
+        restart_after(ctx, n, up_to(rng, 1_000));
+        let ctx = Arc::clone(ctx);
         drop(tokio::spawn(async move {
-            if stage.wait(WATCH, |s| is_registered_at(s, n, address)).await {
-                stage.mark(mark);
+            if ctx.wait(WATCH, |s| is_registered_at(s, n, address)).await {
+                ctx.mark(mark);
             }
         }));
     }
 }
 
 /// Whether any node's metadata has `address` for node `n`.
-pub(crate) fn is_registered_at(stage: &Stage, n: usize, address: SocketAddr) -> bool {
+pub(crate) fn is_registered_at(ctx: &RunContext, n: usize, address: SocketAddr) -> bool {
     let Ok(name) = NodeName::new(format!("node-{}", n + 1)) else {
         return false;
     };
     let address = Address::from(address);
-    stage.cluster().living().any(|node| {
+    ctx.cluster().running().any(|node| {
         let state = node.cluster_state();
         let broker = state.broker_by_name(&name);
         broker.is_some_and(|broker| broker.info.cluster_addr == address)
@@ -63,12 +63,12 @@ pub(crate) fn is_registered_at(stage: &Stage, n: usize, address: SocketAddr) -> 
 }
 
 /// Checks that, after recovery, the metadata has the current address of every node.
-pub(crate) fn check_addresses(stage: &Stage) {
-    for node in stage.living() {
-        let (n, address) = (node.number, stage.cluster().nodes[node.number].address);
-        if !is_registered_at(stage, n, address) {
+pub(crate) fn check_addresses(ctx: &RunContext) {
+    for node in ctx.running() {
+        let (n, address) = (node.number, ctx.cluster().nodes[node.number].address);
+        if !is_registered_at(ctx, n, address) {
             let detail = format!("node {} is at {address}", n + 1);
-            stage.violate("a node is registered at its address", detail);
+            ctx.violate("a node is registered at its address", detail);
         }
     }
 }

@@ -12,7 +12,7 @@ use rivven_core_types::test_util::MemVfs;
 use super::addresses::is_registered_at;
 use crate::sim::faults::backups::{is_recognisable, remembered_generation};
 use crate::sim::faults::lifecycle::{crash, start};
-use crate::sim::state::context::{Node, Stage};
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 
 const POLL: Duration = Duration::from_millis(50);
@@ -25,92 +25,92 @@ const REFUSAL_LIMIT_MILLIS: u64 = 15_000;
 
 /// Copies the disk of node `n`, while it runs or after a clean shutdown, and starts the copy beside
 /// the original.
-pub(crate) async fn copy_and_start(stage: Arc<Stage>, n: usize, mut rng: Rng) {
-    let stopped = living(&stage, n).filter(|_| rng.below(2) == 0);
+pub(crate) async fn copy_and_start(ctx: Arc<RunContext>, n: usize, mut rng: Rng) {
+    let stopped = running(&ctx, n).filter(|_| rng.below(2) == 0);
     if let Some(node) = &stopped {
-        stage.tell(format!("node {} is stopped to be copied", n + 1));
+        ctx.log(format!("node {} is stopped to be copied", n + 1));
         node.reached().await;
         node.coordinator.shutdown().await;
-        if !stage.is_alive(node) || stage.is_calm() {
-            return restart(&stage, node).await;
+        if !ctx.is_alive(node) || ctx.is_calm() {
+            return restart(&ctx, node).await;
         }
     }
-    let copy = stage.cluster().nodes[n].disk.copy().restart_process();
+    let copy = ctx.cluster().nodes[n].disk.copy().restart_process();
     copy.heal();
     if let Some(node) = stopped {
-        restart(&stage, &node).await;
+        restart(&ctx, &node).await;
     }
     if copy.is_damaged(Path::new("/data")) {
         return;
     }
     for _ in 0..ATTEMPTS {
         tokio::time::sleep(ATTEMPT_PAUSE).await;
-        if stage.is_calm() {
+        if ctx.is_calm() {
             return;
         }
-        let original = living(&stage, n).filter(|node| node.coordinator.session().is_active());
-        let is_free = stage.cluster().clone.is_none();
-        if let Some(original) = original.filter(|_| is_free && is_recognisable(&stage, n, &copy)) {
-            let is_refused = run_clone(&stage, &original, copy.clone()).await;
-            stage.cluster().kill_clone();
+        let original = running(&ctx, n).filter(|node| node.coordinator.session().is_active());
+        let is_free = ctx.cluster().clone.is_none();
+        if let Some(original) = original.filter(|_| is_free && is_recognisable(&ctx, n, &copy)) {
+            let is_refused = run_clone(&ctx, &original, copy.clone()).await;
+            ctx.cluster().kill_clone();
             if is_refused {
-                stage.tell(format!("the clone of node {} is refused", n + 1));
-                return stage.mark(Mark::CloneRefused);
+                ctx.log(format!("the clone of node {} is refused", n + 1));
+                return ctx.mark(Mark::CloneRefused);
             }
-            stage.tell(format!("the clone of node {} is killed", n + 1));
-            stage.count("clones killed before their refusal");
+            ctx.log(format!("the clone of node {} is killed", n + 1));
+            ctx.count("clones killed before their refusal");
             return;
         }
     }
 }
 
-fn living(stage: &Stage, n: usize) -> Option<Node> {
-    stage.living().into_iter().find(|node| node.number == n)
+fn running(ctx: &RunContext, n: usize) -> Option<Node> {
+    ctx.running().into_iter().find(|node| node.number == n)
 }
 
-async fn restart(stage: &Stage, node: &Node) {
-    if stage.is_alive(node) {
-        crash(stage, node.number, false);
-        start(stage, node.number).await;
+async fn restart(ctx: &RunContext, node: &Node) {
+    if ctx.is_alive(node) {
+        crash(ctx, node.number, false);
+        start(ctx, node.number).await;
     }
 }
 
 /// Runs a clone and returns whether the cluster refused it. While the original is unreachable, its
 /// copy is indistinguishable from a restored backup. So the clone is stopped as soon as another
 /// fault separates the original from a peer.
-async fn run_clone(stage: &Stage, original: &Node, disk: MemVfs) -> bool {
+async fn run_clone(ctx: &RunContext, original: &Node, disk: MemVfs) -> bool {
     let n = original.number;
-    stage.tell(format!("a clone of node {} starts", n + 1));
-    let boot = stage.cluster().begin_clone(n, disk);
+    ctx.log(format!("a clone of node {} starts", n + 1));
+    let boot = ctx.cluster().begin_clone(n, disk);
     let Ok(boot) = boot else {
         return false;
     };
     let Ok(clone) = boot.run().await else {
         return false;
     };
-    stage.cluster().end_clone_boot(clone.clone());
-    let (started, mut contact) = (stage.millis(), Contact::default());
-    while !stage.is_calm() && stage.is_alive(original) && contact.is_steady(stage, n) {
+    ctx.cluster().end_clone_boot(clone.clone());
+    let (started, mut contact) = (ctx.millis(), Contact::default());
+    while !ctx.is_calm() && ctx.is_alive(original) && contact.is_steady(ctx, n) {
         if is_taken_for_a_copy(&original.coordinator) {
-            stage.violate(
+            ctx.violate(
                 "a clone does not stop the original",
                 format!("node {}", n + 1),
             );
             return false;
         }
-        let address = stage.cluster().clone.as_ref().map(|clone| clone.address);
+        let address = ctx.cluster().clone.as_ref().map(|clone| clone.address);
         if clone.session().local.is_some()
-            || address.is_some_and(|address| is_registered_at(stage, n, address))
+            || address.is_some_and(|address| is_registered_at(ctx, n, address))
         {
-            stage.violate("a clone never registers", format!("node {}", n + 1));
+            ctx.violate("a clone never registers", format!("node {}", n + 1));
             return false;
         }
         let failure = clone.watch_failure().borrow().clone();
         if matches!(failure.as_deref(), Some(CoordinatorError::Cloned { .. })) {
             return true;
         }
-        if failure.is_some() || stage.millis() > started + REFUSAL_LIMIT_MILLIS {
-            stage.violate("a clone is refused", format!("node {}: {failure:?}", n + 1));
+        if failure.is_some() || ctx.millis() > started + REFUSAL_LIMIT_MILLIS {
+            ctx.violate("a clone is refused", format!("node {}: {failure:?}", n + 1));
             return false;
         }
         tokio::time::sleep(POLL).await;
@@ -131,8 +131,8 @@ struct Contact(BTreeMap<usize, (Option<u64>, u64)>);
 
 impl Contact {
     /// Whether all other nodes keep storing new generations of node `n`.
-    fn is_steady(&mut self, stage: &Stage, n: usize) -> bool {
-        let (cluster, now) = (stage.cluster(), stage.millis());
+    fn is_steady(&mut self, ctx: &RunContext, n: usize) -> bool {
+        let (cluster, now) = (ctx.cluster(), ctx.millis());
         let nodes = cluster.nodes.iter().enumerate();
         let mut others = nodes.filter(|(other, node)| *other != n && node.in_service);
         others.all(|(other, node)| {

@@ -10,7 +10,7 @@ use rivven_core_types::Rng;
 
 use super::up_to;
 use crate::sim::faults::lifecycle::{crash, restart_after, start};
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 use crate::sim::state::marks::Mark;
 
 /// Parts of the paths of the files whose sync fails.
@@ -25,37 +25,37 @@ const FILES: [(&str, Mark); 6] = [
 /// How long the fault waits for a sync.
 const WAIT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn fail_and_restart(stage: Arc<Stage>, n: usize, mut rng: Rng) {
+pub(crate) async fn fail_and_restart(ctx: Arc<RunContext>, n: usize, mut rng: Rng) {
     let mut files = FILES;
     rng.shuffle(&mut files);
     let (pattern, mark) = files[0];
-    let disk = stage.cluster().nodes[n].disk.clone();
+    let disk = ctx.cluster().nodes[n].disk.clone();
     let before = disk.failed_syncs();
-    let has_failed = |_: &Stage| disk.failed_syncs() > before;
+    let has_failed = |_: &RunContext| disk.failed_syncs() > before;
     let syncs = rng.below(4);
-    stage.tell(format!(
+    ctx.log(format!(
         "a sync of {pattern} on node {} fails after {syncs}",
         n + 1
     ));
     disk.fail_sync_after(pattern, syncs);
-    if !stage.wait(WAIT, has_failed).await && !stage.is_calm() {
+    if !ctx.wait(WAIT, has_failed).await && !ctx.is_calm() {
         // Some files are rarely synced, except at a start.
-        crash(&stage, n, false);
-        start(&stage, n).await;
+        crash(&ctx, n, false);
+        start(&ctx, n).await;
     }
-    if !stage.wait(WAIT, has_failed).await {
+    if !ctx.wait(WAIT, has_failed).await {
         return disk.heal();
     }
     tokio::time::sleep(up_to(&mut rng, 500)).await;
-    if stage.is_calm() {
+    if ctx.is_calm() {
         return;
     }
-    crash(&stage, n, false);
-    start(&stage, n).await;
-    stage.mark(mark);
+    crash(&ctx, n, false);
+    start(&ctx, n).await;
+    ctx.mark(mark);
     tokio::time::sleep(up_to(&mut rng, 3_000)).await;
-    if !stage.is_calm() {
-        crash(&stage, n, true);
-        restart_after(&stage, n, up_to(&mut rng, 500));
+    if !ctx.is_calm() {
+        crash(&ctx, n, true);
+        restart_after(&ctx, n, up_to(&mut rng, 500));
     }
 }

@@ -8,7 +8,7 @@ use rivven_isr::Acks;
 
 use super::up_to;
 use crate::sim::clients::produce_fetch::Producer;
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 use crate::sim::state::marks::Mark;
 
 /// Links are slower and records smaller than in reality, because every byte costs simulator time. A
@@ -20,13 +20,13 @@ const BATCHES: usize = 5;
 
 /// Limits the bandwidth for a while, and meanwhile writes a burst to `partition`. `step` makes the ids of the
 /// producers unique.
-pub(crate) async fn burst(stage: Arc<Stage>, partition: PartitionId, step: u64, mut rng: Rng) {
+pub(crate) async fn burst(ctx: Arc<RunContext>, partition: PartitionId, step: u64, mut rng: Rng) {
     let (rate, length) = (MIN_BYTES_PER_SECOND << rng.below(4), up_to(&mut rng, 6_000));
-    let label = stage.label(partition);
-    stage.tell(format!(
+    let label = ctx.label(partition);
+    ctx.log(format!(
         "links carry {rate} B/s for {length:?}; a burst goes to {label}"
     ));
-    let network = stage.cluster().network.clone();
+    let network = ctx.cluster().network.clone();
     let queued = network.queued_messages();
     network.set_bandwidth(NonZeroU64::new(rate));
     for n in 0..PRODUCERS {
@@ -40,18 +40,17 @@ pub(crate) async fn burst(stage: Arc<Stage>, partition: PartitionId, step: u64, 
             writes_once: true,
         };
         let rng = Rng::new(rng.next_u64());
-        drop(tokio::spawn(producer.run_with(Arc::clone(&stage), rng)));
+        drop(tokio::spawn(producer.run_with(Arc::clone(&ctx), rng)));
     }
-    let is_written = |stage: &Stage| {
+    let is_written = |ctx: &RunContext| {
         let first = (step * PRODUCERS).cast_signed();
-        let mut history = stage.history();
+        let mut history = ctx.history();
         let mut acked = history.seen(partition).acked.keys().rev();
         acked.next().is_some_and(|last| last.producer >= first)
     };
-    let (was_written, ()) =
-        tokio::join!(stage.wait(length, is_written), tokio::time::sleep(length));
+    let (was_written, ()) = tokio::join!(ctx.wait(length, is_written), tokio::time::sleep(length));
     network.set_bandwidth(None);
     if was_written && network.queued_messages() > queued {
-        stage.mark(Mark::BurstQueued);
+        ctx.mark(Mark::BurstQueued);
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::up_to;
 use crate::sim::clients::administrator::create_topic;
 use crate::sim::clients::produce_fetch::Route;
-use crate::sim::state::context::Stage;
+use crate::sim::state::context::RunContext;
 use crate::sim::state::marks::Mark;
 use crate::sim::world::cluster::SimCluster;
 
@@ -90,21 +90,21 @@ pub(crate) struct RetainedTopic {
 impl RetainedTopic {
     /// Creates the topic, and starts its producer and its checker. The wall clocks must be synchronised.
     pub(crate) async fn start(
-        stage: &Arc<Stage>,
+        ctx: &Arc<RunContext>,
         seed: u64,
         actors: &mut JoinSet<()>,
     ) -> Option<Self> {
         let mut topic = SimCluster::topic("retained", 1).ok()?;
-        topic.durability = stage.durability;
+        topic.durability = ctx.durability;
         topic.log.retention_ms = Some(RETENTION_MILLIS);
         topic.log.segment_ms = LogConfig::MIN_SEGMENT_MS;
         let this = Self {
-            partition: PartitionId::new(create_topic(stage, &topic).await?, 0),
+            partition: PartitionId::new(create_topic(ctx, &topic).await?, 0),
             kept: Arc::default(),
         };
         let rng = Rng::new(seed ^ 0x71e5);
-        actors.spawn(this.clone().produce(Arc::clone(stage), rng));
-        actors.spawn(this.clone().watch_deletions(Arc::clone(stage)));
+        actors.spawn(this.clone().produce(Arc::clone(ctx), rng));
+        actors.spawn(this.clone().watch_deletions(Arc::clone(ctx)));
         Some(this)
     }
 
@@ -114,18 +114,18 @@ impl RetainedTopic {
 
     /// Writes until the faults end. It mixes two kinds of timestamps at a time, so that some
     /// segments have no correct one.
-    async fn produce(self, stage: Arc<Stage>, mut rng: Rng) {
+    async fn produce(self, ctx: Arc<RunContext>, mut rng: Rng) {
         let (mut route, mut kinds) = (Route::new(self.partition), Timestamps::ALL);
-        while !stage.healing.load(Ordering::Relaxed) {
+        while !ctx.healing.load(Ordering::Relaxed) {
             rng.shuffle(&mut kinds);
             for _ in 0..12 {
                 tokio::time::sleep(up_to(&mut rng, 500)).await;
-                if stage.healing.load(Ordering::Relaxed) {
+                if ctx.healing.load(Ordering::Relaxed) {
                     return;
                 }
                 let timestamps = kinds[usize::from(rng.below(3) == 0)];
-                route.refresh(&stage, &mut rng);
-                if let Some((offset, written)) = self.send(&stage, &route, timestamps).await {
+                route.refresh(&ctx, &mut rng);
+                if let Some((offset, written)) = self.send(&ctx, &route, timestamps).await {
                     self.kept().insert(offset, written);
                 }
             }
@@ -134,13 +134,13 @@ impl RetainedTopic {
 
     async fn send(
         &self,
-        stage: &Stage,
+        ctx: &RunContext,
         route: &Route,
         timestamps: Timestamps,
     ) -> Option<(Offset, Written)> {
         let (node, replication) = route.target()?;
         timeout(PRODUCE_TIMEOUT, node.reached()).await.ok()?;
-        let sent_at = stage.cluster().wall()?;
+        let sent_at = ctx.cluster().wall()?;
         let produced = replication.produce(Produce {
             partition: self.partition,
             batch: timestamps.batch(sent_at).ok()?,
@@ -152,30 +152,29 @@ impl RetainedTopic {
             timestamps,
             sent_at,
         };
-        stage
-            .is_alive(&node)
+        ctx.is_alive(&node)
             .then_some((produced.base_offset, written))
     }
 
-    fn replicas(&self, stage: &Stage) -> Vec<PartitionStatus> {
-        let cluster = stage.cluster();
+    fn replicas(&self, ctx: &RunContext) -> Vec<PartitionStatus> {
+        let cluster = ctx.cluster();
         let statuses = cluster
-            .living()
+            .running()
             .map(|node| node.replication()?.status(self.partition));
         statuses.flatten().collect()
     }
 
     /// Checks that no replica deletes a record within the retention time after it was sent.
-    async fn watch_deletions(self, stage: Arc<Stage>) {
+    async fn watch_deletions(self, ctx: Arc<RunContext>) {
         loop {
             tokio::time::sleep(POLL).await;
-            self.check_deletions(&stage);
+            self.check_deletions(&ctx);
         }
     }
 
-    fn check_deletions(&self, stage: &Stage) {
-        let start = self.replicas(stage).iter().map(|s| s.log_start).max();
-        let Some((start, now)) = start.zip(stage.cluster().wall()) else {
+    fn check_deletions(&self, ctx: &RunContext) {
+        let start = self.replicas(ctx).iter().map(|s| s.log_start).max();
+        let Some((start, now)) = start.zip(ctx.cluster().wall()) else {
             return;
         };
         let deleted = {
@@ -189,20 +188,20 @@ impl RetainedTopic {
                 Timestamps::Old => {}
                 timestamps if age <= RETENTION_MILLIS => {
                     let detail = format!("{timestamps:?} at {offset} is deleted after {age} ms");
-                    stage.violate("retention keeps fresh records", detail);
+                    ctx.violate("retention keeps fresh records", detail);
                 }
                 Timestamps::Correct => {}
-                _ => stage.mark(Mark::WrongTimestampExpired),
+                _ => ctx.mark(Mark::WrongTimestampExpired),
             }
         }
     }
 
     /// Checks that every replica deletes all its records within `limit`, now that none is written.
-    pub(crate) async fn wait_until_expired(&self, stage: &Stage, limit: Duration) {
-        let is_empty = |s: &Stage| self.replicas(s).iter().all(|r| r.log_start == r.log_end);
-        if !stage.wait(limit, is_empty).await && stage.violation().is_none() {
-            stage.violate("retention goes on", format!("{:?}", self.replicas(stage)));
+    pub(crate) async fn wait_until_expired(&self, ctx: &RunContext, limit: Duration) {
+        let is_empty = |s: &RunContext| self.replicas(s).iter().all(|r| r.log_start == r.log_end);
+        if !ctx.wait(limit, is_empty).await && ctx.violation().is_none() {
+            ctx.violate("retention goes on", format!("{:?}", self.replicas(ctx)));
         }
-        self.check_deletions(stage);
+        self.check_deletions(ctx);
     }
 }
