@@ -4,7 +4,6 @@ mod baseline;
 mod client;
 mod commits;
 mod jetstream;
-mod percentile;
 
 pub use baseline::{
     Footprint, footprint, loopback_bytes_per_second, processor_ticks, synced_appends_per_second,
@@ -12,4 +11,3 @@ pub use baseline::{
 pub use client::{Load, LoadError, Loaded, create_topic, run_load, run_spread_load};
 pub use commits::{CommitLoad, Committed, run_commits};
 pub use jetstream::JetStream;
-pub use percentile::percentile;

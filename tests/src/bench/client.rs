@@ -57,7 +57,7 @@ pub struct Loaded {
     pub requests: u64,
     /// The time it took until the last was acknowledged.
     pub elapsed: Duration,
-    /// The sorted latencies from each request to its response.
+    /// The latencies from each request to its response.
     pub latencies: Vec<Duration>,
 }
 
@@ -307,10 +307,7 @@ fn pump_round(
         drop(window.moved.wait_timeout(sent, Duration::from_millis(100)));
     }
     writing.shutdown(std::net::Shutdown::Both)?;
-    let loaded = reader
+    reader
         .join()
-        .map_err(|_| LoadError::Broken("the reader panicked"))?;
-    let mut loaded = loaded?;
-    loaded.latencies.sort_unstable();
-    Ok(loaded)
+        .map_err(|_| LoadError::Broken("the reader panicked"))?
 }

@@ -50,7 +50,7 @@ pub struct Committed {
     pub offsets: u64,
     /// The time from the first request to the last response.
     pub elapsed: Duration,
-    /// The sorted latencies from each request's scheduled time to its response. They include
+    /// The latencies from each request's scheduled time to its response. They include
     /// waiting for the window.
     pub latencies: Vec<Duration>,
 }
@@ -220,7 +220,6 @@ pub fn run_commits(coordinator: SocketAddr, load: &CommitLoad) -> Result<Committ
         ..Committed::default()
     };
     all.offsets = (all.latencies.len() * load.partitions) as u64;
-    all.latencies.sort_unstable();
     Ok(all)
 }
 

@@ -5,9 +5,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, percentile};
 use rivven_tests::bench::{
-    CommitLoad, Committed, percentile, processor_ticks, run_commits, synced_appends_per_second,
+    CommitLoad, Committed, processor_ticks, run_commits, synced_appends_per_second,
 };
 use rivven_tests::kafka::KafkaClient;
 use rivven_tests::process::{ClusterOptions, ProcessCluster};
@@ -100,8 +100,9 @@ fn show(case: &str, measured: &Measured) -> f64 {
     commit
 }
 
-fn millis(committed: &Committed, percent: usize) -> f64 {
-    percentile(&committed.latencies, percent).as_secs_f64() * 1e3
+fn millis(committed: &Committed, percent: u8) -> f64 {
+    let latency = percentile(&mut committed.latencies.clone(), percent.into());
+    latency.unwrap_or_default().as_secs_f64() * 1e3
 }
 
 struct Measured {

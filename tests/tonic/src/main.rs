@@ -4,6 +4,10 @@
 //!
 //! No protobuf: the codec copies bytes, so that tonic is not charged for what we do not do.
 
+// Included by path: this package is outside the workspace and depends on none of its crates.
+#[path = "../../../crates/core-types/src/test_util/percentile.rs"]
+mod percentile;
+
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::pin::Pin;
@@ -146,10 +150,10 @@ async fn call(address: &str, window: usize, length: usize, time: Duration) {
         times.extend(caller.await.unwrap());
     }
     let took = began.elapsed().as_secs_f64();
-    times.sort_unstable();
-    let quantile = |percent: usize| times[(times.len() * percent / 100).min(times.len() - 1)];
+    let p50 = percentile::median(&mut times).unwrap();
+    let p99 = percentile::percentile(&mut times, 99.0).unwrap();
     let rate = f64::from(u32::try_from(times.len()).unwrap()) / took;
-    println!("{rate} {} {}", quantile(50), quantile(99));
+    println!("{rate} {p50} {p99}");
 }
 
 fn main() {

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, median};
 use rivven_tests::Failure;
-use rivven_tests::bench::{Load, percentile};
+use rivven_tests::bench::Load;
 use rivven_tests::process::{ProcessCluster, python_with_librdkafka, workspace_root};
 use rivven_tests::wait;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -49,9 +49,8 @@ pub(crate) async fn measure(cluster: &mut ProcessCluster, rounds: usize) -> Resu
         ("median gap", own, Some(Target::AtMost(1000.0))),
         ("median gap of librdkafka", of_librdkafka, None),
     ] {
-        gaps.sort_unstable();
-        if !gaps.is_empty() {
-            let value = percentile(&gaps, 50).as_secs_f64() * 1e3;
+        if let Some(gap) = median(&mut gaps) {
+            let value = gap.as_secs_f64() * 1e3;
             Figure::new(&case, metric, value, "ms", target).print();
         }
     }

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, percentile};
 use rivven_tests::Failure;
 use rivven_tests::bench::{
-    JetStream, Load, Loaded, loopback_bytes_per_second, percentile, processor_ticks,
-    synced_appends_per_second,
+    JetStream, Load, Loaded, loopback_bytes_per_second, processor_ticks, synced_appends_per_second,
 };
 
 use crate::{Options, blocking, float, leader_of, make_topic, on_a_cluster, write};
@@ -138,8 +137,9 @@ pub(crate) async fn measure(
     Ok(())
 }
 
-fn micros(loaded: &Loaded, percent: usize) -> f64 {
-    percentile(&loaded.latencies, percent).as_secs_f64() * 1e6
+fn micros(loaded: &Loaded, percent: u8) -> f64 {
+    let latency = percentile(&mut loaded.latencies.clone(), percent.into());
+    latency.unwrap_or_default().as_secs_f64() * 1e6
 }
 
 async fn on_nodes(case: &str, load: &Load, durability: &str) -> Result<Loaded, Failure> {

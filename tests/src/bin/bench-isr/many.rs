@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, percentile};
 use rivven_isr::ReplicationConfig;
 use rivven_tests::Failure;
-use rivven_tests::bench::{Footprint, Load, footprint, percentile, run_spread_load};
+use rivven_tests::bench::{Footprint, Load, footprint, run_spread_load};
 use rivven_tests::kafka::TopicInfo;
 use rivven_tests::process::ProcessCluster;
 
@@ -62,7 +62,6 @@ async fn write_all(
         rate += loaded.rate(1);
         latencies.extend(loaded.latencies);
     }
-    latencies.sort_unstable();
     Ok((latencies, rate))
 }
 
@@ -84,10 +83,14 @@ pub(crate) async fn hot(cluster: &mut ProcessCluster, time: Duration) -> Result<
     let led = led(&topic)?;
     write_first("hot", &led).await?;
     eprintln!("{HOT} partitions, {} s", time.as_secs());
-    let (latencies, rate) = write_all("hot", &led, usize::from(HOT), time).await?;
+    let (mut latencies, rate) = write_all("hot", &led, usize::from(HOT), time).await?;
     let case = format!("{HOT} partitions written at once, fsync");
-    for (percent, metric, target) in [(50, "p50", Some(Target::AtMost(10.0))), (99, "p99", None)] {
-        let value = percentile(&latencies, percent).as_secs_f64() * 1e3;
+    for (percent, metric, target) in [
+        (50.0, "p50", Some(Target::AtMost(10.0))),
+        (99.0, "p99", None),
+    ] {
+        let latency = percentile(&mut latencies, percent).unwrap_or_default();
+        let value = latency.as_secs_f64() * 1e3;
         Figure::new(&case, metric, value, "ms", target).print();
     }
     Figure::new(&case, "rate", rate, "records/s", None).print();

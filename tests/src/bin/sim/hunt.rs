@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use rivven_core_types::test_util::median;
 use rivven_core_types::{PLANTED_BUGS, PlantedBug, plant};
 use rivven_tests::sim::run_swarm;
 
@@ -83,14 +84,13 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
         .filter(|f| f.invariant.is_some())
         .map(|f| f.seeds)
         .collect();
-    counts.sort_unstable();
-    let median = counts.get(counts.len() / 2).copied();
+    let median = median(&mut counts);
     println!(
         "sim: {} of {} planted bugs found, median {} seeds, most {}; {} more are left to the tests of their crates",
         counts.len(),
         found.len(),
         median.unwrap_or(0),
-        counts.last().copied().unwrap_or(0),
+        counts.iter().max().copied().unwrap_or(0),
         elsewhere.len()
     );
     for bug in bugs.iter().skip(found.len()) {
