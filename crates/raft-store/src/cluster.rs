@@ -2,8 +2,9 @@
 //! background task that forms the group.
 
 pub(crate) mod bootstrap;
+pub(crate) mod client;
 pub(crate) mod forward;
-pub(crate) mod members;
+pub(crate) mod membership_change;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -15,10 +16,10 @@ use rivven_core_types::{
 };
 use tokio::sync::oneshot;
 
-use crate::client::RaftClient;
-use crate::machine::guard;
-use crate::messages::raft_group_of;
+use crate::cluster::client::RaftClient;
+use crate::network::messages::raft_group_of;
 use crate::runtime::sleep;
+use crate::storage::state_machine::guard;
 
 /// Interval between checks of a member whose configured and recorded addresses differ.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);

@@ -11,8 +11,8 @@ use rivven_core_types::{
 };
 
 use crate::error::RaftStoreError;
-use crate::executor::ThreadExecutor;
 use crate::runtime::RuntimeHooks;
+use crate::runtime::executor::ThreadExecutor;
 
 /// Maximum heartbeat interval and election timeout, in milliseconds.
 const MAX_TIMEOUT_MS: u64 = 60_000;

@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
-use crate::messages::{
+use crate::network::messages::{
     AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage,
     VERSION, VoteAnswer, VoteMessage, decode_entries, encode_entries,
 };
-use crate::snapshot::{SnapshotDir, SnapshotHeader};
+use crate::storage::snapshot::{SnapshotDir, SnapshotHeader};
 use crate::types::{
     Command, Entry, LastMembership, LastMembershipRecord, LogId, LogIdRecord, Membership, PeerNode,
     VoteRecord,

@@ -1,8 +1,8 @@
 //! [`RaftHandle`]: the shared, low-level interface of a local node.
 
 mod membership;
-mod proposing;
-mod reading;
+mod proposals;
+mod reads;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,13 +16,13 @@ use rivven_core_types::{
     RpcHandler, RpcKind, RpcRequest, Term,
 };
 
+use crate::consensus::instance::{Context, Instance};
+use crate::consensus::supervisor::Shared;
 use crate::error::RaftStoreError;
-use crate::instance::{Context, Instance};
-use crate::messages::raft_group_of;
-use crate::receiver::Incall;
+use crate::network::messages::raft_group_of;
+use crate::network::receiver::Incall;
 use crate::runtime::timeout;
 use crate::status::{RaftState, RaftStatus, StatusWatch, Voter};
-use crate::supervisor::Shared;
 use crate::types::{PeerNode, TypeConfig};
 
 pub use membership::RaftMembership;

@@ -1,4 +1,9 @@
-//! [`RaftNode`]: opens, starts and shuts down one member of a Raft group.
+//! [`RaftNode`]: opens, starts and shuts down one member of a Raft group. The folder holds its
+//! builder and the two ready-made state machines.
+
+pub(crate) mod builder;
+pub(crate) mod key_value;
+pub(crate) mod typed;
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -12,18 +17,18 @@ use rivven_core_types::{
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::builder::RaftNodeBuilder;
-use crate::client::{DEFAULT_DEADLINE, RaftClient, reason_of};
+use crate::cluster::client::{DEFAULT_DEADLINE, RaftClient, reason_of};
 use crate::cluster::{self, Fallback, Link, Router};
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
+use crate::consensus::instance::{Context, Store};
+use crate::consensus::supervisor::Shared;
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
-use crate::identity::Identity;
-use crate::instance::{Context, Store};
-use crate::kv::{KvReader, KvStateMachine};
-use crate::machine::guard;
+use crate::node::builder::RaftNodeBuilder;
+use crate::node::key_value::{KvReader, KvStateMachine};
 use crate::status::{RaftState, Voter};
-use crate::supervisor::Shared;
+use crate::storage::identity::Identity;
+use crate::storage::state_machine::guard;
 
 /// Maximum wait for a standalone node to become the leader.
 const STANDALONE_DEADLINE: Duration = Duration::from_secs(30);

@@ -15,14 +15,14 @@ use rivven_core_types::{
 };
 
 pub use self::force::{force_single, force_voters, inspect_before_forcing, times_forced};
-use crate::db::{Db, SnapshotRecord, database_path};
-use crate::disk_log::replay;
+use crate::consensus::supervisor::member;
 use crate::error::RaftStoreError;
-use crate::identity::Identity;
-use crate::machine::committed;
-use crate::snapshot::SnapshotDir;
 use crate::status::Member;
-use crate::supervisor::member;
+use crate::storage::identity::Identity;
+use crate::storage::log::database::{Db, SnapshotRecord, database_path};
+use crate::storage::log::disk::replay;
+use crate::storage::snapshot::SnapshotDir;
+use crate::storage::state_machine::committed;
 use crate::types::{Entry, LastMembership, LogId, Membership};
 
 /// Maximum size of a database that can be inspected, in bytes. It is held in memory.

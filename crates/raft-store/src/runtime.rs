@@ -8,11 +8,13 @@
 //! on its inputs, and a paused current-thread runtime replays a run exactly.
 
 mod clock;
+pub(crate) mod executor;
 mod pause;
 mod rng;
 mod scope;
 mod time;
 mod watch;
+pub(crate) mod worker;
 
 use std::future::Future;
 use std::io;

@@ -1,6 +1,5 @@
-//! Tests of the crate as a whole.
+//! Tests that span several modules. `support` holds the simulated nodes and network.
 
-mod barrier;
 mod cluster;
 mod conformance;
 mod crash;
@@ -11,6 +10,7 @@ mod listening;
 mod membership;
 mod node;
 mod offline;
+mod snapshot_install;
 pub(crate) mod store;
+mod support;
 mod versions;
-mod world;

@@ -27,12 +27,12 @@ use rivven_core_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::client::RaftClient;
+use crate::cluster::client::RaftClient;
 use crate::error::RaftStoreError;
-use crate::machine::guard;
-use crate::messages::{decode_answer, decode_request, encode_answer, encode_request};
+use crate::network::messages::{decode_answer, decode_request, encode_answer, encode_request};
 use crate::runtime::{RaftInstant, sleep};
 use crate::status::Voter;
+use crate::storage::state_machine::guard;
 
 /// Pause between two rounds of probes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(100);

@@ -14,9 +14,11 @@ use rivven_core_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::members::{self, Change, ChangeOutcome};
-use crate::client::{Outcomes, RaftClient};
-use crate::messages::{VERSION, decode_answer, decode_request, encode_answer, encode_request};
+use super::membership_change::{self, Change, ChangeOutcome};
+use crate::cluster::client::{Outcomes, RaftClient};
+use crate::network::messages::{
+    VERSION, decode_answer, decode_request, encode_answer, encode_request,
+};
 
 /// Maximum size of the encoded commands or outcomes of one request, in bytes.
 const MAX_BODY_BYTES: usize = MAX_RPC_FRAME_BYTES - 2 * MAX_RPC_META_BYTES;
@@ -169,7 +171,7 @@ pub(super) async fn serve(
     if let Request::Change(change) = decode_request(&request)? {
         // Stop early enough for the reason of a timeout to reach the sender.
         let deadline = request.deadline - request.deadline / 10;
-        return encode_answer(&members::apply(&client, &change, deadline).await);
+        return encode_answer(&membership_change::apply(&client, &change, deadline).await);
     }
     let commands: Vec<Bytes> = wire::decode(VERSION, &request.body, MAX_BODY_BYTES)
         .map_err(|error| RpcError::Malformed(error.to_string()))?;

@@ -8,10 +8,10 @@ use openraft::EntryPayload;
 use rivven_core_types::{RaftGroupId, Term, Vfs};
 
 use super::{LogPosition, NOT_A_MEMBER, StoreReport, inspect_what_a_start_needs};
-use crate::db::{Change, Db, Stored, database_path};
-use crate::disk_log::DiskLog;
 use crate::error::RaftStoreError;
 use crate::status::Member;
+use crate::storage::log::database::{Change, Db, Stored, database_path};
+use crate::storage::log::disk::DiskLog;
 use crate::types::{Entry, LogId, LogIdRecord, Membership, PeerNode, VoteRecord};
 
 /// The term of a forced membership exceeds that of the preceding entry by this much. The lost

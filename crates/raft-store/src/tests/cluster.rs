@@ -13,7 +13,7 @@ use rivven_core_types::{
     RaftGroupId, RestoreError, Rng, StateMachine, Vfs, plant,
 };
 
-use super::world::{DEADLINE, Net, TestNode};
+use super::support::{DEADLINE, Net, TestNode};
 use crate::{KvCommand, NodeScope, RaftNodeConfig, RaftNodeOptions, RaftState};
 
 const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
@@ -554,7 +554,7 @@ async fn panics_of_leaders_before_they_have_replicated_cost_no_acknowledged_writ
         .await;
 }
 
-async fn twenty_panics(inject: impl AsyncFn(&crate::instance::Instance)) {
+async fn twenty_panics(inject: impl AsyncFn(&crate::consensus::instance::Instance)) {
     const ROUNDS: u32 = 20;
     let mut cluster = Cluster::form(|config, options| {
         config.snapshot_threshold = 20;

@@ -14,10 +14,10 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{OsVfs, StateMachine};
 use tempfile::TempDir;
 
-use super::{crash, world};
-use crate::instance::{Context, Store};
-use crate::log_store::LogStore;
-use crate::machine::Machine;
+use super::{crash, support};
+use crate::consensus::instance::{Context, Store};
+use crate::storage::log::store::LogStore;
+use crate::storage::state_machine::Machine;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::{
     Identity, InlineExecutor, KvStateMachine, NodeScope, RaftLimits, RaftNodeOptions, RuntimeHooks,
@@ -27,9 +27,9 @@ use crate::{
 fn context(data_dir: PathBuf, options: RaftNodeOptions) -> Arc<Context> {
     let config = crate::RaftNodeConfig {
         data_dir,
-        ..world::config("node-1")
+        ..support::config("node-1")
     };
-    let name = world::name("node-1");
+    let name = support::name("node-1");
     let identity =
         Identity::load_or_create(&options.vfs, &config.data_dir, &name, &*options.entropy).unwrap();
     let machine: Box<dyn StateMachine> = Box::new(KvStateMachine::new());
@@ -40,7 +40,7 @@ fn context(data_dir: PathBuf, options: RaftNodeOptions) -> Arc<Context> {
         admission: |_| Ok(()),
         genesis: machine.freeze(),
         prototype: Arc::new(std::sync::Mutex::new(machine)),
-        rpc: world::Net::default().from(&name),
+        rpc: support::Net::default().from(&name),
     })
 }
 

@@ -15,8 +15,8 @@ use rivven_core_types::test_util::{DiskFault, MemVfs};
 use rivven_core_types::{CommittedEntry, LogIndex, Rng, StateMachine, Term, Vfs};
 
 use super::store::{context, open};
-use crate::instance::{Context, Store};
-use crate::snapshot::SnapshotHeader;
+use crate::consensus::instance::{Context, Store};
+use crate::storage::snapshot::SnapshotHeader;
 use crate::types::{Command, Entry, LogId, SnapshotMeta, Vote};
 use crate::{KvCommand, KvStateMachine, RaftStoreError};
 

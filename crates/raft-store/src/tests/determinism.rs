@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{LogIndex, NodeName, Proposer, RaftGroupId, Rng};
 
-use super::world::{DEADLINE, Net, TestNode};
+use super::support::{DEADLINE, Net, TestNode};
 use crate::{KvCommand, NodeScope, RaftHandle, RaftNodeConfig, RaftNodeOptions, RaftStatus};
 
 const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];

@@ -10,7 +10,7 @@ use rivven_core_types::{Rng, Vfs as _};
 
 use super::crash::{LIFE, Seen, check, expected, live, look, take, with_journal};
 use super::store::open;
-use crate::instance::Store;
+use crate::consensus::instance::Store;
 use crate::types::{Command, Entry, LogId};
 
 /// Less than some steps need, so that both the journal and the database are synced.

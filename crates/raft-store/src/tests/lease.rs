@@ -7,7 +7,7 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{NodeName, ProposeError, Proposer, RaftGroupId, plant};
 use tokio::time::{Instant, sleep};
 
-use super::world::{DEADLINE, Net, TestNode};
+use super::support::{DEADLINE, Net, TestNode};
 use crate::{KvCommand, RaftNodeConfig, RaftNodeOptions, RaftState, RaftStatus};
 
 const MILLI: Duration = Duration::from_millis(1);

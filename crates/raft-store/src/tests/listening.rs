@@ -12,7 +12,7 @@ use rivven_transport::Listener;
 use serde::{Deserialize, Serialize};
 
 use self::hosts::{ABC, Hosts, SECRET, config, not_ready, options};
-use super::world::{DEADLINE, name};
+use super::support::{DEADLINE, name};
 use crate::{
     Bytes, Identity, InitialMember, KvCommand, KvStateMachine, Lane, PeerIdentity, ProposeError,
     RaftNode, RaftNodeConfig, RaftStoreError, ReplicatedState, Reply, RpcError, RpcHandler,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{LogIndex, Proposer, RaftGroupId, RaftNodeId, Rng};
 
-use super::world::{DEADLINE, Net, TestNode, name};
+use super::support::{DEADLINE, Net, TestNode, name};
 use crate::{KvCommand, NodeScope, RaftState, RaftStoreError};
 
 /// Nodes that have formed a group of the first `voters` of `names`.

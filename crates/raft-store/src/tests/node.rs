@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{ProposeError, Proposer, RaftGroupId, Vfs};
 
-use super::world::{self, DEADLINE};
+use super::support::{self, DEADLINE};
 use crate::{
     InitialMember, KvCommand, KvResult, RaftNode, RaftNodeConfig, RaftState, RaftStoreError,
 };
@@ -18,9 +18,9 @@ fn put(key: &'static str, value: &'static str) -> Bytes {
 async fn standalone(vfs: &MemVfs) -> RaftNode {
     let config = RaftNodeConfig {
         standalone: true,
-        ..world::config("node-1")
+        ..support::config("node-1")
     };
-    let mut node = RaftNode::with_options(config, world::options(vfs, 1))
+    let mut node = RaftNode::with_options(config, support::options(vfs, 1))
         .await
         .unwrap();
     node.start().await.unwrap();
@@ -62,14 +62,14 @@ async fn a_node_without_members_starts_and_awaits_them() {
 async fn members_alone_do_not_make_a_node_initialize_its_group() {
     let address = rivven_core_types::Address::new("node-1", 1).unwrap();
     let member = InitialMember {
-        name: world::name("node-1"),
+        name: support::name("node-1"),
         address,
     };
     let config = RaftNodeConfig {
         initial_members: vec![member],
-        ..world::config("node-1")
+        ..support::config("node-1")
     };
-    let options = world::options(&MemVfs::new(), 1);
+    let options = support::options(&MemVfs::new(), 1);
     let mut node = RaftNode::with_options(config, options).await.unwrap();
     node.start().await.unwrap();
     assert!(!node.handle().is_initialized());
@@ -151,9 +151,9 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
     let config = RaftNodeConfig {
         standalone: true,
         snapshot_threshold: 20,
-        ..world::config("node-1")
+        ..support::config("node-1")
     };
-    let mut options = world::options(&vfs, 1);
+    let mut options = support::options(&vfs, 1);
     options.limits.logs_kept_behind_snapshot = 5;
     let mut node = RaftNode::with_options(config.clone(), options)
         .await
@@ -186,7 +186,7 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
     assert_eq!(files(&vfs).len(), 2, "{:?}", files(&vfs));
 
     let vfs = vfs.restart_process();
-    let mut node = RaftNode::with_options(config.clone(), world::options(&vfs, 1))
+    let mut node = RaftNode::with_options(config.clone(), support::options(&vfs, 1))
         .await
         .unwrap();
     node.start().await.unwrap();
@@ -204,7 +204,7 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
             vfs.remove_file(&newest).unwrap();
         }
         for _ in 0..2 {
-            let options = world::options(&vfs, 1);
+            let options = support::options(&vfs, 1);
             let mut node = RaftNode::with_options(config.clone(), options)
                 .await
                 .unwrap();
@@ -219,7 +219,7 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
     for path in &all {
         vfs.flip_bit(path, 40, 3).unwrap();
     }
-    let refused = RaftNode::with_options(config.clone(), world::options(&vfs, 1)).await;
+    let refused = RaftNode::with_options(config.clone(), support::options(&vfs, 1)).await;
     assert!(
         matches!(refused, Err(RaftStoreError::Corrupt { .. })),
         "{refused:?}"
@@ -227,7 +227,7 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
     for path in &all {
         vfs.remove_file(path).unwrap();
     }
-    let refused = RaftNode::with_options(config, world::options(&vfs, 1)).await;
+    let refused = RaftNode::with_options(config, support::options(&vfs, 1)).await;
     assert!(refused.unwrap_err().to_string().contains(".snap"));
 }
 
@@ -309,9 +309,9 @@ async fn lacks_a_snapshot(path: &str, fault: rivven_core_types::test_util::DiskF
     let config = RaftNodeConfig {
         standalone: true,
         snapshot_threshold: 20,
-        ..world::config("node-1")
+        ..support::config("node-1")
     };
-    let mut node = RaftNode::with_options(config, world::options(&vfs, 1))
+    let mut node = RaftNode::with_options(config, support::options(&vfs, 1))
         .await
         .unwrap();
     node.start().await.unwrap();
@@ -338,9 +338,9 @@ async fn proposals_are_bounded_in_length_number_and_time() {
     let vfs = MemVfs::new();
     let config = RaftNodeConfig {
         standalone: true,
-        ..world::config("node-1")
+        ..support::config("node-1")
     };
-    let mut options = world::options(&vfs, 1);
+    let mut options = support::options(&vfs, 1);
     options.limits.max_inflight_proposals = 0;
     let mut node = RaftNode::with_options(config, options).await.unwrap();
     node.start().await.unwrap();

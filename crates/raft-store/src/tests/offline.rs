@@ -8,12 +8,12 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{ClusterId, Proposer, RaftGroupId, Rng, Term, Vfs};
 
-use super::world::{DEADLINE, Net, TestNode, config};
-use crate::db::{Change, Db, database_path};
-use crate::disk_log::DiskLog;
+use super::support::{DEADLINE, Net, TestNode, config};
 use crate::offline::{
     LogPosition, apply_log, dump, force_single, force_voters, inspect, times_forced,
 };
+use crate::storage::log::database::{Change, Db, database_path};
+use crate::storage::log::disk::DiskLog;
 use crate::types::{Entry, LogIdRecord, Membership, PeerNode, Vote};
 use crate::{Identity, KvCommand, RaftState, RaftStoreError};
 
@@ -166,7 +166,7 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
 fn end_with_a_strangers_membership(vfs: &Arc<dyn Vfs>, term: Term, end: u64) {
     let owner = Identity::read(vfs, &dir("n2")).unwrap().incarnation;
     let other = PeerNode {
-        name: super::world::name("n1"),
+        name: super::support::name("n1"),
         address: "n1:1".parse().unwrap(),
     };
     let voters = std::collections::BTreeSet::from([77]);

@@ -10,16 +10,16 @@ use redb::{ReadableTable, TableDefinition};
 use rivven_core_types::test_util::{DiskFault, MemVfs, SeededEntropy};
 use rivven_core_types::{OpenMode, Rng, StateMachine, Vfs};
 
-use super::world::{self, name};
-use crate::backend::VfsBackend;
-use crate::instance::{Context, Store};
-use crate::snapshot::SnapshotFile;
+use super::support::{self, name};
+use crate::consensus::instance::{Context, Store};
+use crate::storage::log::vfs_backend::VfsBackend;
+use crate::storage::snapshot::SnapshotFile;
 use crate::types::{Command, Entry, LogId, SnapshotMeta, Vote};
 use crate::{Identity, KvStateMachine, RaftStoreError};
 
 pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
-    let config = world::config("node-1");
-    let options = world::options(vfs, 1);
+    let config = support::config("node-1");
+    let options = support::options(vfs, 1);
     let identity = Identity::load_or_create(
         &options.vfs,
         &config.data_dir,
@@ -34,7 +34,7 @@ pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
         admission: |_| Ok(()),
         genesis: machine.freeze(),
         prototype: Arc::new(std::sync::Mutex::new(machine)),
-        rpc: world::Net::default().from(&name("node-1")),
+        rpc: support::Net::default().from(&name("node-1")),
     }))
 }
 
@@ -109,7 +109,7 @@ async fn a_limited_read_stops_at_the_byte_limit_but_gives_at_least_one_entry() {
         let vfs = MemVfs::new();
         let context = context(&vfs).unwrap();
         let mut options = context.options.clone();
-        let identity = crate::machine::guard(&context.identity).clone();
+        let identity = crate::storage::state_machine::guard(&context.identity).clone();
         options.limits.tail_cache_bytes = tail_cache_bytes;
         options.limits.journal_bytes = 0;
         let store = Arc::new(Context {

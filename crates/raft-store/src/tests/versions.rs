@@ -10,7 +10,7 @@ use rivven_core_types::{
     RestoreError, StateMachine, Vfs,
 };
 
-use super::world::{DEADLINE, Net, TestNode};
+use super::support::{DEADLINE, Net, TestNode};
 use crate::{
     KvCommand, KvStateMachine, NodeScope, RaftNodeConfig, RaftNodeOptions, RaftState,
     RaftStoreError,
@@ -293,7 +293,7 @@ async fn snapshots_of_an_unknown_codec_are_kept_for_the_build_that_reads_them() 
         .map(|path| vfs.read_file(path, 1 << 20).unwrap())
         .collect();
     for path in &before {
-        crate::snapshot::tests::store_with_an_unknown_codec(&vfs, path);
+        crate::storage::snapshot::tests::store_with_an_unknown_codec(&vfs, path);
     }
     let refused = build(vfs.clone(), None).await.err().unwrap();
     assert!(

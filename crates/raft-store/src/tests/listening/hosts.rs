@@ -11,8 +11,8 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{BindError, BoxFuture, ClusterId, OsEntropy};
 use rivven_transport::Listener;
 
-use crate::machine::guard;
-use crate::tests::world::{self, DEADLINE};
+use crate::storage::state_machine::guard;
+use crate::tests::support::{self, DEADLINE};
 use crate::{
     Address, Bind, Endpoint, InitialMember, NodeName, PeerIdentity, PeerRpc, RaftNode,
     RaftNodeBuilder, RaftNodeConfig, RaftNodeOptions, RpcError, RpcHandler, RpcKind, RpcRequest,
@@ -29,12 +29,12 @@ pub(super) fn config(node: &str, members: &str) -> RaftNodeConfig {
         heartbeat_interval_ms: 100,
         election_timeout_min_ms: 400,
         election_timeout_max_ms: 600,
-        ..world::config(node)
+        ..support::config(node)
     }
 }
 
 pub(super) fn options(vfs: &MemVfs) -> RaftNodeOptions {
-    let mut options = world::options(vfs, 1);
+    let mut options = support::options(vfs, 1);
     options.entropy = Arc::new(OsEntropy);
     options.limits.logs_kept_behind_snapshot = 0;
     options.limits.purge_batch_entries = 1;

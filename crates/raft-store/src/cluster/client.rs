@@ -11,14 +11,14 @@ use rivven_core_types::{
 };
 
 use crate::cluster::bootstrap::{self, PROBE_INTERVAL};
-use crate::cluster::members::{self, Change, ChangeOutcome};
+use crate::cluster::membership_change::{self, Change, ChangeOutcome};
 use crate::cluster::{Link, forward};
 use crate::config::InitialMember;
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
-use crate::machine::guard;
 use crate::runtime::{RaftInstant, sleep};
 use crate::status::{Member, RaftState};
+use crate::storage::state_machine::guard;
 
 /// Default deadline of proposals, reads and membership changes.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
@@ -254,7 +254,7 @@ impl RaftClient {
             let leader = self.leader(until, last).await;
             let leader = leader.map_err(RaftStoreError::Unavailable)?;
             let outcome = if leader == self.name {
-                members::apply(self, &change, until.left()).await
+                membership_change::apply(self, &change, until.left()).await
             } else {
                 forward::change(self, &leader, &change, until.left()).await
             };

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::frames::{ImageReader, ImageWriter, Input, Output};
 use crate::error::RaftStoreError;
-use crate::identity::Identity;
+use crate::storage::identity::Identity;
 use crate::types::{LastMembershipRecord, LogId, LogIdRecord, SnapshotMeta};
 
 const MAGIC: [u8; 4] = *b"RVSN";

@@ -16,8 +16,10 @@ use bytes::Bytes;
 use openraft::metrics::RaftServerMetrics;
 use rivven_core_types::{Lane, NodeName, RpcError, RpcKind, RpcRequest};
 
-use crate::instance::{Context, RaftCore};
-use crate::messages::{LeaderWatchAnswer, LeaderWatchMessage, decode_answer, encode_request};
+use crate::consensus::instance::{Context, RaftCore};
+use crate::network::messages::{
+    LeaderWatchAnswer, LeaderWatchMessage, decode_answer, encode_request,
+};
 use crate::runtime::{RaftInstant, WatchReceiver, sleep, timeout};
 use crate::types::{TypeConfig, Vote};
 

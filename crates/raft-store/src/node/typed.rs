@@ -15,7 +15,7 @@ use rivven_core_types::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::RaftClient;
+use crate::cluster::client::RaftClient;
 use crate::cluster::forward::not_encoded;
 use crate::error::RaftStoreError;
 use crate::node::RaftNode;

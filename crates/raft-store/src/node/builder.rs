@@ -8,7 +8,7 @@ use rivven_core_types::{Bind, RpcHandler, StateMachine};
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
 use crate::error::RaftStoreError;
 use crate::node::RaftNode;
-use crate::typed::{ReplicatedState, TypedMachine, TypedNode};
+use crate::node::typed::{ReplicatedState, TypedMachine, TypedNode};
 
 /// Configures and starts a node; see [`RaftNode::builder`].
 ///

@@ -13,13 +13,13 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use rivven_core_types::planted;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::db::{Change, SharedDb, SnapshotRecord, Stored};
 use crate::error::RaftStoreError;
 use crate::runtime::RaftInstant;
-use crate::tail::Tail;
+use crate::runtime::worker::Worker;
+use crate::storage::log::database::{Change, SharedDb, SnapshotRecord, Stored};
+use crate::storage::log::tail::Tail;
+use crate::storage::log::writer::{Done, Op};
 use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, TypeConfig, Vote};
-use crate::worker::Worker;
-use crate::writer::{Done, Op};
 
 /// Entries per chunk when a long range is streamed to the state machine.
 const STREAM_CHUNK_ENTRIES: u64 = 512;

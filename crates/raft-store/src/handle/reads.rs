@@ -11,9 +11,9 @@ use rivven_core_types::{
 };
 
 use super::{RaftHandle, not_leader, unavailable};
+use crate::consensus::instance::Instance;
 use crate::error::RaftStoreError;
-use crate::instance::Instance;
-use crate::messages::{ReadIndexAnswer, ReadIndexMessage, decode_answer, encode_request};
+use crate::network::messages::{ReadIndexAnswer, ReadIndexMessage, decode_answer, encode_request};
 use crate::runtime::{RaftInstant, timeout, timeout_at};
 use crate::types::LogId;
 

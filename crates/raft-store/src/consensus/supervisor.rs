@@ -17,12 +17,12 @@ use openraft::{RaftMetrics, ServerState};
 use rivven_core_types::{LogIndex, RaftGroupId, RaftNodeId, Term, planted};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::consensus::instance::{Context, Instance};
+use crate::consensus::leader_watch;
 use crate::error::RaftStoreError;
-use crate::instance::{Context, Instance};
-use crate::leader_watch;
-use crate::observe::{self, Outcomes};
 use crate::runtime::{RaftInstant, WatchReceiver, WatchSender, sleep, spawn, timeout};
 use crate::status::{Member, RaftState, RaftStatus};
+use crate::telemetry::{self, Outcomes};
 use crate::types::{LogId, PeerNode, TypeConfig};
 
 /// The window of [`crate::RaftLimits::max_restarts_per_minute`].
@@ -242,7 +242,7 @@ impl Shared {
     fn publish(&self) {
         let now = self.status_now();
         self.status.send_if_modified(|before| {
-            observe::status(before, &now);
+            telemetry::status(before, &now);
             let changed = *before != now;
             *before = now;
             changed
@@ -312,7 +312,7 @@ impl Shared {
             ));
         }
         restarts.push_back(now);
-        observe::restart(self.group());
+        telemetry::restart(self.group());
         tracing::warn!(
             group = self.group().get(),
             "the Raft core died; building a new one"
@@ -363,7 +363,7 @@ impl Shared {
     async fn flee_a_stalled_disk(&self, instance: &Instance) {
         let waited = instance.store.log.waited();
         let is_stalled = waited > DISK_STALL;
-        observe::disk(self.group(), waited, is_stalled);
+        telemetry::disk(self.group(), waited, is_stalled);
         if !is_stalled {
             return;
         }

@@ -12,12 +12,12 @@ use rivven_core_types::{
 };
 use serde::Serialize;
 
-use super::world::{DEADLINE, Net, TestNode, name};
-use crate::messages::{
+use super::support::{DEADLINE, Net, TestNode, name};
+use crate::network::messages::{
     AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, decode_answer, encode_entries,
     encode_request,
 };
-use crate::snapshot::{SnapshotDir, SnapshotHeader};
+use crate::storage::snapshot::{SnapshotDir, SnapshotHeader};
 use crate::types::{
     Command, Entry, LastMembership, LogId, LogIdRecord, Membership, PeerNode, VoteRecord,
 };

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use rivven_core_types::{Incarnation, OpenMode, Vfs, wire};
 
-use crate::db::{Change, Db, SharedDb};
 use crate::error::RaftStoreError;
-use crate::journal::{JOURNAL_BYTES, Journal};
+use crate::storage::log::database::{Change, Db, SharedDb};
+use crate::storage::log::journal::{JOURNAL_BYTES, Journal};
 
 /// Version byte of a frame.
 const FRAME_VERSION: u8 = 1;

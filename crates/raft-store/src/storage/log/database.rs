@@ -13,9 +13,9 @@ use rivven_core_types::{Incarnation, OpenMode, RaftGroupId, Vfs, VfsFile, limits
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::backend::VfsBackend;
 use crate::error::RaftStoreError;
-use crate::terms::TermEnds;
+use crate::storage::log::term_ends::TermEnds;
+use crate::storage::log::vfs_backend::VfsBackend;
 use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, VoteRecord, entry_bytes};
 
 /// Version byte of every record.

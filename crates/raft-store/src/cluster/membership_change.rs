@@ -6,7 +6,7 @@ use rivven_core_types::{Address, NodeName, RaftNodeId};
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::{self, PROBE_INTERVAL, Report, Request};
-use crate::client::RaftClient;
+use crate::cluster::client::RaftClient;
 use crate::error::RaftStoreError;
 use crate::runtime::{RaftInstant, sleep, timeout_at};
 use crate::status::{Member, RaftStatus};

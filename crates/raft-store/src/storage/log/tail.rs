@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use crate::terms::TermEnds;
+use crate::storage::log::term_ends::TermEnds;
 use crate::types::{Entry, LogId, entry_bytes};
 
 /// Invariant: `entries` covers `first..=last` without a gap, and the database is up to date for

@@ -10,13 +10,13 @@ use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use rivven_core_types::{CommittedEntry, FrozenState, LogIndex, StateMachine, Term};
 
-use crate::db::SnapshotRecord;
 use crate::error::RaftStoreError;
-use crate::log_store::LogStore;
-use crate::observe;
-use crate::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
+use crate::runtime::worker::Worker;
+use crate::storage::log::database::SnapshotRecord;
+use crate::storage::log::store::LogStore;
+use crate::storage::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
+use crate::telemetry;
 use crate::types::{Applied, LastMembership, LogId, SnapshotMeta, TypeConfig, entry_bytes};
-use crate::worker::Worker;
 
 /// Maximum number of entries applied under one lock.
 const APPLY_CHUNK_ENTRIES: usize = 256;
@@ -282,7 +282,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 // way. Without a new snapshot the log merely grows. openraft ignores a snapshot
                 // that it already has.
                 tracing::error!(group = machine.dir.group().get(), %error, "no snapshot can be written");
-                observe::snapshot_failure(machine.dir.group());
+                telemetry::snapshot_failure(machine.dir.group());
                 return Ok(guard(&machine.core).held_snapshot());
             }
         };

@@ -12,21 +12,21 @@ use rivven_core_types::{
 use tokio::sync::mpsc;
 
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
-use crate::db::{Change, Db, SnapshotRecord, Stored, database_path};
-use crate::disk_log::DiskLog;
 use crate::error::RaftStoreError;
-use crate::identity::Identity;
-use crate::lease::Lease;
-use crate::log_store::{LogStore, Memory};
-use crate::machine::{Core, Machine, Prototype, guard};
-use crate::network::Network;
-use crate::observe;
-use crate::receiver::Receiver;
+use crate::network::lease::Lease;
+use crate::network::receiver::Receiver;
+use crate::network::sender::Network;
+use crate::runtime::worker::Worker;
 use crate::runtime::{carry, sleep};
-use crate::snapshot::SnapshotDir;
+use crate::storage::identity::Identity;
+use crate::storage::log::database::{Change, Db, SnapshotRecord, Stored, database_path};
+use crate::storage::log::disk::DiskLog;
+use crate::storage::log::store::{LogStore, Memory};
+use crate::storage::log::writer::Writer;
+use crate::storage::snapshot::SnapshotDir;
+use crate::storage::state_machine::{Core, Machine, Prototype, guard};
+use crate::telemetry;
 use crate::types::TypeConfig;
-use crate::worker::Worker;
-use crate::writer::Writer;
 
 /// Maximum wait for a peer to write one chunk of a snapshot.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
@@ -169,7 +169,7 @@ impl Context {
                         %error,
                         "the newest snapshot cannot be read; the log is applied to the one before"
                     );
-                    observe::snapshot_fallback(self.group());
+                    telemetry::snapshot_fallback(self.group());
                     let core = self.restore(&dir, previous)?;
                     log.commit(&[Change::Snapshot {
                         newest: previous,

@@ -13,16 +13,16 @@ use openraft::storage::Snapshot;
 use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile, planted};
 use tokio::sync::Mutex;
 
-use crate::instance::RaftCore;
-use crate::log_store::LogStore;
-use crate::machine::Machine;
-use crate::messages::{
+use crate::consensus::instance::RaftCore;
+use crate::network::messages::{
     AppendAnswer, AppendMessage, LeaderWatchAnswer, LeaderWatchMessage, ReadIndexAnswer,
     ReadIndexMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage, VoteAnswer,
     VoteMessage, decode_entries, decode_request, encode_answer,
 };
 use crate::runtime::{spawn, timeout};
-use crate::snapshot::SnapshotFile;
+use crate::storage::log::store::LogStore;
+use crate::storage::snapshot::SnapshotFile;
+use crate::storage::state_machine::Machine;
 use crate::types::{LogId, LogIdRecord, SnapshotMeta, TypeConfig, Vote, VoteRecord};
 
 /// Maximum time spent on a follower's ReadIndex request.

@@ -11,14 +11,14 @@ use openraft::storage::IOFlushed;
 use rivven_core_types::{RaftGroupId, planted};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::db::{Change, SharedDb};
-use crate::disk_log::DiskLog;
 use crate::error::RaftStoreError;
-use crate::log_store::{Memory, lock};
-use crate::observe;
+use crate::runtime::worker::{Worker, close_and_drain};
 use crate::runtime::{RaftInstant, sync_delay, timeout};
+use crate::storage::log::database::{Change, SharedDb};
+use crate::storage::log::disk::DiskLog;
+use crate::storage::log::store::{Memory, lock};
+use crate::telemetry;
 use crate::types::{LogIdRecord, TypeConfig};
-use crate::worker::{Worker, close_and_drain};
 
 /// Maximum number of operations in one batch.
 const MAX_BATCH_OPS: usize = 4096;
@@ -239,7 +239,7 @@ impl Writer {
         }
         let started = Instant::now();
         let written = self.try_write(changes, appended).await;
-        observe::fsync(self.group, started.elapsed());
+        telemetry::fsync(self.group, started.elapsed());
         self.note(written);
     }
 
