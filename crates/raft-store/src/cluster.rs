@@ -18,8 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::client::RaftClient;
 use crate::network::messages::raft_group_of;
-use crate::runtime::sleep;
-use crate::storage::state_machine::guard;
+use crate::runtime::{guard, sleep};
 
 /// Interval between checks of a member whose configured and recorded addresses differ.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);

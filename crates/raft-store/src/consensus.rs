@@ -3,4 +3,5 @@
 
 pub(crate) mod instance;
 mod leader_watch;
+mod snapshot_trigger;
 pub(crate) mod supervisor;

@@ -3,5 +3,6 @@
 
 pub(crate) mod lease;
 pub(crate) mod messages;
+mod pipeline;
 pub(crate) mod receiver;
 pub(crate) mod sender;

@@ -26,9 +26,9 @@ use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
 use crate::node::builder::RaftNodeBuilder;
 use crate::node::key_value::{KvReader, KvStateMachine};
+use crate::runtime::guard;
 use crate::status::{RaftState, Voter};
 use crate::storage::identity::Identity;
-use crate::storage::state_machine::guard;
 
 /// Maximum wait for a standalone node to become the leader.
 const STANDALONE_DEADLINE: Duration = Duration::from_secs(30);

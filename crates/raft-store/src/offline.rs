@@ -15,9 +15,8 @@ use rivven_core_types::{
 };
 
 pub use self::force::{force_single, force_voters, inspect_before_forcing, times_forced};
-use crate::consensus::supervisor::member;
 use crate::error::RaftStoreError;
-use crate::status::Member;
+use crate::status::{Member, member};
 use crate::storage::identity::Identity;
 use crate::storage::log::database::{Db, SnapshotRecord, database_path};
 use crate::storage::log::disk::replay;

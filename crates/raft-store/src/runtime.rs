@@ -18,6 +18,7 @@ pub(crate) mod worker;
 
 use std::future::Future;
 use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, ready};
@@ -34,6 +35,11 @@ pub(crate) use watch::{FifoWatch, WatchReceiver, WatchSender};
 
 /// Maximum time for which a batch of proposals stays open for further ones.
 const GATHER: Duration = Duration::from_micros(200);
+
+/// Locks a mutex and ignores poisoning, because a node outlives the panic of its Raft core.
+pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// openraft's runtime. Only openraft's test suite creates a value of this type. A node runs on the
 /// tokio runtime in which it was opened.

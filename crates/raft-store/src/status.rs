@@ -6,6 +6,7 @@ use rivven_core_types::{Address, LogIndex, NodeName, RaftGroupId, RaftNodeId, Te
 
 use crate::error::RaftStoreError;
 use crate::runtime::WatchReceiver;
+use crate::types::PeerNode;
 
 /// A member's id, name and address, as passed to [`crate::RaftHandle::initialize`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +21,15 @@ pub struct Voter {
 
 /// A voter or learner as the membership records it.
 pub type Member = Voter;
+
+pub(crate) fn member(id: u64, node: &PeerNode) -> Member {
+    let PeerNode { name, address } = node.clone();
+    Member {
+        raft_id: RaftNodeId::new(id),
+        name,
+        address,
+    }
+}
 
 /// The role of a node within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

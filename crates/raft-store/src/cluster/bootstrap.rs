@@ -30,9 +30,8 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::client::RaftClient;
 use crate::error::RaftStoreError;
 use crate::network::messages::{decode_answer, decode_request, encode_answer, encode_request};
-use crate::runtime::{RaftInstant, sleep};
+use crate::runtime::{RaftInstant, guard, sleep};
 use crate::status::Voter;
-use crate::storage::state_machine::guard;
 
 /// Pause between two rounds of probes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(100);

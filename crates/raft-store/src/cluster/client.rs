@@ -16,9 +16,8 @@ use crate::cluster::{Link, forward};
 use crate::config::InitialMember;
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
-use crate::runtime::{RaftInstant, sleep};
+use crate::runtime::{RaftInstant, guard, sleep};
 use crate::status::{Member, RaftState};
-use crate::storage::state_machine::guard;
 
 /// Default deadline of proposals, reads and membership changes.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);

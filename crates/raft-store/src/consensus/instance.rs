@@ -17,24 +17,21 @@ use crate::network::lease::Lease;
 use crate::network::receiver::Receiver;
 use crate::network::sender::Network;
 use crate::runtime::worker::Worker;
-use crate::runtime::{carry, sleep};
+use crate::runtime::{carry, guard, sleep};
 use crate::storage::identity::Identity;
 use crate::storage::log::database::{Change, Db, SnapshotRecord, Stored, database_path};
 use crate::storage::log::disk::DiskLog;
 use crate::storage::log::store::{LogStore, Memory};
 use crate::storage::log::writer::Writer;
 use crate::storage::snapshot::SnapshotDir;
-use crate::storage::state_machine::{Core, Machine, Prototype, guard};
+use crate::storage::state_machine::{Core, Machine, Prototype, RaftCore};
 use crate::telemetry;
-use crate::types::TypeConfig;
 
 /// Maximum wait for a peer to write one chunk of a snapshot.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Maximum wait for a new core to report the state that it has loaded.
 const LOAD_DEADLINE: Duration = Duration::from_secs(30);
-
-pub(crate) type RaftCore = Raft<TypeConfig, Machine>;
 
 /// Everything that is needed to open and reopen a store.
 pub(crate) struct Context {

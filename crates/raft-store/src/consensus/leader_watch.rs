@@ -16,11 +16,12 @@ use bytes::Bytes;
 use openraft::metrics::RaftServerMetrics;
 use rivven_core_types::{Lane, NodeName, RpcError, RpcKind, RpcRequest};
 
-use crate::consensus::instance::{Context, RaftCore};
+use crate::consensus::instance::Context;
 use crate::network::messages::{
     LeaderWatchAnswer, LeaderWatchMessage, decode_answer, encode_request,
 };
 use crate::runtime::{RaftInstant, WatchReceiver, sleep, timeout};
+use crate::storage::state_machine::RaftCore;
 use crate::types::{TypeConfig, Vote};
 
 /// How long a leader holds a request open. The follower then repeats it.

@@ -14,16 +14,17 @@ use arc_swap::ArcSwapOption;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftMetrics, ServerState};
-use rivven_core_types::{LogIndex, RaftGroupId, RaftNodeId, Term, planted};
+use rivven_core_types::{LogIndex, RaftGroupId, Term, planted};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::consensus::instance::{Context, Instance};
 use crate::consensus::leader_watch;
+use crate::consensus::snapshot_trigger::SnapshotTrigger;
 use crate::error::RaftStoreError;
 use crate::runtime::{RaftInstant, WatchReceiver, WatchSender, sleep, spawn, timeout};
-use crate::status::{Member, RaftState, RaftStatus};
+use crate::status::{RaftState, RaftStatus, member};
 use crate::telemetry::{self, Outcomes};
-use crate::types::{LogId, PeerNode, TypeConfig};
+use crate::types::{LogId, TypeConfig};
 
 /// The window of [`crate::RaftLimits::max_restarts_per_minute`].
 const RESTART_WINDOW: Duration = Duration::from_secs(60);
@@ -54,15 +55,6 @@ impl fmt::Debug for Shared {
         f.debug_struct("Shared")
             .field("status", &*self.status.borrow())
             .finish_non_exhaustive()
-    }
-}
-
-pub(crate) fn member(id: u64, node: &PeerNode) -> Member {
-    let PeerNode { name, address } = node.clone();
-    Member {
-        raft_id: RaftNodeId::new(id),
-        name,
-        address,
     }
 }
 
@@ -149,25 +141,6 @@ async fn something_to_tell(
         }
         progress = true;
     }
-}
-
-/// When the log has grown by this multiple of the byte threshold, a snapshot is due regardless of
-/// the number of entries.
-const MANY_BYTES: u64 = 4;
-
-/// When the last snapshot was requested, and how much the log had grown before it.
-#[derive(Debug, Default)]
-struct SnapshotPace {
-    /// One past the last applied index at the time of the request.
-    triggered: u64,
-    /// One past the last index that the newest snapshot covers.
-    covered: u64,
-    /// Log bytes since the newest snapshot when the next one was requested; 0 if none was
-    /// requested.
-    asked_at: u64,
-    /// The growth of the log since the preceding snapshot.
-    entries: u64,
-    bytes: u64,
 }
 
 /// Why the supervisor stopped watching a core.
@@ -331,12 +304,12 @@ impl Shared {
     /// panic: `running_state` does not report one.
     async fn follow(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
         let mut metrics = instance.raft.metrics();
-        let mut pace = SnapshotPace::default();
+        let mut trigger = SnapshotTrigger::default();
         let mut look_at_disk = RaftInstant::after(DISK_CHECK);
         loop {
             let told = News::of(&metrics.borrow_watched());
             self.publish();
-            self.snapshot_if_due(instance, &mut pace).await;
+            trigger.snapshot_if_due(self, instance).await;
             let quiet = RaftInstant::after(PROGRESS_INTERVAL);
             tokio::select! {
                 biased;
@@ -388,71 +361,6 @@ impl Shared {
         let transfer = async { instance.raft.trigger().transfer_leader(successor).await };
         if let Ok(Err(error)) = timeout(DISK_CHECK, transfer).await {
             tracing::warn!(%error, "the leadership cannot be handed over");
-        }
-    }
-
-    /// Triggers a snapshot when both enough entries and enough bytes were appended since the last
-    /// one. Counting only entries would cause constant snapshots under a high rate of small
-    /// commands. A snapshot is also due after very many bytes alone, or if the newest one is
-    /// corrupt.
-    async fn snapshot_if_due(&self, instance: &Instance, pace: &mut SnapshotPace) {
-        let (applied, covered) = {
-            let status = self.status.borrow();
-            let next = |index: Option<LogIndex>| index.map_or(0, |i| i.get() + 1);
-            (next(status.applied), next(status.snapshot))
-        };
-        if covered > pace.covered {
-            pace.covered = covered;
-            pace.asked_at = 0;
-            self.purge_long_entries(instance, pace).await;
-        }
-        let machine = &instance.store.machine;
-        let damaged = machine.dir().take_damage();
-        let damaged = damaged.filter(|path| machine.holds(path));
-        if let Some(path) = &damaged {
-            tracing::error!(path = %path.display(), "the newest snapshot is damaged; another one is written");
-        }
-        let is_damaged = damaged.is_some();
-        let since = applied.saturating_sub(covered.max(pace.triggered));
-        if since == 0 && !is_damaged {
-            return;
-        }
-        let (log_bytes, snapshot_bytes) = instance.store.log.bytes_since_snapshot();
-        let enough = self.context.options.limits.snapshot_min_log_bytes;
-        let enough = enough.max(if enough > 0 { snapshot_bytes } else { 0 });
-        let many = enough.saturating_mul(MANY_BYTES);
-        let is_long = enough > 0 && log_bytes.saturating_sub(pace.asked_at) >= many;
-        let is_due = since >= self.context.config.snapshot_threshold && log_bytes >= enough;
-        if !(is_due || is_long || is_damaged) {
-            return;
-        }
-        *pace = SnapshotPace {
-            triggered: applied,
-            covered: pace.covered,
-            asked_at: log_bytes,
-            entries: applied.saturating_sub(covered),
-            bytes: log_bytes,
-        };
-        if let Err(error) = instance.raft.trigger().snapshot().await {
-            tracing::warn!(%error, "cannot trigger a snapshot");
-        }
-    }
-
-    /// Purges by size. openraft keeps a fixed number of entries that a snapshot covers, however
-    /// large they are.
-    async fn purge_long_entries(&self, instance: &Instance, pace: &SnapshotPace) {
-        let limits = &self.context.options.limits;
-        let average = pace.bytes.checked_div(pace.entries).unwrap_or(0).max(1);
-        let kept = limits.log_bytes_kept_behind_snapshot / average;
-        if kept >= limits.logs_kept_behind_snapshot {
-            return;
-        }
-        // `covered` is one past the last covered index.
-        let Some(upto) = pace.covered.checked_sub(kept.saturating_add(1)) else {
-            return;
-        };
-        if let Err(error) = instance.raft.trigger().purge_log(upto).await {
-            tracing::warn!(%error, "cannot purge the log");
         }
     }
 }

@@ -11,10 +11,9 @@ use openraft::{ChangeMembers, ServerState};
 use rivven_core_types::{LogIndex, RaftNodeId};
 
 use super::RaftHandle;
-use crate::consensus::supervisor::member;
 use crate::error::RaftStoreError;
 use crate::runtime::{RaftInstant, timeout};
-use crate::status::Member;
+use crate::status::{Member, member};
 use crate::types::{Membership, PeerNode};
 
 /// Maximum number of voters and learners together. Each of them receives the whole log.

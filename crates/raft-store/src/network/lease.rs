@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::runtime::RaftInstant;
-use crate::storage::state_machine::guard;
+use crate::runtime::{RaftInstant, guard};
 
 /// The share of a promise's duration that the leader relies on, in per cent. The remainder covers
 /// clock drift. On a clock that is 5 % slow this share lasts 94.7 %, and on one that is 5 % fast

@@ -13,7 +13,6 @@ use openraft::storage::Snapshot;
 use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile, planted};
 use tokio::sync::Mutex;
 
-use crate::consensus::instance::RaftCore;
 use crate::network::messages::{
     AppendAnswer, AppendMessage, LeaderWatchAnswer, LeaderWatchMessage, ReadIndexAnswer,
     ReadIndexMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage, VoteAnswer,
@@ -22,7 +21,7 @@ use crate::network::messages::{
 use crate::runtime::{spawn, timeout};
 use crate::storage::log::store::LogStore;
 use crate::storage::snapshot::SnapshotFile;
-use crate::storage::state_machine::Machine;
+use crate::storage::state_machine::{Machine, RaftCore};
 use crate::types::{LogId, LogIdRecord, SnapshotMeta, TypeConfig, Vote, VoteRecord};
 
 /// Maximum time spent on a follower's ReadIndex request.

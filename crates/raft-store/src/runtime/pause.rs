@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use pin_project_lite::pin_project;
 
 use super::scope::NodeScope;
-use crate::storage::state_machine::guard;
+use crate::runtime::guard;
 
 /// Whether a node is paused, and the tasks to wake when it resumes.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::clock::NodeClock;
 use super::pause::{Held, Pause};
-use crate::storage::state_machine::guard;
+use crate::runtime::guard;
 
 tokio::task_local! {
     /// The scope of the node whose code is running; `None` in production.

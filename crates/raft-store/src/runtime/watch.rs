@@ -64,7 +64,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use super::*;
-    use crate::storage::state_machine::guard;
+    use crate::runtime::guard;
 
     /// With tokio's channel the order differs from run to run.
     #[tokio::test]

@@ -9,13 +9,14 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rivven_core_types::{
     ClusterId, Entropy, Incarnation, LogDirId, NodeName, RaftGroupId, RaftNodeId, Vfs,
 };
 
 use crate::error::RaftStoreError;
+use crate::runtime::guard;
 
 /// Name of the identity file within the data directory.
 const FILE_NAME: &str = "IDENTITY";
@@ -155,7 +156,7 @@ impl Identity {
     /// # Errors
     /// As [`Identity::load_or_create`].
     pub fn reload(&mut self) -> Result<(), RaftStoreError> {
-        let _changes = CHANGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changes = guard(&CHANGES);
         *self = self.stored()?;
         Ok(())
     }
@@ -171,7 +172,7 @@ impl Identity {
         &mut self,
         edit: impl FnOnce(&mut Self) -> Result<(), RaftStoreError>,
     ) -> Result<(), RaftStoreError> {
-        let _changes = CHANGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changes = guard(&CHANGES);
         let mut stored = self.stored()?;
         let before = stored.body();
         edit(&mut stored)?;

@@ -14,7 +14,7 @@ pub(crate) mod tests;
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use rivven_core_types::wire;
 use rivven_core_types::{
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::frames::{ImageReader, ImageWriter, Input, Output};
 use crate::error::RaftStoreError;
+use crate::runtime::guard;
 use crate::storage::identity::Identity;
 use crate::types::{LastMembershipRecord, LogId, LogIdRecord, SnapshotMeta};
 
@@ -278,7 +279,7 @@ impl SnapshotDir {
     }
 
     fn damage(&self) -> MutexGuard<'_, Damage> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+        guard(&self.damage)
     }
 
     /// The snapshot that was found corrupt since the last call, if any.

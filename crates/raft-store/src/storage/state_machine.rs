@@ -2,15 +2,16 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
+use openraft::{EntryPayload, Raft};
 use rivven_core_types::{CommittedEntry, FrozenState, LogIndex, StateMachine, Term};
 
 use crate::error::RaftStoreError;
+use crate::runtime::guard;
 use crate::runtime::worker::Worker;
 use crate::storage::log::database::SnapshotRecord;
 use crate::storage::log::store::LogStore;
@@ -29,6 +30,9 @@ pub(crate) type MachineSnapshot = Snapshot<
     crate::types::PeerNode,
     SnapshotFile,
 >;
+
+/// openraft's Raft core, running on a [`Machine`].
+pub(crate) type RaftCore = Raft<TypeConfig, Machine>;
 
 /// The state machine from which new states are restored. It never applies commands.
 pub(crate) type Prototype = Arc<Mutex<Box<dyn StateMachine>>>;
@@ -54,10 +58,6 @@ pub(crate) struct Machine {
     dir: SnapshotDir,
     files: Worker<()>,
     log: LogStore,
-}
-
-pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Core {

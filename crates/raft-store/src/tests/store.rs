@@ -109,7 +109,7 @@ async fn a_limited_read_stops_at_the_byte_limit_but_gives_at_least_one_entry() {
         let vfs = MemVfs::new();
         let context = context(&vfs).unwrap();
         let mut options = context.options.clone();
-        let identity = crate::storage::state_machine::guard(&context.identity).clone();
+        let identity = crate::runtime::guard(&context.identity).clone();
         options.limits.tail_cache_bytes = tail_cache_bytes;
         options.limits.journal_bytes = 0;
         let store = Arc::new(Context {

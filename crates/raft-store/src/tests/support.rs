@@ -14,7 +14,7 @@ use rivven_core_types::{
 use tokio::time::Instant;
 
 use crate::network::messages::{AppendMessage, SnapshotAnswer, decode_answer, decode_request};
-use crate::storage::state_machine::guard;
+use crate::runtime::guard;
 use crate::{
     Identity, InlineExecutor, KvReader, KvStateMachine, NodeScope, RaftHandle, RaftLimits,
     RaftNode, RaftNodeConfig, RaftNodeOptions, RaftStoreError, RuntimeHooks, Voter,

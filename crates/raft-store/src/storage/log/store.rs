@@ -4,7 +4,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
@@ -14,8 +14,8 @@ use rivven_core_types::planted;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::RaftStoreError;
-use crate::runtime::RaftInstant;
 use crate::runtime::worker::Worker;
+use crate::runtime::{RaftInstant, guard};
 use crate::storage::log::database::{Change, SharedDb, SnapshotRecord, Stored};
 use crate::storage::log::tail::Tail;
 use crate::storage::log::writer::{Done, Op};
@@ -54,10 +54,6 @@ pub(crate) struct LogStore {
     max_append_bytes: usize,
     /// Held while a snapshot is recorded, since one can be built while another is received.
     recording: Arc<tokio::sync::Mutex<()>>,
-}
-
-pub(crate) fn lock(memory: &Mutex<Memory>) -> MutexGuard<'_, Memory> {
-    memory.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn gone() -> io::Error {
@@ -133,7 +129,7 @@ impl LogStore {
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        lock(&self.memory)
+        guard(&self.memory)
     }
 
     /// Why the store has failed, if it has.

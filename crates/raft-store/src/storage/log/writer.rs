@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::RaftStoreError;
 use crate::runtime::worker::{Worker, close_and_drain};
-use crate::runtime::{RaftInstant, sync_delay, timeout};
+use crate::runtime::{RaftInstant, guard, sync_delay, timeout};
 use crate::storage::log::database::{Change, SharedDb};
 use crate::storage::log::disk::DiskLog;
-use crate::storage::log::store::{Memory, lock};
+use crate::storage::log::store::Memory;
 use crate::telemetry;
 use crate::types::{LogIdRecord, TypeConfig};
 
@@ -101,7 +101,7 @@ impl Writer {
         memory: Arc<Mutex<Memory>>,
         group: RaftGroupId,
     ) -> Self {
-        let log_end = lock(&memory).tail.last().map_or(0, |id| id.index + 1);
+        let log_end = guard(&memory).tail.last().map_or(0, |id| id.index + 1);
         Self {
             disk,
             settler,
@@ -123,7 +123,7 @@ impl Writer {
             let (taken, count) = (RaftInstant::now(), batch.len() as u64);
             sync_delay().await;
             let closed = self.step(std::mem::take(&mut batch)).await;
-            lock(&self.memory).answered(count, taken);
+            guard(&self.memory).answered(count, taken);
             if let Some(closed) = closed {
                 self.settler.close().await;
                 drop(self);
@@ -301,7 +301,7 @@ impl Writer {
         let outcome = settling.outcome.await;
         outcome.map_err(|_| self.panicked())??;
         if let Some((end, generation)) = settling.appended {
-            lock(&self.memory).tail.settled(end, generation);
+            guard(&self.memory).tail.settled(end, generation);
         }
         Ok(())
     }
@@ -317,7 +317,7 @@ impl Writer {
         if let Err(error) = outcome {
             let failure = error.to_string();
             tracing::error!(group = self.group.get(), %failure, "the Raft log cannot be written");
-            lock(&self.memory).failed = Some(failure.clone());
+            guard(&self.memory).failed = Some(failure.clone());
             self.failed = Some(failure);
         }
     }

@@ -11,7 +11,7 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{BindError, BoxFuture, ClusterId, OsEntropy};
 use rivven_transport::Listener;
 
-use crate::storage::state_machine::guard;
+use crate::runtime::guard;
 use crate::tests::support::{self, DEADLINE};
 use crate::{
     Address, Bind, Endpoint, InitialMember, NodeName, PeerIdentity, PeerRpc, RaftNode,

@@ -1,0 +1,92 @@
+//! Decides when to take a snapshot, and how much of the log to keep after one.
+
+use rivven_core_types::LogIndex;
+
+use super::instance::Instance;
+use super::supervisor::Shared;
+
+/// When the log has grown by this multiple of the byte threshold, a snapshot is due regardless of
+/// the number of entries.
+const MANY_BYTES: u64 = 4;
+
+/// When the last snapshot was requested, and how much the log had grown before it.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotTrigger {
+    /// One past the last applied index at the time of the request.
+    triggered: u64,
+    /// One past the last index that the newest snapshot covers.
+    covered: u64,
+    /// Log bytes since the newest snapshot when the next one was requested; 0 if none was
+    /// requested.
+    asked_at: u64,
+    /// The growth of the log since the preceding snapshot.
+    entries: u64,
+    bytes: u64,
+}
+
+impl SnapshotTrigger {
+    /// Triggers a snapshot when both enough entries and enough bytes were appended since the last
+    /// one. Counting only entries would cause constant snapshots under a high rate of small
+    /// commands. A snapshot is also due after very many bytes alone, or if the newest one is
+    /// corrupt.
+    pub(super) async fn snapshot_if_due(&mut self, shared: &Shared, instance: &Instance) {
+        let (applied, covered) = {
+            let status = shared.status.borrow();
+            let next = |index: Option<LogIndex>| index.map_or(0, |i| i.get() + 1);
+            (next(status.applied), next(status.snapshot))
+        };
+        if covered > self.covered {
+            self.covered = covered;
+            self.asked_at = 0;
+            self.purge_by_size(shared, instance).await;
+        }
+        let machine = &instance.store.machine;
+        let damaged = machine.dir().take_damage();
+        let damaged = damaged.filter(|path| machine.holds(path));
+        if let Some(path) = &damaged {
+            tracing::error!(path = %path.display(), "the newest snapshot is damaged; another one is written");
+        }
+        let is_damaged = damaged.is_some();
+        let since = applied.saturating_sub(covered.max(self.triggered));
+        if since == 0 && !is_damaged {
+            return;
+        }
+        let (log_bytes, snapshot_bytes) = instance.store.log.bytes_since_snapshot();
+        let enough = shared.context.options.limits.snapshot_min_log_bytes;
+        let enough = enough.max(if enough > 0 { snapshot_bytes } else { 0 });
+        let many = enough.saturating_mul(MANY_BYTES);
+        let is_long = enough > 0 && log_bytes.saturating_sub(self.asked_at) >= many;
+        let is_due = since >= shared.context.config.snapshot_threshold && log_bytes >= enough;
+        if !(is_due || is_long || is_damaged) {
+            return;
+        }
+        *self = Self {
+            triggered: applied,
+            covered: self.covered,
+            asked_at: log_bytes,
+            entries: applied.saturating_sub(covered),
+            bytes: log_bytes,
+        };
+        if let Err(error) = instance.raft.trigger().snapshot().await {
+            tracing::warn!(%error, "cannot trigger a snapshot");
+        }
+    }
+
+    /// Purges by size. openraft keeps a fixed number of entries that a snapshot covers, however
+    /// large they are.
+    async fn purge_by_size(&self, shared: &Shared, instance: &Instance) {
+        let limits = &shared.context.options.limits;
+        let average = self.bytes.checked_div(self.entries).unwrap_or(0).max(1);
+        let kept = limits.log_bytes_kept_behind_snapshot / average;
+        if kept >= limits.logs_kept_behind_snapshot {
+            return;
+        }
+        // `covered` is one past the last covered index.
+        let Some(upto) = self.covered.checked_sub(kept.saturating_add(1)) else {
+            return;
+        };
+        if let Err(error) = instance.raft.trigger().purge_log(upto).await {
+            tracing::warn!(%error, "cannot purge the log");
+        }
+    }
+}

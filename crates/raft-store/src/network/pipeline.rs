@@ -1,0 +1,127 @@
+//! Pipelining of AppendEntries requests to one follower.
+
+use futures_util::stream::{FusedStream as _, FuturesOrdered};
+use futures_util::{Stream, StreamExt, stream};
+use openraft::raft::AppendEntriesRequest;
+
+use crate::types::TypeConfig;
+
+/// Sends up to `most` requests concurrently and yields their outcomes in order.
+///
+/// A request without entries carries only the commit index. It is held back while others are in
+/// flight, because its response would wait for theirs. Any later request replaces it: that one
+/// carries the commit index too, and openraft credits a response to every request that it covers.
+pub(super) fn pipelined<'s, S, F>(
+    input: S,
+    most: usize,
+    call: impl Fn(AppendEntriesRequest<TypeConfig>) -> F + Send + 's,
+) -> impl Stream<Item = F::Output> + Send + 's
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
+    F: Future<Output: Send> + Send + 's,
+{
+    let state = (input.fuse(), FuturesOrdered::new(), None, call);
+    stream::unfold(
+        state,
+        move |(mut input, mut calls, mut held, call)| async move {
+            loop {
+                if calls.is_empty() {
+                    calls.extend(held.take().map(&call));
+                }
+                let has_room = calls.len() < most && !input.is_terminated();
+                tokio::select! {
+                    biased;
+                    rpc = input.next(), if has_room => {
+                        let Some(rpc): Option<AppendEntriesRequest<TypeConfig>> = rpc else {
+                            continue;
+                        };
+                        if rpc.entries.is_empty() && !calls.is_empty() {
+                            held = Some(rpc);
+                        } else {
+                            held = None;
+                            calls.push_back(call(rpc));
+                        }
+                    }
+                    outcome = calls.next(), if !calls.is_empty() => {
+                        return Some((outcome?, (input, calls, held, call)));
+                    }
+                    else => return None,
+                }
+            }
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use openraft::EntryPayload;
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+    use crate::types::{Entry, LogId, Vote};
+
+    /// A request with `entries` entries after index `prev`, and the commit index `commit`.
+    fn request(prev: u64, entries: u64, commit: u64) -> AppendEntriesRequest<TypeConfig> {
+        let id = |index| LogId::new_term_index(1, index);
+        let entry = |index| Entry {
+            log_id: id(index),
+            payload: EntryPayload::Blank,
+        };
+        AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(id(prev)),
+            entries: (prev + 1..=prev + entries).map(entry).collect(),
+            leader_commit: Some(id(commit)),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_commit_index_alone_waits_for_the_next_entries_while_others_are_on_the_way() {
+        let (ask, asked) = mpsc::unbounded_channel();
+        let (sent, mut on_the_way) = mpsc::unbounded_channel();
+        let input = stream::unfold(asked, |mut asked| async move {
+            asked.recv().await.map(|request| (request, asked))
+        });
+        let call = |rpc: AppendEntriesRequest<TypeConfig>| {
+            let (answer, answered) = oneshot::channel();
+            let said = (rpc.prev_log_id.unwrap().index, rpc.entries.len(), answer);
+            sent.send(said).unwrap();
+            async move { answered.await.unwrap() }
+        };
+        let mut outcomes = Box::pin(pipelined(Box::pin(input), 2, call));
+
+        // Nothing is in flight.
+        ask.send(request(5, 0, 4)).unwrap();
+        assert!(outcomes.next().now_or_never().is_none());
+        let (prev, entries, first) = on_the_way.try_recv().unwrap();
+        assert_eq!((prev, entries), (5, 0));
+        // Two more requests with only a commit index, and then entries.
+        for rpc in [request(5, 0, 5), request(5, 0, 5), request(5, 3, 5)] {
+            ask.send(rpc).unwrap();
+        }
+        ask.send(request(8, 1, 5)).unwrap();
+        assert!(outcomes.next().now_or_never().is_none());
+        let (prev, entries, second) = on_the_way.try_recv().unwrap();
+        assert_eq!((prev, entries), (5, 3));
+        assert!(on_the_way.try_recv().is_err(), "two are on the way");
+        first.send('a').unwrap();
+        assert_eq!(outcomes.next().now_or_never(), Some(Some('a')));
+        assert!(outcomes.next().now_or_never().is_none());
+        let (prev, entries, third) = on_the_way.try_recv().unwrap();
+        assert_eq!((prev, entries), (8, 1));
+        // The last commit index is sent as soon as nothing is in flight, before the stream ends.
+        ask.send(request(9, 0, 9)).unwrap();
+        drop(ask);
+        second.send('b').unwrap();
+        third.send('c').unwrap();
+        assert_eq!(outcomes.next().now_or_never(), Some(Some('b')));
+        assert_eq!(outcomes.next().now_or_never(), Some(Some('c')));
+        assert!(outcomes.next().now_or_never().is_none());
+        let (prev, entries, last) = on_the_way.try_recv().unwrap();
+        assert_eq!((prev, entries), (9, 0));
+        last.send('d').unwrap();
+        assert_eq!(outcomes.next().now_or_never(), Some(Some('d')));
+        assert_eq!(outcomes.next().now_or_never(), Some(None));
+    }
+}
