@@ -1,5 +1,5 @@
-//! The figures, with their targets and the peer's figures on a machine of this size (etcd 3.4.23, three
-//! processes on loopback, 256-byte values, gRPC clients on the same two cores).
+//! The benchmark cases, with their targets and etcd's recorded figures on a machine of this size
+//! (etcd 3.4.23, three processes on loopback, 256-byte values, gRPC clients on the same two cores).
 
 use std::array::from_fn;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use crate::node::runtime;
 use crate::peer;
 use crate::soak::soak;
 
-/// Entries in the log for the figures of restarts and newcomers.
+/// The number of log entries in the restart and join cases.
 pub(crate) const ENTRIES: u64 = 100_000;
 pub(crate) const FOREVER: Duration = Duration::from_secs(600);
-/// Between two attempts at the first write.
+/// Pause between two attempts at the first write.
 pub(crate) const RETRY: Duration = Duration::from_millis(5);
-/// Each figure is the median of so many clusters, in turns with those of etcd.
+/// Each figure is the median of this many clusters, which alternate with etcd's.
 const TURNS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -86,7 +86,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// Takes turns of which each measures some rows of values; the median of each value.
+/// Runs `turn` repeatedly. Each run measures a table of values; returns the median of each cell.
 async fn medians<const ROWS: usize, const VALUES: usize>(
     turn: impl AsyncFn() -> Result<[[f64; VALUES]; ROWS], Failure>,
 ) -> Result<[[f64; VALUES]; ROWS], Failure> {
@@ -100,7 +100,7 @@ async fn medians<const ROWS: usize, const VALUES: usize>(
     Ok(from_fn(|row| from_fn(|at| of(row, at))))
 }
 
-/// Runs a load of which no request may fail.
+/// Runs a load, and fails if any request fails.
 async fn measure(load: Load) -> Result<Seen, Failure> {
     let seen = load.run().await?;
     check(&seen).map(|()| seen)
@@ -133,12 +133,12 @@ async fn single(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One load of writes and what it is held against.
+/// One write load and its targets.
 struct Row {
     clients: usize,
-    /// Least throughput as a multiple of etcd's.
+    /// Minimum throughput as a multiple of etcd's.
     times: f64,
-    /// Which quantile of the latency, and its greatest value in milliseconds.
+    /// A latency percentile and its maximum in milliseconds.
     latency: (usize, f64),
     /// etcd's throughput and latency as recorded; `--compare` measures them.
     recorded: (f64, f64),
@@ -221,7 +221,7 @@ async fn three(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes through the journal against writes straight into the database, in turns.
+/// Compares writes through the journal with writes directly to the database, in alternating runs.
 async fn journal(options: &Options) -> Result<(), Failure> {
     for (nodes, clients) in [(1, 1), (1, 64), (3, 1), (3, 64)] {
         let mut rates = [Vec::new(), Vec::new()];
@@ -289,7 +289,7 @@ async fn fill(cluster: &Cluster, leader: usize, entries: u64) -> Result<(), Fail
     check(&fill.run().await?)
 }
 
-/// Writes once to whoever takes it; each attempt is short, since nothing is known of who leads.
+/// Tries the nodes until one accepts a write. Each attempt is short, since the leader is unknown.
 async fn first_write(cluster: &Cluster) -> Result<Duration, Failure> {
     let started = Instant::now();
     let (nodes, transport) = (cluster.running(), &cluster.transport);
@@ -358,7 +358,7 @@ async fn failover(
     Ok(())
 }
 
-/// From the start of all three, after `kill -9`, to the first write, in milliseconds.
+/// Milliseconds from restarting all three nodes after `kill -9` to the first write.
 async fn restart_once() -> Result<f64, Failure> {
     eprintln!("restart of all three with {ENTRIES} entries");
     let mut cluster = Cluster::start(3, "default").await?;

@@ -1,4 +1,5 @@
-//! An empty node joins under load: once by the log, and once by a snapshot, behind which the log is purged.
+//! An empty node joins under load: once from the log, and once from a snapshot after the log was
+//! purged.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +13,7 @@ use crate::cases::{ENTRIES, FOREVER, check, load, median};
 use crate::cluster::Cluster;
 use crate::load::Operation;
 
-/// Groups that are joined for one figure: a join is too short for one p99 to tell much.
+/// The number of joins per figure. One join is too short for a meaningful p99.
 const JOINS: usize = 5;
 
 pub(crate) async fn catchup(options: &Options) -> Result<(), Failure> {
@@ -42,7 +43,8 @@ pub(crate) async fn catchup(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How long the newcomer takes, and the p99 of writes before and meanwhile, in milliseconds.
+/// Returns how long the new node takes to catch up, and the p99 of writes before and during that,
+/// in milliseconds.
 async fn join(options: &Options, by_snapshot: bool) -> Result<(Duration, [f64; 2]), Failure> {
     let preset = if by_snapshot { "snapshots" } else { "default" };
     let mut cluster = Cluster::start(3, preset).await?;
@@ -52,12 +54,12 @@ async fn join(options: &Options, by_snapshot: bool) -> Result<(Duration, [f64; 2
     check(&fill.run().await?)?;
     let mut paced = load(&cluster, &[leader], Operation::Write, 10, options.seconds);
     paced.pace = Some(Duration::from_millis(10));
-    // The first turn is not calm yet: the last snapshot is written and the log purged.
+    // Discard the first run, during which the last snapshot is written and the log purged.
     check(&paced.run().await?)?;
     let calm = paced.run().await?;
     check(&calm)?;
     let node = cluster.add()?;
-    // Until the newcomer is there: what comes after is calm again.
+    // Measure only until the new node has caught up.
     paced.time = FOREVER;
     let stop = Arc::clone(&paced.stop);
     let running = tokio::spawn(async move { paced.run().await });

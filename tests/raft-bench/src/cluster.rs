@@ -1,4 +1,4 @@
-//! The processes of a group, and the one connection that the load uses to each of them.
+//! The processes of a group, and the load generator's connection to each.
 
 use std::io::BufRead as _;
 use std::net::SocketAddr;
@@ -62,7 +62,7 @@ impl Node {
     /// SIGKILL; returns once the process is gone.
     pub(crate) fn kill(&mut self) {
         if let Some((mut child, _)) = self.child.take() {
-            // An error means that it has ended already.
+            // An error means that the process has already exited.
             drop(child.kill());
             drop(child.wait());
         }
@@ -73,11 +73,11 @@ impl Node {
     }
 }
 
-/// What a node says of itself.
+/// The status that a node reports.
 pub(crate) struct Status {
-    /// Who leads, by its word.
+    /// The leader, as far as the node knows.
     pub(crate) leader: String,
-    /// Up to where it has applied the log.
+    /// The last applied index.
     pub(crate) applied: u64,
     /// How many of its Raft cores have died.
     pub(crate) restarts: u64,
@@ -123,7 +123,7 @@ impl Cluster {
         Ok(this)
     }
 
-    /// Starts one more node, blank.
+    /// Starts another node with an empty data directory.
     pub(crate) fn add(&mut self) -> Result<usize, Failure> {
         let index = self.nodes.len();
         let name = NodeName::new(format!("node-{}", index + 1));
@@ -143,7 +143,7 @@ impl Cluster {
         Ok(index)
     }
 
-    /// Has the leader add a node as a learner.
+    /// Asks the leader to add a node as a learner.
     pub(crate) async fn admit(&self, leader: usize, node: usize) -> Result<(), Failure> {
         let line = Bytes::from(self.nodes[node].line());
         self.call(leader, ADD, line, LIMIT).await.map(drop)
@@ -167,7 +167,7 @@ impl Cluster {
         answer.map_err(|e| Failure::new(e.to_string()))
     }
 
-    /// What a node says of itself.
+    /// Asks a node for its status.
     pub(crate) async fn status(&self, node: usize) -> Result<Status, Failure> {
         let deadline = Duration::from_millis(500);
         let answer = self.call(node, STATUS, Bytes::new(), deadline).await?;
@@ -183,7 +183,7 @@ impl Cluster {
         })
     }
 
-    /// The node that leads, once one does.
+    /// Waits for a leader and returns it.
     pub(crate) async fn leader(&self) -> Result<usize, Failure> {
         wait::until("a leader", LIMIT, async || {
             for node in self.running() {

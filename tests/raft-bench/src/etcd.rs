@@ -1,4 +1,5 @@
-//! etcd, three processes, under the same load: gRPC by hand over HTTP/2, four kinds of message.
+//! Runs three etcd processes under the same load. The four gRPC calls are encoded directly over
+//! HTTP/2.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,10 +18,11 @@ use tokio::task::JoinSet;
 use crate::cases::RETRY;
 
 const MEMBERS: usize = 3;
-/// Connections that the clients share: more cost etcd throughput on two cores.
+/// The number of connections that the clients share. More would lower etcd's throughput on two
+/// cores.
 const CONNECTIONS: usize = 16;
 const START: Duration = Duration::from_secs(30);
-/// Longest answer that is read.
+/// Maximum size of a response.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
 
 /// Three `etcd` processes. Dropping it kills them.
@@ -37,7 +39,7 @@ struct Member {
 
 impl Member {
     fn kill(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -69,8 +71,8 @@ fn failed(error: impl ToString) -> Failure {
 }
 
 impl Etcd {
-    /// Starts the members, with heartbeats and elections as ours by default; `None` if there is no
-    /// `etcd` on the path.
+    /// Starts the members with our default heartbeat interval and election timeout. `None` if
+    /// `etcd` is not on the path.
     pub(crate) async fn start() -> Result<Option<Self>, Failure> {
         if Command::new("etcd").arg("--version").output().is_err() {
             return Ok(None);
@@ -135,9 +137,9 @@ impl Etcd {
         .await
     }
 
-    /// From `kill -9` of the leader to the next write. The leader is started again.
+    /// The time from `kill -9` of the leader to the next write. The leader is then restarted.
     pub(crate) async fn failover(&mut self) -> Result<Duration, Failure> {
-        // All three are back.
+        // Wait until all three members respond.
         for member in self.connect().await?.concat() {
             member.first_write().await?;
         }
@@ -151,7 +153,7 @@ impl Etcd {
         Err(failed("nobody leads"))
     }
 
-    /// From the start of all three, after `kill -9`, to the first write.
+    /// The time from restarting all three members after `kill -9` to the first write.
     pub(crate) async fn restart(&mut self) -> Result<Duration, Failure> {
         self.members.iter_mut().for_each(Member::kill);
         self.members.iter_mut().try_for_each(Member::start_again)?;
@@ -182,8 +184,8 @@ async fn first_write(members: &[SocketAddr]) -> Result<Duration, Failure> {
 }
 
 impl Connections {
-    /// Writes until one write is acknowledged. One that was forwarded to a dead leader hangs for seconds, so
-    /// the next does not wait for it.
+    /// Writes until one write is acknowledged. Attempts overlap, because a write that was forwarded
+    /// to a dead leader hangs for seconds.
     async fn first_write(&self) -> Result<(), Failure> {
         let (started, mut writes) = (Instant::now(), JoinSet::new());
         while started.elapsed() < START {
@@ -203,14 +205,14 @@ impl Connections {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             let (send, connection) = h2::client::handshake(stream).await.map_err(failed)?;
-            // It ends with the process behind it.
+            // The task ends when the etcd process exits.
             tokio::spawn(async move { drop(connection.await) });
             connections.push(send);
         }
         Ok(Self(Arc::new(connections)))
     }
 
-    /// One call; returns the message of the answer.
+    /// Makes one call and returns the response message.
     async fn call(&self, client: usize, method: &str, message: &[u8]) -> Result<Bytes, Failure> {
         let connection = self.0.get(client % self.0.len().max(1));
         let connection = connection.ok_or_else(|| failed("no connection"))?.clone();
@@ -250,7 +252,7 @@ impl Connections {
             .ok_or_else(|| failed("an answer without a message"))
     }
 
-    /// `KV.Put`: durable on a majority when it is answered.
+    /// `KV.Put`, which is durable on a majority when it returns.
     pub(crate) async fn put(&self, client: usize, key: &[u8], value: &[u8]) -> Result<(), Failure> {
         let mut message = BytesMut::new();
         field(&mut message, 1, key);
@@ -258,7 +260,7 @@ impl Connections {
         self.call(client, "KV/Put", &message).await.map(drop)
     }
 
-    /// `KV.Range` of one key, linearizable as it is by default.
+    /// `KV.Range` of one key, which is linearizable by default.
     pub(crate) async fn get(&self, client: usize, key: &[u8]) -> Result<(), Failure> {
         let mut message = BytesMut::new();
         field(&mut message, 1, key);

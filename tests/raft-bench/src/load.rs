@@ -1,4 +1,4 @@
-//! Closed-loop clients: each sends its next request when the last one is answered.
+//! Closed-loop clients: each sends its next request when it has the previous response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use crate::node::READ;
 
 /// Bytes of a command, key and value together.
 const COMMAND_BYTES: usize = 256;
-/// Different keys, so that the state stays small.
+/// The number of distinct keys, which keeps the state small.
 const KEYS: u64 = 10_000;
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -44,18 +44,18 @@ fn put(key: [u8; 8], number: u64) -> Result<Bytes, Failure> {
     command.map_err(|e| Failure::new(e.to_string()))
 }
 
-/// What a client asks for.
+/// The kind of request that a client sends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Operation {
-    /// A command, durable on a majority when it is answered.
+    /// A command, which is durable on a majority when it returns.
     Write,
-    /// A write to a key of its own, so that the state grows with the log.
+    /// A write to a new key, so that the state grows with the log.
     Insert,
     /// A linearizable read of one key.
     Read,
 }
 
-/// Whom a client asks.
+/// The system that a client calls.
 #[derive(Clone)]
 pub(crate) enum Target {
     Node(Transport, NodeName),
@@ -96,7 +96,7 @@ impl Target {
     }
 }
 
-/// What the clients of one run have seen.
+/// The measurements of one run.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     /// Latencies in microseconds, sorted.
@@ -111,7 +111,7 @@ impl Seen {
         f64::from(count) / self.wall.as_secs_f64().max(1e-9)
     }
 
-    /// A quantile in milliseconds, by its percent.
+    /// A latency percentile in milliseconds.
     pub(crate) fn millis(&self, percent: usize) -> f64 {
         let last = self.micros.len().saturating_sub(1);
         let at = self
@@ -123,18 +123,18 @@ impl Seen {
     }
 }
 
-/// What the clients do.
+/// The parameters of a run.
 #[derive(Clone)]
 pub(crate) struct Load {
     pub(crate) targets: Vec<Target>,
     pub(crate) operation: Operation,
     pub(crate) clients: usize,
     pub(crate) time: Duration,
-    /// At most so many requests in all, however long it takes.
+    /// Maximum number of requests in total.
     pub(crate) requests: u64,
-    /// A fixed rate instead of as fast as can be, per client.
+    /// Each client's interval between requests. Without it, clients send as fast as they can.
     pub(crate) pace: Option<Duration>,
-    /// Ends it earlier.
+    /// Stops the run early.
     pub(crate) stop: Arc<AtomicBool>,
 }
 

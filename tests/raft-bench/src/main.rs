@@ -1,8 +1,9 @@
-//! What the metadata group can do: real processes, the real transport with its frame authentication, every
-//! entry on stable storage before it is acknowledged. `cargo xtask bench raft` runs it in release.
+//! Benchmarks a Raft group of real processes over the real transport with frame authentication.
+//! Every entry is on stable storage before it is acknowledged. `cargo xtask bench raft` runs a
+//! release build.
 //!
-//! The load comes from this process, over the same transport and on the same machine, as the peers'
-//! figures were measured. Progress goes to standard error, one JSON object per figure to standard output.
+//! This process generates the load, over the same transport and on the same machine, as for etcd's
+//! figures. Progress goes to standard error, and one JSON object per figure to standard output.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -22,7 +23,7 @@ mod soak;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// That of `rivven-node`.
+/// The allocator that `rivven-node` uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -39,7 +40,7 @@ Usage: bench-raft [--seconds N] [--kills N] [--panics N] [--only CASE] [--compar
                holds the figures against those of this run
 ";
 
-/// What was asked for.
+/// The command-line options.
 #[derive(Debug, Clone)]
 struct Options {
     seconds: Duration,

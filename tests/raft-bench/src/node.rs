@@ -24,15 +24,16 @@ use tokio::runtime::{Builder, Runtime};
 
 /// A linearizable read; the body of the request is the key.
 pub(crate) const READ: RpcKind = RpcKind(0x7001);
-/// A command whose answer is the state machine's.
+/// A command whose response is the state machine's result.
 pub(crate) const SWAP: RpcKind = RpcKind(0x7005);
-/// Who leads, up to where is applied, how many cores have died, how many snapshots there were: words in the body.
+/// Returns the leader, the applied index, the number of core restarts and the number of snapshots,
+/// as words in the body.
 pub(crate) const STATUS: RpcKind = RpcKind(0x7002);
-/// Form the group from the nodes in the body, one `name raft-id address` a line.
+/// Forms the group from the nodes in the body, one `name raft-id address` per line.
 pub(crate) const FORM: RpcKind = RpcKind(0x7003);
-/// Add the node in the body as a learner.
+/// Adds the node in the body as a learner.
 pub(crate) const ADD: RpcKind = RpcKind(0x7004);
-/// Have the Raft core panic at its next commit.
+/// Makes the Raft core panic at its next commit.
 pub(crate) const PANIC: RpcKind = RpcKind(0x7006);
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -56,7 +57,7 @@ fn fail(error: impl ToString) -> Failure {
     Failure::new(error.to_string())
 }
 
-/// `--node NAME LISTEN DIR PRESET`; ends when its standard input does.
+/// Runs `--node NAME LISTEN DIR PRESET` until standard input closes.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let [name, listen, dir, preset] = arguments else {
         return Err(Failure::new("--node NAME LISTEN DIR PRESET"));
@@ -68,7 +69,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         data: data.handle().clone(),
     };
     control.block_on(serve(name, listen, Path::new(dir), preset, runtimes))?;
-    // Whatever still runs is killed with the process; the figures are taken by then.
+    // The measurements are complete, so running tasks can die with the process.
     std::process::exit(0)
 }
 
@@ -137,7 +138,7 @@ async fn serve(
         transport: transport.clone(),
     }));
     println!("{raft_id}");
-    // The parent holds the other end of this pipe open for as long as it lives.
+    // The parent keeps the other end of this pipe open until it exits.
     tokio::task::spawn_blocking(|| std::io::read_to_string(std::io::stdin()))
         .await
         .map_err(fail)??;
@@ -145,7 +146,7 @@ async fn serve(
     Ok(())
 }
 
-/// Keeps the members' addresses, and counts snapshots.
+/// Keeps the address book up to date, and counts snapshots.
 async fn follow(raft: RaftHandle, transport: Transport, own: NodeName, snapshots: Arc<AtomicU64>) {
     let mut status = raft.watch_status();
     let mut newest = None;

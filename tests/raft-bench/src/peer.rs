@@ -1,4 +1,4 @@
-//! The same loads on etcd, when the bench is built to compare and etcd is installed.
+//! Runs the same loads on etcd, if the `compare` feature is on and etcd is installed.
 
 use rivven_harness::Failure;
 
@@ -104,7 +104,7 @@ mod some {
         Ok(Some(median(millis)))
     }
 
-    /// From the restart of all three with their entries to the first write, in milliseconds.
+    /// Milliseconds from restarting all three members with a full log to the first write.
     pub(crate) async fn restart(options: &Options) -> Result<Option<f64>, Failure> {
         let Some(mut etcd) = start(options).await? else {
             return Ok(None);
@@ -135,7 +135,7 @@ mod some {
             return Ok(None);
         };
         let [leader, followers] = etcd.connect().await?;
-        // As many keys as ours holds.
+        // The same number of keys as in our benchmark.
         fill(&leader, 10_000).await?;
         Ok(Some([
             run(

@@ -1,8 +1,8 @@
-//! Full load with snapshots all the time, as it was when cores of openraft panicked (its ticket 2116). What
-//! counts is that nothing acknowledged is lost and that the group never rests, whatever dies in it.
+//! Full load with constant snapshots, the conditions under which openraft's core panics (its issue
+//! 2116). No acknowledged write may be lost, and the group must stay available when cores die.
 //!
-//! Each key has one writer, and each write is told the value before it: every acknowledged write is looked
-//! for by the next one to its key, and the last ones by a read at the end.
+//! Each key has one writer, and each write returns the previous value. So the next write to a key
+//! verifies the last acknowledged one, and a final read verifies the newest.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,18 +20,18 @@ use crate::cluster::{Cluster, request};
 use crate::node::{PANIC, READ, SWAP};
 
 const CLIENTS: u32 = 256;
-/// Keys per client: some megabytes of state in all.
+/// Keys per client, for a few megabytes of state in total.
 const KEYS: u32 = 64;
 const VALUE_BYTES: usize = 248;
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Longest wait for a read at the end.
+/// Deadline of a final read.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Between two attempts, while nobody leads.
+/// Pause between two attempts while there is no leader.
 const RETRY: Duration = Duration::from_millis(5);
-/// Longest time without an acknowledgement to anybody, in milliseconds.
+/// Maximum time without any acknowledgement, in milliseconds.
 const LONGEST_PAUSE: f64 = 1_000.0;
 
-/// When somebody was last acknowledged, and the longest time in which nobody was.
+/// The time of the last acknowledgement, and the longest gap between two.
 struct Pulse {
     started: Instant,
     last_micros: AtomicU64,
@@ -47,11 +47,11 @@ impl Pulse {
     }
 }
 
-/// What one key may hold.
+/// The values that one key may hold.
 #[derive(Default)]
 struct Key {
     acknowledged: u64,
-    /// Writes that may have happened or not, or may still.
+    /// Writes whose outcome is unknown. They may still take effect.
     unknown: Vec<u64>,
 }
 
@@ -85,7 +85,7 @@ impl Client {
         Bytes::copy_from_slice(bytes.as_flattened())
     }
 
-    /// Asks the node that answered last, or the next one if it refuses.
+    /// Calls the node that responded last, or the next one if it refuses.
     async fn ask(&mut self, kind: RpcKind, body: Bytes) -> Result<Bytes, Failure> {
         let node = self.nodes.get(self.at % self.nodes.len().max(1));
         let node = node.ok_or_else(|| Failure::new("no nodes"))?;

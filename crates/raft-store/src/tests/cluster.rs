@@ -57,7 +57,7 @@ impl Cluster {
         }
     }
 
-    /// A leader that can commit, apart from `not`.
+    /// Waits for a leader with a quorum, other than `not`.
     async fn leader(&self, not: Option<&NodeName>) -> NodeName {
         let find = async {
             loop {
@@ -76,7 +76,7 @@ impl Cluster {
             .expect("a leader within the deadline")
     }
 
-    /// Writes through `node`; remembers what was acknowledged.
+    /// Writes through `node`, and records the acknowledged writes.
     async fn write(&mut self, node: &NodeName, count: u32) {
         for _ in 0..count {
             let (key, value) = (self.next, self.next * 7);
@@ -93,7 +93,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until at most so many entries are left in `node`'s log.
+    /// Waits until at most `most` entries are left in `node`'s log.
     async fn purged_up_to_the_last(&self, node: &NodeName, most: u64) {
         let shared = self.nodes[node].node.shared_for_tests();
         let instance = shared.instance.load_full().unwrap();
@@ -144,7 +144,7 @@ impl Cluster {
         self.nodes.insert(name.clone(), node);
     }
 
-    /// Every acknowledged write is on every node, and all states are equal.
+    /// Checks that every node has every acknowledged write, and that all states are equal.
     async fn check(&self) {
         let leader = self.leader(None).await;
         let index = self.nodes[&leader]
@@ -193,7 +193,7 @@ async fn no_acknowledged_command_is_lost_when_leaders_lose_power() {
     cluster.check().await;
 }
 
-/// The message part of a call holds 64 KiB; entries travel beside it.
+/// The message part of a request is limited to 64 KiB, so entries travel in the body.
 #[tokio::test(start_paused = true)]
 async fn the_longest_command_reaches_every_node() {
     let net = Net::default();
@@ -228,7 +228,7 @@ async fn the_longest_command_reaches_every_node() {
     }
 }
 
-/// A state machine that takes any command and remembers none.
+/// A state machine that accepts any command and has no state.
 struct Blind;
 
 impl FrozenState for Blind {
@@ -281,7 +281,7 @@ async fn a_follower_names_the_leader_and_an_isolated_leader_acks_nothing() {
             .propose(RaftGroupId::METADATA, command.clone(), DEADLINE)
             .await;
         assert_eq!(outcome, Err(refused.clone()));
-        // A follower reads what is committed all the same: it asks the leader how far that is.
+        // A follower can still read, by asking the leader for the read index.
         assert!(handle.read_barrier(DEADLINE).await.unwrap() > LogIndex::new(0));
     }
     cluster.net.isolate(&leader, &others);
@@ -318,7 +318,7 @@ async fn leadership_is_handed_over_on_request() {
         handle.transfer_leadership(&leader).await.is_err(),
         "a follower cannot"
     );
-    // To itself: openraft would take no more writes until somebody else had been elected.
+    // On a transfer to itself, openraft would refuse writes until another node was elected.
     let own = cluster.nodes[&leader].handle();
     own.transfer_leadership(&leader).await.unwrap();
     cluster.write(&leader, 5).await;
@@ -338,7 +338,7 @@ async fn leadership_is_handed_over_on_request() {
     cluster.check().await;
 }
 
-/// A wiped node has another Raft id: it must not answer for the old one, which has voted.
+/// A wiped node has a new Raft id. It must not respond under the old one, which has voted.
 #[tokio::test(start_paused = true)]
 async fn a_wiped_node_does_not_answer_for_its_former_life() {
     let mut cluster = Cluster::form(|_, _| {}).await;

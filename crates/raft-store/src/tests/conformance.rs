@@ -1,5 +1,4 @@
-//! openraft's own suite for storage implementations, on stores that are fresh, slow, or opened again before
-//! each look at them.
+//! Runs openraft's storage test suite on stores that are fresh, slow, or reopened before each read.
 
 use std::io;
 use std::path::PathBuf;
@@ -44,8 +43,8 @@ fn context(data_dir: PathBuf, options: RaftNodeOptions) -> Arc<Context> {
     })
 }
 
-/// Where the stores of a run of the suite are, and how they are looked at. One type for all runs: the suite is
-/// long, and would be compiled for each.
+/// Builds the stores for one run of the suite. All runs share this type, because the suite is large
+/// and would be compiled once per type.
 struct Stores {
     options: RaftNodeOptions,
     on_disk: bool,
@@ -54,7 +53,8 @@ struct Stores {
 }
 
 impl Stores {
-    /// In memory, on one disk: the suite hands a snapshot of one to another.
+    /// All stores share one in-memory disk, because the suite passes a snapshot from one to
+    /// another.
     fn in_memory(runtime: RuntimeHooks) -> Self {
         Self::new(RaftNodeOptions {
             vfs: Arc::new(MemVfs::new()),
@@ -101,7 +101,8 @@ impl StoreBuilder<TypeConfig, Log, Machine, Option<TempDir>> for Stores {
         let (context, store) = self.open(folder.as_ref()).await;
         let log = store.log.clone();
         let (reopened, machine) = if self.reopened {
-            // What is applied is in memory, and comes back from a snapshot and the log: that is openraft's part.
+            // The applied state is in memory, and openraft rebuilds it from a snapshot and the log.
+            // So only the log is reopened.
             let (_, other) = self.open(None).await;
             (Some((context, store)), other.machine)
         } else {
@@ -111,7 +112,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, Option<TempDir>> for Stores {
     }
 }
 
-/// A log that may be closed and opened again before anything is read from it.
+/// A log that can be closed and reopened before each read.
 struct Log {
     log: LogStore,
     reopened: Option<(Arc<Context>, Store)>,
@@ -165,7 +166,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         if let Some((_, store)) = &self.reopened {
-            // Nothing is purged without a snapshot of it; such a store would not open again.
+            // A store whose log is purged without a covering snapshot would refuse to open.
             crash::install(store, upto).await?;
         }
         self.log.purge(upto).await
@@ -178,7 +179,7 @@ async fn the_store_passes_openrafts_suite_in_memory() {
     Suite::test_all(stores).await.unwrap();
 }
 
-/// What was appended is read long before it is durable.
+/// Appended entries are read long before they are durable.
 #[tokio::test(start_paused = true)]
 async fn a_store_whose_disk_is_slow_passes_openrafts_suite() {
     let scope = NodeScope::new(1);

@@ -1,5 +1,5 @@
-//! The power goes at every single write and sync of a store's life; the disk fills up at every step; any
-//! bit turns over.
+//! Disk faults during a fixed sequence of store operations: a power loss at every write and sync, a
+//! full disk at every step, and flipped bits.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -20,21 +20,21 @@ use crate::storage::snapshot::SnapshotHeader;
 use crate::types::{Command, Entry, LogId, SnapshotMeta, Vote};
 use crate::{KvCommand, KvStateMachine, RaftStoreError};
 
-/// One step of a store's life: it is on the disk whole or not at all.
+/// One operation on a store. It must be atomic on disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
     Vote(u64),
-    /// Term and indexes.
+    /// The term, the first index and the end index.
     Append(u64, u64, u64),
-    /// The last entry that stays.
+    /// The term and index of the last entry that stays.
     Truncate(u64, u64),
     Purge(u64, u64),
-    /// Applies up to here and builds.
+    /// Applies the log up to this index and builds a snapshot.
     Snapshot(u64),
     Install(u64, u64),
 }
 
-/// All kinds of steps, in the orders in which Raft takes them.
+/// Every kind of step, in orders that Raft can produce.
 pub(super) const LIFE: [Step; 43] = [
     Step::Vote(1),
     Step::Append(1, 0, 20),
@@ -81,11 +81,11 @@ pub(super) const LIFE: [Step; 43] = [
     Step::Append(7, 560, 600),
 ];
 
-/// How much of the journal a life may use: nothing, so that each step goes into the database by itself; less than
-/// some steps need; all of it.
+/// The journal sizes tested: none, so that each step goes directly to the database; less than some
+/// steps need; and the whole journal.
 const JOURNALS: [usize; 3] = [0, 4 * 1024, 1 << 20];
 
-/// What a store holds, as it is found after a start.
+/// The contents of a store.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Seen {
     vote: Option<Vote>,
@@ -129,14 +129,14 @@ async fn snapshot(store: &Store, upto: u64) -> std::io::Result<()> {
     machine.apply(entries).await?;
     let mut builder = machine.get_snapshot_builder().await;
     let covered = builder.build_snapshot().await?.meta.last_log_id;
-    // Where no new one can be written openraft is given the last.
+    // If a new snapshot cannot be written, the builder returns the previous one.
     let is_new = covered.is_some_and(|id| id.index == upto);
     is_new
         .then_some(())
         .ok_or_else(|| std::io::ErrorKind::Other.into())
 }
 
-/// As a receiver does it: the file is whole and durable under a temporary name.
+/// Installs a snapshot as the receiver does, from a durable file with a temporary name.
 pub(super) async fn install(store: &Store, last: LogId) -> std::io::Result<()> {
     let mut kv = KvStateMachine::new();
     let command = KvCommand::put("installed", "yes").encode().unwrap();
@@ -170,7 +170,7 @@ pub(super) async fn take(store: &Store, step: Step) -> std::io::Result<()> {
         Step::Vote(term) => log.save_vote(&Vote::new(term, 1)).await,
         Step::Append(term, from, to) => {
             let entries = (from..to).map(|index| entry(term, index));
-            // A quorum of others may have committed what is still on its way to this disk.
+            // The other members may commit entries that are not yet durable on this disk.
             let mut commits = store.log.clone();
             let committed = async {
                 commits.save_committed(Some(id(term, from))).await?;
@@ -193,14 +193,14 @@ pub(super) async fn take(store: &Store, step: Step) -> std::io::Result<()> {
     }
 }
 
-/// What is found after so many steps and an orderly stop, for each number of steps.
+/// For each number of steps, the contents after those steps and a clean shutdown.
 pub(super) async fn expected() -> Vec<Seen> {
     let mut vfs = MemVfs::new();
     let mut seen = Vec::new();
     for step in [None].into_iter().chain(LIFE.map(Some)) {
         let store = open(&vfs).await.unwrap();
         if let Some(step) = step {
-            // What was applied in an earlier life is applied again.
+            // A snapshot step applies again what was applied before the restart.
             take(&store, step).await.unwrap();
         }
         store.close().await;
@@ -223,7 +223,7 @@ pub(super) fn with_journal(
     Ok(context)
 }
 
-/// Lives until something fails; returns how many steps were acknowledged.
+/// Runs the steps until one fails, and returns how many were acknowledged.
 pub(super) async fn live(vfs: &MemVfs, journal_bytes: usize) -> usize {
     let Ok(context) = with_journal(vfs, journal_bytes) else {
         return 0;
@@ -253,11 +253,12 @@ pub(super) fn check(expected: &[Seen], done: usize, found: &Seen, at: &str) {
     );
 }
 
-/// What becomes of unsynced writes is drawn: all, none, some of them, some of them torn.
+/// The number of random outcomes tried per power loss. Unsynced writes may survive, vanish or be
+/// torn.
 const DRAWS: u64 = 3;
 
-/// A life that loses power at one of its writes and syncs, and what is there then. False if it has
-/// fewer of them.
+/// Runs the steps with a power loss at the write or sync that `number` selects, and checks the
+/// store. Returns `false` if the steps finish before that point.
 async fn lose_power(expected: &[Seen], journal_bytes: usize, number: u64) -> bool {
     let (points, draw) = (number / DRAWS, number % DRAWS);
     let vfs = MemVfs::new();
@@ -271,7 +272,7 @@ async fn lose_power(expected: &[Seen], journal_bytes: usize, number: u64) -> boo
     let again = with_journal(&vfs, journal_bytes).unwrap_or_else(|e| panic!("{at}: {e}"));
     let store = again.open().await.unwrap_or_else(|e| panic!("{at}: {e}"));
     check(expected, done, &look(&store).await, &at);
-    // openraft takes it as it is, too.
+    // openraft must also start on this store.
     let started = again.run(store).await;
     let instance = started.unwrap_or_else(|e| panic!("{at}: {e}"));
     instance.close().await;
@@ -364,7 +365,7 @@ async fn a_bit_that_turns_over_is_noticed_or_harmless_and_never_a_panic() {
     ]
     .map(Path::new);
     let whole = files.map(|path| vfs.read_file(path, 10 << 20).unwrap());
-    // In place of a damaged snapshot stand the one before it and the log behind that one.
+    // A corrupt snapshot is replaced by the previous one and the log after it.
     let installed = expected.iter().find(|s| s.snapshot == Some(id(6, 500)));
     let term = |index| if index <= 520 { 6 } else { 7 };
     let before = Seen {
@@ -409,7 +410,7 @@ async fn a_bit_that_turns_over_is_noticed_or_harmless_and_never_a_panic() {
     assert!(noticed[0] > 0);
 }
 
-/// The newest votes and entries of a store that was killed are in its journal and nowhere else.
+/// After a kill, the newest votes and entries are only in the journal.
 #[tokio::test(start_paused = true)]
 async fn a_bit_of_the_journal_that_turns_over_is_noticed_and_never_a_lost_vote() {
     const FLIPS: u64 = 300;
@@ -447,7 +448,7 @@ async fn a_bit_of_the_journal_that_turns_over_is_noticed_and_never_a_lost_vote()
     store.close().await;
 }
 
-/// Building one is a task of its own: the leader may send a newer one meanwhile.
+/// A snapshot is built in a task of its own, so the leader may send a newer one meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_a_received_one_has_overtaken_replaces_nothing() {
     let vfs = MemVfs::new();

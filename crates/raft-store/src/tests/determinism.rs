@@ -1,5 +1,5 @@
-//! The same seed gives the same run: every message at the same simulated time, in the same order,
-//! with the same bytes. And safety does not rest on clocks.
+//! The same seed gives the same run: every message has the same simulated time, order and bytes.
+//! Safety does not depend on clocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::{KvCommand, NodeScope, RaftHandle, RaftNodeConfig, RaftNodeOptions, R
 
 const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const STEPS: usize = 12;
-/// A write that nobody answers is given up after this time.
+/// Deadline of a write or a read.
 const PATIENCE: Duration = Duration::from_millis(400);
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
     trace: Vec<u64>,
@@ -40,7 +40,7 @@ struct World {
 fn edit(config: &mut RaftNodeConfig, options: &mut RaftNodeOptions) {
     config.snapshot_threshold = 25;
     options.limits.logs_kept_behind_snapshot = 5;
-    // A lost chunk costs the whole transfer, so a lossy network needs few of them.
+    // Use few chunks, so that a transfer completes on a network that drops messages.
     options.limits.snapshot_chunk_bytes = 8000;
     options.limits.tail_cache_bytes = 1000;
 }
@@ -58,7 +58,7 @@ impl World {
         let voters = nodes.values().map(|n| n.voter.clone()).collect();
         let first = nodes.values().next().unwrap().handle();
         first.initialize(voters).await.unwrap();
-        // Until the others know of it too, the group depends on the first node alone.
+        // The group depends on the first node alone until the others have the membership.
         for node in nodes.values() {
             let knows = |s: &RaftStatus| !s.voters.is_empty();
             let handle = node.handle();
@@ -84,8 +84,8 @@ impl World {
         self.nodes.keys().nth(n).unwrap().clone()
     }
 
-    /// A node that has just proven that it leads. What it may show is never older than what was
-    /// acknowledged before.
+    /// Waits for a leader that passes a read barrier, and checks that its read index covers every
+    /// acknowledged write.
     async fn leader(&self) -> NodeName {
         let find = async {
             loop {
@@ -169,7 +169,7 @@ impl World {
     async fn strike_any_for_long(&mut self) {
         let name = self.any();
         let machine = self.power_loss(&name);
-        // More than openraft keeps before it purges, so that only a snapshot can help.
+        // Write more entries than openraft keeps, so that the node needs a snapshot.
         self.write(300).await;
         self.restart(&name, machine).await;
     }
@@ -225,7 +225,7 @@ impl World {
         self.write(5).await;
     }
 
-    /// Everything acknowledged is everywhere, and all states are equal.
+    /// Checks that every node has every acknowledged write, and that all states are equal.
     async fn check(&mut self) {
         self.net.calm();
         self.write(3).await;

@@ -1,5 +1,5 @@
-//! An fsync fails, the process restarts, and later the power goes. As on Linux, what the fsync should have
-//! written is still readable from the page cache, but no later fsync writes it.
+//! An fsync fails, the process restarts, and later the power fails. As on Linux, the data of the
+//! failed fsync is still readable from the page cache, but no later fsync writes it.
 
 use std::path::Path;
 
@@ -33,7 +33,8 @@ async fn start(vfs: &MemVfs, at: &str) -> Store {
     context.open().await.unwrap_or_else(|e| panic!("{at}: {e}"))
 }
 
-/// A node acts on what it finds at its start: it repeats its vote and acknowledges its entries.
+/// Checks that what a restart found survives a power loss. A node acts on it: it repeats its vote
+/// and acknowledges its entries.
 async fn assert_durable(vfs: &MemVfs, seen: &Seen, at: &str) {
     let store = start(&vfs.copy().lose_power(&mut Rng::new(1)), at).await;
     assert!(look(&store).await == *seen, "{at}: not durable");

@@ -1,4 +1,5 @@
-//! Reads on the lease of a leader that is cut off, while the others elect another one as soon as they may.
+//! Lease reads on a partitioned leader, while the other voters elect a new one as early as they
+//! may.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,9 +12,9 @@ use super::support::{DEADLINE, Net, TestNode};
 use crate::{KvCommand, RaftNodeConfig, RaftNodeOptions, RaftState, RaftStatus};
 
 const MILLI: Duration = Duration::from_millis(1);
-/// How long a scene is watched: three times as long as a promise.
+/// How long a scenario is observed: three times the duration of a promise.
 const WATCHED: Duration = Duration::from_millis(900);
-/// Clocks that are as wrong as is common at worst, and opposite.
+/// Clock drifts of 1 % in either direction, the worst that is common.
 const SLOW: i32 = -10_000;
 const FAST: i32 = 10_000;
 
@@ -28,14 +29,14 @@ async fn put(node: &TestNode, key: &'static str, number: u64) -> Result<(), Prop
     proposal.await.map(drop)
 }
 
-/// A leader and two that follow it, and stand whenever their promise is over.
+/// A leader and two followers that campaign as soon as their promise expires.
 struct Scene {
     net: Net,
     leader: TestNode,
     others: Vec<TestNode>,
 }
 
-/// What the reads on the lease came to.
+/// The outcomes of the lease reads.
 #[derive(Debug, Default)]
 struct Seen {
     fresh: u32,
@@ -83,7 +84,7 @@ impl Scene {
         self.others.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// Writes wherever another one leads, and reads at the old leader on its lease.
+    /// Writes to any new leader, and makes lease reads on the old one.
     async fn watch(&self) -> Seen {
         let (until, acked) = (Instant::now() + WATCHED, AtomicU64::new(1));
         let write = async {
@@ -123,7 +124,7 @@ impl Scene {
 
 async fn cut_off(leaders_clock: i32, others_clock: i32, phase: Duration) -> Seen {
     let scene = Scene::new(leaders_clock, others_clock).await;
-    // sleep-ok: on a paused clock, to strike between two heartbeats anywhere
+    // sleep-ok: on a paused clock, to vary the time since the last heartbeat
     sleep(phase).await;
     scene.net.isolate(&scene.leader.name, &scene.names());
     scene.watch().await
@@ -136,12 +137,12 @@ async fn a_leader_that_is_cut_off_reads_on_its_lease_until_that_is_over_and_noth
         assert_eq!(seen.stale, 0, "{seen:?}");
         assert!(seen.fresh > 100 && seen.refused > 100, "{seen:?}");
     }
-    // What is asked of the clocks is needed, and the scene would show it.
+    // With a clock far outside the assumed drift, reads are stale. So the scenario can detect that.
     let seen = cut_off(-500_000, 0, MILLI).await;
     assert!(seen.stale > 100, "{seen:?}");
 }
 
-/// The voters answer late and have heard nothing since.
+/// The voters respond late, and have received nothing from the leader since the request.
 async fn slow_answers() -> Seen {
     let scene = Scene::new(0, 0).await;
     for (other, delay) in scene.others.iter().zip([190, 200]) {
@@ -149,15 +150,15 @@ async fn slow_answers() -> Seen {
     }
     let first = put(&scene.leader, "first", 1);
     let second = async {
-        // sleep-ok: on a paused clock, so that it is a request of its own
+        // sleep-ok: on a paused clock, so that the entry gets a request of its own
         sleep(MILLI * 3).await;
         put(&scene.leader, "second", 2).await
     };
     let cut = async {
-        // sleep-ok: on a paused clock, until both are there
+        // sleep-ok: on a paused clock, until both requests have arrived
         sleep(MILLI * 6).await;
         scene.net.mute(&scene.leader.name, &scene.names());
-        // What waits for the first sync is synced at once after it.
+        // The entry that waits behind the first sync is then synced without delay.
         sleep(MILLI * 150).await;
         for other in &scene.others {
             other.scope.set_sync_delay(Duration::ZERO);
@@ -165,7 +166,7 @@ async fn slow_answers() -> Seen {
     };
     let (first, second, ()) = tokio::join!(first, second, cut);
     first.and(second).unwrap();
-    // sleep-ok: on a paused clock, until the slower one has answered too
+    // sleep-ok: on a paused clock, until the slower voter has responded too
     sleep(MILLI * 20).await;
     scene.net.isolate(&scene.leader.name, &scene.names());
     scene.watch().await
@@ -185,8 +186,8 @@ async fn a_planted_lease_that_outlives_the_promise_is_found() {
     assert!(seen.stale > 10, "{seen:?}");
 }
 
-/// One voter has promised, dies and comes back; the other has not heard the leader for long, and stands again
-/// and again.
+/// One voter promises and then restarts. The other has long been partitioned from the leader and
+/// campaigns repeatedly.
 async fn restarted_voter() -> Seen {
     let mut scene = Scene::new(0, 0).await;
     let stands = &scene.others[0];
@@ -220,7 +221,7 @@ async fn restarted_voter() -> Seen {
     seen
 }
 
-/// The core of a voter does not remember what it has promised.
+/// openraft does not persist a voter's promise.
 #[tokio::test(start_paused = true)]
 async fn a_voter_that_restarts_keeps_its_promise() {
     let seen = restarted_voter().await;
@@ -248,7 +249,7 @@ async fn lease_reads_are_refused_where_they_are_off_and_on_followers() {
     assert!(refused.unwrap_err().to_string().contains("off"));
 }
 
-/// Check-quorum: what it would take could not be committed, and its clients would wait for nothing.
+/// Check-quorum: the leader could not commit the proposals, so its clients would wait in vain.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_its_majority_refuses_proposals_after_300_ms_and_goes_on_when_that_is_back()
  {
@@ -257,7 +258,7 @@ async fn a_leader_without_its_majority_refuses_proposals_after_300_ms_and_goes_o
     let is_followed = |node: &TestNode| node.handle().is_followed(MILLI * 300);
     assert!(is_followed(&scene.leader) && !is_followed(&scene.others[0]));
     scene.net.isolate(&scene.leader.name, &scene.names());
-    // sleep-ok: on a paused clock, the lease of the default settings and one heartbeat less than an election
+    // sleep-ok: on a paused clock, longer than the default lease but shorter than an election
     sleep(MILLI * 350).await;
     let asked = Instant::now();
     let refused = put(&scene.leader, "key", 2).await;
@@ -265,7 +266,7 @@ async fn a_leader_without_its_majority_refuses_proposals_after_300_ms_and_goes_o
     assert!(asked.elapsed() < MILLI, "{:?}", asked.elapsed());
     assert!(!is_followed(&scene.leader));
     scene.net.heal();
-    // sleep-ok: on a paused clock, the next heartbeat and its answer
+    // sleep-ok: on a paused clock, until the next heartbeat and its response
     sleep(MILLI * 80).await;
     put(&scene.leader, "key", 3).await.unwrap();
     assert!(is_followed(&scene.leader));

@@ -1,4 +1,4 @@
-//! Members come and go: learners, voters by joint consensus, a wiped node under a new Raft id.
+//! Membership changes: learners, voters by joint consensus, and a wiped node under a new Raft id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use rivven_core_types::{LogIndex, Proposer, RaftGroupId, RaftNodeId, Rng};
 use super::support::{DEADLINE, Net, TestNode, name};
 use crate::{KvCommand, NodeScope, RaftState, RaftStoreError};
 
-/// Nodes that have formed a group of the first `voters` of `names`.
+/// Starts a node for each name. The first `voters` of them form a group.
 async fn form(net: &Net, names: &[&str], voters: usize) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for name in names {
@@ -68,7 +68,7 @@ async fn a_group_grows_from_one_to_five_voters_and_shrinks_again() {
             .add_learner(learner.clone(), DEADLINE)
             .await
             .unwrap();
-        // Again is no change.
+        // Adding the learner again changes nothing.
         first.handle().add_learner(learner, DEADLINE).await.unwrap();
         holds(node, index, "early").await;
         let is_learner = |s: &crate::RaftStatus| s.state == RaftState::Learner;
@@ -91,7 +91,7 @@ async fn a_group_grows_from_one_to_five_voters_and_shrinks_again() {
     for node in &nodes {
         holds(node, index, "five").await;
     }
-    // Every learner can take over once it votes.
+    // A promoted learner can become the leader.
     first
         .handle()
         .transfer_leadership(&nodes[3].name)
@@ -112,7 +112,7 @@ async fn a_group_grows_from_one_to_five_voters_and_shrinks_again() {
     }
     let own = handle.remove_member(fourth.voter.raft_id, DEADLINE).await;
     assert!(matches!(own, Err(RaftStoreError::MembershipRefused(_))));
-    // Those that were removed hear nothing of it and disturb nobody.
+    // The removed nodes do not learn of their removal, but cannot disrupt the group.
     let term = handle.status().term;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(handle.status().term, term);
@@ -126,7 +126,7 @@ async fn a_wiped_voter_comes_back_as_another_member_and_nothing_is_lost() {
     for node in &nodes {
         holds(node, index, "kept").await;
     }
-    // Number 3 loses its disk.
+    // Node 3 loses its disk.
     let old = nodes.pop().unwrap();
     net.detach(&old.name);
     old.scope.crash();
@@ -151,7 +151,7 @@ async fn a_wiped_voter_comes_back_as_another_member_and_nothing_is_lost() {
     at.add_learner(learner.clone(), DEADLINE).await.unwrap();
     holds(&nodes[2], index, "kept").await;
     at.promote(learner.raft_id, DEADLINE).await.unwrap();
-    // One of the others dies for good: the new voter is needed for every commit now.
+    // Another voter dies permanently, so every commit needs the new voter.
     let leading = leader(&nodes).await.name.clone();
     let victim = nodes[..2].iter().position(|n| n.name != leading).unwrap();
     let dead = nodes.remove(victim);
@@ -175,7 +175,7 @@ async fn a_change_that_its_leader_left_half_way_is_finished_by_the_next_one() {
         at.handle().add_learner(learner, DEADLINE).await.unwrap();
         let index = put(at, "before").await;
         holds(&nodes[3], index, "before").await;
-        // The leader dies some time after it has begun to swap one voter.
+        // The leader dies shortly after it starts to replace one voter.
         let gone = nodes
             .iter()
             .position(|n| n.name != leading && n.name != name("n4"));

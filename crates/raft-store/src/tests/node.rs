@@ -1,4 +1,4 @@
-//! One node through its public face.
+//! A single node, through the public API.
 
 use std::time::Duration;
 
@@ -27,8 +27,7 @@ async fn standalone(vfs: &MemVfs) -> RaftNode {
     node
 }
 
-/// The public crate's cluster mode cannot start at all: it makes a directory where its database
-/// ought to be. Here both calls succeed, on a real disk, and again after a restart.
+/// A node in cluster mode opens and starts on a real disk, and again after a restart.
 #[tokio::test]
 async fn a_node_without_members_starts_and_awaits_them() {
     let dir = tempfile::tempdir().unwrap();
@@ -75,8 +74,7 @@ async fn members_alone_do_not_make_a_node_initialize_its_group() {
     assert!(!node.handle().is_initialized());
 }
 
-/// In the public crate a standalone node loses everything, and reads look at another state machine
-/// than the one that is written.
+/// Reads see the state machine that writes change, and its state survives a restart.
 #[tokio::test]
 async fn a_standalone_node_reads_its_writes_and_keeps_them() {
     let dir = tempfile::tempdir().unwrap();
@@ -129,7 +127,7 @@ async fn a_batch_is_appended_whole_in_its_order_or_not_at_all() {
     }
     assert_eq!(node.propose_batch(Vec::new()).await, Ok(Vec::new()));
 
-    // One command of it is too long, or there is no room for all of it.
+    // A batch is refused whole if one command is too long or the batch exceeds the in-flight limit.
     let too_long = Bytes::from(vec![0; rivven_core_types::limits::MAX_COMMAND_BYTES + 1]);
     let refused = node.propose_batch(vec![put("k", "x"), too_long]).await;
     assert!(
@@ -173,7 +171,7 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
         .unwrap();
     let hash = handle.state_hash().unwrap();
     node.shutdown().await;
-    // By the index in their names, the newest first.
+    // The snapshot files, newest first.
     let files = |vfs: &MemVfs| {
         let mut files = vfs.read_dir("/data/raft/snapshots".as_ref()).unwrap();
         files.sort_by_key(|path| {
@@ -193,7 +191,7 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
     assert_eq!(node.handle().state_hash().unwrap().1, hash.1);
     node.shutdown().await;
 
-    // The newest is damaged, or gone: the log is applied to the one before it.
+    // If the newest snapshot is corrupt or missing, the log is applied to the previous one.
     let mut vfs = vfs;
     for damage in [true, false] {
         vfs = vfs.restart_process();
@@ -214,7 +212,8 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
         }
     }
 
-    // The public crate would now start with an empty state over a purged log.
+    // With no valid snapshot the node must not start, since it would have an empty state and a
+    // purged log.
     let all = files(&vfs);
     for path in &all {
         vfs.flip_bit(path, 40, 3).unwrap();
@@ -291,11 +290,11 @@ async fn a_store_that_cannot_write_is_not_opened_again() {
     );
 }
 
-/// It ended the core, and the next one met the same full disk, until the node gave up.
+/// If the error stopped the core, each new core would hit the same full disk until the node failed.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_cannot_be_written_costs_nothing_but_the_snapshot() {
     use rivven_core_types::test_util::DiskFault;
-    // The second gives the finished file no name.
+    // The second fault makes the rename of the finished file fail.
     for (path, fault) in [
         ("raft/snapshots", DiskFault::Full),
         (".snap", DiskFault::FailWrite),

@@ -1,4 +1,4 @@
-//! Looking at stores that do not run, and the way back from a lost majority.
+//! Inspecting the store of a stopped node, and recovering from a lost quorum.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::{Identity, KvCommand, RaftState, RaftStoreError};
 
 const GROUP: RaftGroupId = RaftGroupId::METADATA;
 
-/// Three disks of a group that has written and purged, taken by a power loss.
+/// The three disks of a group that has written and purged entries, after a power loss.
 async fn disks() -> Vec<MemVfs> {
     disks_of(ClusterId::from_bytes([1; 16])).await
 }
@@ -99,7 +99,7 @@ async fn a_sound_store_is_described_and_a_damaged_one_is_named_and_neither_is_to
     let refused = force_single(&vfs, &at, GROUP);
     assert!(matches!(refused, Err(RaftStoreError::MembershipRefused(_))));
     disk.flip_bit(&snapshot.path, 40, 3).unwrap();
-    // Wherever a bit of the log flips: it is noticed, or it was of no use.
+    // A flipped bit in the log is either detected or in unused space.
     for file in ["log.redb", "log.journal"] {
         let path = at.join("raft").join(file);
         let length = vfs.read_file(&path, 1 << 30).unwrap().len();
@@ -135,8 +135,8 @@ async fn what_a_killed_node_wrote_last_is_seen_in_its_journal_and_stays_there() 
     assert_eq!(disk.digest(), before, "a look writes nothing");
 }
 
-/// The power went when a received snapshot was recorded and the log behind it not yet purged. openraft
-/// removes all that the snapshot covers when it starts.
+/// The power failed after a received snapshot was recorded and before the log was purged. At
+/// start-up, openraft removes every entry that the snapshot covers.
 #[tokio::test(start_paused = true)]
 async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
     let disk = disks().await.remove(1);
@@ -146,7 +146,7 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
     let covered = recorded.last.clone().unwrap().unwrap();
     let end = covered.index.get() - 5;
     assert!(before.first.get() < end);
-    // A membership that the snapshot's has replaced.
+    // The snapshot's membership supersedes this one.
     end_with_a_strangers_membership(&vfs, covered.term, end);
     let report = inspect(&vfs, &dir("n2"), GROUP).unwrap();
     assert_eq!(report.problems, Vec::<String>::new());
@@ -162,7 +162,7 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
     assert_eq!(node.handle().status().voters.len(), 1);
 }
 
-/// Has the log of node 2 end at `end` with a group of one that nobody has heard of.
+/// Makes the log of node 2 end at `end` with a membership whose only voter is unknown.
 fn end_with_a_strangers_membership(vfs: &Arc<dyn Vfs>, term: Term, end: u64) {
     let owner = Identity::read(vfs, &dir("n2")).unwrap().incarnation;
     let other = PeerNode {
@@ -286,7 +286,7 @@ async fn damage_to_the_snapshot_before_the_newest_is_named_and_does_not_bar_the_
     assert_eq!(leads_alone(disk, at).await.kv.len(), 400);
 }
 
-/// Names of snapshots are term and index, which two clusters may well have in common.
+/// Snapshot files are named by term and index, which can be equal in two clusters.
 #[tokio::test(start_paused = true)]
 async fn snapshots_from_the_backup_of_another_cluster_are_refused() {
     let theirs = ClusterId::from_bytes([2; 16]);

@@ -1,4 +1,4 @@
-//! What a follower answers to a snapshot is durable.
+//! A follower acknowledges a snapshot only when it is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -93,9 +93,9 @@ fn snapshot_file(header: &SnapshotHeader) -> Bytes {
     bytes.into()
 }
 
-/// openraft answers at once to a snapshot that is not ahead of what is committed here, even when
-/// that has not reached the disk. The leader books the answer as durable and never sends those
-/// entries again, so that after a power loss the follower would be stuck for ever.
+/// openraft responds immediately to a snapshot that is not ahead of the local commit index, even if
+/// those entries are not on disk. The leader takes the response as proof of durability and never
+/// resends them, so after a power loss the follower would be stuck.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_not_needed_is_confirmed_only_when_the_log_is_durable() {
     let node = TestNode::start(&Net::default(), "node-1", MemVfs::new(), |_, _| {})
@@ -161,9 +161,9 @@ fn a_planted_answer_before_the_barrier_loses_a_confirmed_snapshot() {
     std::panic::catch_unwind(lost).unwrap_err();
 }
 
-/// A snapshot that ends behind what was handed to the log but not synced yet: openraft books it as the newest
-/// write. Where assertions are on its core dies of that, and else its cursor goes back. Either way the node
-/// has a core soon, and everything that was sent to it.
+/// openraft records a snapshot as the newest write even if it ends before unsynced log entries.
+/// With debug assertions its core then panics; without, its cursor moves back. In both cases the
+/// node soon has a running core and every entry that it was sent.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry() {
     let (node, target) = follower().await;
@@ -203,7 +203,7 @@ async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry(
     assert_eq!(last, Some(LogIndex::new(25)));
 }
 
-/// Without assertions no core dies here.
+/// The core panics here only with debug assertions.
 #[cfg(debug_assertions)]
 #[test]
 fn a_planted_supervisor_that_trusts_the_running_state_leaves_the_node_without_a_core() {
@@ -268,8 +268,9 @@ async fn install(handle: RaftHandle, (message, file): (SnapshotMessage, Bytes)) 
     assert!(matches!(answer, SnapshotAnswer::Installed(_)), "{answer:?}");
 }
 
-/// The transport drops an answer with its connection or its deadline, at any of its steps, and the
-/// sender tries again at once: with the file that the first attempt is about to install.
+/// The transport can drop a handler's future at any await point, when the connection closes or the
+/// deadline passes. The sender then retries with the file that the first attempt is about to
+/// install.
 #[tokio::test(start_paused = true)]
 async fn a_sender_that_goes_while_its_snapshot_is_installed_spoils_nothing() {
     let mut gone_early = 0;
@@ -284,7 +285,7 @@ async fn a_sender_that_goes_while_its_snapshot_is_installed_spoils_nothing() {
         }
         drop(first);
         gone_early += u32::from(!is_done);
-        // The next attempt gets no further than its first bytes.
+        // The next attempt sends only its first bytes.
         let (message, file) = chunk(target, 18);
         let begun = send(
             node.handle(),
@@ -319,7 +320,7 @@ async fn snapshots_with_equal_transfer_ids_are_told_apart_by_what_they_cover() {
     let node = after_power_loss(node).await;
     assert_eq!(node.handle().status().applied, Some(LogIndex::new(20)));
 
-    // Nor does one go on where the other stopped.
+    // One transfer also does not resume at the other's offset.
     let (first, rest) = (chunk(target, 30), chunk(target, 31));
     let half = first.1.slice(..40);
     let answer = send(node.handle(), RpcKind::RAFT_SNAPSHOT, first.0, half).await;

@@ -1,4 +1,4 @@
-//! The store alone: what survives what.
+//! The store without a Raft core: what survives restarts, power losses and corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ async fn reopening_keeps_vote_log_and_committed() {
     );
 }
 
-/// The public crate starts one index too late, so that a conflicting entry survives.
+/// A truncation that started one index too late would keep a conflicting entry.
 #[tokio::test]
 async fn a_truncation_removes_the_conflicting_entry_durably() {
     let vfs = MemVfs::new();
@@ -174,7 +174,7 @@ async fn a_store_that_has_gone_is_reported_and_never_replaced() {
         matches!(error, RaftStoreError::StoreLost { .. }),
         "empty: {error}"
     );
-    // Another life's database under this identity.
+    // The database of another incarnation.
     vfs.remove_file(Path::new("/data/IDENTITY")).unwrap();
     vfs.write_file_atomically(path, &whole).unwrap();
     let other: Arc<dyn Vfs> = Arc::new(vfs.clone());
@@ -189,7 +189,7 @@ async fn a_store_that_has_gone_is_reported_and_never_replaced() {
 
 const JOURNAL: &str = "/data/raft/log.journal";
 
-/// A store that was killed after a vote, which is in its journal alone.
+/// A store that was killed after a vote, which is therefore only in its journal.
 async fn killed_after_a_vote(vfs: &MemVfs, vote: Vote) -> MemVfs {
     let store = open(vfs).await.unwrap();
     store.log.clone().save_vote(&vote).await.unwrap();
@@ -209,7 +209,7 @@ async fn a_journal_that_has_gone_or_is_another_ones_is_reported_and_never_replac
         assert!(text.contains("move the whole data directory away"));
         assert!(text.contains(JOURNAL), "{text}");
     }
-    // Of another life of the same node.
+    // The journal of another incarnation of the same node.
     let other = MemVfs::new();
     let shared: Arc<dyn Vfs> = Arc::new(other.clone());
     let dir = Path::new("/data");
@@ -226,7 +226,7 @@ async fn a_journal_that_has_gone_or_is_another_ones_is_reported_and_never_replac
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 7)));
 }
 
-/// Has the database say that it is of another format; returns of which it was.
+/// Overwrites the database's format version, and returns the old one.
 fn set_format(vfs: &MemVfs, format: u8) -> u8 {
     let file = vfs.open(Path::new(DATABASE), OpenMode::ReadWrite).unwrap();
     let db = redb::Database::builder()
@@ -237,7 +237,7 @@ fn set_format(vfs: &MemVfs, format: u8) -> u8 {
         let meta = TableDefinition::<(u32, &str), &[u8]>::new("meta");
         let mut meta = txn.open_table(meta).unwrap();
         let store = meta.get((0, "store")).unwrap().unwrap().value().to_vec();
-        // Behind the checksum and the version of the record.
+        // The format follows the record's checksum and version byte.
         let mut body = store[4..].to_vec();
         let before = std::mem::replace(&mut body[1], format);
         let context = crc32c::crc32c(b"\0\0\0\0store");
@@ -250,7 +250,7 @@ fn set_format(vfs: &MemVfs, format: u8) -> u8 {
     before
 }
 
-/// It had no journal, and snapshots of another layout.
+/// Format 1 had no journal and another snapshot layout.
 #[tokio::test]
 async fn a_database_of_format_1_is_refused_and_left_alone() {
     let vfs = MemVfs::new();
@@ -287,7 +287,7 @@ async fn a_database_of_format_2_is_opened_and_says_3_from_then_on() {
     );
 }
 
-/// Changes one byte of a record's value behind the store's back, with valid page checksums.
+/// Corrupts a record directly in redb, so that the page checksums stay valid.
 fn damage(vfs: &MemVfs, table: &str, pick: impl Fn(&str) -> bool) -> bool {
     let file = vfs.open(Path::new(DATABASE), OpenMode::ReadWrite).unwrap();
     let db = redb::Database::builder()
@@ -354,8 +354,8 @@ async fn a_second_opener_of_a_store_on_a_real_disk_is_refused() {
     crate::RaftNode::with_config(config).await.unwrap();
 }
 
-/// Every acknowledged write survives a power loss, wherever in a write it strikes; what follows it
-/// survives whole or not at all.
+/// Every acknowledged write survives a power loss at any point. A later write survives completely
+/// or not at all.
 #[tokio::test]
 async fn acknowledged_entries_and_votes_survive_power_loss() {
     for seed in 0..30 {
@@ -408,8 +408,8 @@ async fn acknowledged_entries_and_votes_survive_power_loss() {
                 let committed = LogId::new_term_index(term, end - 1);
                 log.save_committed(Some(committed)).await.unwrap();
             }
-            // One more write that is cut short: before the writer took it, or between its writes
-            // and its fsync, so that any part of them may be on the disk.
+            // Interrupt one more write, either before the writer takes it or before its fsync. Any
+            // part of it may then be on disk.
             if rng.below(2) == 0 {
                 vfs.inject("raft/log", DiskFault::FailSync);
             }
@@ -431,8 +431,7 @@ async fn acknowledged_entries_and_votes_survive_power_loss() {
     }
 }
 
-/// An operation that its asker gave up before there was room for it is nobody's, and no sign of a disk
-/// that stands still.
+/// An operation that was cancelled before it entered the queue must not count as a stalled disk.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_was_given_up_in_front_of_a_full_queue_is_not_waited_for() {
     let mut context = context(&MemVfs::new()).unwrap();
@@ -460,7 +459,7 @@ async fn a_snapshot_that_cannot_be_read_now_is_not_one_that_this_build_does_not_
         bytes: 100,
     };
     let meta = SnapshotMeta::default();
-    // As when no file can be opened.
+    // The file cannot be opened, as when file descriptors run out.
     let unread = machine.install_snapshot(&meta, snapshot.clone()).await;
     assert!(unread.is_err());
     assert_eq!(machine.stopped(), None, "the next core may try again");

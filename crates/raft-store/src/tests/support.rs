@@ -1,4 +1,4 @@
-//! What the tests share: simulated nodes and the network between them.
+//! Shared fixtures: simulated nodes and the network between them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,27 +49,27 @@ pub(super) fn options(vfs: &MemVfs, seed: u64) -> RaftNodeOptions {
 
 type Key = (NodeName, NodeName);
 
-/// An in-memory network: who can reach whom, and with which handler.
+/// An in-memory network with each node's handler and the blocked links.
 #[derive(Clone, Default)]
 pub(super) struct Net {
     handlers: Arc<Mutex<BTreeMap<NodeName, (RaftHandle, NodeScope)>>>,
     cut: Arc<Mutex<std::collections::BTreeSet<Key>>>,
     seed: u64,
     installed: Arc<AtomicU64>,
-    /// Every so many snapshot chunks one is lost, and as many answers; 0 loses none.
+    /// Drops every n-th snapshot message, counting chunks and responses; 0 drops none.
     pub(super) lose_chunks: Arc<AtomicU64>,
-    /// Whether the connection breaks over which a voter watches its leader, whenever it asks.
+    /// Whether every leader watch request fails with a lost connection.
     pub(super) lose_watches: Arc<AtomicBool>,
     chunks: Arc<AtomicU64>,
     chaos: Option<Arc<Mutex<Chaos>>>,
 }
 
-/// What a disturbed network does, and what it has seen.
+/// The random faults of a network, and its trace.
 struct Chaos {
     rng: Rng,
     start: Instant,
     calm: bool,
-    /// A running hash, as of each event.
+    /// The running hash after each event.
     trace: Vec<u64>,
     leaders: BTreeMap<u64, u64>,
 }
@@ -100,7 +100,7 @@ impl Chaos {
         self.trace.push(hash);
     }
 
-    /// One leader per term, seen at the sender of every AppendEntries.
+    /// Checks on every AppendEntries request that its term has only one leader.
     fn check_leader(&mut self, request: &RpcRequest) {
         if request.kind == RpcKind::RAFT_APPEND {
             let vote = decode_request::<AppendMessage>(request).unwrap().vote;
@@ -111,7 +111,7 @@ impl Chaos {
 }
 
 impl Net {
-    /// A network that delays, reorders and loses messages as its seed says, and records them.
+    /// A network that delays, reorders and drops messages according to `seed`, and records them.
     pub(super) fn disturbed(seed: u64) -> Self {
         let chaos = Chaos {
             rng: Rng::new(seed),
@@ -127,23 +127,23 @@ impl Net {
         }
     }
 
-    /// How many snapshots were sent to the last chunk and installed.
+    /// How many snapshots were transferred completely and installed.
     pub(super) fn installed(&self) -> u64 {
         self.installed.load(Ordering::Relaxed)
     }
 
-    /// How many snapshot chunks and answers to them were on the way.
+    /// How many snapshot chunks and responses to them were sent.
     pub(super) fn chunks(&self) -> u64 {
         self.chunks.load(Ordering::Relaxed)
     }
 
-    /// From now on nothing is lost.
+    /// Stops dropping messages and heals all partitions.
     pub(super) fn calm(&self) {
         guard(self.chaos.as_ref().unwrap()).calm = true;
         self.heal();
     }
 
-    /// The running hash as of each event, and the number of terms that had a leader.
+    /// The running hash after each event, and the number of terms that had a leader.
     pub(super) fn trace(&self) -> (Vec<u64>, usize) {
         let chaos = guard(self.chaos.as_ref().unwrap());
         (chaos.trace.clone(), chaos.leaders.len())
@@ -157,7 +157,7 @@ impl Net {
         guard(&self.cut).contains(&(from.clone(), to.clone()))
     }
 
-    /// One hop: its latency, or nothing when the message is lost.
+    /// Waits for the latency of one message. Returns `None` if the message is lost.
     async fn hop(&self, kind: u64, way: (&NodeName, &NodeName), parts: [&[u8]; 2]) -> Option<()> {
         let (from, to) = way;
         let snapshot = u64::from(RpcKind::RAFT_SNAPSHOT.0);
@@ -194,7 +194,7 @@ impl Net {
         guard(&self.cut).extend(both);
     }
 
-    /// Nothing that `node` sends arrives at the others, while it still hears them.
+    /// Drops the messages from `node` to `others`, but not those in the other direction.
     pub(super) fn mute(&self, node: &NodeName, others: &[NodeName]) {
         guard(&self.cut).extend(others.iter().map(|o| (node.clone(), o.clone())));
     }
@@ -248,7 +248,7 @@ impl PeerRpc for Port {
                 return Err(lost());
             }
             let waited = request.deadline;
-            // The message outlives its sender, and dies with its receiver.
+            // The request keeps running if its sender dies, and stops if its receiver dies.
             let answer = scope.spawn(async move {
                 match handler.handle(&identity, request) {
                     Reply::Now(answer) => answer,
@@ -259,7 +259,8 @@ impl PeerRpc for Port {
                 peer: peer.clone(),
                 waited,
             };
-            // A process that is killed has its connections closed; a machine without power closes nothing.
+            // The kernel closes the connections of a killed process. After a power loss nothing
+            // closes them.
             let answer = answer.await.map_err(|_| {
                 if guard(&net.handlers).contains_key(&peer) {
                     lost()
@@ -300,7 +301,7 @@ impl TestNode {
         Self::start_as(net, node, vfs, NodeScope::new(seed), edit).await
     }
 
-    /// Starts a node in a given life.
+    /// Starts a node in the given process instance.
     pub(super) async fn start_as(
         net: &Net,
         node: &str,
@@ -311,7 +312,7 @@ impl TestNode {
         Self::start_machine(net, node, vfs, scope, edit, |kv| Box::new(kv)).await
     }
 
-    /// Starts a node whose state machine is made of the built-in one.
+    /// Starts a node whose state machine wraps the built-in one.
     pub(super) async fn start_machine(
         net: &Net,
         node: &str,

@@ -1,4 +1,4 @@
-//! Nodes of two versions in one group: an entry that one of them does not understand.
+//! Mixed versions: entries and snapshots that a build does not understand.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -76,8 +76,7 @@ async fn start(
     TestNode::start_machine(net, name, vfs, scope, |_, _| {}, wrap).await
 }
 
-/// A skipped or refused entry would leave this node's state different from the others' for ever,
-/// with nobody the wiser.
+/// Skipping or rejecting the entry would make this node's state diverge silently.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_understand_a_committed_entry_stops_and_goes_on_once_it_does() {
     let net = Net::default();
@@ -127,7 +126,7 @@ async fn a_node_that_does_not_understand_a_committed_entry_stops_and_goes_on_onc
     old.scope.crash();
     let vfs = old.vfs.clone();
     drop(old);
-    // The same build again: it says the same, and changes nothing.
+    // A restart of the same build fails with the same error.
     let again = start(&net, "n3", vfs.clone(), false).await;
     let reason = match again {
         Err(error) => error.to_string(),
@@ -168,7 +167,7 @@ async fn a_leader_does_not_propose_what_it_does_not_understand() {
     assert_eq!(handle.status().state, RaftState::Leader);
 }
 
-/// A build that fails to restore every image but its first.
+/// A build that can restore only its initial state.
 struct Refusing {
     inner: KvStateMachine,
     failure: fn() -> RestoreError,
@@ -198,7 +197,8 @@ impl StateMachine for Refusing {
     }
 }
 
-/// Taken for damaged, the newest snapshot would be given up for the one before and removed.
+/// If the newest snapshot were treated as corrupt, the node would fall back to the previous one and
+/// remove it.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_of_a_later_version_is_kept_for_the_build_that_understands_it() {
     let refused = refusal_of_the_newest(|| RestoreError::Unsupported("level 2".to_owned())).await;
@@ -218,7 +218,7 @@ async fn a_snapshot_whose_image_cannot_be_read_now_is_kept() {
     );
 }
 
-/// A node alone, whose build may fail to restore images.
+/// Starts a single node. With `failure`, its build fails to restore snapshots.
 async fn build(
     vfs: MemVfs,
     failure: Option<fn() -> RestoreError>,
@@ -243,7 +243,7 @@ fn files(vfs: &MemVfs) -> Vec<std::path::PathBuf> {
     files
 }
 
-/// The disk of a node that has stopped in order and has two snapshots, and its state's hash.
+/// The disk of a cleanly stopped node with two snapshots, and its state's hash.
 async fn two_snapshots() -> (MemVfs, u64) {
     let vfs = MemVfs::new();
     let mut node = build(vfs.clone(), None).await.unwrap();
@@ -265,8 +265,8 @@ async fn two_snapshots() -> (MemVfs, u64) {
     (vfs.restart_process(), hash)
 }
 
-/// Starts a node with two snapshots under a build that fails to restore them; returns what it says. It must
-/// change nothing.
+/// Starts a node with two snapshots under a build that fails to restore them. Checks that nothing
+/// changes, and returns the error.
 async fn refusal_of_the_newest(failure: fn() -> RestoreError) -> RaftStoreError {
     let (vfs, hash) = two_snapshots().await;
     let before = files(&vfs);
@@ -283,7 +283,7 @@ async fn refusal_of_the_newest(failure: fn() -> RestoreError) -> RaftStoreError 
     refused
 }
 
-/// As a build without the feature `compression` finds what one with it has written.
+/// This happens when a build without the `compression` feature reads a compressed snapshot.
 #[tokio::test(start_paused = true)]
 async fn snapshots_of_an_unknown_codec_are_kept_for_the_build_that_reads_them() {
     let (vfs, hash) = two_snapshots().await;

@@ -1,5 +1,5 @@
-//! The limit: tokio's sockets alone, with messages of known length, no frames, no calls, no answers to
-//! match.
+//! The baseline: bare tokio sockets with fixed-length messages, without framing or matching of
+//! responses.
 
 use std::time::Instant;
 
@@ -18,13 +18,13 @@ const CHUNK: usize = 64 * 1024;
 const ECHO: u8 = 0;
 const SINK: u8 = 1;
 
-/// What the machine gives.
+/// The baseline figures of this machine.
 pub(crate) struct Limits {
     /// Requests per second by window.
     pub(crate) echo: [f64; 3],
     /// MB/s.
     pub(crate) bulk: f64,
-    /// Calls per second over tonic by window, if it was asked for.
+    /// Calls per second over tonic by window, if a comparison was requested.
     pub(crate) tonic: Option<[f64; 3]>,
 }
 

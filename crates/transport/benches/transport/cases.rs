@@ -74,7 +74,7 @@ impl Pair {
         pair
     }
 
-    /// Calls with `window` in flight for `length`; the microseconds of each.
+    /// Makes calls for `length` with `window` in flight. Returns their latencies in microseconds.
     fn flood(
         &self,
         kind: RpcKind,
@@ -114,7 +114,7 @@ impl Pair {
         (times, began.elapsed())
     }
 
-    /// Calls on the control lane one by one while the bulk lane is as full as it gets.
+    /// Makes sequential calls on the control lane while the bulk lane is saturated.
     fn heartbeat(&self, length: Duration) -> (Vec<u64>, f64) {
         let done = Arc::new(AtomicBool::new(false));
         let beat = {
@@ -279,7 +279,7 @@ impl Bench {
         figure("bulk beside it", median(&mut bulk), "MB/s", None).print();
     }
 
-    /// What a connection costs the accepting side while nothing happens on it.
+    /// Measures what an idle connection costs the server.
     fn idles(&self, mode: Mode, files: Option<&Path>) {
         const CLIENTS: u32 = 100;
         let case = format!("{} idle connection", mode.name());
@@ -300,8 +300,8 @@ impl Bench {
                 client
             })
             .collect();
-        // A ping's time and more: what an idle connection gives back it has given back.
-        // sleep-ok: there is no other sign of it
+        // Wait longer than a ping interval, so that idle connections have freed their buffers.
+        // sleep-ok: nothing else signals that.
         let rest = async { tokio::time::sleep(Duration::from_secs(3)).await };
         pair.runtimes.control.block_on(rest);
         let each = (pair.server.memory() - before) / (3.0 * f64::from(CLIENTS));
@@ -317,7 +317,7 @@ impl Bench {
         .print();
     }
 
-    /// Connections by address: dialled, shaken hands on, called over, closed.
+    /// Measures calls by address. Each one dials, runs the handshake, calls and closes.
     fn connects(&self, mode: Mode, files: Option<&Path>) {
         let case = format!("{} connect and first call", mode.name());
         if !self.wants(&case) {

@@ -1,4 +1,4 @@
-//! What many runs come to.
+//! Helpers for reporting the measurements.
 
 /// The middle of some measurements.
 pub(crate) fn median(values: &mut [f64]) -> f64 {
@@ -21,7 +21,7 @@ pub(crate) fn quantile(times: &[u64], share: f64) -> f64 {
         .map_or(0.0, |t| *t as f64)
 }
 
-/// What the figures were measured on.
+/// Prints the machine's processor, cores and load.
 pub(crate) fn machine() {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find(|line| line.starts_with("model name"));

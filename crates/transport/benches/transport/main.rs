@@ -1,8 +1,9 @@
-//! Figures of the transport between two processes on one host.
+//! Benchmarks the transport between two processes on one host.
 //!
-//! The client is this process; the server is another one, started from the same program. Both run what
-//! a node runs: the control and rpc lanes on a runtime of one thread, the bulk lane on another runtime.
-//! Arguments: a part of a case's name to run those alone; `--secs N` per measurement.
+//! This process is the client, and it starts the same program as the server. Like a node, both run
+//! the control and RPC lanes on a single-threaded runtime and the bulk lane on another.
+//!
+//! Arguments: part of a case's name, to run only matching cases; `--secs N` per measurement.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -33,7 +34,7 @@ fn main() {
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         match word.as_str() {
-            // What cargo and the front door add.
+            // Arguments that cargo and `cargo xtask bench` add.
             "--bench" | "--compare" => {}
             "--secs" => secs = words.next().unwrap().parse().unwrap(),
             _ => wanted = word,

@@ -1,4 +1,4 @@
-//! What is measured: a carrier with its security.
+//! The measured combinations of protocol and security.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -63,7 +63,7 @@ impl Mode {
         Some(dir)
     }
 
-    /// Binds what a node would.
+    /// Binds a transport as a node would.
     pub(crate) async fn bind(
         self,
         node: &str,

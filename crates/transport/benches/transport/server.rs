@@ -1,4 +1,4 @@
-//! The other process.
+//! The server process.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -15,11 +15,11 @@ use tokio::runtime::{Builder, Runtime};
 use crate::bare;
 use crate::mode::Mode;
 
-/// Answers at once with what it was sent.
+/// Echoes the request immediately.
 pub(crate) const ECHO: RpcKind = RpcKind(0x7001);
-/// The same from a task.
+/// Echoes the request from a task.
 pub(crate) const ECHO_SPAWNED: RpcKind = RpcKind(0x7002);
-/// Takes a body and answers with nothing.
+/// Takes a body and returns an empty response.
 pub(crate) const SINK: RpcKind = RpcKind(0x7003);
 
 struct Handler;
@@ -85,7 +85,7 @@ pub(crate) fn run(mode: &str, files: Option<&str>) {
     wait_for_end();
 }
 
-/// The parent closes our standard input when it is done, or dead.
+/// Waits until standard input closes, which means that the parent has finished or died.
 pub(crate) fn wait_for_end() {
     std::io::stdout().flush().unwrap();
     let mut line = String::new();
@@ -123,8 +123,8 @@ impl Server {
         }
     }
 
-    /// Processor time that this process and the server have used, in seconds. Unlike a rate it says
-    /// the same on a busy machine.
+    /// CPU time that this process and the server have used, in seconds. Unlike a rate, it hardly
+    /// depends on the machine's load.
     pub(crate) fn cpu(&self) -> f64 {
         cpu_of("self") + cpu_of(&self.child.id().to_string())
     }
@@ -143,7 +143,7 @@ impl Server {
 }
 
 fn cpu_of(process: &str) -> f64 {
-    // Nanoseconds on the processor; the threads of a process one by one.
+    // Sum the CPU nanoseconds of the process's threads.
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let spent = tasks.flatten().map(|task| {
         let text = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();

@@ -9,11 +9,11 @@ use rivven_core_types::test_util::Figure;
 use crate::cases::{Bench, WINDOWS};
 use crate::figures::median;
 
-/// Where `cargo xtask bench transport --compare` says that the program is.
+/// The variable in which `cargo xtask bench transport --compare` passes the program's path.
 const PEER: &str = "RIVVEN_TONIC_PEER";
 
-/// Calls of 64 bytes per second by window, of the better of one thread per side and one per processor;
-/// `None` without the program.
+/// Calls of 64 bytes per second by window, with one thread per side or one per processor, whichever
+/// is faster. `None` if the program is not available.
 pub(crate) fn measure(bench: &Bench) -> Option<[f64; 3]> {
     let peer = std::env::var_os(PEER)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

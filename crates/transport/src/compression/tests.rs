@@ -21,7 +21,8 @@ fn what_does_not_shrink_is_left_alone() {
 
 #[test]
 fn a_bomb_is_refused_from_its_declaration() {
-    // 16 MiB of nothing in some hundred bytes. We would not send it so ourselves.
+    // 16 MiB of zeros compress to a few hundred bytes. The transport itself never sends such a
+    // ratio.
     let nothing = Bytes::from(vec![0; MAX]);
     assert!(compress(&nothing).is_none());
     let mut bomb = u32::try_from(MAX).unwrap().to_be_bytes().to_vec();
@@ -38,7 +39,7 @@ fn a_bomb_is_refused_from_its_declaration() {
         Err(FrameError::TooLong { .. })
     ));
     assert!(declared_length(&bomb[..3], MAX).is_err());
-    // Declares less than comes out: no more than that is allocated, and it is an error.
+    // The declared length is too small: decoding fails and allocates no more than was declared.
     let mut liar = bomb.clone();
     liar[..4].copy_from_slice(&5000u32.to_be_bytes());
     assert_eq!(declared_length(&liar, MAX), Ok(5000));

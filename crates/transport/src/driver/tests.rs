@@ -1,4 +1,4 @@
-//! Scenarios over real loopback sockets. Every wait has a deadline; ports are chosen by the kernel.
+//! Tests over real loopback sockets. Every wait has a deadline, and the kernel chooses the ports.
 
 mod builder;
 mod calls;

@@ -207,7 +207,7 @@ fn a_proof_sent_back_to_its_sender_proves_nothing() {
         let (local, lane) = (local("a", None), Lane::Rpc);
         Initiator::start(local, shared("s"), None, expected, lane, &entropy).unwrap()
     };
-    // Whoever a dials knows no secret, and has only what a says.
+    // The peer that a dials does not know the secret. It can only reflect a's messages.
     let (mut a, _) = dial();
     let challenge = encode(&HandshakeMessage::Challenge {
         version: MAX_VERSION,
@@ -229,7 +229,7 @@ fn a_proof_sent_back_to_its_sender_proves_nothing() {
     let welcome = encode(&HandshakeMessage::Welcome(Welcome { claim, proof })).unwrap();
     let refusal = HandshakeError::Refused(HandshakeRefusal::Authentication);
     assert_eq!(a.receive(&welcome).unwrap_err(), refusal);
-    // Nor does it help to hand on everything to a's own listener: a wanted b.
+    // Relaying the messages to a's own listener fails too, because a expects b.
     let (mut a, hello) = dial();
     let mut listener = Responder::new(local("a", None), shared("s"), None);
     let ResponderStep::Send(challenge) = listener.receive(&hello, &entropy).unwrap() else {

@@ -49,7 +49,7 @@ fn request(millis: u64) -> RpcRequest {
     }
 }
 
-/// Hosts a and b with their sockets; b counts what it is asked.
+/// Hosts a and b with their sockets. b counts its requests.
 struct Pair {
     network: MemoryNetwork,
     a: MemoryHost,
@@ -144,11 +144,12 @@ async fn a_killed_host_reaches_nobody_and_its_successor_is_another() {
     assert!(matches!(call().await, Err(RpcError::Unreachable { .. })));
 }
 
-/// Sends 500 numbered datagrams in bad weather; what arrives, in its order.
+/// Sends 500 numbered datagrams over a faulty network, and returns their numbers in arrival order.
 async fn in_bad_weather(seed: u64) -> Vec<u16> {
     let pair = pair(seed);
     pair.network.set_weather(Weather {
-        // Timers go by milliseconds: latencies must differ by more to reorder.
+        // Timers have millisecond resolution, so latencies must differ by more to reorder
+        // datagrams.
         latency_spread_micros: 50_000,
         lost_datagrams: 100,
         doubled_datagrams: 100,
@@ -229,7 +230,7 @@ async fn a_paused_host_neither_answers_nor_hears_until_it_goes_on() {
     let (length, from) = pair.sockets[1].recv_from(&mut buffer).await.unwrap();
     assert_eq!((&buffer[..length], from), (&b"late"[..], at(1)));
     asked.await.unwrap().unwrap();
-    // a serves nobody, which b learns only now.
+    // a has no handler, which b learns only after it resumes.
     let refused = asks.await.unwrap();
     assert!(
         matches!(refused, Err(RpcError::Unreachable { .. })),
@@ -237,7 +238,7 @@ async fn a_paused_host_neither_answers_nor_hears_until_it_goes_on() {
     );
     assert!(began.elapsed() < Duration::from_secs(21));
 
-    // Whoever is started at the address is not the one that was stopped.
+    // A new host at the same address does not inherit the pause.
     pair.network.pause(at(2));
     let asked = tokio::spawn(a.call(&name("b"), request(1_000)));
     tokio::task::yield_now().await;

@@ -16,7 +16,7 @@ const UNKNOWN: u8 = if cfg!(feature = "compression") {
     ZSTD
 };
 
-/// Puts a snapshot in the place of another one, with the same header and an image of no known codec.
+/// Overwrites a snapshot with one that has the same header and an image of an unknown codec.
 pub(crate) fn store_with_an_unknown_codec(vfs: &MemVfs, path: &Path) {
     let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let dir = SnapshotDir::existing(vfs, Path::new("/data"), RaftGroupId::METADATA, MAX);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A leader whose disk hangs goes on sending heartbeats, so that nobody would replace it.
+/// A leader with a stalled disk still sends heartbeats, so no follower would start an election.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_stalls_hands_over_within_two_seconds_and_loses_nothing() {
     const STALL: std::time::Duration = std::time::Duration::from_secs(20);
@@ -34,8 +34,8 @@ fn a_planted_ack_of_a_core_that_has_panicked_loses_a_write() {
     std::panic::catch_unwind(lost).unwrap_err();
 }
 
-/// openraft has an open fault that panics the core of a busy leader (its ticket 2116), and there may be
-/// others: each costs less than a second, and nothing that was acknowledged.
+/// A bug in openraft can panic the core of a busy leader (its issue 2116), and there may be others.
+/// Each panic must cost less than a second and no acknowledged write.
 #[tokio::test(start_paused = true)]
 async fn ticket_2116_twenty_panics_of_leaders_under_load_cost_less_than_a_second_each_and_no_write()
 {
@@ -113,7 +113,7 @@ async fn when_the_leaders_process_ends_another_leads_as_soon_as_its_lease_is_ove
     }
 }
 
-/// Only its lease says whether a leader lives.
+/// A broken connection does not depose a leader whose lease holds.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_lives_goes_on_however_often_connections_to_it_break() {
     let mut cluster = Cluster::form(|_, _| {}).await;

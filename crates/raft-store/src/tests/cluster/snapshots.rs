@@ -8,7 +8,7 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
         config.snapshot_threshold = 20;
         options.limits.logs_kept_behind_snapshot = 5;
         options.limits.snapshot_chunk_bytes = 100;
-        // A chunk in 20 ms.
+        // One chunk per 20 ms.
         options.limits.snapshot_bytes_per_second = 5_000;
         options.limits.purge_batch_entries = 10;
     })
@@ -21,8 +21,8 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
         .unwrap()
         .clone();
     let vfs = cluster.power_loss(&away, 3).await;
-    // More than a purge batch beyond what is kept, so that the log that it needs is gone. The one who
-    // replicates to it holds its own purge back: the other survivor must be the leader.
+    // Write enough that the entries which the stopped node needs are purged. A leader that
+    // replicates to that node delays its own purge, so the other follower must become the leader.
     cluster.write(&leader, 700).await;
     let other = cluster
         .nodes
@@ -48,7 +48,7 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
     );
     cluster.write(&other, 5).await;
     assert!(cluster.net.installed() > 0, "it was not sent a snapshot");
-    // Each is counted with its answer.
+    // The counter includes each chunk's response.
     let chunks = u128::from(cluster.net.chunks() - before) / 2;
     let took = began.elapsed();
     assert!(
@@ -57,14 +57,14 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
     );
     cluster.restart(&leader, old_leader).await;
     cluster.check().await;
-    // What it got is durable.
+    // The received snapshot is durable.
     let vfs = cluster.power_loss(&away, 4).await;
     cluster.restart(&away, vfs).await;
     cluster.check().await;
 }
 
-/// One lost chunk costs one chunk, not the transfer; and while a follower is away the log is purged all
-/// the same, or it would grow without end.
+/// The log is purged while a follower is unreachable, or it would grow without bound. In the
+/// transfer that follows, a lost chunk is resent without restarting the transfer.
 #[tokio::test(start_paused = true)]
 async fn the_log_is_purged_while_a_follower_is_away_and_a_lossy_transfer_brings_it_back() {
     let mut cluster = Cluster::form(|config, options| {
@@ -107,8 +107,8 @@ async fn the_log_is_purged_while_a_follower_is_away_and_a_lossy_transfer_brings_
     );
 }
 
-/// The damage was found by whoever it was sent to, and it was sent again for ever: nobody that needed a snapshot
-/// could catch up.
+/// The receiver detects the corruption. If the leader kept sending the same file, no follower that
+/// needs a snapshot could catch up.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_snapshot_is_damaged_writes_another_one() {
     let mut cluster = Cluster::form(|config, options| {
@@ -135,7 +135,7 @@ async fn a_leader_whose_snapshot_is_damaged_writes_another_one() {
     assert!(cluster.net.installed() > 0, "it was not sent a snapshot");
 }
 
-/// A hundred thousand of them may be gigabytes.
+/// The default of 100,000 kept entries could take gigabytes.
 #[tokio::test(start_paused = true)]
 async fn of_long_entries_fewer_are_kept_behind_a_snapshot() {
     let mut cluster = Cluster::form(|config, options| {

@@ -39,7 +39,7 @@ async fn answers_come_back_out_of_order_and_each_to_its_caller() {
 async fn a_request_is_dropped_at_its_deadline_and_when_its_caller_gives_up() {
     let (a, b) = (node("a").await, node("b").await);
     a.knows(&b, "b");
-    // The time counts from the first call on, which must not spend it on dialling.
+    // Connect first, so that the dial does not use up the deadline of the next call.
     let dialled = a.call("b", request(ECHO, Lane::Bulk, b"")).await;
     assert!(dialled.is_ok(), "{dialled:?}");
     let mut hasty = request(GATED, Lane::Bulk, b"");
@@ -88,7 +88,8 @@ async fn the_control_lane_answers_while_the_bulk_lane_is_stuffed() {
     settings.limits.max_in_flight_requests = 4;
     let (a, b) = (node("a").await, start(settings).await);
     a.knows(&b, "b");
-    // More than the peer takes at once, and more bytes than the sockets hold: it stops reading.
+    // The requests exceed the peer's in-flight limit and the socket buffers, so the peer stops
+    // reading.
     let stuffed: Vec<_> = (0..24)
         .map(|_| {
             let mut bulk = request(GATED, Lane::Bulk, b"");
@@ -166,7 +167,7 @@ async fn a_handler_that_cannot_answer_says_so_before_the_deadline() {
     let kind = RpcKind(0x7fff);
     let outcome = a.call("b", request(kind, Lane::Rpc, b"")).await;
     assert_eq!(outcome.unwrap_err(), RpcError::UnknownKind { kind });
-    // None of it costs the connection.
+    // The connection survives all of these failures.
     a.call("b", request(ECHO, Lane::Control, b""))
         .await
         .unwrap();

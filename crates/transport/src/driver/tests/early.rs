@@ -1,4 +1,4 @@
-//! Calls in QUIC's early data.
+//! Requests in QUIC's 0-RTT data.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ use crate::tls::{TlsBundle, TlsConfig};
 
 const PROBE: RpcKind = RpcKind::MEMBER_PROBE;
 
-/// A node on QUIC alone whose unused connections close soon.
+/// A QUIC-only node with a short idle timeout.
 async fn quic(node: &str, tls: &TlsConfig, early_data: bool, listen: Option<SocketAddr>) -> Node {
     let tls = tls.clone().for_node(name(node));
     let mut settings = config(node, Security::MutualTls(tls));
@@ -46,12 +46,12 @@ async fn quic(node: &str, tls: &TlsConfig, early_data: bool, listen: Option<Sock
     Node { transport, handler }
 }
 
-/// A path that records what goes to the server, and can keep back what comes from it.
+/// A UDP relay that records the client's datagrams and can withhold the server's.
 struct Path {
     address: SocketAddr,
     keep_back: watch::Sender<bool>,
     recorded: Arc<Mutex<Vec<Vec<u8>>>>,
-    /// Datagrams of the server, delivered or kept back.
+    /// The number of datagrams from the server, delivered or withheld.
     answered: Arc<AtomicUsize>,
 }
 
@@ -81,7 +81,7 @@ impl Path {
                         drop(back.send(&up[..length]).await);
                     }
                     received = back.recv(&mut down) => {
-                        // An error: nobody is there now.
+                        // An error means that the server is not listening at the moment.
                         let Ok(length) = received else { continue };
                         answered.fetch_add(1, Ordering::SeqCst);
                         late.push(down[..length].to_vec());
@@ -104,8 +104,8 @@ impl Path {
         self.recorded.lock().unwrap().clear();
     }
 
-    /// Sends everything again, from another address, until the server answers as to a new connection: it
-    /// drops what belongs to one that it still knows.
+    /// Replays the recorded datagrams from another address until the server treats them as a new
+    /// connection. The server drops datagrams of a connection that it still knows.
     async fn replay(&self, server: SocketAddr) {
         let recorded = self.recorded.lock().unwrap().clone();
         assert!(!recorded.is_empty());
@@ -126,7 +126,8 @@ fn probes(node: &Node) -> usize {
     node.handler.probed.load(Ordering::SeqCst)
 }
 
-/// Calls until `a` has closed its unused connection to `b`, which it then knows.
+/// Calls `b`, then waits until `a` has closed the idle connection. `a` then has a session to
+/// resume.
 async fn meet_and_part(a: &Node, path: &Path) {
     a.transport.add_peer(name("b"), Address::from(path.address));
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
@@ -144,7 +145,8 @@ async fn the_first_call_of_a_reconnection_goes_early_if_it_only_asks() {
     );
     let path = Path::to(b.transport.local_addr()).await;
     meet_and_part(&a, &path).await;
-    // Without a word from the server there is no handshake: what is run came early.
+    // The handshake cannot finish without the server's datagrams, so any request that runs was
+    // early data.
     path.keep_back.send_replace(true);
     let transport = a.transport.clone();
     let call =
@@ -153,10 +155,10 @@ async fn the_first_call_of_a_reconnection_goes_early_if_it_only_asks() {
     eventually(async || probes(&b), |run| *run == 1).await;
     path.keep_back.send_replace(false);
     assert_eq!(&within(call).await.unwrap().unwrap().meta[..], b"?");
-    // The lane has followed on the same connection; what is not for early data takes it.
+    // The lane was opened on the same connection, and requests that may not be early use it.
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     assert_eq!(probes(&b), 1);
-    // What is recorded of all that is worth nothing: its session has served.
+    // A replay runs nothing, because the session ticket has been used.
     path.replay(b.transport.local_addr()).await;
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     assert_eq!(probes(&b), 1);
@@ -209,7 +211,7 @@ async fn a_server_that_has_forgotten_the_session_is_called_after_the_handshake()
     assert_eq!(probes(&b), 1, "run once, though it was sent early before");
 }
 
-/// A member with its own ideas.
+/// A QUIC client with a valid certificate that can violate the protocol.
 struct Member {
     endpoint: quinn::Endpoint,
     known: Acquaintances,
@@ -248,8 +250,8 @@ impl Member {
         }
     }
 
-    /// What the server answers to a first message and a request behind it; `None`: it hangs up, or goes on
-    /// with the handshake of a lane.
+    /// Sends a first message and a request, and returns the server's response. `None` if the server
+    /// closes the stream or continues with the handshake of a lane.
     async fn ask(connection: &quinn::Connection, first: &Bytes, kind: RpcKind) -> Option<Frame> {
         let (mut send, mut receive) = within(connection.open_bi()).await.unwrap();
         let mut batch = WriteBatch::default();
@@ -285,7 +287,7 @@ impl Member {
         let (connection, accepted) = self.dial().into_0rtt().expect("a session to resume");
         let heard = Self::ask(&connection, &first, kind).await;
         assert!(within(accepted).await, "early data was not taken at all");
-        // One more answer: before it comes a session for the next time.
+        // Make one more request. A new session ticket arrives before its response.
         let (claim, kind) = Self::early(ECHO);
         Self::ask(&connection, &claim, kind).await.unwrap();
         connection.close(0u32.into(), b"");
@@ -301,7 +303,7 @@ async fn early_and_replayed_early_data_runs_nothing_that_changes_something() {
     let member = Member::new(&tls, path.address);
     let connection = within(member.dial()).await.unwrap();
     let (claim, _) = Member::early(PROBE);
-    // The first answer comes behind the session tickets.
+    // The session tickets arrive before the first response.
     let frame = Member::ask(&connection, &claim, PROBE).await.unwrap();
     assert_eq!(frame.header.frame_type, FrameType::Response);
     connection.close(0u32.into(), b"");
@@ -315,7 +317,7 @@ async fn early_and_replayed_early_data_runs_nothing_that_changes_something() {
     path.replay(b.transport.local_addr()).await;
     path.forget();
 
-    // A lane does not begin early, whatever comes behind its first message.
+    // A lane cannot be opened in early data, whatever follows its first message.
     let entropy = OsEntropy;
     let tls_says = Some(crate::handshake::ProvenPeer {
         name: name("b"),
@@ -335,7 +337,7 @@ async fn early_and_replayed_early_data_runs_nothing_that_changes_something() {
     path.replay(b.transport.local_addr()).await;
     path.forget();
 
-    // Nor does a request of somebody else than the certificate says.
+    // An early request is also refused if its claimed name differs from the certificate's.
     let other = LocalIdentity {
         name: name("c"),
         ..Member::identity()
@@ -361,7 +363,7 @@ async fn without_the_setting_quic_resumes_nothing() {
         assert!(connection.is_err(), "there is a session to resume");
         let connection = within(connection.err().unwrap()).await.unwrap();
         let (claim, _) = Member::early(PROBE);
-        // After the handshake it is a call like any other.
+        // After the handshake the same request is served normally.
         assert!(Member::ask(&connection, &claim, PROBE).await.is_some());
         connection.close(0u32.into(), b"");
     }

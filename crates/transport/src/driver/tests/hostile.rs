@@ -79,12 +79,13 @@ async fn a_foreign_cluster_is_refused_and_a_blank_node_is_seen_as_blank() {
     let who = || request(WHO, Lane::Rpc, b"");
     let answer = blank.call("b", who()).await.unwrap();
     assert_eq!(&answer.meta[..], b"c None");
-    // Once it has joined, its peers see it as a member, on a new connection.
+    // Once the node has joined, it opens a new connection, on which its peers see its cluster id.
     blank.transport.set_cluster_id(cluster(2));
     let answer = blank.call("b", who()).await.unwrap();
     assert_eq!(answer.meta, format!("c Some({})", cluster(2)));
 
-    // Whoever came from another cluster while a node was blank is answered no longer.
+    // A peer of another cluster that connected before this node had a cluster id is no longer
+    // served.
     let late = node("d").await;
     a.knows(&late, "d");
     a.call("d", request(ECHO, Lane::Rpc, b"")).await.unwrap();
@@ -110,7 +111,7 @@ async fn a_node_of_another_name_at_the_address_is_refused() {
     );
 }
 
-/// A peer of our own making, below the transport.
+/// A peer that reads and writes frames directly, without a transport.
 pub(super) struct Raw {
     pub(super) stream: TcpStream,
     encoder: FrameEncoder,
@@ -129,7 +130,7 @@ impl Raw {
         self.stream.write_all(&bytes_in(batch)).await.unwrap();
     }
 
-    /// The next frame; `None` when the other side has hung up.
+    /// The next frame; `None` if the other side has closed the connection.
     pub(super) async fn hear(&mut self) -> Option<Frame> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.buffer).unwrap() {
@@ -225,7 +226,7 @@ pub(super) async fn raw(to: &Node, lane: Lane) -> Raw {
     }
 }
 
-/// Waits until the other side hangs up.
+/// Waits until the other side closes the connection.
 pub(super) async fn closed(stream: &mut TcpStream) {
     let mut sink = [0; 1024];
     while !matches!(within(stream.read(&mut sink)).await, Ok(0) | Err(_)) {}
@@ -268,7 +269,7 @@ async fn a_frame_bomb_closes_the_connection_before_and_after_authentication() {
         member.stream.write_all(&header).await.unwrap();
         closed(&mut member.stream).await;
     }
-    // The node has taken no harm.
+    // The node still serves other peers.
     let a = node("a").await;
     a.knows(&b, "b");
     a.call("b", request(ECHO, Lane::Control, b""))
@@ -332,7 +333,7 @@ async fn a_peer_that_accepts_and_hangs_up_is_not_dialled_in_a_tight_loop() {
         "{first:?}"
     );
     within(hang_up).await.unwrap();
-    // Nobody listens any more: a second dial would have another reason to fail.
+    // The listener is gone, so a second dial would fail with a different error.
     let second = a.call("b", request(ECHO, Lane::Rpc, b"")).await;
     assert_eq!(first.unwrap_err(), second.unwrap_err());
 }
@@ -351,7 +352,8 @@ async fn a_request_whose_budget_is_over_is_not_run() {
     assert_eq!(b.handler.arrived.available_permits(), 0, "only the second");
 }
 
-/// Accepts a connection without security, as node b, and takes so many requests: their ids and messages.
+/// Accepts an insecure connection as node b and reads `count` requests. Returns their ids and
+/// messages.
 pub(super) async fn taken(listener: &TcpListener, count: usize) -> (Raw, Vec<(u32, Bytes)>) {
     let (mut stream, _) = listener.accept().await.unwrap();
     let local = LocalIdentity {
@@ -398,8 +400,8 @@ pub(super) async fn taken(listener: &TcpListener, count: usize) -> (Raw, Vec<(u3
     (raw, requests)
 }
 
-/// A peer that answers the first request only after the second has come: late, and twice, and with
-/// an answer to a request that never was; then it answers the second.
+/// A peer that waits for the second request. It then responds twice to the first, once to an id
+/// that was never sent, and finally to the second.
 async fn tardy_peer(listener: TcpListener) {
     let (mut raw, requests) = taken(&listener, 2).await;
     for (correlation, meta) in [
@@ -416,8 +418,8 @@ async fn tardy_peer(listener: TcpListener) {
 
 #[tokio::test]
 async fn a_late_answer_never_reaches_another_caller() {
-    // The public predecessor put a socket back while an answer was still on its way, and handed
-    // that answer to the next caller.
+    // A pool that reuses a socket while a response is in flight would hand that response to the
+    // next caller.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::from(listener.local_addr().unwrap());
     let peer = tokio::spawn(tardy_peer(listener));
@@ -432,14 +434,14 @@ async fn a_late_answer_never_reaches_another_caller() {
     peer.abort();
 }
 
-/// Slowloris: a byte now and then keeps no place at the door beyond the handshake's time.
+/// Slowloris: sending a byte now and then does not extend the handshake timeout.
 #[tokio::test]
 async fn a_stranger_who_trickles_bytes_is_cut_off() {
     let mut settings = config("b", shared("s"));
     settings.limits.handshake_timeout = Duration::from_millis(300);
     let b = start(settings).await;
     let mut stranger = TcpStream::connect(b.transport.local_addr()).await.unwrap();
-    // The beginning of a Hello of a thousand bytes.
+    // The header of a `Hello` of 1,000 bytes.
     let header = bomb(0, 1000, 0, false);
     let began = tokio::time::Instant::now();
     let mut bytes = header.iter().chain(std::iter::repeat(&0));
@@ -458,7 +460,7 @@ async fn a_stranger_who_trickles_bytes_is_cut_off() {
     assert!(began.elapsed() >= Duration::from_millis(200));
 }
 
-/// A member of the cluster that goes mad after the handshake.
+/// An authenticated peer violates the protocol.
 #[tokio::test]
 async fn garbage_after_the_handshake_closes_the_connection() {
     let b = node("b").await;
@@ -474,7 +476,7 @@ async fn garbage_after_the_handshake_closes_the_connection() {
         member.stream.write_all(&garbage).await.unwrap();
         closed(&mut member.stream).await;
     }
-    // Frames that are well formed, sealed, and make no sense from a caller.
+    // Well-formed, authenticated frames of types that a client never sends.
     for what in [
         FrameType::Response,
         FrameType::GoAway,
@@ -488,7 +490,7 @@ async fn garbage_after_the_handshake_closes_the_connection() {
     assert_eq!(b.handler.arrived.available_permits(), 0);
 }
 
-/// How many sockets a test may hold: the process's limit of descriptors, less what everything else needs.
+/// How many sockets a test may hold: the process's file descriptor limit minus a reserve.
 fn descriptors_to_spare() -> usize {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits.lines().find(|l| l.starts_with("Max open files"));
@@ -496,7 +498,8 @@ fn descriptors_to_spare() -> usize {
     soft.map_or(400, |soft| soft.saturating_sub(600).max(400))
 }
 
-/// Five thousand sockets that say nothing and stay: members go on, and the places are free again afterwards.
+/// Five thousand sockets connect and send nothing. Members are unaffected, and the handshake slots
+/// are free again afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storm_of_sockets_does_not_reach_those_who_are_in() {
     let mut settings = config("b", shared("s"));
@@ -512,13 +515,13 @@ async fn a_storm_of_sockets_does_not_reach_those_who_are_in() {
         let mut sockets = tokio::task::JoinSet::new();
         let (mut made, mut kept) = (0, VecDeque::new());
         for _ in 0..5000 {
-            // As many at a time as the kernel's queue of the listener takes.
+            // Connect in batches that fit the listener's backlog.
             if sockets.len() >= 100
                 && let Some(Ok(Ok(socket))) = sockets.join_next().await
             {
                 made += 1;
                 kept.push_back(socket);
-                // Where a process may not hold them all the latest stay open.
+                // If the descriptor limit is too low for all sockets, keep the newest.
                 if kept.len() > most {
                     kept.pop_front();
                 }

@@ -120,7 +120,7 @@ async fn a_lost_connection_aborts_what_it_asked_for() {
     assert!(within(call).await.unwrap().is_err());
 }
 
-/// Passes bytes on in both directions until told to hold them back.
+/// Relays bytes in both directions until `hold` is set.
 async fn relay(to: std::net::SocketAddr, hold: tokio::sync::watch::Receiver<bool>) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::from(listener.local_addr().unwrap());
@@ -163,7 +163,7 @@ async fn a_half_open_connection_is_noticed_by_its_silence_on_both_sides() {
             .call(&name("b"), request(GATED, Lane::Control, b"")),
     );
     within(b.handler.arrived.acquire()).await.unwrap().forget();
-    // An idle connection lives on pings alone, for longer than `dead_after`.
+    // Pings alone keep an idle connection open for longer than `dead_after`.
     let quiet = tokio::time::timeout(Duration::from_secs(3), b.handler.dropped.notified());
     assert!(quiet.await.is_err());
     assert!(!call.is_finished());
@@ -231,7 +231,7 @@ async fn the_bulk_lane_runs_on_the_data_runtime_and_the_others_do_not() {
     data.shutdown_background();
 }
 
-/// Calls that leave together, on a connection that is there already.
+/// Starts `calls` calls together on an existing connection.
 async fn all_at_once(a: &Node, kind: RpcKind, calls: usize) -> Vec<JoinHandle<Answer>> {
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     (0..calls)
@@ -239,12 +239,12 @@ async fn all_at_once(a: &Node, kind: RpcKind, calls: usize) -> Vec<JoinHandle<An
         .collect()
 }
 
-/// The caller knows that it may ask again.
+/// Whether the error tells the caller that a retry is safe.
 fn was_not_run(outcome: &Answer) -> bool {
     matches!(outcome, Err(RpcError::Unreachable { .. }))
 }
 
-/// Begins to shut its transport down with the first request.
+/// A handler that starts to shut its transport down on the first request.
 struct Stopping {
     transport: Transport,
     run: AtomicUsize,
@@ -280,7 +280,7 @@ async fn shutdown_is_seen_in_the_midst_of_requests_that_have_come_in() {
         answered += usize::from(outcome.is_ok());
     }
     assert!(answered < 200, "the last had no turn before all were run");
-    // The first one made the connection.
+    // The extra request is the one that opened the connection.
     assert_eq!(handler.run.load(Ordering::SeqCst), answered + 1);
 }
 
@@ -310,7 +310,7 @@ async fn those_behind_a_request_that_finds_no_room_are_told_at_once_that_they_we
     assert_eq!(b.handler.arrived.available_permits(), 0);
 }
 
-/// Tells how many of the requests that it never answers are over.
+/// A handler that never responds, and counts the requests that were dropped.
 #[derive(Default)]
 struct Counting {
     arrived: AtomicUsize,
@@ -359,7 +359,8 @@ async fn others_have_their_turn_among_cancellations() {
     for call in calls {
         call.abort();
     }
-    // It leaves with the cancellations and after them. The tasks that they end are such others.
+    // This request is sent right behind the cancellations. The cancelled tasks must get to run
+    // while the connection processes them.
     let answer = tokio::spawn(a.transport.call(&name("b"), request(ECHO, Lane::Rpc, b"")));
     let over = within(answer).await.unwrap().unwrap().meta;
     let over: usize = std::str::from_utf8(&over).unwrap().parse().unwrap();

@@ -1,4 +1,4 @@
-//! What the logs say, and what they never say.
+//! Logs name peers and calls, and never contain secrets or payloads.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -40,7 +40,7 @@ fn second_dispatcher() -> tracing::Dispatch {
     tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new())
 }
 
-/// Calls that succeed, fail and are refused, with everything logged that there is to log.
+/// Makes calls that succeed, fail and are refused, and returns the log at the most verbose level.
 async fn talk(a: TransportConfig, b: TransportConfig) -> String {
     let _second = second_dispatcher();
     let log = Log::default();
@@ -97,7 +97,7 @@ async fn logs_name_peers_and_calls_and_never_a_secret_or_a_body() {
     }
 }
 
-/// A member that goes mad is named with what was wrong, and not with what it sent.
+/// The log names a peer that violates the protocol and the violation, but not the bytes it sent.
 #[tokio::test]
 async fn what_a_broken_peer_sent_is_not_logged() {
     let _second = second_dispatcher();

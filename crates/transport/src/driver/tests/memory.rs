@@ -1,4 +1,4 @@
-//! Memory that peers take: whom they may keep waiting, and when it comes back.
+//! Memory budgets: which requests may wait for memory, and when it is released.
 
 use std::time::Duration;
 
@@ -33,14 +33,14 @@ async fn bulk_bodies_that_hold_the_nodes_memory_do_not_hold_up_the_control_lane(
     assert!(within(holder).await.unwrap().is_ok());
 }
 
-/// A request of this id, kind and budget, and with a body of this length that is yet to come.
+/// A request header with this id, kind and time budget.
 fn header(correlation: u32, kind: rivven_core_types::RpcKind, budget_ms: u32) -> FrameHeader {
     let mut header = FrameHeader::new(MAX_VERSION, FrameType::Request);
     (header.kind, header.correlation, header.budget_ms) = (kind.0, correlation, budget_ms);
     header
 }
 
-/// A body of this length, in parts.
+/// Sends a body of `length` bytes in parts.
 async fn send_parts(member: &mut Raw, correlation: u32, length: usize) {
     let body = Bytes::from(vec![5; length]);
     for at in (0..length).step_by(PART_BYTES) {
@@ -98,7 +98,7 @@ async fn a_request_half_read_at_shutdown_is_known_not_to_have_run() {
     member
         .announce(header(3, GATED, 60_000), 2 * PART_BYTES)
         .await;
-    // Frames are read in order: this one's answer says that the announcement was.
+    // Frames are read in order, so the pong proves that the announcement was read.
     member.say(FrameType::Ping, 0, b"").await;
     assert_eq!(member.hear_from(0).await.header.frame_type, FrameType::Pong);
     within(b.transport.shutdown()).await;
@@ -107,7 +107,7 @@ async fn a_request_half_read_at_shutdown_is_known_not_to_have_run() {
     assert_eq!(answer.header.frame_type, FrameType::Failure);
     let answer = decode_answer(&name("b"), &answer.meta);
     assert!(!answer.maybe_executed(), "{answer:?}");
-    // What came after the last one that has run is made elsewhere without being told.
+    // Requests after the last one that ran need no failure frame: GOAWAY covers them.
     let away = member.hear().await.unwrap();
     assert_eq!(away.header.frame_type, FrameType::GoAway);
     assert_eq!(away.header.correlation, 2);
@@ -134,7 +134,7 @@ async fn a_body_whose_parts_do_not_come_gives_its_memory_back_with_its_budget() 
         a.call("b", long).await
     };
     eventually(echo, Result::is_ok).await.unwrap();
-    // The late parts are no breach of the protocol, and the request is not run.
+    // The late parts do not violate the protocol, and the request is not run.
     send_parts(&mut member, 1, longest).await;
     member
         .send(header(2, ECHO, 60_000), &Bytes::new(), Bytes::new())

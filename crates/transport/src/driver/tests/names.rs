@@ -1,4 +1,4 @@
-//! Peers that go by a name with several addresses.
+//! Host names that resolve to several addresses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use rivven_core_types::{Address, HandshakeRefusal, Lane, PeerRpc as _, RpcError}
 use super::support::*;
 use crate::driver::Transport;
 
-/// The name server of these tests.
+/// The DNS records of these tests.
 static HOSTS: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
 pub(in crate::driver) fn lookup(name: &Address) -> Option<Vec<SocketAddr>> {

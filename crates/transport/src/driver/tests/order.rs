@@ -1,4 +1,5 @@
-//! In which order frames leave: what Raft's pipeline relies on, and turns that nobody is left out of.
+//! The order in which frames are written: what Raft's pipeline relies on, and fairness to large
+//! bodies.
 
 use rivven_core_types::Lane;
 
@@ -6,7 +7,7 @@ use super::parts::{outgoing, written};
 use super::support::{ECHO, GATED};
 use crate::frame::{FrameType, MAX_OPEN_BODIES, PART_BYTES};
 
-/// Where the last frame of a request is among those written.
+/// The position of a request's last frame among the written frames.
 fn end_of(seen: &[(FrameType, u32)], id: u32) -> usize {
     seen.iter().rposition(|(_, of)| *of == id).unwrap()
 }
@@ -44,7 +45,7 @@ async fn on_the_control_lane_a_request_never_overtakes_one_of_its_kind() {
         end_of(&seen, 5) < ends[0],
         "another kind waits for nobody: {seen:?}"
     );
-    // Elsewhere no caller relies on an order, and a short one never waits.
+    // On other lanes no caller relies on order, so a small request never waits.
     let seen = written(Lane::Bulk, frames(), later()).await;
     assert!(end_of(&seen, 2) < end_of(&seen, 1), "{seen:?}");
 }
@@ -78,12 +79,12 @@ async fn a_cancelled_long_request_lets_the_next_of_its_kind_go() {
 
 #[tokio::test]
 async fn short_frames_without_end_do_not_starve_a_long_body() {
-    // More in every batch than its bytes allow for parts.
+    // The small frames alone exceed the byte limit of every batch.
     let shorts = (2..=600).map(|id| outgoing(id, 5 * 1024));
     let frames = std::iter::once(outgoing(1, 2 * PART_BYTES)).chain(shorts);
     let seen = written(Lane::Bulk, frames.collect(), Vec::new()).await;
     let first = seen.iter().position(|(kind, _)| *kind == FrameType::Part);
-    // The batch at hand holds 256 frames.
+    // The current batch holds 256 frames.
     assert!(
         first.unwrap() < 300,
         "the first part came as frame {first:?}"

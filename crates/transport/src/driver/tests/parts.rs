@@ -1,4 +1,4 @@
-//! Long bodies in parts, the memory for them, compressed bodies, and connections that end in order.
+//! Large bodies in parts, their memory, compression, and graceful retirement of connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,8 +25,8 @@ pub(super) fn outgoing(correlation: u32, length: usize) -> Outgoing {
     frame
 }
 
-/// What a writer that is given `frames` puts on a wire which takes 64 KiB at a time; `later` are queued
-/// once the first part of a body has arrived.
+/// Returns the frames that a writer sends to a socket that accepts 64 KiB at a time. `frames` are
+/// queued first, and `later` once the first part of a body has arrived.
 pub(super) async fn written(
     lane: Lane,
     frames: Vec<Outgoing>,
@@ -35,7 +35,7 @@ pub(super) async fn written(
     let (ours, mut theirs) = tokio::io::duplex(PART_BYTES);
     let (queue, receive) = mpsc::channel(1024);
     let max = lane_limit(lane);
-    // All of them are in the queue before the first is written.
+    // Queue all frames before the first is written.
     for frame in frames {
         queue.try_send(frame).ok().unwrap();
     }
@@ -75,7 +75,7 @@ async fn a_short_request_goes_between_the_parts_of_a_long_one() {
     let parts = seen.iter().filter(|(kind, _)| *kind == FrameType::Part);
     assert_eq!(parts.count(), 64);
     let short = seen.iter().position(|(_, id)| *id == 2).unwrap();
-    // What was in the batch at hand, and the batch in the making: far from all.
+    // The small request waits only for the current batch and the one being built.
     assert!(short < 20, "the short request came as frame {short}");
 }
 
@@ -115,7 +115,7 @@ async fn a_body_that_finds_no_memory_is_overloaded_and_harms_nobody() {
     };
     let holder = tokio::spawn(a.transport.call(&name("b"), long(GATED)));
     within(b.handler.arrived.acquire()).await.unwrap().forget();
-    // The memory is the node's, not the connection's.
+    // The budget is node-wide, so it limits other connections too.
     for other in [&a, &c] {
         let outcome = other.call("b", long(ECHO)).await;
         assert!(
@@ -146,7 +146,7 @@ async fn an_answer_that_finds_no_memory_fails_as_maybe_executed() {
         long.body = Bytes::from(vec![3; limits::MAX_BULK_FRAME_BYTES - 1024]);
         long
     };
-    // A request from b takes all the memory of a; then a's own call finds none for its answer.
+    // A request from b takes all of a's memory, so a has none for the response to its own call.
     let holder = tokio::spawn(b.transport.call(&name("a"), long(GATED)));
     within(a.handler.arrived.acquire()).await.unwrap().forget();
     let outcome = a.call("b", long(ECHO)).await;
@@ -160,7 +160,7 @@ async fn an_answer_that_finds_no_memory_fails_as_maybe_executed() {
     a.call("b", long(ECHO)).await.unwrap();
 }
 
-/// Passes bytes on; counts connections made, and bytes on their way to `to`.
+/// Relays bytes, and counts the connections and the bytes sent to `to`.
 async fn counting(to: std::net::SocketAddr) -> (Address, Arc<[AtomicUsize; 3]>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::from(listener.local_addr().unwrap());
@@ -200,7 +200,7 @@ async fn an_idle_connection_closes_and_the_next_call_dials_anew() {
     let (a, b) = (start(settings).await, node("b").await);
     let (address, counts) = counting(b.transport.local_addr()).await;
     a.transport.add_peer(name("b"), address);
-    // A call in flight is use, however long it takes.
+    // A connection with a call in flight is not idle, however long the call takes.
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
     within(b.handler.arrived.acquire()).await.unwrap().forget();
     let quiet = tokio::time::timeout(Duration::from_millis(600), b.handler.dropped.notified());
@@ -237,8 +237,8 @@ async fn an_old_connection_ends_after_its_last_answer_and_no_call_fails() {
 
 #[tokio::test]
 async fn a_peer_that_goes_away_has_the_calls_it_did_not_run_made_elsewhere() {
-    // The first connection takes two calls and says that it has run only the first one; whoever listens
-    // next runs the second.
+    // The first connection reads two calls and reports in GOAWAY that only the first ran. The next
+    // connection runs the second.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::from(listener.local_addr().unwrap());
     let peer = tokio::spawn(async move {
@@ -309,7 +309,7 @@ async fn bodies_that_shrink_are_compressed_except_on_the_control_lane() {
     }
 }
 
-/// The one thread for such work is taken.
+/// The only blocking thread is busy, so compression cannot start.
 #[cfg(feature = "compression")]
 #[test]
 fn a_call_whose_body_waits_to_be_compressed_ends_at_its_deadline() {

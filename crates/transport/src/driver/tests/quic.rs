@@ -36,7 +36,7 @@ async fn quic_talks_on_every_lane_and_carries_long_bodies() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
     let (a, _) = quic(tls.clone().for_node(name("a"))).await;
     let (b, _) = quic(tls).await;
-    // Without a name it goes by its address.
+    // A peer that is called by address needs no name.
     assert_eq!(
         b.name().as_str(),
         format!("127.0.0.1_{}", b.local_addr().port())
@@ -116,12 +116,12 @@ async fn calls_over_quic_time_out_are_cancelled_and_survive_a_restart_of_the_pee
     eventually(echo, Result::is_ok).await.unwrap();
 }
 
-/// A node on TCP, and on QUIC as well. Peers are told `advertised`, or the truth.
+/// A node on both TCP and QUIC. It advertises `advertised`, or else its real QUIC address.
 async fn both(node: &str, tls: &TlsConfig, advertised: Option<Address>) -> Node {
     both_with(node, tls, advertised, |_| {}).await
 }
 
-/// The same with other limits.
+/// Like `both`, with custom limits.
 async fn both_with(
     node: &str,
     tls: &TlsConfig,
@@ -148,7 +148,7 @@ async fn both_with(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quic_is_learnt_over_tcp_and_left_where_it_does_not_get_through() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
-    // Whoever is told this address reaches nobody.
+    // Nothing responds at this address.
     let nowhere = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let nowhere = Address::from(nowhere.local_addr().unwrap());
     let a = both("a", &tls, None).await;
@@ -178,7 +178,7 @@ async fn quic_is_learnt_over_tcp_and_left_where_it_does_not_get_through() {
         }
         assert_eq!(carrier(peer), over_quic, "{peer}");
     }
-    // Who does not speak QUIC calls those who do.
+    // A node without QUIC can call nodes that have it.
     plain.knows(&a, "a");
     plain
         .call("a", request(ECHO, Lane::Rpc, b""))
@@ -251,12 +251,12 @@ async fn an_address_that_was_silent_is_not_tried_again_in_the_same_dial() {
     let b = both("b", &tls, Some(advertised.clone())).await;
     a.knows(&b, "b");
     let quic = a.transport.quic().unwrap();
-    // As if packets had come through so far.
+    // Pretend that QUIC has worked so far.
     let address = Address::from(b.transport.local_addr());
     assert!(quic.learn(&address, advertised, 16));
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
-    // RFC 9000, section 17.2: in a first packet the length of the destination's id and the id come after
-    // 5 bytes. Every attempt has an id of its own, and repeats keep it.
+    // In an Initial packet, the length of the destination connection id and the id follow the first
+    // 5 bytes (RFC 9000, section 17.2). Each attempt has its own id, and retransmissions keep it.
     let mut attempts = std::collections::BTreeSet::new();
     let mut packet = [0; 2048];
     while let Ok(length) = nobody.try_recv(&mut packet) {
@@ -279,7 +279,7 @@ async fn connections_over_tcp_and_quic_count_together() {
     .await;
     a.knows(&b, "b");
     plain.knows(&b, "b");
-    // One stream; the connection over TCP by which it was learnt closes.
+    // One QUIC stream stays open. The TCP connection that advertised the QUIC address closes.
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     for lane in [Lane::Control, Lane::Rpc] {
         let echo = async || plain.call("b", request(ECHO, lane, b"")).await;

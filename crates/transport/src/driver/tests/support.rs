@@ -13,29 +13,30 @@ use crate::config::{Security, TransportConfig, TransportLimits};
 use crate::driver::{Transport, TransportRuntimes};
 use crate::secret::Secret;
 
-/// Answers at once with what it was sent.
+/// Echoes the request immediately.
 pub(super) const ECHO: RpcKind = RpcKind(0x7001);
-/// Answers when `Tester::gate` has a permit.
+/// Responds when `Tester::gate` has a permit.
 pub(super) const GATED: RpcKind = RpcKind(0x7002);
 /// Panics in its future.
 pub(super) const PANIC: RpcKind = RpcKind(0x7003);
-/// Answers with the caller's identity. A bootstrap kind, so that a peer without a cluster id may ask.
+/// Returns the caller's identity. It is a bootstrap kind, so a peer without a cluster id may send
+/// it.
 pub(super) const WHO: RpcKind = RpcKind::RAFT_BOOTSTRAP;
-/// Answers with a body one byte too long for the control lane.
+/// Returns a body that is one byte too long for the control lane.
 pub(super) const TOO_MUCH: RpcKind = RpcKind(0x7005);
 
-/// Answers with what it was sent, from a task of its own.
+/// Echoes the request from a task.
 pub(super) const SOON: RpcKind = RpcKind(0x7007);
 
-/// Answers with the name of the thread that runs the handler.
+/// Returns the name of the thread that runs the handler.
 pub(super) const THREAD: RpcKind = RpcKind(0x7006);
 
 pub(super) struct Tester {
-    /// Lets gated requests go.
+    /// Releases gated requests.
     pub(super) gate: Arc<Semaphore>,
-    /// Gated requests that arrived, as permits.
+    /// One permit per gated request that has arrived.
     pub(super) arrived: Arc<Semaphore>,
-    /// Told when a gated request is dropped unanswered.
+    /// Notified when a gated request is dropped without a response.
     pub(super) dropped: Arc<Notify>,
     /// Probes that have been run.
     pub(super) probed: AtomicUsize,
@@ -100,7 +101,7 @@ impl RpcHandler for Tester {
                 meta: Bytes::new(),
                 body: Bytes::from(vec![0; crate::frame::lane_limit(Lane::Control) + 1]),
             })),
-            // Asks and changes nothing.
+            // A read-only request.
             RpcKind::MEMBER_PROBE => {
                 self.probed.fetch_add(1, Ordering::SeqCst);
                 Reply::Now(Ok(echo))
@@ -187,14 +188,14 @@ pub(super) fn request(kind: RpcKind, lane: Lane, meta: &'static [u8]) -> RpcRequ
     }
 }
 
-/// Every wait of these tests: long for a busy machine, short for a person.
+/// Awaits `future` with the deadline of these tests, which allows for a busy machine.
 pub(super) async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), future)
         .await
         .expect("the condition was not met in time")
 }
 
-/// Calls until the answer is as wanted.
+/// Repeats `what` until its result satisfies `wanted`.
 pub(super) async fn eventually<T>(what: impl AsyncFn() -> T, wanted: impl Fn(&T) -> bool) -> T {
     within(async {
         loop {

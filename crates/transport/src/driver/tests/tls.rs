@@ -22,7 +22,7 @@ fn write_private(path: &Path, text: &str) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-/// A node's files in a folder of their own.
+/// A node's certificate files in a temporary directory.
 struct Files {
     dir: tempfile::TempDir,
 }
@@ -167,11 +167,11 @@ async fn a_certificate_of_another_cluster_or_node_is_refused() {
     assert_eq!(other.cluster().as_str(), "orders");
     let (a, _fa) = secured("a", &ca).await;
     a.knows(&b, "c");
-    // The node that answers is who its certificate says, and not whom we wanted.
+    // The certificate of the node at that address has another name than the expected one.
     let reason = refusal(a.call("c", request(ECHO, Lane::Rpc, b"")).await);
     let (expected, found) = (name("c"), name("b"));
     assert_eq!(reason, HandshakeRefusal::WrongNode { expected, found });
-    // A node does not start with the certificate of another one.
+    // A node does not start with another node's certificate.
     let files = Files::new(&[&ca], &ca.issue(&name("d"), 1).unwrap());
     let mut settings = config("e", files.security());
     settings.listen = "127.0.0.1:0".parse().unwrap();
@@ -237,7 +237,7 @@ async fn certificates_are_replaced_twenty_times_under_load_and_no_call_fails() {
     };
     let rounds = 20;
     for round in 0..rounds {
-        // The whole procedure: trust the new CA as well, then use it, then stop trusting the old one.
+        // A full CA rotation: also trust the new CA, switch to it, then stop trusting the old one.
         let next = authority("orders");
         for step in 0..3 {
             for (node, files, name_of) in [(&a, &fa, "a"), (&b, &fb, "b")] {
@@ -252,7 +252,7 @@ async fn certificates_are_replaced_twenty_times_under_load_and_no_call_fails() {
         }
         ca = next;
         if round == rounds / 2 {
-            // A certificate that cannot be used changes nothing.
+            // Reloading an unusable certificate keeps the old one.
             let stranger = authority("orders").issue(&name("a"), 1).unwrap();
             fa.install(&stranger);
             let error = a.transport.reload_certificates().unwrap_err();
@@ -301,7 +301,7 @@ async fn plain_text_and_garbage_reach_nothing_and_tls_to_a_plain_node_fails() {
         stream.shutdown().await.unwrap();
         let mut sink = Vec::new();
         let _ended = within(stream.read_to_end(&mut sink)).await.is_ok();
-        // Nothing but an alert: no name, no cluster.
+        // The server sent only a TLS alert, without its name or cluster.
         assert!(sink.len() < 16, "{sink:?}");
     }
     let plain = node("p").await;
@@ -334,7 +334,8 @@ async fn self_signed_clones_trust_each_other_and_nobody_else() {
     assert!(TlsConfig::self_signed("no spaces").is_err());
 }
 
-/// The judgement that every handshake, every stream of QUIC and every connection once a minute goes through.
+/// The same verification runs for every handshake, for every QUIC stream, and once a minute for
+/// every connection.
 #[tokio::test]
 async fn a_certificate_that_has_ended_is_refused_and_one_that_has_not_is_not() {
     use rustls_pki_types::pem::PemObject as _;
@@ -358,8 +359,8 @@ async fn a_certificate_that_has_ended_is_refused_and_one_that_has_not_is_not() {
     assert!(refused.to_lowercase().contains("expired"), "{refused}");
 }
 
-/// A client that would resume, and send its first request before the handshake is over, gets neither a
-/// ticket nor early data taken: there is nothing that could be replayed.
+/// A client that tries to resume a session and send early data gets no ticket, and its early data
+/// is not accepted. Nothing can therefore be replayed.
 #[tokio::test]
 async fn nothing_is_resumed_and_no_early_data_is_taken() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();

@@ -63,7 +63,7 @@ fn a_frame_bomb_is_refused_from_its_header() {
         (0, u32::MAX),
         (u32::MAX, u32::MAX),
         (0, 1 << 21),
-        // Longer than a part, although a body in parts could be as long.
+        // Too long for a single frame, although a body in parts may have this length.
         (0, 64 * 1024 + 1),
     ] {
         let mut buffer = header_of(meta, body, false);
@@ -74,7 +74,7 @@ fn a_frame_bomb_is_refused_from_its_header() {
         ));
         assert_eq!(buffer.capacity(), capacity);
     }
-    // A length within the limit reserves a step and not the whole frame.
+    // For a length within the limit, the decoder reserves one growth step, not the whole frame.
     let buffer = header_of(64 * 1024, 64 * 1024, false);
     assert!(decoder(false).room(&buffer) <= GROWTH_STEP_BYTES);
     let strict = FrameDecoder::new(1, limits::MAX_UNAUTHENTICATED_FRAME_BYTES, None);
@@ -159,7 +159,7 @@ proptest! {
         let mut bytes = wire(&mut encoder(true), &[(Bytes::from_static(b"meta"), Bytes::from_static(b"body"))]);
         bytes[at] ^= 1 << bit;
         let outcome = decoder(true).decode(&mut BytesMut::from(bytes.as_slice()));
-        // A longer length only waits for bytes that never come (or fails with them).
+        // If the flip increases a length, the decoder waits for more bytes or fails.
         prop_assert!(matches!(outcome, Err(_) | Ok(None)), "{:?}", outcome);
     }
 }

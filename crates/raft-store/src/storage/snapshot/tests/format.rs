@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file, and what becomes of wrong ones.
+//! The snapshot file format, and the errors for invalid files.
 
 use rivven_core_types::Rng;
 use rivven_core_types::test_util::golden::{hex, unhex};
@@ -7,10 +7,10 @@ use super::*;
 use crate::storage::snapshot::frames::{CRC_BYTES, FRAME_BYTES};
 use crate::types::LastMembership;
 
-/// A frame that is stored as it is.
+/// The size of a full, uncompressed frame.
 const WHOLE_FRAME: usize = 9 + FRAME_BYTES + CRC_BYTES;
 
-/// A header, an image of five bytes and the end, as released.
+/// A header, an image of five bytes and the last frame, in the released format.
 const GOLDEN: &str = "5256534e02001900000001000107070707070707070707070707070707010363000000\
     bf8f3ae40005000000050000007374617465c07f98550000000000080000000500000000000000f9ae61a7";
 
@@ -49,7 +49,7 @@ fn written(dir: &SnapshotDir, image: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// What a reader makes of a file with these bytes; going through it must come to the same.
+/// Reads the image from a file with these bytes, and checks that `verify` has the same outcome.
 fn read(dir: &SnapshotDir, bytes: &[u8]) -> Result<Vec<u8>, RaftStoreError> {
     let path = dir.path(None);
     dir.vfs.write_file_atomically(&path, bytes).unwrap();
@@ -99,7 +99,7 @@ fn an_image_of_any_length_comes_back() {
     assert!(too_long.unwrap_err().to_string().contains("exceeds"));
 }
 
-/// Each frame here has a checksum that is right by itself.
+/// Every frame here comes from a valid file.
 #[test]
 fn a_frame_that_is_missing_moved_or_of_another_file_is_noticed_where_it_stands() {
     let dir = dir();
@@ -216,11 +216,11 @@ mod compressed {
     #[test]
     fn a_bomb_fills_neither_memory_nor_the_time_of_a_reader() {
         let dir = dir();
-        // Unpacks to more than it says.
+        // The frame decompresses to more than its declared length.
         let block = packed(&vec![0; 64 * FRAME_BYTES]);
         let error = read(&dir, &of_frames(&dir, &[(ZSTD, FRAME_BYTES, &block)]));
         assert!(error.unwrap_err().is_damage());
-        // Each frame is in order; together they are more than a snapshot may be.
+        // Each frame is valid, but together they exceed the size limit.
         let block = packed(&vec![0; FRAME_BYTES]);
         let frames = vec![(ZSTD, FRAME_BYTES, &block[..]); 17];
         let bytes = of_frames(&dir, &frames);
