@@ -223,7 +223,7 @@ impl RaftStoreError {
     }
 
     /// Whether a file is corrupt or missing, as opposed to temporarily unreadable.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub(crate) fn is_corruption(&self) -> bool {
         match self {
             Self::Corrupt { .. } => true,
             Self::Io { source, .. } => matches!(

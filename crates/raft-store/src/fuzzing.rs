@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
 use crate::network::messages::{
-    AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage,
-    VERSION, VoteAnswer, VoteMessage, decode_entries, encode_entries,
+    AppendMessage, AppendReply, SnapshotMessage, SnapshotReply, TransferMessage, TransferReply,
+    VERSION, VoteMessage, VoteReply, decode_entries, encode_entries,
 };
 use crate::storage::snapshot::{SnapshotDir, SnapshotHeader};
 use crate::types::{
@@ -96,10 +96,10 @@ pub fn decodes(kind: u8, bytes: &[u8]) -> bool {
         3 => decode::<SnapshotMessage>(bytes)
             .is_some_and(|message| message.membership.decode().is_ok()),
         4 => is::<TransferMessage>(bytes),
-        5 => is::<AppendAnswer>(bytes),
-        6 => is::<VoteAnswer>(bytes),
-        7 => is::<SnapshotAnswer>(bytes),
-        _ => is::<TransferAnswer>(bytes),
+        5 => is::<AppendReply>(bytes),
+        6 => is::<VoteReply>(bytes),
+        7 => is::<SnapshotReply>(bytes),
+        _ => is::<TransferReply>(bytes),
     }
 }
 
@@ -158,12 +158,12 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         to: 5,
         last,
     };
-    let granted = VoteAnswer {
+    let granted = VoteReply {
         vote,
         granted: true,
         last,
     };
-    let refused = TransferAnswer::VoteChanged {
+    let refused = TransferReply::VoteChanged {
         expected: vote,
         actual: vote,
     };
@@ -175,9 +175,9 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         encode(&ask),
         encode(&snapshot),
         encode(&transfer),
-        encode(&AppendAnswer::PartialSuccess(last)),
+        encode(&AppendReply::PartialSuccess(last)),
         encode(&granted),
-        encode(&SnapshotAnswer::Installed(vote)),
+        encode(&SnapshotReply::Installed(vote)),
         encode(&refused),
     ];
     (0..KINDS).zip(encoded).collect()

@@ -20,7 +20,7 @@ use crate::consensus::instance::{Context, Instance};
 use crate::consensus::supervisor::Shared;
 use crate::error::RaftStoreError;
 use crate::network::messages::raft_group_of;
-use crate::network::receiver::Incall;
+use crate::network::receiver::RequestContext;
 use crate::runtime::timeout;
 use crate::status::{RaftState, RaftStatus, StatusWatch, Voter};
 use crate::types::{PeerNode, TypeConfig};
@@ -252,11 +252,11 @@ impl RaftHandle {
         index.map(|index| (index, hash))
     }
 
-    fn answer(
+    fn dispatch(
         &self,
         peer: &PeerIdentity,
         request: RpcRequest,
-    ) -> Result<impl Future<Output = RaftAnswer> + Send + use<>, RpcError> {
+    ) -> Result<impl Future<Output = RpcResult> + Send + use<>, RpcError> {
         let group = raft_group_of(&request)?;
         if group != self.group() {
             return Err(RpcError::Refused(format!(
@@ -266,20 +266,20 @@ impl RaftHandle {
         let instance = self.instance().map_err(RpcError::Refused)?;
         let own_id = self.shared.context.raft_id();
         let peer = peer.name.clone();
-        let answer = async move {
-            let call = Incall {
+        let reply = async move {
+            let call = RequestContext {
                 raft: &instance.raft,
                 log: &instance.store.log,
                 own_id,
                 peer: peer.as_str(),
             };
-            instance.receiver.answer(call, request).await
+            instance.receiver.serve(call, request).await
         };
-        Ok(self.enter(answer))
+        Ok(self.enter(reply))
     }
 }
 
-type RaftAnswer = Result<rivven_core_types::RpcResponse, RpcError>;
+type RpcResult = Result<rivven_core_types::RpcResponse, RpcError>;
 
 impl RpcHandler for RaftHandle {
     fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
@@ -296,14 +296,14 @@ impl RpcHandler for RaftHandle {
         if !ours {
             return Reply::Now(Err(RpcError::UnknownKind { kind: request.kind }));
         }
-        match self.answer(peer, request) {
-            Ok(answer) => {
-                let mut answer: BoxFuture<'static, RaftAnswer> = Box::pin(answer);
+        match self.dispatch(peer, request) {
+            Ok(reply) => {
+                let mut reply: BoxFuture<'static, RpcResult> = Box::pin(reply);
                 // Poll once here: the core must receive a lane's requests in arrival order, and
                 // spawned tasks start in any order.
-                match answer.as_mut().now_or_never() {
+                match reply.as_mut().now_or_never() {
                     Some(done) => Reply::Now(done),
-                    None => Reply::Later(answer),
+                    None => Reply::Later(reply),
                 }
             }
             Err(error) => Reply::Now(Err(error)),

@@ -152,7 +152,7 @@ impl RaftNode {
             config,
             options,
             identity: Mutex::new(identity),
-            genesis: state_machine.freeze(),
+            initial_image: state_machine.freeze(),
             admission: state_machine.admission(),
             prototype: Arc::new(Mutex::new(state_machine)),
             rpc,
@@ -237,7 +237,7 @@ impl RaftNode {
             member.check_address()?;
         }
         let identity = guard(&self.shared.context.identity).clone();
-        let has_log = matches!(&self.stage, Stage::Opened(store) if !store.log.is_blank());
+        let has_log = matches!(&self.stage, Stage::Opened(store) if !store.log.has_no_entries());
         if has_log && identity.cluster_id.is_none() {
             return refuse(
                 "the data directory holds a group that was formed without `listen`, such as a \

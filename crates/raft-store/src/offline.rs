@@ -29,7 +29,7 @@ const MAX_DATABASE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 /// Number of entries read at once.
 const READ_ENTRIES: u64 = 1_024;
 
-const NOT_A_MEMBER: &str = "this node is no member of its group: it was removed";
+const NOT_A_MEMBER: &str = "this node is not a member of its group: it was removed";
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,7 +108,7 @@ pub struct StoreReport {
 pub struct EntryReport {
     /// The entry's position.
     pub at: LogPosition,
-    /// `blank`, `command` or `membership`.
+    /// `initial`, `command` or `membership`.
     pub kind: &'static str,
     /// Size of its command, in bytes.
     pub bytes: usize,
@@ -128,11 +128,11 @@ fn open_copy(
     }
     let length = file.len().map_err(RaftStoreError::io("read", &path))?;
     if length > MAX_DATABASE_BYTES {
-        let reason = format!("{length} bytes; at most {MAX_DATABASE_BYTES} are looked at");
+        let reason = format!("{length} bytes; at most {MAX_DATABASE_BYTES} can be inspected");
         return Err(RaftStoreError::corrupt(path, "database", reason));
     }
     let copy = Db::open_copy(&*file, &path, group)?;
-    if let (Some(owner), Some(_)) = (copy.incarnation()?, copy.settled()?) {
+    if let (Some(owner), Some(_)) = (copy.incarnation()?, copy.checkpointed()?) {
         replay(vfs, &copy, owner, OpenMode::Read)?;
     }
     Ok((copy, length))
@@ -149,7 +149,7 @@ pub fn inspect(
     data_dir: &Path,
     group: RaftGroupId,
 ) -> Result<StoreReport, RaftStoreError> {
-    let (mut report, previous) = inspect_what_a_start_needs(vfs, data_dir, group)?;
+    let (mut report, previous) = inspect_required_files(vfs, data_dir, group)?;
     if let Some(Err(problem)) = previous.map(|previous| previous.check(&report.snapshots)) {
         report.problems.push(format!(
             "{problem}; the node starts without it, but has nothing to fall back on until its next snapshot"
@@ -159,12 +159,12 @@ pub fn inspect(
 }
 
 /// A snapshot that the database records.
-struct Named {
+struct RecordedSnapshot {
     path: PathBuf,
     last: LogPosition,
 }
 
-impl Named {
+impl RecordedSnapshot {
     /// Checks that the snapshot's file exists, is intact and matches the record.
     fn check(&self, files: &[SnapshotReport]) -> Result<(), String> {
         let path = self.path.display();
@@ -178,11 +178,11 @@ impl Named {
 }
 
 /// Like [`inspect`], but returns the previous snapshot instead of reporting its problems.
-fn inspect_what_a_start_needs(
+fn inspect_required_files(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
     group: RaftGroupId,
-) -> Result<(StoreReport, Option<Named>), RaftStoreError> {
+) -> Result<(StoreReport, Option<RecordedSnapshot>), RaftStoreError> {
     let identity = Identity::read(vfs, data_dir)?;
     let (db, database_bytes) = open_copy(&**vfs, data_dir, group)?;
     let owner = db.incarnation()?;
@@ -192,7 +192,7 @@ fn inspect_what_a_start_needs(
     let mut covered = None;
     let mut snapshots = Vec::new();
     let dir = SnapshotDir::existing(Arc::clone(vfs), data_dir, group, u64::MAX);
-    let named = |record: SnapshotRecord| Named {
+    let named = |record: SnapshotRecord| RecordedSnapshot {
         path: dir.path(Some(record.last)),
         last: LogId::from(record.last).into(),
     };
@@ -287,7 +287,7 @@ fn members(membership: &Membership, voters: bool) -> Vec<Member> {
 }
 
 /// Finds contradictions between records that are individually valid.
-fn find_problems(report: &mut StoreReport, recorded: Option<&Named>) {
+fn find_problems(report: &mut StoreReport, recorded: Option<&RecordedSnapshot>) {
     let mut problems = Vec::new();
     let last_term = report.last.map_or(Term::new(0), |last| last.term);
     let voted = report.vote.map_or(Term::new(0), |(term, ..)| term);
@@ -309,8 +309,8 @@ fn find_problems(report: &mut StoreReport, recorded: Option<&Named>) {
         problems.push("the log is purged, and no snapshot is recorded".to_owned());
     }
     let is_known = |m: &&Member| m.raft_id == report.raft_id;
-    let everybody = report.voters.iter().chain(&report.learners);
-    if !report.voters.is_empty() && everybody.clone().all(|m| !is_known(&m)) {
+    let members = report.voters.iter().chain(&report.learners);
+    if !report.voters.is_empty() && members.clone().all(|m| !is_known(&m)) {
         problems.push(NOT_A_MEMBER.to_owned());
     }
     report.problems.extend(problems);
@@ -319,7 +319,7 @@ fn find_problems(report: &mut StoreReport, recorded: Option<&Named>) {
 fn each_entry(
     db: &Db,
     range: std::ops::Range<u64>,
-    mut look: impl FnMut(&Entry),
+    mut visit: impl FnMut(&Entry),
 ) -> Result<(), RaftStoreError> {
     let mut next = range.start;
     while next < range.end {
@@ -329,12 +329,12 @@ fn each_entry(
             return Ok(());
         };
         next = last.log_id.index + 1;
-        entries.iter().for_each(&mut look);
+        entries.iter().for_each(&mut visit);
     }
     Ok(())
 }
 
-/// Calls `tell` for every entry of the log, in order.
+/// Calls `visit` for every entry of the log, in order.
 ///
 /// # Errors
 /// As [`inspect`].
@@ -342,7 +342,7 @@ pub fn dump(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
     group: RaftGroupId,
-    mut tell: impl FnMut(EntryReport),
+    mut visit: impl FnMut(EntryReport),
 ) -> Result<(), RaftStoreError> {
     let (db, _) = open_copy(&**vfs, data_dir, group)?;
     let stored = db.load(0)?;
@@ -353,7 +353,7 @@ pub fn dump(
             EntryPayload::Normal(command) => ("command", command.0.len()),
             EntryPayload::Membership(_) => ("membership", 0),
         };
-        tell(EntryReport {
+        visit(EntryReport {
             at: entry.log_id.into(),
             kind,
             bytes,
@@ -361,7 +361,7 @@ pub fn dump(
     })
 }
 
-/// Applies the newest snapshot and the whole log to `blank`, a state machine in its initial state.
+/// Applies the newest snapshot and the whole log to `initial`, a state machine in its initial state.
 /// This includes entries that are not known to be committed. The machine publishes its state as it
 /// does in a running node.
 ///
@@ -372,11 +372,11 @@ pub fn apply_log(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
     group: RaftGroupId,
-    blank: Box<dyn StateMachine>,
+    initial: Box<dyn StateMachine>,
 ) -> Result<(), RaftStoreError> {
     let (db, _) = open_copy(&**vfs, data_dir, group)?;
     let stored = db.load(0)?;
-    let (mut machine, mut begin) = (blank, stored.begin);
+    let (mut machine, mut begin) = (initial, stored.begin);
     if let Some(snapshot) = stored.snapshot {
         let dir = SnapshotDir::existing(Arc::clone(vfs), data_dir, group, u64::MAX);
         let opened = dir.open_snapshot(&dir.path(Some(snapshot.last)))?;

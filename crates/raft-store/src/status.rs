@@ -111,8 +111,8 @@ impl StatusWatch {
     /// # Errors
     /// [`RaftStoreError::Unavailable`] if the node and all its handles were dropped.
     pub async fn changed(&mut self) -> Result<(), RaftStoreError> {
-        let gone = |_| RaftStoreError::Unavailable("the node is gone".to_owned());
-        self.0.changed().await.map_err(gone)
+        let dropped = |_| RaftStoreError::Unavailable("the node was dropped".to_owned());
+        self.0.changed().await.map_err(dropped)
     }
 
     /// Returns the first status that satisfies `condition`, starting with the current one.

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::client::RaftClient;
 use crate::error::RaftStoreError;
-use crate::network::messages::{decode_answer, decode_request, encode_answer, encode_request};
+use crate::network::messages::{decode_reply, decode_request, encode_reply, encode_request};
 use crate::runtime::{RaftInstant, guard, sleep};
 use crate::status::Voter;
 
@@ -128,7 +128,7 @@ pub(crate) async fn call(
             Request::Found { .. } | Request::Invite { .. } => JOIN_DEADLINE,
         },
     };
-    decode_answer(&client.link.call(peer, request).await?)
+    decode_reply(&client.link.call(peer, request).await?)
 }
 
 pub(crate) async fn probe(client: &RaftClient, peer: &NodeName) -> Result<Report, RpcError> {
@@ -166,7 +166,7 @@ pub(super) async fn serve(
     }
     let status = client.handle.status();
     let mut members = status.voters.iter().chain(&status.learners);
-    encode_answer(&Report {
+    encode_reply(&Report {
         raft_id: client.raft_id(),
         cluster: client.link.cluster(),
         initialized: !status.voters.is_empty(),

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::membership_change::{self, Change, ChangeOutcome};
 use crate::cluster::client::{Outcomes, RaftClient};
 use crate::network::messages::{
-    VERSION, decode_answer, decode_request, encode_answer, encode_request,
+    VERSION, decode_reply, decode_request, encode_reply, encode_request,
 };
 
 /// Maximum size of the encoded commands or outcomes of one request, in bytes.
@@ -155,7 +155,7 @@ pub(crate) async fn change(
 ) -> ChangeOutcome {
     let request = (Request::Change(change.clone()), Bytes::new());
     let response = call(client, leader, request, deadline).await;
-    match response.and_then(|response| decode_answer(&response)) {
+    match response.and_then(|response| decode_reply(&response)) {
         Ok(outcome) => outcome,
         Err(error) if was_not_executed(&error) => ChangeOutcome::Retry(error.to_string()),
         Err(error) => ChangeOutcome::Unknown(format!("the membership change: {error}")),
@@ -171,7 +171,7 @@ pub(super) async fn serve(
     if let Request::Change(change) = decode_request(&request)? {
         // Stop early enough for the reason of a timeout to reach the sender.
         let deadline = request.deadline - request.deadline / 10;
-        return encode_answer(&membership_change::apply(&client, &change, deadline).await);
+        return encode_reply(&membership_change::apply(&client, &change, deadline).await);
     }
     let commands: Vec<Bytes> = wire::decode(VERSION, &request.body, MAX_BODY_BYTES)
         .map_err(|error| RpcError::Malformed(error.to_string()))?;

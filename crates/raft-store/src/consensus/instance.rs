@@ -24,7 +24,7 @@ use crate::storage::log::disk::DiskLog;
 use crate::storage::log::store::{LogStore, Memory};
 use crate::storage::log::writer::Writer;
 use crate::storage::snapshot::SnapshotDir;
-use crate::storage::state_machine::{Core, Machine, Prototype, RaftCore};
+use crate::storage::state_machine::{AppliedState, Machine, Prototype, RaftCore};
 use crate::telemetry;
 
 /// Maximum wait for a peer to write one chunk of a snapshot.
@@ -39,7 +39,7 @@ pub(crate) struct Context {
     pub(crate) options: RaftNodeOptions,
     pub(crate) identity: Mutex<Identity>,
     pub(crate) prototype: Prototype,
-    pub(crate) genesis: Arc<dyn FrozenState>,
+    pub(crate) initial_image: Arc<dyn FrozenState>,
     pub(crate) admission: Admission,
     pub(crate) rpc: Arc<dyn PeerRpc>,
 }
@@ -138,7 +138,7 @@ impl Context {
     }
 
     /// Does all blocking work of opening the store, as one job on an I/O thread.
-    fn open_files(&self) -> Result<(DiskLog, Stored, Core, SnapshotDir), RaftStoreError> {
+    fn open_files(&self) -> Result<(DiskLog, Stored, AppliedState, SnapshotDir), RaftStoreError> {
         let limits = &self.options.limits;
         let vfs = Arc::clone(&self.options.vfs);
         let dir = SnapshotDir::open(
@@ -151,7 +151,7 @@ impl Context {
         let mut stored = log.db().load(limits.tail_cache_bytes)?;
         let covered = stored.snapshot.map_or(0, |s| s.last.index + 1);
         if stored.purged.is_some_and(|purged| purged.index >= covered) {
-            let reason = "the log is purged, and no snapshot covers what is gone";
+            let reason = "the log is purged, and no snapshot covers the purged entries";
             return Err(RaftStoreError::corrupt(
                 self.path(),
                 "snapshot record",
@@ -159,12 +159,12 @@ impl Context {
             ));
         }
         let core = match stored.snapshot {
-            None => Core::new(self.blank()?, None),
+            None => AppliedState::new(self.initial_state()?, None),
             Some(newest) => match (self.restore(&dir, newest), fallback(&stored)) {
-                (Err(error), Some(previous)) if error.is_damage() => {
+                (Err(error), Some(previous)) if error.is_corruption() => {
                     tracing::error!(
                         %error,
-                        "the newest snapshot cannot be read; the log is applied to the one before"
+                        "the newest snapshot cannot be read; falling back to the previous one"
                     );
                     telemetry::snapshot_fallback(self.group());
                     let core = self.restore(&dir, previous)?;
@@ -184,27 +184,31 @@ impl Context {
         Ok((log, stored, core, dir))
     }
 
-    fn restore(&self, dir: &SnapshotDir, record: SnapshotRecord) -> Result<Core, RaftStoreError> {
+    fn restore(
+        &self,
+        dir: &SnapshotDir,
+        record: SnapshotRecord,
+    ) -> Result<AppliedState, RaftStoreError> {
         let path = dir.path(Some(record.last));
         let corrupt = |reason: &str| RaftStoreError::corrupt(&path, "snapshot", reason);
         let snapshot = dir.open_snapshot(&path)?;
         if snapshot.header.last != Some(record.last) {
-            return Err(corrupt("it is another snapshot than the one recorded"));
+            return Err(corrupt("it is not the snapshot that the database records"));
         }
         let meta = snapshot.header.meta().map_err(|reason| corrupt(&reason))?;
         let file = snapshot.file.clone();
         let machine = snapshot.restore(&**guard(&self.prototype))?;
-        Ok(Core::new(machine, Some((meta, file))))
+        Ok(AppliedState::new(machine, Some((meta, file))))
     }
 
     /// Builds the initial state by restoring the prototype's own image.
-    fn blank(&self) -> Result<Box<dyn StateMachine>, RaftStoreError> {
+    fn initial_state(&self) -> Result<Box<dyn StateMachine>, RaftStoreError> {
         let broken = |reason: String| RaftStoreError::Config {
             field: "state_machine",
             reason,
         };
         let mut image = Vec::new();
-        self.genesis
+        self.initial_image
             .write_to(&mut image)
             .map_err(|e| broken(e.to_string()))?;
         let machine = guard(&self.prototype).restore(&mut image.as_slice());
@@ -229,8 +233,8 @@ impl Context {
         let db = Arc::clone(disk.db());
         let memory = Arc::new(Mutex::new(Memory::new(stored, limits.tail_cache_bytes)));
         let (queue, receiver) = mpsc::channel(limits.max_queued_writes);
-        let settler = Worker::spawn(io, "raft-settle", Arc::clone(&db));
-        let writer = Writer::new(disk, settler, Arc::clone(&memory), self.group());
+        let checkpointer = Worker::spawn(io, "raft-settle", Arc::clone(&db));
+        let writer = Writer::new(disk, checkpointer, Arc::clone(&memory), self.group());
         io.spawn("raft-log", Box::pin(carry(writer.run(receiver))));
         let reader = Worker::spawn(io, "raft-read", db);
         let log = LogStore::new(memory, queue, reader, limits.max_append_bytes);
@@ -271,7 +275,7 @@ impl Context {
         let id = self.raft_id();
         match Raft::new(id, config, network, log, machine.clone()).await {
             Ok(raft) => {
-                if !store.log.is_blank() {
+                if !store.log.has_no_entries() {
                     // The first metrics are a default without members. A node that has a log must
                     // never appear uninitialized, even briefly.
                     let loaded = raft.wait(Some(LOAD_DEADLINE));
@@ -337,7 +341,7 @@ mod tests {
 
     /// With openraft's defaults, a restarted leader continues in its old term and loses data.
     #[test]
-    fn a_restarted_leader_stands_again_and_other_dangerous_defaults_are_off() {
+    fn a_restarted_leader_campaigns_again_and_other_unsafe_defaults_are_off() {
         let options = RaftNodeOptions::default();
         let config = raft_config(&RaftNodeConfig::default(), &options).unwrap();
         assert_eq!(config.enable_leader_restore, Some(false));

@@ -18,7 +18,7 @@ use rivven_core_types::{Lane, NodeName, RpcError, RpcKind, RpcRequest};
 
 use crate::consensus::instance::Context;
 use crate::network::messages::{
-    LeaderWatchAnswer, LeaderWatchMessage, decode_answer, encode_request,
+    LeaderWatchMessage, LeaderWatchReply, decode_reply, encode_request,
 };
 use crate::runtime::{RaftInstant, WatchReceiver, sleep, timeout};
 use crate::storage::state_machine::RaftCore;
@@ -36,7 +36,7 @@ const ATTEMPTS: u32 = 5;
 type Metrics = WatchReceiver<RaftServerMetrics<TypeConfig>>;
 
 /// The leader that this voter follows.
-struct Followed {
+struct WatchedLeader {
     id: u64,
     name: NodeName,
     /// This node's position among the following voters. Those with a higher rank wait for the lower
@@ -45,7 +45,7 @@ struct Followed {
     others: u32,
 }
 
-fn followed(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Followed> {
+fn watched_leader(metrics: &RaftServerMetrics<TypeConfig>) -> Option<WatchedLeader> {
     let id = metrics.current_leader.filter(|id| *id != metrics.id)?;
     let membership = &metrics.membership_config;
     let mut voters: Vec<u64> = membership
@@ -54,7 +54,7 @@ fn followed(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Followed> {
         .collect();
     voters.sort_unstable();
     let rank = voters.iter().position(|voter| *voter == metrics.id)?;
-    Some(Followed {
+    Some(WatchedLeader {
         id,
         name: membership.get_node(&id)?.name.clone(),
         rank: u32::try_from(rank).ok()?,
@@ -66,7 +66,7 @@ fn followed(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Followed> {
 pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
     let mut metrics = raft.server_metrics();
     loop {
-        let leader = followed(&metrics.borrow_and_update());
+        let leader = watched_leader(&metrics.borrow_and_update());
         let Some(leader) = leader else {
             if metrics.changed().await.is_err() {
                 return;
@@ -94,14 +94,18 @@ pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
             },
             is_lost = is_lost => is_lost,
         };
-        if is_lost && stand(&context, &raft, &mut metrics, &leader).await.is_err() {
+        if is_lost
+            && campaign(&context, &raft, &mut metrics, &leader)
+                .await
+                .is_err()
+        {
             return;
         }
     }
 }
 
 /// Sends the watch request. The leader responds after `HOLD`, or when it loses leadership.
-async fn hold(context: &Context, leader: &Followed) -> Result<bool, RpcError> {
+async fn hold(context: &Context, leader: &WatchedLeader) -> Result<bool, RpcError> {
     let message = LeaderWatchMessage {
         target: leader.id,
         from: context.raft_id(),
@@ -114,42 +118,42 @@ async fn hold(context: &Context, leader: &Followed) -> Result<bool, RpcError> {
         body: Bytes::new(),
         deadline: HOLD + SLACK,
     };
-    let answer = context.rpc.call(&leader.name, request).await?;
-    Ok(decode_answer::<LeaderWatchAnswer>(&answer)?.leads)
+    let reply = context.rpc.call(&leader.name, request).await?;
+    Ok(decode_reply::<LeaderWatchReply>(&reply)?.leads)
 }
 
 /// This node's current vote and leader.
-fn whom(metrics: &mut Metrics) -> (Vote, Option<u64>) {
+fn vote_and_leader(metrics: &mut Metrics) -> (Vote, Option<u64>) {
     let now = metrics.borrow_and_update();
     (now.vote, now.current_leader)
 }
 
 /// Requests pre-votes until there is a candidate or a leader, or until two normal election timeouts
 /// have passed.
-async fn stand(
+async fn campaign(
     context: &Context,
     raft: &RaftCore,
     metrics: &mut Metrics,
-    leader: &Followed,
+    leader: &WatchedLeader,
 ) -> Result<(), ()> {
     let config = &context.config;
     let lease = Duration::from_millis(config.election_timeout_max_ms);
     // One heartbeat interval is assumed to be long enough for an election.
-    let turn = Duration::from_millis(config.heartbeat_interval_ms);
-    let step = turn / ATTEMPTS;
+    let heartbeat = Duration::from_millis(config.heartbeat_interval_ms);
+    let step = heartbeat / ATTEMPTS;
     tracing::info!(leader = %leader.name, "the leader's connection was lost; asking for pre-votes");
-    let until = RaftInstant::after(lease * 2 + turn * leader.others);
+    let until = RaftInstant::after(lease * 2 + heartbeat * leader.others);
     let mut pause = match leader.rank {
         0 => step,
-        rank => lease + turn * rank,
+        rank => lease + heartbeat * rank,
     };
-    let begun = whom(metrics);
+    let at_start = vote_and_leader(metrics);
     while until.left() > Duration::ZERO {
         tokio::select! {
             biased;
             changed = metrics.changed() => {
                 changed.map_err(drop)?;
-                if whom(metrics) != begun {
+                if vote_and_leader(metrics) != at_start {
                     // There is a candidate or a leader.
                     return Ok(());
                 }

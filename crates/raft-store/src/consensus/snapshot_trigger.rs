@@ -7,7 +7,7 @@ use super::supervisor::Shared;
 
 /// When the log has grown by this multiple of the byte threshold, a snapshot is due regardless of
 /// the number of entries.
-const MANY_BYTES: u64 = 4;
+const BYTES_ONLY_FACTOR: u64 = 4;
 
 /// When the last snapshot was requested, and how much the log had grown before it.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct SnapshotTrigger {
     covered: u64,
     /// Log bytes since the newest snapshot when the next one was requested; 0 if none was
     /// requested.
-    asked_at: u64,
+    bytes_at_trigger: u64,
     /// The growth of the log since the preceding snapshot.
     entries: u64,
     bytes: u64,
@@ -37,33 +37,34 @@ impl SnapshotTrigger {
         };
         if covered > self.covered {
             self.covered = covered;
-            self.asked_at = 0;
+            self.bytes_at_trigger = 0;
             self.purge_by_size(shared, instance).await;
         }
         let machine = &instance.store.machine;
-        let damaged = machine.dir().take_damage();
-        let damaged = damaged.filter(|path| machine.holds(path));
-        if let Some(path) = &damaged {
-            tracing::error!(path = %path.display(), "the newest snapshot is damaged; another one is written");
+        let corrupt = machine.dir().take_corrupt();
+        let corrupt = corrupt.filter(|path| machine.holds(path));
+        if let Some(path) = &corrupt {
+            tracing::error!(path = %path.display(), "the newest snapshot is corrupt; writing a new one");
         }
-        let is_damaged = damaged.is_some();
+        let is_corrupt = corrupt.is_some();
         let since = applied.saturating_sub(covered.max(self.triggered));
-        if since == 0 && !is_damaged {
+        if since == 0 && !is_corrupt {
             return;
         }
         let (log_bytes, snapshot_bytes) = instance.store.log.bytes_since_snapshot();
-        let enough = shared.context.options.limits.snapshot_min_log_bytes;
-        let enough = enough.max(if enough > 0 { snapshot_bytes } else { 0 });
-        let many = enough.saturating_mul(MANY_BYTES);
-        let is_long = enough > 0 && log_bytes.saturating_sub(self.asked_at) >= many;
-        let is_due = since >= shared.context.config.snapshot_threshold && log_bytes >= enough;
-        if !(is_due || is_long || is_damaged) {
+        let min_bytes = shared.context.options.limits.snapshot_min_log_bytes;
+        let min_bytes = min_bytes.max(if min_bytes > 0 { snapshot_bytes } else { 0 });
+        let bytes_only_threshold = min_bytes.saturating_mul(BYTES_ONLY_FACTOR);
+        let is_due_by_bytes = min_bytes > 0
+            && log_bytes.saturating_sub(self.bytes_at_trigger) >= bytes_only_threshold;
+        let is_due = since >= shared.context.config.snapshot_threshold && log_bytes >= min_bytes;
+        if !(is_due || is_due_by_bytes || is_corrupt) {
             return;
         }
         *self = Self {
             triggered: applied,
             covered: self.covered,
-            asked_at: log_bytes,
+            bytes_at_trigger: log_bytes,
             entries: applied.saturating_sub(covered),
             bytes: log_bytes,
         };

@@ -101,7 +101,7 @@ type MetricsWatch = WatchReceiver<RaftMetrics<TypeConfig>>;
 
 /// The parts of the status whose changes are published immediately.
 #[derive(Debug, PartialEq, Eq)]
-struct News {
+struct KeyState {
     term: u64,
     leader: Option<u64>,
     state: ServerState,
@@ -109,7 +109,7 @@ struct News {
     snapshot: Option<LogId>,
 }
 
-impl News {
+impl KeyState {
     fn of(metrics: &RaftMetrics<TypeConfig>) -> Self {
         Self {
             term: metrics.current_term,
@@ -121,22 +121,24 @@ impl News {
     }
 }
 
-/// Waits until [`News`] changes, or until the log has progressed and `quiet` has passed. Returns
+/// Waits until [`KeyState`] changes, or until the log has progressed and `not_before` has passed. Returns
 /// `Err` if the core has stopped.
-async fn something_to_tell(
+async fn status_changed(
     metrics: &mut MetricsWatch,
-    told: &News,
-    quiet: RaftInstant,
+    published: &KeyState,
+    not_before: RaftInstant,
 ) -> Result<(), ()> {
     let mut progress = false;
-    let mut waited = std::pin::pin!(sleep(quiet.left()));
+    let mut waited = std::pin::pin!(sleep(not_before.left()));
     loop {
         tokio::select! {
             biased;
             changed = metrics.changed() => changed.map_err(drop)?,
             () = &mut waited, if progress => return Ok(()),
         }
-        if News::of(&metrics.borrow_watched()) != *told || quiet.left() == Duration::ZERO {
+        if KeyState::of(&metrics.borrow_watched()) != *published
+            || not_before.left() == Duration::ZERO
+        {
             return Ok(());
         }
         progress = true;
@@ -146,7 +148,7 @@ async fn something_to_tell(
 /// Why the supervisor stopped watching a core.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
-    Asked,
+    StopRequested,
     CoreDied,
 }
 
@@ -242,14 +244,14 @@ impl Shared {
         while let Some(instance) = self.instance.load_full() {
             let context = Arc::clone(&self.context);
             let watch = spawn(leader_watch::run(context, instance.raft.clone()));
-            let ended = self.follow(&instance, &mut stop).await;
+            let ended = self.watch_core(&instance, &mut stop).await;
             watch.abort();
             self.instance.store(None);
             if ended == Ended::CoreDied {
                 self.set_state(RaftState::Restarting, None);
             }
             instance.close().await;
-            if ended == Ended::Asked {
+            if ended == Ended::StopRequested {
                 self.set_state(RaftState::Stopped, None);
                 return;
             }
@@ -278,10 +280,10 @@ impl Shared {
         {
             restarts.pop_front();
         }
-        let most = self.context.options.limits.max_restarts_per_minute;
-        if restarts.len() >= usize::try_from(most).unwrap_or(usize::MAX) {
+        let max = self.context.options.limits.max_restarts_per_minute;
+        if restarts.len() >= usize::try_from(max).unwrap_or(usize::MAX) {
             return Err(format!(
-                "the Raft core died more than {most} times in a minute"
+                "the Raft core died more than {max} times in a minute"
             ));
         }
         restarts.push_back(now);
@@ -302,38 +304,38 @@ impl Shared {
 
     /// Watches a core's metrics. The channel closes when the core dies, which is the only sign of a
     /// panic: `running_state` does not report one.
-    async fn follow(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
+    async fn watch_core(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
         let mut metrics = instance.raft.metrics();
         let mut trigger = SnapshotTrigger::default();
-        let mut look_at_disk = RaftInstant::after(DISK_CHECK);
+        let mut next_disk_check = RaftInstant::after(DISK_CHECK);
         loop {
-            let told = News::of(&metrics.borrow_watched());
+            let published = KeyState::of(&metrics.borrow_watched());
             self.publish();
             trigger.snapshot_if_due(self, instance).await;
-            let quiet = RaftInstant::after(PROGRESS_INTERVAL);
+            let not_before = RaftInstant::after(PROGRESS_INTERVAL);
             tokio::select! {
                 biased;
-                _ = &mut *stop => return Ended::Asked,
-                told = something_to_tell(&mut metrics, &told, quiet) => if told.is_err() {
+                _ = &mut *stop => return Ended::StopRequested,
+                changed = status_changed(&mut metrics, &published, not_before) => if changed.is_err() {
                     let looks_well = metrics.borrow_watched().running_state.is_ok();
                     if looks_well && planted("raft-store.core-death-not-noticed") {
                         let _stopped = (&mut *stop).await;
-                        return Ended::Asked;
+                        return Ended::StopRequested;
                     }
                     return Ended::CoreDied;
                 },
-                () = sleep(look_at_disk.left()) => {}
+                () = sleep(next_disk_check.left()) => {}
             }
-            if look_at_disk.left() == Duration::ZERO {
-                look_at_disk = RaftInstant::after(DISK_CHECK);
-                self.flee_a_stalled_disk(instance).await;
+            if next_disk_check.left() == Duration::ZERO {
+                next_disk_check = RaftInstant::after(DISK_CHECK);
+                self.transfer_if_disk_stalled(instance).await;
             }
         }
     }
 
     /// Transfers leadership to the most up-to-date voter if this node's disk has stalled. Every
     /// check tries again, since the successor may be slow to respond too.
-    async fn flee_a_stalled_disk(&self, instance: &Instance) {
+    async fn transfer_if_disk_stalled(&self, instance: &Instance) {
         let waited = instance.store.log.waited();
         let is_stalled = waited > DISK_STALL;
         telemetry::disk(self.group(), waited, is_stalled);
@@ -356,11 +358,11 @@ impl Shared {
             group = self.group().get(),
             ?waited,
             successor,
-            "the disk has stalled; handing the leadership over"
+            "the disk has stalled; transferring leadership"
         );
         let transfer = async { instance.raft.trigger().transfer_leader(successor).await };
         if let Ok(Err(error)) = timeout(DISK_CHECK, transfer).await {
-            tracing::warn!(%error, "the leadership cannot be handed over");
+            tracing::warn!(%error, "cannot transfer leadership");
         }
     }
 }

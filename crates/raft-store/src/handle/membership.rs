@@ -78,7 +78,7 @@ impl RaftHandle {
         let own = metrics.id;
         let committed = metrics.committed_membership_config.log_id();
         let matched = metrics.replication.iter().flatten();
-        let heard = metrics.heartbeat.iter().flatten();
+        let heartbeats = metrics.heartbeat.iter().flatten();
         // Use the node's own clock, which may be simulated.
         let now = self.in_scope(RaftInstant::now);
         Ok(RaftMembership {
@@ -89,7 +89,7 @@ impl RaftHandle {
                 .filter(|(member, _)| **member != own)
                 .filter_map(|(member, at)| Some((id(member), LogIndex::new(at.as_ref()?.index))))
                 .collect(),
-            silent_for: heard
+            silent_for: heartbeats
                 .filter(|(member, _)| **member != own)
                 .filter_map(|(member, at)| Some((id(member), now - **at.as_ref()?)))
                 .collect(),

@@ -20,7 +20,7 @@ fn unknown(reason: impl ToString) -> ProposeError {
     }
 }
 
-fn late(deadline: Duration) -> ProposeError {
+fn timed_out(deadline: Duration) -> ProposeError {
     unknown(format!("not applied within {deadline:?}"))
 }
 
@@ -58,7 +58,7 @@ impl RaftHandle {
         Ok(())
     }
 
-    async fn propose_here(
+    async fn propose_local(
         &self,
         group: RaftGroupId,
         command: Bytes,
@@ -79,7 +79,7 @@ impl RaftHandle {
                 result: Bytes::new(),
             }),
             Ok(Err(error)) => Err(unknown(error)),
-            Err(_) => Err(late(deadline)),
+            Err(_) => Err(timed_out(deadline)),
         }
     }
 
@@ -139,12 +139,12 @@ impl RaftHandle {
             Ok::<_, ProposeError>(())
         };
         let waited = timeout(deadline, wait).await;
-        let rest = match waited {
+        let error_for_remaining = match waited {
             Ok(Ok(())) => unknown("the Raft core has ended"),
             Ok(Err(error)) => error,
-            Err(_) => late(deadline),
+            Err(_) => timed_out(deadline),
         };
-        outcomes.resize(count, Err(rest));
+        outcomes.resize(count, Err(error_for_remaining));
         Ok(outcomes)
     }
 }
@@ -159,7 +159,7 @@ impl Proposer for RaftHandle {
         let this = self.clone();
         Box::pin(async move {
             let outcome = this
-                .enter(this.propose_here(group, command, deadline))
+                .enter(this.propose_local(group, command, deadline))
                 .await;
             this.shared.outcomes.count(&outcome);
             outcome

@@ -13,13 +13,13 @@ use rivven_core_types::{
 use super::{RaftHandle, not_leader, unavailable};
 use crate::consensus::instance::Instance;
 use crate::error::RaftStoreError;
-use crate::network::messages::{ReadIndexAnswer, ReadIndexMessage, decode_answer, encode_request};
+use crate::network::messages::{ReadIndexMessage, ReadIndexReply, decode_reply, encode_request};
 use crate::runtime::{RaftInstant, timeout, timeout_at};
 use crate::types::LogId;
 
 /// Where a read index comes from.
 enum Source {
-    Here(LogIndex),
+    Local(LogIndex),
     Leader { id: u64, name: NodeName },
 }
 
@@ -96,7 +96,7 @@ impl RaftHandle {
         let instance = self.instance().map_err(unavailable)?;
         self.check_initialized()?;
         let index = match self.source(&instance, until, deadline).await? {
-            Source::Here(index) => index,
+            Source::Local(index) => index,
             Source::Leader { id, name } => self.ask_leader(id, &name, until).await?,
         };
         let applied = self.wait_applied(index, until.left()).await;
@@ -130,7 +130,7 @@ impl RaftHandle {
             instance.lease.holds(own, at.leader_id.term, voters)
         };
         if !holds && !planted("raft-store.lease-outlives-the-promise") {
-            return Err(unavailable("the lease is over"));
+            return Err(unavailable("the lease has expired"));
         }
         let index = LogIndex::new(at.index);
         let applied = self.wait_applied(index, until.left()).await;
@@ -144,15 +144,15 @@ impl RaftHandle {
         until: RaftInstant,
         deadline: Duration,
     ) -> Result<Source, ProposeError> {
-        let late = || unavailable(format!("no quorum confirmed the read within {deadline:?}"));
+        let timed_out = || unavailable(format!("no quorum confirmed the read within {deadline:?}"));
         // `ReadPolicy::ReadIndex` would wait only for the length of a leader lease, whatever the
         // caller's deadline. A follower with a slow disk can take longer than that.
         let confirmed = LinearizerOption::new(Some(Duration::ZERO), true);
         let ask = (instance.raft).get_read_linearizer(confirmed.with_wait_timeout(until.left()));
-        match timeout_at(until, ask).await.map_err(|_| late())? {
+        match timeout_at(until, ask).await.map_err(|_| timed_out())? {
             Ok(linearizer) => {
                 let index = linearizer.read_log_id().index();
-                Ok(Source::Here(LogIndex::new(index)))
+                Ok(Source::Local(LogIndex::new(index)))
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 match (forward.leader_id, &forward.leader_node) {
@@ -187,14 +187,14 @@ impl RaftHandle {
             body: Bytes::new(),
             deadline,
         };
-        let answer = self.shared.context.rpc.call(leader, request);
-        let answer = match timeout_at(until, answer).await {
-            Ok(answer) => answer.map_err(failed)?,
-            Err(_) => return Err(unavailable(format!("{leader} has not answered in time"))),
+        let reply = self.shared.context.rpc.call(leader, request);
+        let reply = match timeout_at(until, reply).await {
+            Ok(reply) => reply.map_err(failed)?,
+            Err(_) => return Err(unavailable(format!("{leader} did not respond in time"))),
         };
-        match decode_answer(&answer).map_err(failed)? {
-            ReadIndexAnswer::Confirmed { index } => Ok(LogIndex::new(index)),
-            ReadIndexAnswer::Unconfirmed(reason) => Err(unavailable(reason)),
+        match decode_reply(&reply).map_err(failed)? {
+            ReadIndexReply::Confirmed { index } => Ok(LogIndex::new(index)),
+            ReadIndexReply::Unconfirmed(reason) => Err(unavailable(reason)),
         }
     }
 }

@@ -46,12 +46,12 @@ impl Lease {
     /// unexpired promise to the leader `own` of `term`.
     pub(crate) fn holds(&self, own: u64, term: u64, voters: &[BTreeSet<u64>]) -> bool {
         let promises = guard(&self.promises);
-        let is_bound = |voter: &&u64| {
+        let has_promised = |voter: &&u64| {
             let promise = promises.get(voter).filter(|promise| promise.0 == term);
             **voter == own || promise.is_some_and(|at| !(at.1 + self.relied_on).left().is_zero())
         };
         let has_majority =
-            |set: &BTreeSet<u64>| set.iter().filter(is_bound).count() > set.len() / 2;
+            |set: &BTreeSet<u64>| set.iter().filter(has_promised).count() > set.len() / 2;
         !voters.is_empty() && voters.iter().all(has_majority)
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     const PROMISE: Duration = Duration::from_millis(100);
 
     #[tokio::test(start_paused = true)]
-    async fn every_set_of_voters_must_be_bound_in_this_term_and_lately() {
+    async fn a_lease_needs_recent_promises_of_this_term_from_every_voter_set() {
         let lease = Lease::new(PROMISE);
         let sets = |sets: &[&[u64]]| -> Vec<BTreeSet<u64>> {
             sets.iter()
@@ -83,7 +83,7 @@ mod tests {
         assert!(lease.holds(1, 5, &sets(&[&[1, 2, 3], &[1, 4, 5]])));
         assert!(
             !lease.holds(1, 5, &sets(&[&[2, 3, 5]])),
-            "who has no vote does not count"
+            "a non-voter does not count"
         );
         tokio::time::advance(PROMISE * 9 / 10).await;
         assert!(!lease.holds(1, 5, &three));

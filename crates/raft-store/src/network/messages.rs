@@ -25,7 +25,7 @@ pub(crate) struct AppendMessage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum AppendAnswer {
+pub(crate) enum AppendReply {
     Success,
     PartialSuccess(Option<LogIdRecord>),
     Conflict,
@@ -42,7 +42,7 @@ pub(crate) struct VoteMessage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct VoteAnswer {
+pub(crate) struct VoteReply {
     pub(crate) vote: VoteRecord,
     pub(crate) granted: bool,
     pub(crate) last: Option<LogIdRecord>,
@@ -63,7 +63,7 @@ pub(crate) struct SnapshotMessage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum SnapshotAnswer {
+pub(crate) enum SnapshotReply {
     /// The sender should continue at this offset.
     Continue { next: u64 },
     /// The snapshot is installed and durable, or was not needed.
@@ -79,7 +79,7 @@ pub(crate) struct TransferMessage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum TransferAnswer {
+pub(crate) enum TransferReply {
     Accepted,
     VoteChanged {
         expected: VoteRecord,
@@ -101,7 +101,7 @@ pub(crate) struct ReadIndexMessage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ReadIndexAnswer {
+pub(crate) enum ReadIndexReply {
     /// A quorum confirmed the leader after the request arrived.
     Confirmed { index: u64 },
     /// The node is not the leader, or no quorum responded in time.
@@ -117,7 +117,7 @@ pub(crate) struct LeaderWatchMessage {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct LeaderWatchAnswer {
+pub(crate) struct LeaderWatchReply {
     pub(crate) leads: bool,
 }
 
@@ -153,15 +153,15 @@ pub(crate) fn decode_request<T: DeserializeOwned>(request: &RpcRequest) -> Resul
     wire::decode(VERSION, message, MAX_RPC_META_BYTES).map_err(malformed)
 }
 
-pub(crate) fn encode_answer<T: Serialize>(answer: &T) -> Result<RpcResponse, RpcError> {
-    let meta = wire::encode(VERSION, answer, MAX_RPC_META_BYTES).map_err(malformed)?;
+pub(crate) fn encode_reply<T: Serialize>(reply: &T) -> Result<RpcResponse, RpcError> {
+    let meta = wire::encode(VERSION, reply, MAX_RPC_META_BYTES).map_err(malformed)?;
     Ok(RpcResponse {
         meta,
         body: Bytes::new(),
     })
 }
 
-pub(crate) fn decode_answer<T: DeserializeOwned>(response: &RpcResponse) -> Result<T, RpcError> {
+pub(crate) fn decode_reply<T: DeserializeOwned>(response: &RpcResponse) -> Result<T, RpcError> {
     wire::decode(VERSION, &response.meta, MAX_RPC_META_BYTES).map_err(malformed)
 }
 

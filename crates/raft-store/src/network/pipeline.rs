@@ -6,14 +6,14 @@ use openraft::raft::AppendEntriesRequest;
 
 use crate::types::TypeConfig;
 
-/// Sends up to `most` requests concurrently and yields their outcomes in order.
+/// Sends up to `max_in_flight` requests concurrently and yields their outcomes in order.
 ///
 /// A request without entries carries only the commit index. It is held back while others are in
 /// flight, because its response would wait for theirs. Any later request replaces it: that one
 /// carries the commit index too, and openraft credits a response to every request that it covers.
 pub(super) fn pipelined<'s, S, F>(
     input: S,
-    most: usize,
+    max_in_flight: usize,
     call: impl Fn(AppendEntriesRequest<TypeConfig>) -> F + Send + 's,
 ) -> impl Stream<Item = F::Output> + Send + 's
 where
@@ -28,10 +28,10 @@ where
                 if calls.is_empty() {
                     calls.extend(held.take().map(&call));
                 }
-                let has_room = calls.len() < most && !input.is_terminated();
+                let has_capacity = calls.len() < max_in_flight && !input.is_terminated();
                 tokio::select! {
                     biased;
-                    rpc = input.next(), if has_room => {
+                    rpc = input.next(), if has_capacity => {
                         let Some(rpc): Option<AppendEntriesRequest<TypeConfig>> = rpc else {
                             continue;
                         };
@@ -79,22 +79,22 @@ mod tests {
     #[tokio::test]
     async fn a_commit_index_alone_waits_for_the_next_entries_while_others_are_on_the_way() {
         let (ask, asked) = mpsc::unbounded_channel();
-        let (sent, mut on_the_way) = mpsc::unbounded_channel();
+        let (sent, mut in_flight) = mpsc::unbounded_channel();
         let input = stream::unfold(asked, |mut asked| async move {
             asked.recv().await.map(|request| (request, asked))
         });
         let call = |rpc: AppendEntriesRequest<TypeConfig>| {
-            let (answer, answered) = oneshot::channel();
-            let said = (rpc.prev_log_id.unwrap().index, rpc.entries.len(), answer);
-            sent.send(said).unwrap();
-            async move { answered.await.unwrap() }
+            let (reply, replied) = oneshot::channel();
+            let call = (rpc.prev_log_id.unwrap().index, rpc.entries.len(), reply);
+            sent.send(call).unwrap();
+            async move { replied.await.unwrap() }
         };
         let mut outcomes = Box::pin(pipelined(Box::pin(input), 2, call));
 
         // Nothing is in flight.
         ask.send(request(5, 0, 4)).unwrap();
         assert!(outcomes.next().now_or_never().is_none());
-        let (prev, entries, first) = on_the_way.try_recv().unwrap();
+        let (prev, entries, first) = in_flight.try_recv().unwrap();
         assert_eq!((prev, entries), (5, 0));
         // Two more requests with only a commit index, and then entries.
         for rpc in [request(5, 0, 5), request(5, 0, 5), request(5, 3, 5)] {
@@ -102,13 +102,13 @@ mod tests {
         }
         ask.send(request(8, 1, 5)).unwrap();
         assert!(outcomes.next().now_or_never().is_none());
-        let (prev, entries, second) = on_the_way.try_recv().unwrap();
+        let (prev, entries, second) = in_flight.try_recv().unwrap();
         assert_eq!((prev, entries), (5, 3));
-        assert!(on_the_way.try_recv().is_err(), "two are on the way");
+        assert!(in_flight.try_recv().is_err(), "two are on the way");
         first.send('a').unwrap();
         assert_eq!(outcomes.next().now_or_never(), Some(Some('a')));
         assert!(outcomes.next().now_or_never().is_none());
-        let (prev, entries, third) = on_the_way.try_recv().unwrap();
+        let (prev, entries, third) = in_flight.try_recv().unwrap();
         assert_eq!((prev, entries), (8, 1));
         // The last commit index is sent as soon as nothing is in flight, before the stream ends.
         ask.send(request(9, 0, 9)).unwrap();
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(outcomes.next().now_or_never(), Some(Some('b')));
         assert_eq!(outcomes.next().now_or_never(), Some(Some('c')));
         assert!(outcomes.next().now_or_never().is_none());
-        let (prev, entries, last) = on_the_way.try_recv().unwrap();
+        let (prev, entries, last) = in_flight.try_recv().unwrap();
         assert_eq!((prev, entries), (9, 0));
         last.send('d').unwrap();
         assert_eq!(outcomes.next().now_or_never(), Some(Some('d')));

@@ -14,9 +14,9 @@ use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile, pla
 use tokio::sync::Mutex;
 
 use crate::network::messages::{
-    AppendAnswer, AppendMessage, LeaderWatchAnswer, LeaderWatchMessage, ReadIndexAnswer,
-    ReadIndexMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage, VoteAnswer,
-    VoteMessage, decode_entries, decode_request, encode_answer,
+    AppendMessage, AppendReply, LeaderWatchMessage, LeaderWatchReply, ReadIndexMessage,
+    ReadIndexReply, SnapshotMessage, SnapshotReply, TransferMessage, TransferReply, VoteMessage,
+    VoteReply, decode_entries, decode_request, encode_reply,
 };
 use crate::runtime::{spawn, timeout};
 use crate::storage::log::store::LogStore;
@@ -34,13 +34,13 @@ const MAX_HOLD: Duration = Duration::from_secs(30);
 /// entropy, since a CRC is linear, so it would not reliably distinguish two snapshots of equal
 /// length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Announced {
+struct SnapshotId {
     transfer: u64,
     total: u64,
     last: Option<LogIdRecord>,
 }
 
-impl From<&SnapshotMessage> for Announced {
+impl From<&SnapshotMessage> for SnapshotId {
     fn from(message: &SnapshotMessage) -> Self {
         Self {
             transfer: message.transfer,
@@ -52,7 +52,7 @@ impl From<&SnapshotMessage> for Announced {
 
 /// A snapshot that is being received.
 struct Incoming {
-    what: Announced,
+    id: SnapshotId,
     offset: u64,
     file: Arc<dyn VfsFile>,
     at: SnapshotFile,
@@ -60,7 +60,7 @@ struct Incoming {
 
 /// The last installed snapshot, remembered for a sender that retries because the response was lost.
 struct Installed {
-    what: Announced,
+    id: SnapshotId,
     /// The vote in the request and the vote in the response.
     votes: (VoteRecord, VoteRecord),
 }
@@ -70,7 +70,7 @@ struct Transfers {
     incoming: Option<Incoming>,
     installed: Option<Installed>,
     /// The number of transfers started, which makes file names unique.
-    begun: u64,
+    started: u64,
 }
 
 /// Handles requests for one instance of the Raft core.
@@ -81,7 +81,7 @@ pub(crate) struct Receiver {
 }
 
 /// The context in which a request is validated and handled.
-pub(crate) struct Incall<'a> {
+pub(crate) struct RequestContext<'a> {
     pub(crate) raft: &'a RaftCore,
     pub(crate) log: &'a LogStore,
     pub(crate) own_id: u64,
@@ -92,7 +92,7 @@ fn refused(reason: impl ToString) -> RpcError {
     RpcError::Refused(reason.to_string())
 }
 
-impl Incall<'_> {
+impl RequestContext<'_> {
     /// Checks that the message is addressed to this incarnation, and that the sender's Raft id
     /// belongs to the authenticated peer.
     fn check(&self, target: u64, sender: u64) -> Result<(), RpcError> {
@@ -120,9 +120,9 @@ impl Receiver {
         }
     }
 
-    pub(crate) async fn answer(
+    pub(crate) async fn serve(
         &self,
-        call: Incall<'_>,
+        call: RequestContext<'_>,
         request: RpcRequest,
     ) -> Result<RpcResponse, RpcError> {
         match request.kind {
@@ -138,7 +138,7 @@ impl Receiver {
 
     async fn snapshot(
         &self,
-        call: &Incall<'_>,
+        call: &RequestContext<'_>,
         request: RpcRequest,
     ) -> Result<RpcResponse, RpcError> {
         let message: SnapshotMessage = decode_request(&request)?;
@@ -151,45 +151,47 @@ impl Receiver {
         let taken = spawn(async move {
             let (mut transfers, body) = (transfers, request.body);
             let core = (&raft, &log);
-            let answer = receiver.take(core, &mut transfers, message, body).await;
+            let reply = receiver
+                .write_chunk(core, &mut transfers, message, body)
+                .await;
             drop(transfers);
-            answer
+            reply
         });
-        let answer = taken.await;
-        encode_answer(&answer.map_err(|_| refused("the node is stopping"))??)
+        let reply = taken.await;
+        encode_reply(&reply.map_err(|_| refused("the node is stopping"))??)
     }
 
     /// Writes one chunk, and installs the snapshot if that was the last one.
-    async fn take(
+    async fn write_chunk(
         &self,
         core: (&RaftCore, &LogStore),
         transfers: &mut Transfers,
         message: SnapshotMessage,
         body: Bytes,
-    ) -> Result<SnapshotAnswer, RpcError> {
-        let what = Announced::from(&message);
+    ) -> Result<SnapshotReply, RpcError> {
+        let id = SnapshotId::from(&message);
         if let Some(done) = &transfers.installed
-            && done.what == what
+            && done.id == id
             && done.votes.0 == message.vote
         {
-            return Ok(SnapshotAnswer::Installed(done.votes.1));
+            return Ok(SnapshotReply::Installed(done.votes.1));
         }
-        let known = |s: &&mut Incoming| s.what == what;
+        let known = |s: &&mut Incoming| s.id == id;
         if message.offset == 0 && transfers.incoming.as_mut().filter(known).is_none() {
-            self.begin(transfers, what).await?;
+            self.start_transfer(transfers, id).await?;
         }
         let Some(state) = transfers.incoming.as_mut().filter(known) else {
             // This instance has not received the earlier chunks.
-            return Ok(SnapshotAnswer::Continue { next: 0 });
+            return Ok(SnapshotReply::Continue { next: 0 });
         };
         let length = body.len() as u64;
         if message.offset != state.offset {
             // A duplicate chunk or a new attempt: resume where the last one stopped.
             let next = state.offset;
-            return Ok(SnapshotAnswer::Continue { next });
+            return Ok(SnapshotReply::Continue { next });
         }
-        if length == 0 || state.offset + length > what.total {
-            let text = format!("{length} bytes at {} of {}", state.offset, what.total);
+        if length == 0 || state.offset + length > id.total {
+            let text = format!("{length} bytes at {} of {}", state.offset, id.total);
             return Err(refused(text));
         }
         let (file, offset) = (Arc::clone(&state.file), state.offset);
@@ -206,42 +208,46 @@ impl Receiver {
             return Err(refused(error));
         }
         state.offset += length;
-        if state.offset < what.total {
+        if state.offset < id.total {
             let next = state.offset;
-            return Ok(SnapshotAnswer::Continue { next });
+            return Ok(SnapshotReply::Continue { next });
         }
         let Some(done) = transfers.incoming.take() else {
             return Err(refused("no transfer"));
         };
         let vote = message.vote;
-        let answer = self.install(core, message, done).await?;
+        let reply = self.install(core, message, done).await?;
         transfers.installed = Some(Installed {
-            what,
-            votes: (vote, answer),
+            id,
+            votes: (vote, reply),
         });
-        Ok(SnapshotAnswer::Installed(answer))
+        Ok(SnapshotReply::Installed(reply))
     }
 
-    async fn begin(&self, transfers: &mut Transfers, what: Announced) -> Result<(), RpcError> {
+    async fn start_transfer(
+        &self,
+        transfers: &mut Transfers,
+        id: SnapshotId,
+    ) -> Result<(), RpcError> {
         if let Some(old) = transfers.incoming.take() {
             self.discard(old.at).await;
         }
         let dir = self.machine.dir().clone();
-        if what.total > dir.max_bytes() {
-            let text = format!("{} bytes; at most {}", what.total, dir.max_bytes());
+        if id.total > dir.max_bytes() {
+            let text = format!("{} bytes; at most {}", id.total, dir.max_bytes());
             return Err(refused(format!("the snapshot is too large: {text}")));
         }
-        transfers.begun += 1;
-        let name = format!("incoming-{:016x}-{}", what.transfer, transfers.begun);
+        transfers.started += 1;
+        let name = format!("incoming-{:016x}-{}", id.transfer, transfers.started);
         let path = dir.temporary(&name);
         let at = SnapshotFile {
             path: path.clone(),
-            bytes: what.total,
+            bytes: id.total,
         };
         let created = self.machine.files().run(move |()| dir.create(&path)).await;
         let file = created.map_err(refused)?.map_err(refused)?;
         transfers.incoming = Some(Incoming {
-            what,
+            id,
             offset: 0,
             file,
             at,
@@ -275,13 +281,13 @@ impl Receiver {
                 return Err(refused(error));
             }
         };
-        tracing::info!(last = ?header.last, bytes = done.what.total, "received a snapshot");
+        tracing::info!(last = ?header.last, bytes = done.id.total, "received a snapshot");
         let snapshot = Snapshot {
             meta,
             snapshot: done.at.clone(),
         };
         let vote = Vote::from(message.vote);
-        let answer = raft
+        let reply = raft
             .install_full_snapshot(vote, snapshot)
             .await
             .map_err(refused)?;
@@ -292,7 +298,7 @@ impl Receiver {
             log.barrier().await.map_err(refused)?;
         }
         self.discard(done.at).await;
-        Ok((&answer.vote).into())
+        Ok((&reply.vote).into())
     }
 
     /// Removes a received file unless it was installed. An installed file has been renamed by now.
@@ -309,7 +315,7 @@ impl Receiver {
     }
 }
 
-async fn append(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
+async fn append(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
     let message: AppendMessage = decode_request(request)?;
     call.check(message.target, message.vote.node)?;
     let rpc = AppendEntriesRequest::<TypeConfig> {
@@ -318,52 +324,58 @@ async fn append(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, 
         entries: decode_entries(&request.body)?,
         leader_commit: message.commit.map(Into::into),
     };
-    let answer = call.raft.append_entries(rpc).await.map_err(refused)?;
-    encode_answer(&match answer {
-        AppendEntriesResponse::Success => AppendAnswer::Success,
+    let reply = call.raft.append_entries(rpc).await.map_err(refused)?;
+    encode_reply(&match reply {
+        AppendEntriesResponse::Success => AppendReply::Success,
         AppendEntriesResponse::PartialSuccess(last) => {
-            AppendAnswer::PartialSuccess(last.map(Into::into))
+            AppendReply::PartialSuccess(last.map(Into::into))
         }
-        AppendEntriesResponse::Conflict => AppendAnswer::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => AppendAnswer::HigherVote((&vote).into()),
+        AppendEntriesResponse::Conflict => AppendReply::Conflict,
+        AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote((&vote).into()),
     })
 }
 
-async fn vote(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
+async fn vote(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
     let message: VoteMessage = decode_request(request)?;
     call.check(message.target, message.vote.node)?;
     let mut rpc = VoteRequest::<TypeConfig>::new(message.vote.into(), message.last.map(Into::into));
     rpc.leadership_transfer = message.transfer;
-    let answer: VoteResponse<TypeConfig> = if request.kind == RpcKind::RAFT_VOTE {
+    let reply: VoteResponse<TypeConfig> = if request.kind == RpcKind::RAFT_VOTE {
         call.raft.vote(rpc).await.map_err(refused)?
     } else {
         call.raft.pre_vote(rpc).await.map_err(refused)?
     };
-    encode_answer(&VoteAnswer {
-        vote: (&answer.vote).into(),
-        granted: answer.vote_granted,
-        last: answer.last_log_id.map(Into::into),
+    encode_reply(&VoteReply {
+        vote: (&reply.vote).into(),
+        granted: reply.vote_granted,
+        last: reply.last_log_id.map(Into::into),
     })
 }
 
 /// Confirms leadership with a quorum before returning the index, so that a deposed leader never
 /// returns one.
-async fn read_index(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
+async fn read_index(
+    call: &RequestContext<'_>,
+    request: &RpcRequest,
+) -> Result<RpcResponse, RpcError> {
     let message: ReadIndexMessage = decode_request(request)?;
     call.check(message.target, message.from)?;
     let deadline = Duration::from_millis(message.deadline_ms).min(MAX_READ_DEADLINE);
     let ask = call.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-    encode_answer(&match timeout(deadline, ask).await {
-        Ok(Ok(linearizer)) => ReadIndexAnswer::Confirmed {
+    encode_reply(&match timeout(deadline, ask).await {
+        Ok(Ok(linearizer)) => ReadIndexReply::Confirmed {
             index: linearizer.read_log_id().index(),
         },
-        Ok(Err(error)) => ReadIndexAnswer::Unconfirmed(error.to_string()),
-        Err(_) => ReadIndexAnswer::Unconfirmed(format!("no quorum within {deadline:?}")),
+        Ok(Err(error)) => ReadIndexReply::Unconfirmed(error.to_string()),
+        Err(_) => ReadIndexReply::Unconfirmed(format!("no quorum within {deadline:?}")),
     })
 }
 
 /// Holds the request open while this node is the leader.
-async fn watch_leader(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
+async fn watch_leader(
+    call: &RequestContext<'_>,
+    request: &RpcRequest,
+) -> Result<RpcResponse, RpcError> {
     let message: LeaderWatchMessage = decode_request(request)?;
     call.check(message.target, message.from)?;
     let hold = Duration::from_millis(message.hold_ms).min(MAX_HOLD);
@@ -379,27 +391,30 @@ async fn watch_leader(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResp
         Ok(Ok(())) => false,
         Ok(Err(_)) => return Err(refused("the node is stopping")),
     };
-    encode_answer(&LeaderWatchAnswer { leads })
+    encode_reply(&LeaderWatchReply { leads })
 }
 
-async fn transfer(call: &Incall<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
+async fn transfer(
+    call: &RequestContext<'_>,
+    request: &RpcRequest,
+) -> Result<RpcResponse, RpcError> {
     let message: TransferMessage = decode_request(request)?;
     call.check(message.target, message.from.node)?;
     let last = message.last.map(Into::into);
     let rpc = TransferLeaderRequest::<TypeConfig>::new(message.from.into(), message.to, last);
-    let answer = call
+    let reply = call
         .raft
         .handle_transfer_leader(rpc)
         .await
         .map_err(refused)?;
-    encode_answer(&match answer {
-        Ok(()) => TransferAnswer::Accepted,
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => TransferAnswer::VoteChanged {
+    encode_reply(&match reply {
+        Ok(()) => TransferReply::Accepted,
+        Err(TransferLeaderError::VoteChanged { expected, actual }) => TransferReply::VoteChanged {
             expected: (&expected).into(),
             actual: (&actual).into(),
         },
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-            TransferAnswer::LogNotFlushed {
+            TransferReply::LogNotFlushed {
                 expected: expected.map(Into::into),
                 actual: actual.map(Into::into),
             }

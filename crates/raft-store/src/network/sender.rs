@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 
 use crate::network::lease::Lease;
 use crate::network::messages::{
-    AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, TransferAnswer, TransferMessage,
-    VoteAnswer, VoteMessage, decode_answer, encode_entries, encode_request,
+    AppendMessage, AppendReply, SnapshotMessage, SnapshotReply, TransferMessage, TransferReply,
+    VoteMessage, VoteReply, decode_reply, encode_entries, encode_request,
 };
 use crate::network::pipeline::pipelined;
 use crate::runtime::worker::Worker;
@@ -93,7 +93,7 @@ fn failure(error: &RpcError) -> RPCError<TypeConfig> {
 }
 
 /// Whether the error is transient, so that resending the chunk may succeed.
-const fn is_passing(error: &RpcError) -> bool {
+const fn is_transient(error: &RpcError) -> bool {
     matches!(
         error,
         RpcError::Timeout { .. }
@@ -141,11 +141,11 @@ impl Peer {
             body,
             deadline,
         };
-        let answer = self.network.rpc.call(&self.name, request);
+        let reply = self.network.rpc.call(&self.name, request);
         // `PeerRpc` enforces the deadline. This timeout keeps a faulty implementation from blocking
         // a lane.
-        match timeout(deadline, answer).await {
-            Ok(response) => decode_answer(&response?),
+        match timeout(deadline, reply).await {
+            Ok(response) => decode_reply(&response?),
             Err(_) => Err(RpcError::Timeout {
                 peer: self.name.clone(),
                 waited: deadline,
@@ -178,7 +178,7 @@ impl Peer {
         };
         let sent = RaftInstant::after(Duration::ZERO);
         let until = sent + deadline;
-        let answer: AppendAnswer = self.call(call, &message).await.map_err(|e| failure(&e))?;
+        let reply: AppendReply = self.call(call, &message).await.map_err(|e| failure(&e))?;
         if until.left().is_zero() {
             // This process was paused while the response waited. openraft also credits a response
             // to requests that it issued since, and extends the leader's lease from those. A
@@ -188,21 +188,21 @@ impl Peer {
                 waited: deadline,
             }));
         }
-        if !matches!(answer, AppendAnswer::HigherVote(_)) {
+        if !matches!(reply, AppendReply::HigherVote(_)) {
             let term = rpc.vote.leader_id.term;
             self.network.lease.promised(self.target, term, sent);
         }
-        Ok(match answer {
-            AppendAnswer::Success => AppendEntriesResponse::Success,
-            AppendAnswer::PartialSuccess(last) => {
+        Ok(match reply {
+            AppendReply::Success => AppendEntriesResponse::Success,
+            AppendReply::PartialSuccess(last) => {
                 AppendEntriesResponse::PartialSuccess(last.map(Into::into))
             }
-            AppendAnswer::Conflict => AppendEntriesResponse::Conflict,
-            AppendAnswer::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            AppendReply::Conflict => AppendEntriesResponse::Conflict,
+            AppendReply::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
         })
     }
 
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         kind: RpcKind,
         rpc: VoteRequest<TypeConfig>,
@@ -215,12 +215,12 @@ impl Peer {
             transfer: rpc.leadership_transfer,
         };
         let call = Call::control(kind, option.hard_ttl());
-        let answer: VoteAnswer = self.call(call, &message).await.map_err(|e| failure(&e))?;
-        let last = answer.last.map(Into::into);
+        let reply: VoteReply = self.call(call, &message).await.map_err(|e| failure(&e))?;
+        let last = reply.last.map(Into::into);
         Ok(VoteResponse::new(
-            Vote::from(answer.vote),
+            Vote::from(reply.vote),
             last,
-            answer.granted,
+            reply.granted,
         ))
     }
 
@@ -245,41 +245,41 @@ impl Peer {
             let bytes = match self.read_chunk(&snapshot.snapshot, message.offset).await {
                 Ok(bytes) => bytes,
                 Err(error) => {
-                    self.look_for_damage(&snapshot.snapshot).await;
+                    self.check_for_corruption(&snapshot.snapshot).await;
                     return Err(error);
                 }
             };
             let is_last = message.offset + bytes.len() as u64 >= message.total;
             let micros =
                 (bytes.len() as u64 * 1_000_000).checked_div(self.network.bytes_per_second);
-            let next_turn = RaftInstant::after(Duration::from_micros(micros.unwrap_or(0)));
+            let next_chunk_at = RaftInstant::after(Duration::from_micros(micros.unwrap_or(0)));
             match self.send_chunk(&message, bytes, is_last).await {
-                Ok(SnapshotAnswer::Installed(vote)) => {
+                Ok(SnapshotReply::Installed(vote)) => {
                     return Ok(SnapshotResponse::new(vote.into()));
                 }
-                Ok(SnapshotAnswer::Continue { next }) if next < message.total => {
+                Ok(SnapshotReply::Continue { next }) if next < message.total => {
                     if next != message.offset {
                         failures = 0;
                     }
                     message.offset = next;
-                    if !next_turn.left().is_zero() {
-                        sleep(next_turn.left()).await;
+                    if !next_chunk_at.left().is_zero() {
+                        sleep(next_chunk_at.left()).await;
                     }
                 }
-                Ok(SnapshotAnswer::Continue { next }) => {
+                Ok(SnapshotReply::Continue { next }) => {
                     let text = format!("the peer wants byte {next} of {}", message.total);
                     return Err(RpcError::Malformed(text));
                 }
-                Err(error) if failures < CHUNK_RETRIES && is_passing(&error) => {
+                Err(error) if failures < CHUNK_RETRIES && is_transient(&error) => {
                     failures += 1;
-                    tracing::debug!(peer = %self.name, %error, failures, "a snapshot chunk is sent again");
+                    tracing::debug!(peer = %self.name, %error, failures, "resending a snapshot chunk");
                     sleep(BACKOFF.0 * failures).await;
                 }
                 Err(error) => {
                     // The peer verifies the whole file after the last chunk, so this error may mean
                     // that the file is corrupt.
-                    if is_last && !is_passing(&error) {
-                        self.look_for_damage(&snapshot.snapshot).await;
+                    if is_last && !is_transient(&error) {
+                        self.check_for_corruption(&snapshot.snapshot).await;
                     }
                     return Err(error);
                 }
@@ -292,7 +292,7 @@ impl Peer {
         message: &SnapshotMessage,
         bytes: Bytes,
         is_last: bool,
-    ) -> Result<SnapshotAnswer, RpcError> {
+    ) -> Result<SnapshotReply, RpcError> {
         // The peer responds to the last chunk only after it has verified and installed the
         // snapshot.
         let call = Call {
@@ -323,10 +323,13 @@ impl Peer {
         high << 32 | low
     }
 
-    async fn look_for_damage(&self, file: &SnapshotFile) {
+    async fn check_for_corruption(&self, file: &SnapshotFile) {
         let (dir, path) = (self.network.dir.clone(), file.path.clone());
-        let looked = self.network.files.run(move |()| dir.look_for_damage(&path));
-        looked.await.unwrap_or_default();
+        let checked = self
+            .network
+            .files
+            .run(move |()| dir.check_for_corruption(&path));
+        checked.await.unwrap_or_default();
     }
 
     async fn read_chunk(&self, file: &SnapshotFile, offset: u64) -> Result<Bytes, RpcError> {
@@ -388,7 +391,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 Ok(response) => response,
                 Err(error) => return Some((Err(error), (None, matched))),
             };
-            let is_whole = match &response {
+            let is_complete = match &response {
                 AppendEntriesResponse::PartialSuccess(upto) => *upto == last,
                 _ => true,
             };
@@ -403,8 +406,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let matched = result.as_ref().map_or(matched, |upto| *upto);
             // Requests sent after a failed or partly accepted one depend on entries that the
             // follower lacks.
-            let goes_on = result.is_ok() && is_whole;
-            Some((Ok(result), (goes_on.then_some(calls), matched)))
+            let continues = result.is_ok() && is_complete;
+            Some((Ok(result), (continues.then_some(calls), matched)))
         });
         Box::pin(async move { Ok(Box::pin(results) as BoxStream<'s, _>) })
     }
@@ -414,7 +417,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(RpcKind::RAFT_VOTE, rpc, &option).await
+        self.request_vote(RpcKind::RAFT_VOTE, rpc, &option).await
     }
 
     /// Must be implemented: openraft's default grants every pre-vote.
@@ -423,7 +426,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(RpcKind::RAFT_PRE_VOTE, rpc, &option).await
+        self.request_vote(RpcKind::RAFT_PRE_VOTE, rpc, &option)
+            .await
     }
 
     async fn full_snapshot(
@@ -460,16 +464,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             last: req.last_log_id().copied().map(Into::into),
         };
         let call = Call::control(RpcKind::RAFT_TRANSFER, option.hard_ttl());
-        let answer: TransferAnswer = self.call(call, &message).await.map_err(|e| failure(&e))?;
-        Ok(match answer {
-            TransferAnswer::Accepted => Ok(()),
-            TransferAnswer::VoteChanged { expected, actual } => {
+        let reply: TransferReply = self.call(call, &message).await.map_err(|e| failure(&e))?;
+        Ok(match reply {
+            TransferReply::Accepted => Ok(()),
+            TransferReply::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged {
                     expected: expected.into(),
                     actual: actual.into(),
                 })
             }
-            TransferAnswer::LogNotFlushed { expected, actual } => {
+            TransferReply::LogNotFlushed { expected, actual } => {
                 Err(TransferLeaderError::LogNotFlushed {
                     expected: expected.map(Into::into),
                     actual: actual.map(Into::into),

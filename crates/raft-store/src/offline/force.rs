@@ -7,7 +7,7 @@ use std::sync::Arc;
 use openraft::EntryPayload;
 use rivven_core_types::{RaftGroupId, Term, Vfs};
 
-use super::{LogPosition, NOT_A_MEMBER, StoreReport, inspect_what_a_start_needs};
+use super::{LogPosition, NOT_A_MEMBER, StoreReport, inspect_required_files};
 use crate::error::RaftStoreError;
 use crate::status::Member;
 use crate::storage::log::database::{Change, Db, Stored, database_path};
@@ -43,11 +43,11 @@ pub fn inspect_before_forcing(
     data_dir: &Path,
     group: RaftGroupId,
 ) -> Result<StoreReport, RaftStoreError> {
-    let (report, _previous) = inspect_what_a_start_needs(vfs, data_dir, group)?;
+    let (report, _previous) = inspect_required_files(vfs, data_dir, group)?;
     match report.problems.iter().find(|p| *p != NOT_A_MEMBER) {
         Some(problem) => refused(format!(
-            "the store is not sound: {problem}; if that is its newest snapshot, a start of the node may \
-             fall back on the one before"
+            "the store is corrupt: {problem}; if this concerns the newest snapshot, starting the node may \
+             fall back to the previous one"
         )),
         None => Ok(report),
     }

@@ -87,7 +87,7 @@ impl<F: Future> Future for Held<F> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         if let Some(scope) = this.scope
-            && scope.pause_of_host().holds(this.seen, context.waker())
+            && scope.host_pause().holds(this.seen, context.waker())
         {
             return Poll::Pending;
         }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_next_life_of_a_node_that_was_stopped_runs() {
+    async fn a_pause_does_not_carry_over_to_the_next_process() {
         let scope = NodeScope::new(1);
         scope.pause();
         let task = scope.spawn(async { 1 });

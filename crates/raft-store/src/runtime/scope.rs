@@ -81,7 +81,7 @@ struct Host {
 }
 
 #[derive(Debug, Default)]
-struct Life {
+struct Process {
     tasks: Vec<AbortHandle>,
     prune_at: usize,
     crashed: bool,
@@ -98,13 +98,13 @@ struct Life {
 #[doc(hidden)]
 pub struct NodeScope {
     host: Arc<Host>,
-    life: Arc<Mutex<Life>>,
+    process: Arc<Mutex<Process>>,
 }
 
 impl fmt::Debug for NodeScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeScope")
-            .field("life", &*guard(&self.life))
+            .field("process", &*guard(&self.process))
             .finish_non_exhaustive()
     }
 }
@@ -122,7 +122,7 @@ impl NodeScope {
         };
         Self {
             host: Arc::new(host),
-            life: Arc::default(),
+            process: Arc::default(),
         }
     }
 
@@ -132,7 +132,7 @@ impl NodeScope {
     pub fn next_life(&self) -> Self {
         Self {
             host: Arc::clone(&self.host),
-            life: Arc::default(),
+            process: Arc::default(),
         }
     }
 
@@ -141,9 +141,9 @@ impl NodeScope {
     /// unsynced writes.
     pub fn crash(&self) {
         let tasks = {
-            let mut life = guard(&self.life);
-            life.crashed = true;
-            std::mem::take(&mut life.tasks)
+            let mut process = guard(&self.process);
+            process.crashed = true;
+            std::mem::take(&mut process.tasks)
         };
         for task in tasks {
             task.abort();
@@ -176,14 +176,14 @@ impl NodeScope {
     /// Whether this instance was killed by [`NodeScope::crash`].
     #[must_use]
     pub fn is_crashed(&self) -> bool {
-        guard(&self.life).crashed
+        guard(&self.process).crashed
     }
 
     /// The number of unfinished tasks of this instance.
     #[must_use]
     pub fn live_tasks(&self) -> usize {
-        let life = guard(&self.life);
-        life.tasks.iter().filter(|t| !t.is_finished()).count()
+        let process = guard(&self.process);
+        process.tasks.iter().filter(|t| !t.is_finished()).count()
     }
 
     /// Sets the clock's drift from now on, in parts per million; 10,000 is one per cent fast, and a
@@ -220,20 +220,20 @@ impl NodeScope {
         spawn_in(Some(self.clone()), task)
     }
 
-    pub(super) fn pause_of_host(&self) -> &Pause {
+    pub(super) fn host_pause(&self) -> &Pause {
         &self.host.pause
     }
 
     fn own(&self, task: AbortHandle) {
-        let mut life = guard(&self.life);
-        if life.crashed {
+        let mut process = guard(&self.process);
+        if process.crashed {
             task.abort();
             return;
         }
-        life.tasks.push(task);
-        if life.tasks.len() >= life.prune_at.max(MIN_TASKS_TO_PRUNE) {
-            life.tasks.retain(|task| !task.is_finished());
-            life.prune_at = life.tasks.len() * 2;
+        process.tasks.push(task);
+        if process.tasks.len() >= process.prune_at.max(MIN_TASKS_TO_PRUNE) {
+            process.tasks.retain(|task| !task.is_finished());
+            process.prune_at = process.tasks.len() * 2;
         }
     }
 
@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_crash_ends_every_task_of_the_life_and_of_no_other() {
+    async fn a_crash_ends_only_the_tasks_of_that_process() {
         let (dies, lives) = (NodeScope::new(1), NodeScope::new(1));
         let endless = || async {
             let inner = spawn(std::future::pending::<()>());
@@ -340,6 +340,6 @@ mod tests {
         for _ in 0..1000 {
             scope.spawn(async {}).await.unwrap();
         }
-        assert!(guard(&scope.life).tasks.len() <= MIN_TASKS_TO_PRUNE);
+        assert!(guard(&scope.process).tasks.len() <= MIN_TASKS_TO_PRUNE);
     }
 }

@@ -191,7 +191,7 @@ impl Identity {
         Err(RaftStoreError::corrupt(
             &self.path,
             "identity",
-            "the incarnation changed under us",
+            "the incarnation changed while the node was running",
         ))
     }
 

@@ -62,9 +62,9 @@ pub(crate) struct SnapshotFile {
 
 /// A snapshot that was found corrupt after a failed transfer.
 #[derive(Debug, Default)]
-struct Damage {
+struct CorruptSnapshot {
     path: Option<PathBuf>,
-    is_news: bool,
+    is_new: bool,
 }
 
 /// Writes the prefix and the header.
@@ -84,7 +84,7 @@ pub(crate) struct SnapshotDir {
     dir: PathBuf,
     group: RaftGroupId,
     max_bytes: u64,
-    damage: Arc<Mutex<Damage>>,
+    corruption: Arc<Mutex<CorruptSnapshot>>,
 }
 
 impl SnapshotDir {
@@ -118,7 +118,7 @@ impl SnapshotDir {
             dir: data_dir.join("raft").join("snapshots"),
             group,
             max_bytes,
-            damage: Arc::default(),
+            corruption: Arc::default(),
         }
     }
 
@@ -240,7 +240,7 @@ impl SnapshotDir {
         last: Option<LogIdRecord>,
     ) -> Result<SnapshotFile, RaftStoreError> {
         let path = self.path(last);
-        self.damage().path.take_if(|damaged| *damaged == path);
+        self.corruption().path.take_if(|corrupt| *corrupt == path);
         if file.path != path {
             self.vfs
                 .rename(&file.path, &path)
@@ -265,33 +265,33 @@ impl SnapshotDir {
         Ok((opened.header, opened.file))
     }
 
-    /// Verifies a snapshot after a failed transfer. If it is corrupt, [`SnapshotDir::take_damage`]
+    /// Verifies a snapshot after a failed transfer. If it is corrupt, [`SnapshotDir::take_corrupt`]
     /// reports it.
-    pub(crate) fn look_for_damage(&self, path: &Path) {
+    pub(crate) fn check_for_corruption(&self, path: &Path) {
         if let Err(error) = self.verify(path) {
             // Only a debug line, because the file may simply have been replaced during the
             // transfer.
             tracing::debug!(%error, "a snapshot that was sent cannot be read");
-            let mut damage = self.damage();
-            damage.path = Some(path.to_owned());
-            damage.is_news = true;
+            let mut corruption = self.corruption();
+            corruption.path = Some(path.to_owned());
+            corruption.is_new = true;
         }
     }
 
-    fn damage(&self) -> MutexGuard<'_, Damage> {
-        guard(&self.damage)
+    fn corruption(&self) -> MutexGuard<'_, CorruptSnapshot> {
+        guard(&self.corruption)
     }
 
     /// The snapshot that was found corrupt since the last call, if any.
-    pub(crate) fn take_damage(&self) -> Option<PathBuf> {
-        let mut damage = self.damage();
-        let is_news = std::mem::take(&mut damage.is_news);
-        damage.path.clone().filter(|_| is_news)
+    pub(crate) fn take_corrupt(&self) -> Option<PathBuf> {
+        let mut corruption = self.corruption();
+        let is_new = std::mem::take(&mut corruption.is_new);
+        corruption.path.clone().filter(|_| is_new)
     }
 
     /// Whether the snapshot that ends at `last` was found corrupt.
-    pub(crate) fn is_damaged(&self, last: LogIdRecord) -> bool {
-        self.damage().path == Some(self.path(Some(last)))
+    pub(crate) fn is_corrupt(&self, last: LogIdRecord) -> bool {
+        self.corruption().path == Some(self.path(Some(last)))
     }
 
     /// Reads and checks the header of a file. The image is checked as it is read.
@@ -376,13 +376,13 @@ impl OpenSnapshot {
             RestoreError::Io(source) if source.kind() != io::ErrorKind::UnexpectedEof => {
                 RaftStoreError::io("read", path)(source)
             }
-            damaged => RaftStoreError::corrupt(path, "snapshot image", damaged),
+            corrupt => RaftStoreError::corrupt(path, "snapshot image", corrupt),
         })?;
-        let rest = self.image.read(&mut [0; 1]);
+        let trailing = self.image.read(&mut [0; 1]);
         if let Some(failure) = self.image.failure.take() {
             return Err(failure);
         }
-        if rest.map_err(RaftStoreError::io("read", path))? > 0 {
+        if trailing.map_err(RaftStoreError::io("read", path))? > 0 {
             return Err(RaftStoreError::corrupt(
                 path,
                 "snapshot image",

@@ -38,7 +38,7 @@ pub(crate) type RaftCore = Raft<TypeConfig, Machine>;
 pub(crate) type Prototype = Arc<Mutex<Box<dyn StateMachine>>>;
 
 /// The applied state.
-pub(crate) struct Core {
+pub(crate) struct AppliedState {
     machine: Box<dyn StateMachine>,
     last_applied: Option<LogId>,
     membership: LastMembership,
@@ -53,14 +53,14 @@ pub(crate) struct Core {
 /// A shared handle to the applied state.
 #[derive(Clone)]
 pub(crate) struct Machine {
-    core: Arc<Mutex<Core>>,
+    core: Arc<Mutex<AppliedState>>,
     prototype: Prototype,
     dir: SnapshotDir,
     files: Worker<()>,
     log: LogStore,
 }
 
-impl Core {
+impl AppliedState {
     pub(crate) fn new(
         mut machine: Box<dyn StateMachine>,
         snapshot: Option<(SnapshotMeta, SnapshotFile)>,
@@ -81,7 +81,7 @@ impl Core {
     }
 
     /// The newest snapshot, or an empty one if there is none.
-    fn held_snapshot(&self) -> MachineSnapshot {
+    fn current_snapshot(&self) -> MachineSnapshot {
         let held = self.snapshot.clone();
         let (meta, snapshot) = held.unwrap_or_else(|| {
             let nothing = SnapshotFile {
@@ -102,7 +102,7 @@ impl Core {
 
     fn apply(&mut self, chunk: &mut Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         if self.closed {
-            return Err(io::Error::other("this state machine was given up"));
+            return Err(io::Error::other("this state machine was closed"));
         }
         let commands: Vec<_> = chunk
             .iter()
@@ -149,7 +149,7 @@ pub(crate) fn committed(entry: &crate::types::Entry) -> Option<CommittedEntry> {
 
 impl Machine {
     pub(crate) fn new(
-        core: Core,
+        core: AppliedState,
         prototype: Prototype,
         dir: SnapshotDir,
         files: Worker<()>,
@@ -214,8 +214,8 @@ impl Machine {
                 last,
                 bytes: file.bytes,
             };
-            let is_sound = |older: &SnapshotRecord| !self.dir.is_damaged(older.last);
-            let stale = (self.log).record_snapshot(record, log_bytes, keeps_log, is_sound);
+            let is_intact = |older: &SnapshotRecord| !self.dir.is_corrupt(older.last);
+            let stale = (self.log).record_snapshot(record, log_bytes, keeps_log, is_intact);
             return stale.await;
         }
         Ok(Vec::new())
@@ -281,9 +281,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 // Returning an error would stop the core, and the next core would fail the same
                 // way. Without a new snapshot the log merely grows. openraft ignores a snapshot
                 // that it already has.
-                tracing::error!(group = machine.dir.group().get(), %error, "no snapshot can be written");
+                tracing::error!(group = machine.dir.group().get(), %error, "cannot write a snapshot");
                 telemetry::snapshot_failure(machine.dir.group());
-                return Ok(guard(&machine.core).held_snapshot());
+                return Ok(guard(&machine.core).current_snapshot());
             }
         };
         let recorded = machine.record(&self.meta, &file, self.log_bytes, true);
@@ -387,9 +387,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         {
             let mut core = guard(&self.core);
             if core.closed {
-                return Err(io::Error::other("this state machine was given up"));
+                return Err(io::Error::other("this state machine was closed"));
             }
-            *core = Core::new(machine, Some((meta.clone(), file)));
+            *core = AppliedState::new(machine, Some((meta.clone(), file)));
         }
         self.remove(stale).await;
         Ok(())

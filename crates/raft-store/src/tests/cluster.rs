@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     /// Waits until at most `most` entries are left in `node`'s log.
-    async fn purged_up_to_the_last(&self, node: &NodeName, most: u64) {
+    async fn wait_for_purge(&self, node: &NodeName, most: u64) {
         let shared = self.nodes[node].node.shared_for_tests();
         let instance = shared.instance.load_full().unwrap();
         let mut metrics = instance.raft.metrics();
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Starts a killed node again.
-    async fn revive(&mut self, name: &NodeName) {
+    async fn restart_killed(&mut self, name: &NodeName) {
         self.net.detach(name);
         let vfs = self.nodes.remove(name).unwrap().vfs.restart_process();
         self.restart(name, vfs).await;
@@ -206,7 +206,7 @@ async fn the_longest_command_reaches_every_node() {
             MemVfs::new(),
             scope,
             |_, _| {},
-            |_| Box::new(Blind),
+            |_| Box::new(Stateless),
         );
         nodes.push(node.await.unwrap());
     }
@@ -229,15 +229,15 @@ async fn the_longest_command_reaches_every_node() {
 }
 
 /// A state machine that accepts any command and has no state.
-struct Blind;
+struct Stateless;
 
-impl FrozenState for Blind {
+impl FrozenState for Stateless {
     fn write_to(&self, _: &mut dyn Write) -> io::Result<()> {
         Ok(())
     }
 }
 
-impl StateMachine for Blind {
+impl StateMachine for Stateless {
     fn apply(&mut self, batch: &[CommittedEntry]) -> Result<Vec<Bytes>, ApplyStop> {
         Ok(vec![Bytes::new(); batch.len()])
     }
@@ -340,7 +340,7 @@ async fn leadership_is_handed_over_on_request() {
 
 /// A wiped node has a new Raft id. It must not respond under the old one, which has voted.
 #[tokio::test(start_paused = true)]
-async fn a_wiped_node_does_not_answer_for_its_former_life() {
+async fn a_wiped_node_does_not_respond_under_its_old_raft_id() {
     let mut cluster = Cluster::form(|_, _| {}).await;
     let leader = cluster.leader(None).await;
     cluster.write(&leader, 5).await;
@@ -355,11 +355,11 @@ async fn a_wiped_node_does_not_answer_for_its_former_life() {
     let edit = |_: &mut RaftNodeConfig, options: &mut RaftNodeOptions| {
         options.entropy = Arc::new(rivven_core_types::test_util::SeededEntropy::new(99));
     };
-    let blank = TestNode::start(&cluster.net, away.as_str(), MemVfs::new(), edit)
+    let wiped = TestNode::start(&cluster.net, away.as_str(), MemVfs::new(), edit)
         .await
         .unwrap();
-    assert_ne!(blank.voter.raft_id, old);
+    assert_ne!(wiped.voter.raft_id, old);
     cluster.write(&leader, 20).await;
-    assert_eq!(blank.handle().status().state, RaftState::AwaitingMembers);
-    assert_eq!(blank.handle().status().last_log, None);
+    assert_eq!(wiped.handle().status().state, RaftState::AwaitingMembers);
+    assert_eq!(wiped.handle().status().last_log, None);
 }

@@ -37,7 +37,7 @@ fn context(data_dir: PathBuf, options: RaftNodeOptions) -> Arc<Context> {
         options,
         identity: std::sync::Mutex::new(identity),
         admission: |_| Ok(()),
-        genesis: machine.freeze(),
+        initial_image: machine.freeze(),
         prototype: Arc::new(std::sync::Mutex::new(machine)),
         rpc: support::Net::default().from(&name),
     })
@@ -212,7 +212,7 @@ async fn the_store_passes_openrafts_suite_on_a_real_disk_without_journal_and_cac
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_opened_again_before_each_look_passes_openrafts_suite() {
+async fn a_store_reopened_before_each_read_passes_openrafts_suite() {
     let stores = Stores {
         reopened: true,
         ..Stores::in_memory(RuntimeHooks::Production)

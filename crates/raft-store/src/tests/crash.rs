@@ -35,7 +35,7 @@ pub(super) enum Step {
 }
 
 /// Every kind of step, in orders that Raft can produce.
-pub(super) const LIFE: [Step; 43] = [
+pub(super) const SCRIPT: [Step; 43] = [
     Step::Vote(1),
     Step::Append(1, 0, 20),
     Step::Append(1, 20, 21),
@@ -87,7 +87,7 @@ const JOURNALS: [usize; 3] = [0, 4 * 1024, 1 << 20];
 
 /// The contents of a store.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Seen {
+pub(super) struct Contents {
     vote: Option<Vote>,
     purged: Option<LogId>,
     entries: Vec<Entry>,
@@ -108,10 +108,10 @@ fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-pub(super) async fn look(store: &Store) -> Seen {
+pub(super) async fn read_contents(store: &Store) -> Contents {
     let mut log = store.log.clone();
     let snapshot = store.machine.clone().get_current_snapshot().await.unwrap();
-    Seen {
+    Contents {
         vote: log.read_vote().await.unwrap(),
         purged: log.get_log_state().await.unwrap().last_purged_log_id,
         entries: log.try_get_log_entries(..).await.unwrap(),
@@ -164,7 +164,7 @@ pub(super) async fn install(store: &Store, last: LogId) -> std::io::Result<()> {
 }
 
 /// Takes one step and waits until it is durable.
-pub(super) async fn take(store: &Store, step: Step) -> std::io::Result<()> {
+pub(super) async fn run_step(store: &Store, step: Step) -> std::io::Result<()> {
     let mut log = store.log.clone();
     match step {
         Step::Vote(term) => log.save_vote(&Vote::new(term, 1)).await,
@@ -194,19 +194,19 @@ pub(super) async fn take(store: &Store, step: Step) -> std::io::Result<()> {
 }
 
 /// For each number of steps, the contents after those steps and a clean shutdown.
-pub(super) async fn expected() -> Vec<Seen> {
+pub(super) async fn expected() -> Vec<Contents> {
     let mut vfs = MemVfs::new();
     let mut seen = Vec::new();
-    for step in [None].into_iter().chain(LIFE.map(Some)) {
+    for step in [None].into_iter().chain(SCRIPT.map(Some)) {
         let store = open(&vfs).await.unwrap();
         if let Some(step) = step {
             // A snapshot step applies again what was applied before the restart.
-            take(&store, step).await.unwrap();
+            run_step(&store, step).await.unwrap();
         }
         store.close().await;
         vfs = vfs.restart_process();
         let store = open(&vfs).await.unwrap();
-        seen.push(look(&store).await);
+        seen.push(read_contents(&store).await);
         store.close().await;
         vfs = vfs.restart_process();
     }
@@ -224,22 +224,22 @@ pub(super) fn with_journal(
 }
 
 /// Runs the steps until one fails, and returns how many were acknowledged.
-pub(super) async fn live(vfs: &MemVfs, journal_bytes: usize) -> usize {
+pub(super) async fn run_script(vfs: &MemVfs, journal_bytes: usize) -> usize {
     let Ok(context) = with_journal(vfs, journal_bytes) else {
         return 0;
     };
     let Ok(store) = context.open().await else {
         return 0;
     };
-    for (done, step) in LIFE.into_iter().enumerate() {
-        if take(&store, step).await.is_err() {
+    for (done, step) in SCRIPT.into_iter().enumerate() {
+        if run_step(&store, step).await.is_err() {
             return done;
         }
     }
-    LIFE.len()
+    SCRIPT.len()
 }
 
-pub(super) fn check(expected: &[Seen], done: usize, found: &Seen, at: &str) {
+pub(super) fn check(expected: &[Contents], done: usize, found: &Contents, at: &str) {
     let may_be = expected.iter().skip(done).take(2);
     assert!(
         may_be.into_iter().any(|seen| seen == found),
@@ -259,11 +259,11 @@ const DRAWS: u64 = 3;
 
 /// Runs the steps with a power loss at the write or sync that `number` selects, and checks the
 /// store. Returns `false` if the steps finish before that point.
-async fn lose_power(expected: &[Seen], journal_bytes: usize, number: u64) -> bool {
+async fn lose_power(expected: &[Contents], journal_bytes: usize, number: u64) -> bool {
     let (points, draw) = (number / DRAWS, number % DRAWS);
     let vfs = MemVfs::new();
     vfs.blow_after(points);
-    let done = live(&vfs, journal_bytes).await;
+    let done = run_script(&vfs, journal_bytes).await;
     let is_blown = vfs.is_blown();
     let vfs = vfs.lose_power(&mut Rng::new(number));
     let at = format!(
@@ -271,7 +271,7 @@ async fn lose_power(expected: &[Seen], journal_bytes: usize, number: u64) -> boo
     );
     let again = with_journal(&vfs, journal_bytes).unwrap_or_else(|e| panic!("{at}: {e}"));
     let store = again.open().await.unwrap_or_else(|e| panic!("{at}: {e}"));
-    check(expected, done, &look(&store).await, &at);
+    check(expected, done, &read_contents(&store).await, &at);
     // openraft must also start on this store.
     let started = again.run(store).await;
     let instance = started.unwrap_or_else(|e| panic!("{at}: {e}"));
@@ -319,41 +319,41 @@ fn the_same_losses_of_power_find_every_planted_bug() {
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_at_any_step_costs_that_step_alone() {
     let expected = expected().await;
-    let steps = (0..LIFE.len()).flat_map(|full| JOURNALS.map(|bytes| (full, bytes)));
+    let steps = (0..SCRIPT.len()).flat_map(|full| JOURNALS.map(|bytes| (full, bytes)));
     for (full, journal_bytes) in steps {
         let vfs = MemVfs::new();
         let context = with_journal(&vfs, journal_bytes).unwrap();
         let store = context.open().await.unwrap();
         let mut done = 0;
-        for (number, step) in LIFE.into_iter().enumerate() {
+        for (number, step) in SCRIPT.into_iter().enumerate() {
             if number == full {
                 vfs.inject("", DiskFault::Full);
             }
-            if take(&store, step).await.is_err() {
+            if run_step(&store, step).await.is_err() {
                 break;
             }
             done += 1;
         }
         assert_eq!(done, full, "a full disk goes unnoticed");
-        let refused = take(&store, Step::Vote(9)).await;
+        let refused = run_step(&store, Step::Vote(9)).await;
         assert!(refused.is_err(), "a store that failed is used again");
         vfs.heal();
         drop(store);
         let store = open(&vfs.restart_process()).await.unwrap();
         let at = format!("disk full at step {full}");
-        check(&expected, done, &look(&store).await, &at);
+        check(&expected, done, &read_contents(&store).await, &at);
         store.close().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bit_that_turns_over_is_noticed_or_harmless_and_never_a_panic() {
+async fn a_flipped_bit_is_detected_or_harmless_and_never_a_panic() {
     const FLIPS: u64 = 300;
     let expected = expected().await;
     let vfs = MemVfs::new();
     let store = open(&vfs).await.unwrap();
-    for step in LIFE {
-        take(&store, step).await.unwrap();
+    for step in SCRIPT {
+        run_step(&store, step).await.unwrap();
     }
     store.close().await;
     let mut vfs = vfs.restart_process();
@@ -368,7 +368,7 @@ async fn a_bit_that_turns_over_is_noticed_or_harmless_and_never_a_panic() {
     // A corrupt snapshot is replaced by the previous one and the log after it.
     let installed = expected.iter().find(|s| s.snapshot == Some(id(6, 500)));
     let term = |index| if index <= 520 { 6 } else { 7 };
-    let before = Seen {
+    let before = Contents {
         purged: Some(id(6, 500)),
         entries: (501..600).map(|index| entry(term(index), index)).collect(),
         snapshot: Some(id(6, 500)),
@@ -388,11 +388,11 @@ async fn a_bit_that_turns_over_is_noticed_or_harmless_and_never_a_panic() {
         let at = format!("bit {bit} of byte {byte} of {}", path.display());
         match opened.unwrap_or_else(|_| panic!("{at}: a panic")) {
             Ok(store) => {
-                let found = look(&store).await;
+                let found = read_contents(&store).await;
                 if which == 1 && found == before {
                     noticed[which] += 1;
                 } else {
-                    check(&expected, LIFE.len(), &found, &at);
+                    check(&expected, SCRIPT.len(), &found, &at);
                 }
                 store.close().await;
             }
@@ -412,13 +412,13 @@ async fn a_bit_that_turns_over_is_noticed_or_harmless_and_never_a_panic() {
 
 /// After a kill, the newest votes and entries are only in the journal.
 #[tokio::test(start_paused = true)]
-async fn a_bit_of_the_journal_that_turns_over_is_noticed_and_never_a_lost_vote() {
+async fn a_flipped_bit_in_the_journal_is_detected_and_never_loses_a_vote() {
     const FLIPS: u64 = 300;
     let expected = expected().await;
     let vfs = MemVfs::new();
     let store = with_journal(&vfs, 1 << 20).unwrap().open().await.unwrap();
-    for step in LIFE {
-        take(&store, step).await.unwrap();
+    for step in SCRIPT {
+        run_step(&store, step).await.unwrap();
     }
     let vfs = vfs.restart_process();
     drop(store);
@@ -441,8 +441,8 @@ async fn a_bit_of_the_journal_that_turns_over_is_noticed_and_never_a_lost_vote()
     let store = open(&vfs).await.unwrap();
     check(
         &expected,
-        LIFE.len(),
-        &look(&store).await,
+        SCRIPT.len(),
+        &read_contents(&store).await,
         "nothing flipped",
     );
     store.close().await;
@@ -454,20 +454,20 @@ async fn a_snapshot_that_a_received_one_has_overtaken_replaces_nothing() {
     let vfs = MemVfs::new();
     let store = open(&vfs).await.unwrap();
     for step in [Step::Append(1, 1, 100), Step::Snapshot(50)] {
-        take(&store, step).await.unwrap();
+        run_step(&store, step).await.unwrap();
     }
     let mut slow = store.machine.clone().get_snapshot_builder().await;
     for step in [Step::Install(6, 500), Step::Purge(6, 500)] {
-        take(&store, step).await.unwrap();
+        run_step(&store, step).await.unwrap();
     }
     slow.build_snapshot().await.unwrap();
-    let held = look(&store).await;
+    let held = read_contents(&store).await;
     assert_eq!(held.snapshot, Some(id(6, 500)));
     store.close().await;
     let vfs = vfs.restart_process();
     let files = vfs.read_dir("/data/raft/snapshots".as_ref()).unwrap();
     assert_eq!(files.len(), 1, "{files:?}");
     let store = open(&vfs).await.unwrap();
-    assert_eq!(look(&store).await, held);
+    assert_eq!(read_contents(&store).await, held);
     store.close().await;
 }

@@ -14,7 +14,7 @@ use crate::{KvCommand, NodeScope, RaftHandle, RaftNodeConfig, RaftNodeOptions, R
 const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const STEPS: usize = 12;
 /// Deadline of a write or a read.
-const PATIENCE: Duration = Duration::from_millis(400);
+const REQUEST_DEADLINE: Duration = Duration::from_millis(400);
 
 /// The result of a run.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ impl World {
             loop {
                 for (name, node) in &self.nodes {
                     if node.handle().is_leader()
-                        && let Ok(index) = node.handle().read_barrier(PATIENCE).await
+                        && let Ok(index) = node.handle().read_barrier(REQUEST_DEADLINE).await
                     {
                         assert!(index >= self.acked_index, "a stale read on {name}");
                         return name.clone();
@@ -115,7 +115,7 @@ impl World {
         self.next += 1;
         let command = KvCommand::put(key.to_le_bytes().to_vec(), (key * 7).to_le_bytes().to_vec());
         let command = command.encode().unwrap();
-        let proposal = handle.propose(RaftGroupId::METADATA, command, PATIENCE);
+        let proposal = handle.propose(RaftGroupId::METADATA, command, REQUEST_DEADLINE);
         (key, async { proposal.await.ok().map(|done| done.index) })
     }
 
@@ -153,7 +153,7 @@ impl World {
     }
 
     /// The leader loses power with a write in flight.
-    async fn strike_the_leader(&mut self) {
+    async fn crash_leader(&mut self) {
         let leader = self.leader().await;
         let handle = self.nodes[&leader].handle();
         let (key, proposal) = self.proposal(&handle);
@@ -166,7 +166,7 @@ impl World {
         self.restart(&leader, machine).await;
     }
 
-    async fn strike_any_for_long(&mut self) {
+    async fn crash_any_for_long(&mut self) {
         let name = self.any();
         let machine = self.power_loss(&name);
         // Write more entries than openraft keeps, so that the node needs a snapshot.
@@ -174,7 +174,7 @@ impl World {
         self.restart(&name, machine).await;
     }
 
-    async fn strike_all(&mut self) {
+    async fn crash_all(&mut self) {
         let names: Vec<_> = self.nodes.keys().cloned().collect();
         let mut machines = Vec::new();
         for name in &names {
@@ -217,9 +217,9 @@ impl World {
             self.disturb_clocks();
         }
         match self.rng.below(6) {
-            0 | 1 => self.strike_the_leader().await,
-            2 => self.strike_any_for_long().await,
-            3 => self.strike_all().await,
+            0 | 1 => self.crash_leader().await,
+            2 => self.crash_any_for_long().await,
+            3 => self.crash_all().await,
             _ => self.partition().await,
         }
         self.write(5).await;

@@ -8,7 +8,9 @@ use openraft::storage::RaftLogStorageExt as _;
 use rivven_core_types::test_util::{DiskFault, MemVfs};
 use rivven_core_types::{Rng, Vfs as _};
 
-use super::crash::{LIFE, Seen, check, expected, live, look, take, with_journal};
+use super::crash::{
+    Contents, SCRIPT, check, expected, read_contents, run_script, run_step, with_journal,
+};
 use super::store::open;
 use crate::consensus::instance::Store;
 use crate::types::{Command, Entry, LogId};
@@ -16,7 +18,7 @@ use crate::types::{Command, Entry, LogId};
 /// Less than some steps need, so that both the journal and the database are synced.
 const JOURNAL_BYTES: usize = 4 * 1024;
 
-/// These first steps of [`LIFE`] include every kind.
+/// These first steps of [`SCRIPT`] include every kind.
 const STEPS: usize = 17;
 
 /// Ends the process, and marks all unsynced pages clean.
@@ -35,9 +37,9 @@ async fn start(vfs: &MemVfs, at: &str) -> Store {
 
 /// Checks that what a restart found survives a power loss. A node acts on it: it repeats its vote
 /// and acknowledges its entries.
-async fn assert_durable(vfs: &MemVfs, seen: &Seen, at: &str) {
+async fn assert_durable(vfs: &MemVfs, seen: &Contents, at: &str) {
     let store = start(&vfs.copy().lose_power(&mut Rng::new(1)), at).await;
-    assert!(look(&store).await == *seen, "{at}: not durable");
+    assert!(read_contents(&store).await == *seen, "{at}: not durable");
     store.close().await;
 }
 
@@ -47,7 +49,7 @@ async fn what_a_restart_finds_after_any_failed_sync_is_durable_and_so_is_the_nex
     for syncs in 0.. {
         let vfs = MemVfs::new();
         vfs.blow_after_syncs(syncs);
-        let done = live(&vfs, JOURNAL_BYTES).await;
+        let done = run_script(&vfs, JOURNAL_BYTES).await;
         if done >= STEPS {
             assert!(syncs >= 40, "only {syncs} syncs");
             return;
@@ -63,11 +65,11 @@ async fn what_a_restart_finds_after_any_failed_sync_is_durable_and_so_is_the_nex
             vfs = restart_after_failed_sync(&vfs);
         }
         let store = start(&vfs, &at).await;
-        let found = look(&store).await;
+        let found = read_contents(&store).await;
         check(&expected, done, &found, &at);
         assert_durable(&vfs, &found, &at).await;
         let done = done + usize::from(found != expected[done]);
-        take(&store, LIFE[done]).await.unwrap();
+        run_step(&store, SCRIPT[done]).await.unwrap();
         assert_durable(&vfs, &expected[done + 1], &at).await;
         store.close().await;
     }
@@ -101,7 +103,7 @@ async fn a_failed_sync_while_the_database_grows_closes_or_reopens_leaves_it_read
         let store = start(&vfs, &at).await;
         assert!(appended.is_err() || store.log.last_log_id().is_some());
         append(&store, 10_000).await.unwrap();
-        assert_durable(&vfs, &look(&store).await, &at).await;
+        assert_durable(&vfs, &read_contents(&store).await, &at).await;
         store.close().await;
     }
 }

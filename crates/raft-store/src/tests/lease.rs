@@ -30,7 +30,7 @@ async fn put(node: &TestNode, key: &'static str, number: u64) -> Result<(), Prop
 }
 
 /// A leader and two followers that campaign as soon as their promise expires.
-struct Scene {
+struct Scenario {
     net: Net,
     leader: TestNode,
     others: Vec<TestNode>,
@@ -38,13 +38,13 @@ struct Scene {
 
 /// The outcomes of the lease reads.
 #[derive(Debug, Default)]
-struct Seen {
+struct ReadCounts {
     fresh: u32,
     stale: u32,
     refused: u32,
 }
 
-impl Scene {
+impl Scenario {
     async fn form(net: Net) -> Self {
         let mut others = Vec::new();
         for name in ["n1", "n2", "n3"] {
@@ -72,12 +72,12 @@ impl Scene {
     async fn new(leaders_clock: i32, others_clock: i32) -> Self {
         let net = Net::default();
         net.lose_watches.store(true, Ordering::Relaxed);
-        let scene = Self::form(net).await;
-        scene.leader.scope.set_clock_rate_ppm(leaders_clock);
-        for other in &scene.others {
+        let scenario = Self::form(net).await;
+        scenario.leader.scope.set_clock_rate_ppm(leaders_clock);
+        for other in &scenario.others {
             other.scope.set_clock_rate_ppm(others_clock);
         }
-        scene
+        scenario
     }
 
     fn names(&self) -> Vec<NodeName> {
@@ -85,7 +85,7 @@ impl Scene {
     }
 
     /// Writes to any new leader, and makes lease reads on the old one.
-    async fn watch(&self) -> Seen {
+    async fn watch(&self) -> ReadCounts {
         let (until, acked) = (Instant::now() + WATCHED, AtomicU64::new(1));
         let write = async {
             while Instant::now() < until {
@@ -100,7 +100,7 @@ impl Scene {
             }
         };
         let read = async {
-            let mut seen = Seen::default();
+            let mut seen = ReadCounts::default();
             while Instant::now() < until {
                 let newest = acked.load(Ordering::Relaxed);
                 let read = self.leader.handle().lease_barrier(MILLI * 10).await;
@@ -117,64 +117,68 @@ impl Scene {
             seen
         };
         let ((), seen) = tokio::join!(write, read);
-        assert!(acked.into_inner() > 1, "nobody else has led");
+        assert!(acked.into_inner() > 1, "no other node became the leader");
         seen
     }
 }
 
-async fn cut_off(leaders_clock: i32, others_clock: i32, phase: Duration) -> Seen {
-    let scene = Scene::new(leaders_clock, others_clock).await;
+async fn partition_leader(leaders_clock: i32, others_clock: i32, phase: Duration) -> ReadCounts {
+    let scenario = Scenario::new(leaders_clock, others_clock).await;
     // sleep-ok: on a paused clock, to vary the time since the last heartbeat
     sleep(phase).await;
-    scene.net.isolate(&scene.leader.name, &scene.names());
-    scene.watch().await
+    scenario
+        .net
+        .isolate(&scenario.leader.name, &scenario.names());
+    scenario.watch().await
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_cut_off_reads_on_its_lease_until_that_is_over_and_nothing_stale() {
     for phase in 0..12 {
-        let seen = cut_off(SLOW, FAST, MILLI * 5 * phase).await;
+        let seen = partition_leader(SLOW, FAST, MILLI * 5 * phase).await;
         assert_eq!(seen.stale, 0, "{seen:?}");
         assert!(seen.fresh > 100 && seen.refused > 100, "{seen:?}");
     }
     // With a clock far outside the assumed drift, reads are stale. So the scenario can detect that.
-    let seen = cut_off(-500_000, 0, MILLI).await;
+    let seen = partition_leader(-500_000, 0, MILLI).await;
     assert!(seen.stale > 100, "{seen:?}");
 }
 
 /// The voters respond late, and have received nothing from the leader since the request.
-async fn slow_answers() -> Seen {
-    let scene = Scene::new(0, 0).await;
-    for (other, delay) in scene.others.iter().zip([190, 200]) {
+async fn slow_replies() -> ReadCounts {
+    let scenario = Scenario::new(0, 0).await;
+    for (other, delay) in scenario.others.iter().zip([190, 200]) {
         other.scope.set_sync_delay(MILLI * delay);
     }
-    let first = put(&scene.leader, "first", 1);
+    let first = put(&scenario.leader, "first", 1);
     let second = async {
         // sleep-ok: on a paused clock, so that the entry gets a request of its own
         sleep(MILLI * 3).await;
-        put(&scene.leader, "second", 2).await
+        put(&scenario.leader, "second", 2).await
     };
-    let cut = async {
+    let partition = async {
         // sleep-ok: on a paused clock, until both requests have arrived
         sleep(MILLI * 6).await;
-        scene.net.mute(&scene.leader.name, &scene.names());
+        scenario.net.mute(&scenario.leader.name, &scenario.names());
         // The entry that waits behind the first sync is then synced without delay.
         sleep(MILLI * 150).await;
-        for other in &scene.others {
+        for other in &scenario.others {
             other.scope.set_sync_delay(Duration::ZERO);
         }
     };
-    let (first, second, ()) = tokio::join!(first, second, cut);
+    let (first, second, ()) = tokio::join!(first, second, partition);
     first.and(second).unwrap();
     // sleep-ok: on a paused clock, until the slower voter has responded too
     sleep(MILLI * 20).await;
-    scene.net.isolate(&scene.leader.name, &scene.names());
-    scene.watch().await
+    scenario
+        .net
+        .isolate(&scenario.leader.name, &scenario.names());
+    scenario.watch().await
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_took_long_makes_no_lease_longer() {
-    let seen = slow_answers().await;
+async fn a_slow_reply_does_not_extend_the_lease() {
+    let seen = slow_replies().await;
     assert_eq!(seen.stale, 0, "{seen:?}");
     assert!(seen.refused > 100, "{seen:?}");
 }
@@ -182,41 +186,41 @@ async fn an_answer_that_took_long_makes_no_lease_longer() {
 #[tokio::test(start_paused = true)]
 async fn a_planted_lease_that_outlives_the_promise_is_found() {
     let _planted = plant("raft-store.lease-outlives-the-promise").unwrap();
-    let seen = slow_answers().await;
+    let seen = slow_replies().await;
     assert!(seen.stale > 10, "{seen:?}");
 }
 
 /// One voter promises and then restarts. The other has long been partitioned from the leader and
 /// campaigns repeatedly.
-async fn restarted_voter() -> Seen {
-    let mut scene = Scene::new(0, 0).await;
-    let stands = &scene.others[0];
-    scene
+async fn restarted_voter() -> ReadCounts {
+    let mut scenario = Scenario::new(0, 0).await;
+    let candidate = &scenario.others[0];
+    scenario
         .net
-        .isolate(&scene.leader.name, std::slice::from_ref(&stands.name));
+        .isolate(&scenario.leader.name, std::slice::from_ref(&candidate.name));
     // sleep-ok: on a paused clock
     sleep(MILLI * 700).await;
-    scene.leader.handle().lease_barrier(MILLI).await.unwrap();
-    let (handle, shared) = (stands.handle(), stands.node.shared_for_tests());
+    scenario.leader.handle().lease_barrier(MILLI).await.unwrap();
+    let (handle, shared) = (candidate.handle(), candidate.node.shared_for_tests());
     let raft = shared.instance.load_full().unwrap().raft.clone();
-    stands.scope.spawn(async move {
+    candidate.scope.spawn(async move {
         while !handle.is_leader() && raft.trigger().elect(true).await.is_ok() {
             // sleep-ok: on a paused clock
             sleep(MILLI * 5).await;
         }
     });
 
-    let promised = scene.others.pop().unwrap();
+    let promised = scenario.others.pop().unwrap();
     let name = promised.name.clone();
-    scene
+    scenario
         .net
-        .isolate(&scene.leader.name, std::slice::from_ref(&name));
+        .isolate(&scenario.leader.name, std::slice::from_ref(&name));
     promised.scope.crash();
-    scene.net.detach(&name);
+    scenario.net.detach(&name);
     let (vfs, scope) = (promised.vfs.restart_process(), promised.scope.next_life());
     drop(promised);
-    let again = TestNode::start_as(&scene.net, name.as_str(), vfs, scope, edit);
-    let (again, seen) = tokio::join!(again, scene.watch());
+    let again = TestNode::start_as(&scenario.net, name.as_str(), vfs, scope, edit);
+    let (again, seen) = tokio::join!(again, scenario.watch());
     drop(again.unwrap());
     seen
 }
@@ -238,8 +242,8 @@ async fn a_planted_voter_that_forgets_its_promise_is_found() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_reads_are_refused_where_they_are_off_and_on_followers() {
-    let scene = Scene::new(0, 0).await;
-    let refused = scene.others[0].handle().lease_barrier(MILLI).await;
+    let scenario = Scenario::new(0, 0).await;
+    let refused = scenario.others[0].handle().lease_barrier(MILLI).await;
     assert!(
         matches!(refused, Err(ProposeError::NotLeader { .. })),
         "{refused:?}"
@@ -253,22 +257,24 @@ async fn lease_reads_are_refused_where_they_are_off_and_on_followers() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_its_majority_refuses_proposals_after_300_ms_and_goes_on_when_that_is_back()
  {
-    let scene = Scene::form(Net::default()).await;
-    let term = scene.leader.handle().status().term;
+    let scenario = Scenario::form(Net::default()).await;
+    let term = scenario.leader.handle().status().term;
     let is_followed = |node: &TestNode| node.handle().is_followed(MILLI * 300);
-    assert!(is_followed(&scene.leader) && !is_followed(&scene.others[0]));
-    scene.net.isolate(&scene.leader.name, &scene.names());
+    assert!(is_followed(&scenario.leader) && !is_followed(&scenario.others[0]));
+    scenario
+        .net
+        .isolate(&scenario.leader.name, &scenario.names());
     // sleep-ok: on a paused clock, longer than the default lease but shorter than an election
     sleep(MILLI * 350).await;
     let asked = Instant::now();
-    let refused = put(&scene.leader, "key", 2).await;
+    let refused = put(&scenario.leader, "key", 2).await;
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: None }));
     assert!(asked.elapsed() < MILLI, "{:?}", asked.elapsed());
-    assert!(!is_followed(&scene.leader));
-    scene.net.heal();
+    assert!(!is_followed(&scenario.leader));
+    scenario.net.heal();
     // sleep-ok: on a paused clock, until the next heartbeat and its response
     sleep(MILLI * 80).await;
-    put(&scene.leader, "key", 3).await.unwrap();
-    assert!(is_followed(&scene.leader));
-    assert_eq!(scene.leader.handle().status().term, term);
+    put(&scenario.leader, "key", 3).await.unwrap();
+    assert!(is_followed(&scenario.leader));
+    assert_eq!(scenario.leader.handle().status().term, term);
 }

@@ -104,7 +104,7 @@ async fn a_standalone_node_reads_its_writes_and_keeps_them() {
     assert_eq!(node.handle().state_hash().unwrap().1, hash);
     assert!(
         node.handle().status().term > term,
-        "a restarted leader must stand again"
+        "a restarted leader must campaign again"
     );
 }
 
@@ -193,10 +193,10 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
 
     // If the newest snapshot is corrupt or missing, the log is applied to the previous one.
     let mut vfs = vfs;
-    for damage in [true, false] {
+    for is_corrupt in [true, false] {
         vfs = vfs.restart_process();
         let newest = files(&vfs).remove(0);
-        if damage {
+        if is_corrupt {
             vfs.flip_bit(&newest, 40, 3).unwrap();
         } else {
             vfs.remove_file(&newest).unwrap();

@@ -75,7 +75,7 @@ fn dir(name: &str) -> std::path::PathBuf {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sound_store_is_described_and_a_damaged_one_is_named_and_neither_is_touched() {
+async fn inspection_reports_corruption_and_changes_nothing() {
     let disk = disks().await.remove(0);
     let vfs = vfs_of(&disk);
     let at = dir("n1");
@@ -89,13 +89,13 @@ async fn a_sound_store_is_described_and_a_damaged_one_is_named_and_neither_is_to
     assert_eq!(
         inspect(&vfs, &at, GROUP).unwrap(),
         report,
-        "a look changes nothing"
+        "inspection changes nothing"
     );
 
     let snapshot = report.snapshots.iter().find(|s| s.is_recorded).unwrap();
     disk.flip_bit(&snapshot.path, 40, 3).unwrap();
-    let damaged = inspect(&vfs, &at, GROUP).unwrap();
-    assert!(!damaged.problems.is_empty());
+    let corrupt = inspect(&vfs, &at, GROUP).unwrap();
+    assert!(!corrupt.problems.is_empty());
     let refused = force_single(&vfs, &at, GROUP);
     assert!(matches!(refused, Err(RaftStoreError::MembershipRefused(_))));
     disk.flip_bit(&snapshot.path, 40, 3).unwrap();
@@ -132,7 +132,7 @@ async fn what_a_killed_node_wrote_last_is_seen_in_its_journal_and_stays_there() 
     let mut seen = 0;
     dump(&vfs, &dir("node-1"), GROUP, |_| seen += 1).unwrap();
     assert_eq!((seen, report.entries), (7, 7));
-    assert_eq!(disk.digest(), before, "a look writes nothing");
+    assert_eq!(disk.digest(), before, "inspection writes nothing");
 }
 
 /// The power failed after a received snapshot was recorded and before the log was purged. At
@@ -147,7 +147,7 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
     let end = covered.index.get() - 5;
     assert!(before.first.get() < end);
     // The snapshot's membership supersedes this one.
-    end_with_a_strangers_membership(&vfs, covered.term, end);
+    end_with_unknown_voter(&vfs, covered.term, end);
     let report = inspect(&vfs, &dir("n2"), GROUP).unwrap();
     assert_eq!(report.problems, Vec::<String>::new());
     assert_eq!(report.last.unwrap().index.get(), end);
@@ -163,7 +163,7 @@ async fn a_group_of_one_is_made_behind_a_snapshot_that_is_ahead_of_the_log() {
 }
 
 /// Makes the log of node 2 end at `end` with a membership whose only voter is unknown.
-fn end_with_a_strangers_membership(vfs: &Arc<dyn Vfs>, term: Term, end: u64) {
+fn end_with_unknown_voter(vfs: &Arc<dyn Vfs>, term: Term, end: u64) {
     let owner = Identity::read(vfs, &dir("n2")).unwrap().incarnation;
     let other = PeerNode {
         name: super::support::name("n1"),
@@ -194,7 +194,7 @@ fn end_with_a_strangers_membership(vfs: &Arc<dyn Vfs>, term: Term, end: u64) {
 async fn voters_that_change_in_one_step_break_the_chain_of_memberships() {
     let vfs = vfs_of(&disks().await.remove(1));
     let last = inspect(&vfs, &dir("n2"), GROUP).unwrap().last.unwrap();
-    end_with_a_strangers_membership(&vfs, last.term, last.index.get() + 1);
+    end_with_unknown_voter(&vfs, last.term, last.index.get() + 1);
     let problems = inspect(&vfs, &dir("n2"), GROUP).unwrap().problems;
     assert!(
         problems[0].contains("without a joint consensus"),
@@ -262,7 +262,7 @@ async fn forced_voters_begin_a_later_term_and_can_be_corrected_before_the_next_e
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_to_the_snapshot_before_the_newest_is_named_and_does_not_bar_the_way_back() {
+async fn a_corrupt_previous_snapshot_is_reported_and_does_not_prevent_recovery() {
     let disk = disks().await.remove(1);
     let vfs = vfs_of(&disk);
     let problems = || inspect(&vfs, &dir("n2"), GROUP).unwrap().problems.concat();
@@ -276,8 +276,8 @@ async fn damage_to_the_snapshot_before_the_newest_is_named_and_does_not_bar_the_
         "{}",
         problems()
     );
-    let sound = vfs.read_file(newest, 1 << 20).unwrap();
-    vfs.write_file_atomically(previous, &sound).unwrap();
+    let intact = vfs.read_file(newest, 1 << 20).unwrap();
+    vfs.write_file_atomically(previous, &intact).unwrap();
     assert!(problems().contains("another snapshot"), "{}", problems());
     vfs.remove_file(previous).unwrap();
     assert!(problems().contains("is missing"), "{}", problems());
@@ -298,10 +298,10 @@ async fn snapshots_from_the_backup_of_another_cluster_are_refused() {
     for file in inspect(&vfs, &dir("n1"), GROUP).unwrap().snapshots {
         vfs.write_file_atomically(&file.path, &foreign).unwrap();
     }
-    let said = format!("belongs to cluster {theirs}");
+    let expected = format!("belongs to cluster {theirs}");
     let problems = inspect(&vfs, &dir("n1"), GROUP).unwrap().problems;
-    assert!(problems[0].contains(&said), "{problems:?}");
+    assert!(problems[0].contains(&expected), "{problems:?}");
     let started = TestNode::start(&Net::default(), "n1", disk, |_, _| {}).await;
     let error = started.err().unwrap().to_string();
-    assert!(error.contains(&said), "{error}");
+    assert!(error.contains(&expected), "{error}");
 }

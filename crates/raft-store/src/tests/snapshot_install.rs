@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::support::{DEADLINE, Net, TestNode, name};
 use crate::network::messages::{
-    AppendAnswer, AppendMessage, SnapshotAnswer, SnapshotMessage, decode_answer, encode_entries,
+    AppendMessage, AppendReply, SnapshotMessage, SnapshotReply, decode_reply, encode_entries,
     encode_request,
 };
 use crate::storage::snapshot::{SnapshotDir, SnapshotHeader};
@@ -57,8 +57,8 @@ async fn send<M: Serialize>(
         deadline: DEADLINE,
     };
     match handle.handle(&leader, request) {
-        Reply::Now(answer) => answer,
-        Reply::Later(answer) => answer.await,
+        Reply::Now(reply) => reply,
+        Reply::Later(reply) => reply.await,
     }
 }
 
@@ -109,9 +109,9 @@ async fn a_snapshot_that_is_not_needed_is_confirmed_only_when_the_log_is_durable
         commit: Some(at(commit)),
     };
     let first = encode_entries(&[entry(target, 0)]).unwrap();
-    let answer = send(handle.clone(), RpcKind::RAFT_APPEND, append(None, 0), first).await;
-    let answer: AppendAnswer = decode_answer(&answer.unwrap()).unwrap();
-    assert!(matches!(answer, AppendAnswer::Success), "{answer:?}");
+    let reply = send(handle.clone(), RpcKind::RAFT_APPEND, append(None, 0), first).await;
+    let reply: AppendReply = decode_reply(&reply.unwrap()).unwrap();
+    assert!(matches!(reply, AppendReply::Success), "{reply:?}");
 
     node.scope.set_sync_delay(Duration::from_secs(10));
     let entries: Vec<_> = (1..=25).map(|index| entry(target, index)).collect();
@@ -142,9 +142,9 @@ async fn a_snapshot_that_is_not_needed_is_confirmed_only_when_the_log_is_durable
         offset: 0,
         total: file.len() as u64,
     };
-    let answer = send(handle, RpcKind::RAFT_SNAPSHOT, message, file).await;
-    let answer: SnapshotAnswer = decode_answer(&answer.unwrap()).unwrap();
-    assert!(matches!(answer, SnapshotAnswer::Installed(_)), "{answer:?}");
+    let reply = send(handle, RpcKind::RAFT_SNAPSHOT, message, file).await;
+    let reply: SnapshotReply = decode_reply(&reply.unwrap()).unwrap();
+    assert!(matches!(reply, SnapshotReply::Installed(_)), "{reply:?}");
 
     let node = after_power_loss(node).await;
     let last = node.handle().status().last_log;
@@ -195,9 +195,9 @@ async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry(
     let rebuilt = |s: &crate::RaftStatus| s.restarts == restarts && s.state == RaftState::Follower;
     let rebuilt = handle.wait_status(DEADLINE, "a core that follows", rebuilt);
     rebuilt.await.unwrap();
-    let answer = send(handle, RpcKind::RAFT_APPEND, append(25, 25), Bytes::new()).await;
-    let answer: AppendAnswer = decode_answer(&answer.unwrap()).unwrap();
-    assert!(matches!(answer, AppendAnswer::Success), "{answer:?}");
+    let reply = send(handle, RpcKind::RAFT_APPEND, append(25, 25), Bytes::new()).await;
+    let reply: AppendReply = decode_reply(&reply.unwrap()).unwrap();
+    assert!(matches!(reply, AppendReply::Success), "{reply:?}");
     let node = after_power_loss(node).await;
     let last = node.handle().status().last_log;
     assert_eq!(last, Some(LogIndex::new(25)));
@@ -263,16 +263,16 @@ fn chunk(target: u64, last: u64) -> (SnapshotMessage, Bytes) {
 }
 
 async fn install(handle: RaftHandle, (message, file): (SnapshotMessage, Bytes)) {
-    let answer = send(handle, RpcKind::RAFT_SNAPSHOT, message, file).await;
-    let answer: SnapshotAnswer = decode_answer(&answer.unwrap()).unwrap();
-    assert!(matches!(answer, SnapshotAnswer::Installed(_)), "{answer:?}");
+    let reply = send(handle, RpcKind::RAFT_SNAPSHOT, message, file).await;
+    let reply: SnapshotReply = decode_reply(&reply.unwrap()).unwrap();
+    assert!(matches!(reply, SnapshotReply::Installed(_)), "{reply:?}");
 }
 
 /// The transport can drop a handler's future at any await point, when the connection closes or the
 /// deadline passes. The sender then retries with the file that the first attempt is about to
 /// install.
 #[tokio::test(start_paused = true)]
-async fn a_sender_that_goes_while_its_snapshot_is_installed_spoils_nothing() {
+async fn a_sender_that_disconnects_during_installation_corrupts_nothing() {
     let mut gone_early = 0;
     for polls in 1..4 {
         let (node, target) = follower().await;
@@ -287,13 +287,13 @@ async fn a_sender_that_goes_while_its_snapshot_is_installed_spoils_nothing() {
         gone_early += u32::from(!is_done);
         // The next attempt sends only its first bytes.
         let (message, file) = chunk(target, 18);
-        let begun = send(
+        let started = send(
             node.handle(),
             RpcKind::RAFT_SNAPSHOT,
             message,
             file.slice(..40),
         );
-        begun.await.unwrap();
+        started.await.unwrap();
         for _ in 0..200 {
             tokio::task::yield_now().await;
         }
@@ -321,11 +321,11 @@ async fn snapshots_with_equal_transfer_ids_are_told_apart_by_what_they_cover() {
     assert_eq!(node.handle().status().applied, Some(LogIndex::new(20)));
 
     // One transfer also does not resume at the other's offset.
-    let (first, rest) = (chunk(target, 30), chunk(target, 31));
+    let (first, second) = (chunk(target, 30), chunk(target, 31));
     let half = first.1.slice(..40);
-    let answer = send(node.handle(), RpcKind::RAFT_SNAPSHOT, first.0, half).await;
-    let answer: SnapshotAnswer = decode_answer(&answer.unwrap()).unwrap();
-    assert!(matches!(answer, SnapshotAnswer::Continue { next: 40 }));
-    install(node.handle(), rest).await;
+    let reply = send(node.handle(), RpcKind::RAFT_SNAPSHOT, first.0, half).await;
+    let reply: SnapshotReply = decode_reply(&reply.unwrap()).unwrap();
+    assert!(matches!(reply, SnapshotReply::Continue { next: 40 }));
+    install(node.handle(), second).await;
     assert_eq!(node.handle().status().applied, Some(LogIndex::new(31)));
 }

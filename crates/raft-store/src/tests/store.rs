@@ -32,7 +32,7 @@ pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
         options,
         identity: std::sync::Mutex::new(identity),
         admission: |_| Ok(()),
-        genesis: machine.freeze(),
+        initial_image: machine.freeze(),
         prototype: Arc::new(std::sync::Mutex::new(machine)),
         rpc: support::Net::default().from(&name("node-1")),
     }))
@@ -117,7 +117,7 @@ async fn a_limited_read_stops_at_the_byte_limit_but_gives_at_least_one_entry() {
             config: context.config.clone(),
             identity: std::sync::Mutex::new(identity),
             admission: |_| Ok(()),
-            genesis: Arc::clone(&context.genesis),
+            initial_image: Arc::clone(&context.initial_image),
             prototype: Arc::clone(&context.prototype),
             rpc: Arc::clone(&context.rpc),
         })
@@ -288,7 +288,7 @@ async fn a_database_of_format_2_is_opened_and_says_3_from_then_on() {
 }
 
 /// Corrupts a record directly in redb, so that the page checksums stay valid.
-fn damage(vfs: &MemVfs, table: &str, pick: impl Fn(&str) -> bool) -> bool {
+fn corrupt_record(vfs: &MemVfs, table: &str, pick: impl Fn(&str) -> bool) -> bool {
     let file = vfs.open(Path::new(DATABASE), OpenMode::ReadWrite).unwrap();
     let db = redb::Database::builder()
         .create_with_backend(VfsBackend(file))
@@ -330,7 +330,7 @@ async fn a_corrupt_vote_and_a_record_under_a_wrong_key_are_hard_errors() {
         store.log.clone().save_vote(&Vote::new(3, 7)).await.unwrap();
         assert!(append(&store, entries(1, 0..10)).await);
         store.close().await;
-        assert!(damage(&vfs, table, |key| key == "vote"));
+        assert!(corrupt_record(&vfs, table, |key| key == "vote"));
         let error = open(&vfs).await.err().unwrap();
         assert!(matches!(error, RaftStoreError::Corrupt { .. }), "{error}");
     }
@@ -390,10 +390,10 @@ async fn acknowledged_entries_and_votes_survive_power_loss() {
             let kept = log.try_get_log_entries(0..end).await.unwrap();
             assert_eq!(kept.len(), usize::try_from(end).unwrap(), "seed {seed}");
             if end > 0 {
-                let cut = (end - 1 - rng.below(end.min(5))).max(committed.saturating_sub(1));
-                let last = kept[usize::try_from(cut).unwrap()].log_id;
+                let keep_upto = (end - 1 - rng.below(end.min(5))).max(committed.saturating_sub(1));
+                let last = kept[usize::try_from(keep_upto).unwrap()].log_id;
                 log.truncate_after(Some(last)).await.unwrap();
-                end = cut + 1;
+                end = keep_upto + 1;
             } else if found > 0 {
                 log.truncate_after(None).await.unwrap();
             }
@@ -413,7 +413,7 @@ async fn acknowledged_entries_and_votes_survive_power_loss() {
             if rng.below(2) == 0 {
                 vfs.inject("raft/log", DiskFault::FailSync);
             }
-            let cut_short = tokio::spawn({
+            let interrupted = tokio::spawn({
                 let more = entries(term, end..end + 30);
                 let mut log = store.log.clone();
                 async move { log.blocking_append(more).await.is_ok() }
@@ -421,7 +421,7 @@ async fn acknowledged_entries_and_votes_survive_power_loss() {
             for _ in 0..rng.below(6) {
                 tokio::task::yield_now().await;
             }
-            let acked = cut_short.is_finished() && cut_short.await.unwrap();
+            let acked = interrupted.is_finished() && interrupted.await.unwrap();
             if acked {
                 end += 30;
             }

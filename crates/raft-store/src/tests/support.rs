@@ -13,7 +13,7 @@ use rivven_core_types::{
 };
 use tokio::time::Instant;
 
-use crate::network::messages::{AppendMessage, SnapshotAnswer, decode_answer, decode_request};
+use crate::network::messages::{AppendMessage, SnapshotReply, decode_reply, decode_request};
 use crate::runtime::guard;
 use crate::{
     Identity, InlineExecutor, KvReader, KvStateMachine, NodeScope, RaftHandle, RaftLimits,
@@ -53,7 +53,7 @@ type Key = (NodeName, NodeName);
 #[derive(Clone, Default)]
 pub(super) struct Net {
     handlers: Arc<Mutex<BTreeMap<NodeName, (RaftHandle, NodeScope)>>>,
-    cut: Arc<Mutex<std::collections::BTreeSet<Key>>>,
+    blocked_links: Arc<Mutex<std::collections::BTreeSet<Key>>>,
     seed: u64,
     installed: Arc<AtomicU64>,
     /// Drops every n-th snapshot message, counting chunks and responses; 0 drops none.
@@ -76,7 +76,7 @@ struct Chaos {
 
 impl Chaos {
     /// Latency of the next message; `None` when it is lost.
-    fn fate(&mut self) -> Option<Duration> {
+    fn latency(&mut self) -> Option<Duration> {
         let lost = self.rng.below(100) < 4;
         let millis = match self.rng.below(10) {
             0 => self.rng.below(60),
@@ -154,7 +154,7 @@ impl Net {
     }
 
     fn blocked(&self, from: &NodeName, to: &NodeName) -> bool {
-        guard(&self.cut).contains(&(from.clone(), to.clone()))
+        guard(&self.blocked_links).contains(&(from.clone(), to.clone()))
     }
 
     /// Waits for the latency of one message. Returns `None` if the message is lost.
@@ -168,12 +168,12 @@ impl Net {
                 return None;
             }
         }
-        let fate = match &self.chaos {
+        let latency = match &self.chaos {
             None => Some(Duration::from_millis(1)),
-            Some(chaos) => guard(chaos).fate(),
+            Some(chaos) => guard(chaos).latency(),
         };
         // sleep-ok: the simulated one-way latency, on a paused clock.
-        tokio::time::sleep(fate?).await;
+        tokio::time::sleep(latency?).await;
         if self.blocked(from, to) {
             return None;
         }
@@ -191,32 +191,32 @@ impl Net {
         let both = others
             .iter()
             .flat_map(|o| [(node.clone(), o.clone()), (o.clone(), node.clone())]);
-        guard(&self.cut).extend(both);
+        guard(&self.blocked_links).extend(both);
     }
 
     /// Drops the messages from `node` to `others`, but not those in the other direction.
     pub(super) fn mute(&self, node: &NodeName, others: &[NodeName]) {
-        guard(&self.cut).extend(others.iter().map(|o| (node.clone(), o.clone())));
+        guard(&self.blocked_links).extend(others.iter().map(|o| (node.clone(), o.clone())));
     }
 
     pub(super) fn heal(&self) {
-        guard(&self.cut).clear();
+        guard(&self.blocked_links).clear();
     }
 
     pub(super) fn from(&self, node: &NodeName) -> Arc<dyn PeerRpc> {
-        Arc::new(Port {
+        Arc::new(NodeRpc {
             net: self.clone(),
             from: node.clone(),
         })
     }
 }
 
-struct Port {
+struct NodeRpc {
     net: Net,
     from: NodeName,
 }
 
-impl PeerRpc for Port {
+impl PeerRpc for NodeRpc {
     fn call(
         &self,
         peer: &NodeName,
@@ -249,10 +249,10 @@ impl PeerRpc for Port {
             }
             let waited = request.deadline;
             // The request keeps running if its sender dies, and stops if its receiver dies.
-            let answer = scope.spawn(async move {
+            let reply = scope.spawn(async move {
                 match handler.handle(&identity, request) {
-                    Reply::Now(answer) => answer,
-                    Reply::Later(answer) => answer.await,
+                    Reply::Now(reply) => reply,
+                    Reply::Later(reply) => reply.await,
                 }
             });
             let peer_died = || RpcError::Timeout {
@@ -261,7 +261,7 @@ impl PeerRpc for Port {
             };
             // The kernel closes the connections of a killed process. After a power loss nothing
             // closes them.
-            let answer = answer.await.map_err(|_| {
+            let reply = reply.await.map_err(|_| {
                 if guard(&net.handlers).contains_key(&peer) {
                     lost()
                 } else {
@@ -269,13 +269,13 @@ impl PeerRpc for Port {
                 }
             })??;
             if kind == u64::from(RpcKind::RAFT_SNAPSHOT.0)
-                && let Ok(SnapshotAnswer::Installed(_)) = decode_answer(&answer)
+                && let Ok(SnapshotReply::Installed(_)) = decode_reply(&reply)
             {
                 net.installed.fetch_add(1, Ordering::Relaxed);
             }
-            let parts = [&answer.meta[..], &answer.body[..]];
+            let parts = [&reply.meta[..], &reply.body[..]];
             let back = net.hop(!kind, (&peer, &from), parts).await;
-            back.ok_or_else(peer_died).map(|()| answer)
+            back.ok_or_else(peer_died).map(|()| reply)
         })
     }
 }

@@ -183,10 +183,10 @@ impl StateMachine for Refusing {
     }
 
     fn restore(&self, image: &mut dyn Read) -> Result<Box<dyn StateMachine>, RestoreError> {
-        let (mut bytes, mut genesis) = (Vec::new(), Vec::new());
+        let (mut bytes, mut initial_image) = (Vec::new(), Vec::new());
         image.read_to_end(&mut bytes)?;
-        self.inner.freeze().write_to(&mut genesis)?;
-        if bytes == genesis {
+        self.inner.freeze().write_to(&mut initial_image)?;
+        if bytes == initial_image {
             return self.inner.restore(&mut bytes.as_slice());
         }
         Err((self.failure)())

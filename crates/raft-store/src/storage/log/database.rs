@@ -42,7 +42,7 @@ const KEY_COMMITTED: &str = "committed";
 const KEY_PURGED: &str = "purged";
 const KEY_SNAPSHOT: &str = "snapshot";
 const KEY_PREVIOUS: &str = "previous";
-const KEY_SETTLED: &str = "settled";
+const KEY_CHECKPOINT: &str = "settled";
 
 /// The format and the owner of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +101,7 @@ pub(crate) struct Db {
     path: PathBuf,
 }
 
-fn seal<T: Serialize>(context: &[u8], value: &T) -> Result<Vec<u8>, String> {
+fn encode_with_checksum<T: Serialize>(context: &[u8], value: &T) -> Result<Vec<u8>, String> {
     let body = wire::encode(RECORD_VERSION, value, MAX_RECORD_BYTES).map_err(|e| e.to_string())?;
     let mut record = checksum(context, &body).to_le_bytes().to_vec();
     record.extend_from_slice(&body);
@@ -113,7 +113,7 @@ fn checksum(context: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(context), body)
 }
 
-fn unseal<T: DeserializeOwned>(context: &[u8], record: &[u8]) -> Result<T, String> {
+fn decode_with_checksum<T: DeserializeOwned>(context: &[u8], record: &[u8]) -> Result<T, String> {
     let (sum, body) = record
         .split_first_chunk::<4>()
         .ok_or("shorter than its checksum")?;
@@ -264,7 +264,7 @@ impl Db {
     pub(crate) fn begin_journal(&self) -> Result<(), RaftStoreError> {
         self.transaction(|txn| {
             let mut meta = txn.open_table(META).map_err(redb::Error::from)?;
-            self.put_meta(&mut meta, KEY_SETTLED, &0_u64)
+            self.put_meta(&mut meta, KEY_CHECKPOINT, &0_u64)
         })
     }
 
@@ -286,13 +286,13 @@ impl Db {
 
     /// The number of the last journal frame that was moved into the database; `None` if there is no
     /// journal.
-    pub(crate) fn settled(&self) -> Result<Option<u64>, RaftStoreError> {
+    pub(crate) fn checkpointed(&self) -> Result<Option<u64>, RaftStoreError> {
         let txn = self
             .database
             .begin_read()
             .map_err(|e| self.failed("read", e))?;
         let meta = txn.open_table(META).map_err(|e| self.failed("read", e))?;
-        self.get_meta(&meta, KEY_SETTLED)
+        self.get_meta(&meta, KEY_CHECKPOINT)
     }
 
     fn store(&self) -> Result<Option<StoreRecord>, RaftStoreError> {
@@ -396,7 +396,7 @@ impl Db {
         let what = || format!("log entry {index} of group {}", self.group);
         let corrupt = |reason: String| RaftStoreError::corrupt(&self.path, what(), reason);
         let record: EntryRecord =
-            unseal(&log_context(self.group, index), record).map_err(corrupt)?;
+            decode_with_checksum(&log_context(self.group, index), record).map_err(corrupt)?;
         if record.id.index != index {
             return Err(corrupt(format!("holds entry {}", record.id.index)));
         }
@@ -429,10 +429,14 @@ impl Db {
         Ok(entries)
     }
 
-    /// Applies `changes` in order in one durable transaction, and records `settled` as the last
+    /// Applies `changes` in order in one durable transaction, and records `checkpointed` as the last
     /// journal frame in the database. After an error the store must not be used, because the state
     /// on disk is unknown.
-    pub(crate) fn commit(&self, changes: &[Change], settled: u64) -> Result<(), RaftStoreError> {
+    pub(crate) fn commit(
+        &self,
+        changes: &[Change],
+        checkpointed: u64,
+    ) -> Result<(), RaftStoreError> {
         self.transaction(|txn| {
             let mut log = txn.open_table(LOG).map_err(redb::Error::from)?;
             let mut meta = txn.open_table(META).map_err(redb::Error::from)?;
@@ -442,7 +446,8 @@ impl Db {
                         for entry in entries {
                             let index = entry.id.index;
                             let context = log_context(self.group, index);
-                            let record = seal(&context, entry).map_err(corrupted)?;
+                            let record =
+                                encode_with_checksum(&context, entry).map_err(corrupted)?;
                             log.insert((self.group, index), record.as_slice())?;
                         }
                     }
@@ -469,7 +474,7 @@ impl Db {
                     Change::Committed(id) => self.put_meta(&mut meta, KEY_COMMITTED, id)?,
                 }
             }
-            self.put_meta(&mut meta, KEY_SETTLED, &settled)
+            self.put_meta(&mut meta, KEY_CHECKPOINT, &checkpointed)
         })
     }
 
@@ -499,7 +504,8 @@ impl Db {
         key: &'static str,
         value: &T,
     ) -> Result<(), redb::Error> {
-        let record = seal(&meta_context(self.group, key), value).map_err(corrupted)?;
+        let record =
+            encode_with_checksum(&meta_context(self.group, key), value).map_err(corrupted)?;
         meta.insert((self.group, key), record.as_slice())?;
         Ok(())
     }
@@ -513,7 +519,7 @@ impl Db {
             .get((self.group, key))
             .map_err(|e| self.failed("read", e))?;
         let Some(record) = found else { return Ok(None) };
-        let value = unseal(&meta_context(self.group, key), record.value())
+        let value = decode_with_checksum(&meta_context(self.group, key), record.value())
             .map_err(|reason| RaftStoreError::corrupt(&self.path, key, reason))?;
         Ok(Some(value))
     }

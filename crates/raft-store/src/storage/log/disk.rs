@@ -18,7 +18,7 @@ pub(crate) struct DiskLog {
     journal: Journal,
     half_bytes: usize,
     /// The changes in the active half of the journal, in order.
-    fresh: Vec<Change>,
+    active_changes: Vec<Change>,
 }
 
 /// Applies to the database the changes that only the journal holds. The journal is not modified.
@@ -28,9 +28,9 @@ pub(crate) fn replay(
     incarnation: Incarnation,
     mode: OpenMode,
 ) -> Result<Journal, RaftStoreError> {
-    let settled = db.settled()?.unwrap_or_default();
+    let checkpointed = db.checkpointed()?.unwrap_or_default();
     let owner = (db.group(), incarnation);
-    let (journal, frames) = Journal::open(vfs, db.path(), mode, owner, settled)?;
+    let (journal, frames) = Journal::open(vfs, db.path(), mode, owner, checkpointed)?;
     let mut changes = Vec::new();
     for frame in frames {
         let decoded = wire::decode::<Vec<Change>>(FRAME_VERSION, &frame, JOURNAL_BYTES);
@@ -38,7 +38,7 @@ pub(crate) fn replay(
         changes.extend(decoded.map_err(corrupt)?);
     }
     // Commit even if the only new frame was torn, so that its number is not reused.
-    if journal.last() > settled {
+    if journal.last() > checkpointed {
         db.commit(&changes, journal.last())?;
     }
     Ok(journal)
@@ -53,7 +53,7 @@ impl DiskLog {
         incarnation: Incarnation,
         half_bytes: usize,
     ) -> Result<Self, RaftStoreError> {
-        if db.settled()?.is_none() {
+        if db.checkpointed()?.is_none() {
             Journal::create(vfs, db.path())?;
             db.begin_journal()?;
         }
@@ -63,7 +63,7 @@ impl DiskLog {
             db: Arc::new(db),
             journal,
             half_bytes,
-            fresh: Vec::new(),
+            active_changes: Vec::new(),
         })
     }
 
@@ -72,9 +72,9 @@ impl DiskLog {
         &self.db
     }
 
-    /// Whether nothing was written since the last [`DiskLog::turn`].
-    pub(crate) const fn is_fresh(&self) -> bool {
-        self.fresh.is_empty()
+    /// Whether nothing was written since the last [`DiskLog::switch_half`].
+    pub(crate) const fn is_active_half_empty(&self) -> bool {
+        self.active_changes.is_empty()
     }
 
     /// Writes changes to the journal, durably and atomically. Returns them if they do not fit into
@@ -88,15 +88,15 @@ impl DiskLog {
         if !self.journal.append(&frame, self.half_bytes)? {
             return Ok(Some(changes));
         }
-        self.fresh.extend(changes);
+        self.active_changes.extend(changes);
         Ok(None)
     }
 
     /// Switches to the other half of the journal, whose changes must already be in the database.
     /// Returns the changes of the half that was active, which the caller must move next.
-    pub(crate) fn turn(&mut self) -> Vec<Change> {
-        self.journal.turn();
-        std::mem::take(&mut self.fresh)
+    pub(crate) fn switch_half(&mut self) -> Vec<Change> {
+        self.journal.switch_half();
+        std::mem::take(&mut self.active_changes)
     }
 
     /// The number of the last frame.

@@ -31,18 +31,18 @@ impl Journal {
     /// Creates the journal of a database that has none, replacing any partial file left by a crash.
     pub(crate) fn create(vfs: &dyn Vfs, database: &Path) -> Result<(), RaftStoreError> {
         let path = journal_path(database);
-        let made = SectorJournal::create(vfs, &path, JOURNAL_BYTES);
-        made.map_err(RaftStoreError::io("create", &path))
+        let created = SectorJournal::create(vfs, &path, JOURNAL_BYTES);
+        created.map_err(RaftStoreError::io("create", &path))
     }
 
-    /// Opens the journal of a database that holds all frames up to `settled`. Also returns the
+    /// Opens the journal of a database that holds all frames up to `checkpointed`. Also returns the
     /// later frames.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         database: &Path,
         mode: OpenMode,
         (group, incarnation): (u32, Incarnation),
-        settled: u64,
+        checkpointed: u64,
     ) -> Result<(Self, Vec<Vec<u8>>), RaftStoreError> {
         let path = journal_path(database);
         let exists = vfs
@@ -52,14 +52,15 @@ impl Journal {
             return Err(RaftStoreError::StoreLost {
                 path,
                 incarnation,
-                reason: "the newest votes and entries were in it, and it is missing".to_owned(),
+                reason: "the journal, which held the newest votes and entries, is missing"
+                    .to_owned(),
             });
         }
         let file = vfs
             .open(&path, mode)
             .map_err(RaftStoreError::io("open", &path))?;
         let key = key(group, incarnation);
-        match SectorJournal::open(file, JOURNAL_BYTES, key, settled) {
+        match SectorJournal::open(file, JOURNAL_BYTES, key, checkpointed) {
             Ok((sectors, frames)) => Ok((Self { sectors, path }, frames)),
             Err(JournalError::Io(error)) => Err(RaftStoreError::io("read", &path)(error)),
             Err(JournalError::Damaged(reason)) => {
@@ -78,10 +79,14 @@ impl Journal {
     }
 
     /// Writes a frame durably. Returns `false` and writes nothing if the frame would end beyond
-    /// `most` bytes of the active half. After an error the journal must not be used, because the
+    /// `max_bytes` bytes of the active half. After an error the journal must not be used, because the
     /// state on disk is unknown.
-    pub(crate) fn append(&mut self, frame: &[u8], most: usize) -> Result<bool, RaftStoreError> {
-        let written = self.sectors.write(frame, most);
+    pub(crate) fn append(
+        &mut self,
+        frame: &[u8],
+        max_bytes: usize,
+    ) -> Result<bool, RaftStoreError> {
+        let written = self.sectors.write(frame, max_bytes);
         let written = written.map_err(RaftStoreError::io("write", &self.path))?;
         if written && !planted("raft-store.answers-before-the-sync") {
             let synced = self.sectors.sync();
@@ -91,7 +96,7 @@ impl Journal {
     }
 
     /// Makes the next frame start the other half, whose contents must already be in the database.
-    pub(crate) const fn turn(&mut self) {
+    pub(crate) const fn switch_half(&mut self) {
         self.sectors.turn();
     }
 }
@@ -101,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn journals_of_other_groups_and_of_other_lives_have_other_keys() {
+    fn journal_keys_differ_by_group_and_incarnation() {
         let one = Incarnation::from_bytes([1; 16]);
         assert_ne!(key(0, one), key(1, one));
         assert_ne!(key(0, one), key(0, Incarnation::from_bytes([2; 16])));

@@ -18,7 +18,7 @@ use crate::runtime::worker::Worker;
 use crate::runtime::{RaftInstant, guard};
 use crate::storage::log::database::{Change, SharedDb, SnapshotRecord, Stored};
 use crate::storage::log::tail::Tail;
-use crate::storage::log::writer::{Done, Op};
+use crate::storage::log::writer::{Completion, Op};
 use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, TypeConfig, Vote};
 
 /// Entries per chunk when a long range is streamed to the state machine.
@@ -31,7 +31,7 @@ pub(crate) struct Memory {
     vote: Option<Vote>,
     committed: Option<LogId>,
     /// Whether `committed` has yet to be passed to the writer.
-    is_committed_news: bool,
+    is_committed_changed: bool,
     /// Bytes appended since the newest snapshot was frozen.
     log_bytes: u64,
     snapshot: Option<SnapshotRecord>,
@@ -56,7 +56,7 @@ pub(crate) struct LogStore {
     recording: Arc<tokio::sync::Mutex<()>>,
 }
 
-fn gone() -> io::Error {
+fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the Raft log is closed")
 }
 
@@ -82,7 +82,7 @@ impl Memory {
             ),
             vote: stored.vote.map(Into::into),
             committed,
-            is_committed_news: false,
+            is_committed_changed: false,
             log_bytes: stored.bytes_since_snapshot,
             snapshot: stored.snapshot,
             previous: stored.previous,
@@ -93,22 +93,22 @@ impl Memory {
         }
     }
 
-    fn asked(&mut self) {
+    fn record_queued(&mut self) {
         let (count, since) = self.waiting.unwrap_or_else(|| (0, RaftInstant::now()));
         self.waiting = Some((count + 1, since));
     }
 
     /// Takes the commit index for the writer, if it has changed since the last call.
-    fn committed_news(&mut self) -> Option<LogIdRecord> {
-        let is_news = std::mem::take(&mut self.is_committed_news);
-        self.committed.filter(|_| is_news).map(Into::into)
+    fn take_committed_change(&mut self) -> Option<LogIdRecord> {
+        let is_new = std::mem::take(&mut self.is_committed_changed);
+        self.committed.filter(|_| is_new).map(Into::into)
     }
 
-    /// Records that the writer has completed `count` operations that it dequeued at `taken`. All
+    /// Records that the writer has completed `count` operations that it dequeued at `dequeued_at`. All
     /// other pending operations were queued later.
-    pub(crate) fn answered(&mut self, count: u64, taken: RaftInstant) {
+    pub(crate) fn record_completed(&mut self, count: u64, dequeued_at: RaftInstant) {
         let left = self.waiting.map_or(0, |(all, _)| all.saturating_sub(count));
-        self.waiting = (left > 0).then_some((left, taken));
+        self.waiting = (left > 0).then_some((left, dequeued_at));
     }
 }
 
@@ -145,7 +145,7 @@ impl LogStore {
     }
 
     /// Whether the log has never had an entry.
-    pub(crate) fn is_blank(&self) -> bool {
+    pub(crate) fn has_no_entries(&self) -> bool {
         self.memory().tail.last().is_none()
     }
 
@@ -165,18 +165,18 @@ impl LogStore {
         waiting.map_or(Duration::ZERO, |(_, since)| RaftInstant::now() - since)
     }
 
-    async fn queue(&self, change: Option<Change>, done: Done) -> io::Result<()> {
+    async fn queue(&self, change: Option<Change>, done: Completion) -> io::Result<()> {
         let generation = self.memory().tail.generation();
         // Reserve before counting. If the caller is cancelled here, an operation that was counted
         // but never sent would look like a permanently stalled disk.
-        let permit = self.queue.reserve().await.map_err(|_| gone())?;
+        let permit = self.queue.reserve().await.map_err(|_| closed())?;
         // Send under the lock, so that a commit index cannot overtake a truncation that was queued
         // before it.
         let mut memory = self.memory();
-        memory.asked();
+        memory.record_queued();
         permit.send(Op::Write {
             change,
-            committed: memory.committed_news(),
+            committed: memory.take_committed_change(),
             done,
             generation,
         });
@@ -185,8 +185,8 @@ impl LogStore {
 
     async fn write_durably(&self, change: Option<Change>) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
-        self.queue(change, Done::Reply(tx)).await?;
-        rx.await.map_err(|_| gone())?
+        self.queue(change, Completion::Reply(tx)).await?;
+        rx.await.map_err(|_| closed())?
     }
 
     /// Waits until every write queued so far is durable.
@@ -198,7 +198,7 @@ impl LogStore {
     ///
     /// `log_bytes` is the value of [`LogStore::bytes_since_snapshot`] when the state was frozen.
     /// `keeps_log` says that the log before the snapshot is kept. An older snapshot that passes
-    /// `is_sound` then remains as a fallback.
+    /// `is_intact` then remains as a fallback.
     ///
     /// Returns the snapshots that are no longer needed. That is `newest` itself if a later snapshot
     /// was received meanwhile.
@@ -207,9 +207,9 @@ impl LogStore {
         newest: SnapshotRecord,
         log_bytes: u64,
         keeps_log: bool,
-        is_sound: impl Fn(&SnapshotRecord) -> bool,
+        is_intact: impl Fn(&SnapshotRecord) -> bool,
     ) -> io::Result<Vec<SnapshotRecord>> {
-        let _turn = self.recording.lock().await;
+        let _recording = self.recording.lock().await;
         let older = {
             let memory = self.memory();
             [memory.snapshot, memory.previous]
@@ -223,8 +223,8 @@ impl LogStore {
         }
         let mut stale: Vec<_> = older.into_iter().flatten().collect();
         stale.retain(|old| old.last != newest.last);
-        let sound = stale.iter().position(is_sound).filter(|_| keeps_log);
-        let previous = sound.map(|at| stale.remove(at));
+        let intact = stale.iter().position(is_intact).filter(|_| keeps_log);
+        let previous = intact.map(|at| stale.remove(at));
         let change = Change::Snapshot { newest, previous };
         self.write_durably(Some(change)).await?;
         let mut memory = self.memory();
@@ -238,7 +238,7 @@ impl LogStore {
     pub(crate) async fn close(&self) {
         self.reader.close().await;
         let (done, rx) = oneshot::channel();
-        let committed = self.memory().committed_news();
+        let committed = self.memory().take_committed_change();
         let close = Op::Close { committed, done };
         if self.queue.send(close).await.is_ok() {
             rx.await.unwrap_or_default();
@@ -347,10 +347,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let Some(last) = entries.last() else {
                 return Ok(None);
             };
-            let rest = last.log_id.index + 1..range.end;
+            let remaining = last.log_id.index + 1..range.end;
             Ok(Some((
                 stream::iter(entries.into_iter().map(Ok)),
-                (store, rest),
+                (store, remaining),
             )))
         });
         Box::pin(futures_util::TryStreamExt::try_flatten(chunks))
@@ -384,7 +384,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut memory = self.memory();
         memory.committed = committed;
-        memory.is_committed_news = true;
+        memory.is_committed_changed = true;
         #[cfg(any(test, feature = "fuzzing"))]
         assert!(!memory.panics_at_commit, "injected");
         Ok(())
@@ -408,7 +408,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             memory.log_bytes += memory.tail.append(entries)?;
         }
-        self.queue(Some(Change::Append(records)), Done::Flushed(callback))
+        self.queue(Some(Change::Append(records)), Completion::Flushed(callback))
             .await
     }
 
@@ -416,7 +416,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.memory().tail.truncate_after(last);
         self.queue(
             Some(Change::TruncateAfter(last.map(|id| id.index))),
-            Done::Nothing,
+            Completion::Nothing,
         )
         .await
     }
@@ -434,7 +434,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             previous.filter(|_| Some(upto) <= newest)
         };
         let upto = needed.map_or(upto, |needed| upto.min(needed));
-        self.queue(Some(Change::Purge(upto.into())), Done::Nothing)
+        self.queue(Some(Change::Purge(upto.into())), Completion::Nothing)
             .await
     }
 }
@@ -455,7 +455,7 @@ mod tests {
             slot.send(Op::Write {
                 change: None,
                 committed: None,
-                done: Done::Reply(done),
+                done: Completion::Reply(done),
                 generation: 0,
             });
             tokio::time::timeout(Duration::from_secs(60), reply).await

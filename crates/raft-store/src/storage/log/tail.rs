@@ -23,7 +23,7 @@ pub(crate) struct Tail {
     /// The lowest index in the store.
     begin: u64,
     /// Entries below this index are in the database.
-    settled_end: u64,
+    checkpointed_end: u64,
     /// Incremented by every truncation. Truncated entries that reach the database late are then not
     /// mistaken for the entries that replaced them.
     generation: u64,
@@ -46,7 +46,7 @@ impl Tail {
             .first()
             .map_or_else(|| next_index(last), |e| e.log_id.index);
         let bytes = entries.iter().map(entry_bytes).sum();
-        let settled_end = next_index(last);
+        let checkpointed_end = next_index(last);
         let entries = entries.into();
         Self {
             entries,
@@ -57,7 +57,7 @@ impl Tail {
             last,
             purged,
             terms,
-            settled_end,
+            checkpointed_end,
             generation: 0,
         }
     }
@@ -84,13 +84,16 @@ impl Tail {
 
     /// Makes entries visible to readers and returns their size in bytes. Rejects a gap.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> io::Result<u64> {
-        let due = match self.last {
+        let first_expected = match self.last {
             Some(last) => last.index + 1,
             None => entries.first().map_or(0, |e| e.log_id.index),
         };
-        for (expected, entry) in (due..).zip(&entries) {
+        for (expected, entry) in (first_expected..).zip(&entries) {
             if entry.log_id.index != expected {
-                let text = format!("append of entry {} where {expected} is due", entry.log_id);
+                let text = format!(
+                    "append of entry {} at the wrong index; expected {expected}",
+                    entry.log_id
+                );
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
             }
         }
@@ -99,7 +102,7 @@ impl Tail {
             if self.last.is_none() {
                 self.begin = self.first;
             }
-            self.settled_end = self.settled_end.max(self.first);
+            self.checkpointed_end = self.checkpointed_end.max(self.first);
         }
         let added: usize = entries.iter().map(entry_bytes).sum();
         self.bytes += added;
@@ -112,15 +115,15 @@ impl Tail {
 
     /// Records that the entries below `end` are in the database. Ignored if the log was truncated
     /// after they were queued.
-    pub(crate) fn settled(&mut self, end: u64, generation: u64) {
+    pub(crate) fn mark_checkpointed(&mut self, end: u64, generation: u64) {
         if generation == self.generation {
-            self.settled_end = self.settled_end.max(end);
+            self.checkpointed_end = self.checkpointed_end.max(end);
             self.evict();
         }
     }
 
     fn evict(&mut self) {
-        while self.bytes > self.max_bytes && self.first < self.settled_end {
+        while self.bytes > self.max_bytes && self.first < self.checkpointed_end {
             let Some(entry) = self.entries.pop_front() else {
                 return;
             };
@@ -138,7 +141,7 @@ impl Tail {
             self.bytes -= self.entries.pop_back().as_ref().map_or(0, entry_bytes);
         }
         self.first = self.first.min(end);
-        self.settled_end = self.settled_end.min(end);
+        self.checkpointed_end = self.checkpointed_end.min(end);
         self.last = last.max(self.purged);
         self.terms.truncate_after(last);
         self.generation += 1;
@@ -152,7 +155,7 @@ impl Tail {
         self.first = self.first.max(end);
         self.terms.purge(upto);
         self.begin = self.begin.max(end);
-        self.settled_end = self.settled_end.max(end);
+        self.checkpointed_end = self.checkpointed_end.max(end);
         self.purged = self.purged.max(Some(upto));
         if next_index(self.last) < end {
             self.last = Some(upto);
@@ -199,24 +202,24 @@ mod tests {
     }
 
     #[test]
-    fn entries_replaced_after_a_truncation_stay_until_they_are_settled_themselves() {
+    fn entries_that_replace_truncated_ones_stay_cached_until_checkpointed() {
         let mut tail = Tail::new(Vec::new(), TermEnds::default(), 0, None, None, 0);
         tail.append(entries(0..10, 1)).unwrap();
         let queued = tail.generation();
         tail.truncate_after(Some(LogId::new_term_index(1, 4)));
         tail.append(entries(5..8, 2)).unwrap();
-        tail.settled(10, queued);
+        tail.mark_checkpointed(10, queued);
         let (disk, cached) = tail.read(0..100, usize::MAX);
         assert_eq!(disk, None, "the late commit must evict nothing");
         assert_eq!(cached.len(), 8);
         assert_eq!(cached.last().unwrap().log_id, LogId::new_term_index(2, 7));
-        tail.settled(8, tail.generation());
+        tail.mark_checkpointed(8, tail.generation());
         assert_eq!(tail.read(0..100, usize::MAX).0, Some(0..8));
     }
 
     /// The copy is made under the lock, which every write needs.
     #[test]
-    fn a_follower_that_lacks_much_has_no_more_copied_than_it_is_sent() {
+    fn a_read_copies_no_more_than_its_byte_limit() {
         let mut tail = Tail::new(Vec::new(), TermEnds::default(), 0, None, None, 1 << 20);
         tail.append(entries(0..1000, 1)).unwrap();
         let each = entry_bytes(&entries(0..1, 1)[0]);

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_a_walk_over_the_log_says_after_any_history() {
+    fn term_ends_match_a_scan_of_the_log_after_any_history() {
         let mut rng = Rng::new(1);
         let mut ends = TermEnds::default();
         let mut log = vec![LogId::new_term_index(1, 0)];

@@ -31,7 +31,7 @@ const IDLE: Duration = Duration::from_millis(100);
 const COMMITTED_LAG: u64 = 256;
 
 /// The callback for an operation that is durable or has failed.
-pub(crate) enum Done {
+pub(crate) enum Completion {
     Nothing,
     Flushed(IOFlushed<TypeConfig>),
     Reply(oneshot::Sender<io::Result<()>>),
@@ -45,7 +45,7 @@ pub(crate) enum Op {
         /// The commit index when this operation was queued, if it has changed. It covers only
         /// entries that were queued earlier.
         committed: Option<LogIdRecord>,
-        done: Done,
+        done: Completion,
         generation: u64,
     },
     Close {
@@ -58,7 +58,7 @@ pub(crate) enum Op {
 type Appended = Option<(u64, u64)>;
 
 /// A half of the journal that is being moved into the database.
-struct Settling {
+struct Checkpoint {
     outcome: oneshot::Receiver<Result<(), RaftStoreError>>,
     /// The newest entries in that half.
     appended: Appended,
@@ -67,8 +67,8 @@ struct Settling {
 pub(crate) struct Writer {
     disk: DiskLog,
     /// Writes to the database, on a thread of its own.
-    settler: Worker<SharedDb>,
-    settling: Option<Settling>,
+    checkpointer: Worker<SharedDb>,
+    checkpoint: Option<Checkpoint>,
     memory: Arc<Mutex<Memory>>,
     group: RaftGroupId,
     /// End of the log as of the operations seen so far.
@@ -82,8 +82,8 @@ pub(crate) struct Writer {
     failed: Option<String>,
 }
 
-impl Done {
-    fn tell(self, result: Result<(), &str>) {
+impl Completion {
+    fn complete(self, result: Result<(), &str>) {
         let result = result.map_err(|reason| io::Error::other(reason.to_owned()));
         match self {
             Self::Nothing => {}
@@ -97,15 +97,15 @@ impl Done {
 impl Writer {
     pub(crate) fn new(
         disk: DiskLog,
-        settler: Worker<SharedDb>,
+        checkpointer: Worker<SharedDb>,
         memory: Arc<Mutex<Memory>>,
         group: RaftGroupId,
     ) -> Self {
         let log_end = guard(&memory).tail.last().map_or(0, |id| id.index + 1);
         Self {
             disk,
-            settler,
-            settling: None,
+            checkpointer,
+            checkpoint: None,
             memory,
             group,
             log_end,
@@ -120,12 +120,12 @@ impl Writer {
     pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Op>) {
         let mut batch = Vec::new();
         while self.receive(&mut queue, &mut batch).await > 0 {
-            let (taken, count) = (RaftInstant::now(), batch.len() as u64);
+            let (dequeued_at, count) = (RaftInstant::now(), batch.len() as u64);
             sync_delay().await;
-            let closed = self.step(std::mem::take(&mut batch)).await;
-            guard(&self.memory).answered(count, taken);
+            let closed = self.write_batch(std::mem::take(&mut batch)).await;
+            guard(&self.memory).record_completed(count, dequeued_at);
             if let Some(closed) = closed {
-                self.settler.close().await;
+                self.checkpointer.close().await;
                 drop(self);
                 close_and_drain(queue).await;
                 closed.send(()).unwrap_or_default();
@@ -136,20 +136,22 @@ impl Writer {
 
     /// Waits for operations and returns their number; 0 if all senders were dropped.
     async fn receive(&mut self, queue: &mut mpsc::Receiver<Op>, batch: &mut Vec<Op>) -> usize {
-        while self.failed.is_none() && !(self.disk.is_fresh() && self.settling.is_none()) {
+        while self.failed.is_none()
+            && !(self.disk.is_active_half_empty() && self.checkpoint.is_none())
+        {
             let more = timeout(IDLE, queue.recv_many(batch, MAX_BATCH_OPS));
             if let Ok(count) = more.await {
                 return count;
             }
-            let turned = self.turn().await;
-            self.note(turned);
+            let switched = self.switch_half().await;
+            self.fail_on_error(switched);
         }
         queue.recv_many(batch, MAX_BATCH_OPS).await
     }
 
     /// Makes a batch durable and then runs its callbacks. Blocks on the disk. If the batch holds
     /// [`Op::Close`], returns the sender to notify once the store is closed.
-    async fn step(&mut self, batch: Vec<Op>) -> Option<oneshot::Sender<()>> {
+    async fn write_batch(&mut self, batch: Vec<Op>) -> Option<oneshot::Sender<()>> {
         let mut changes = Vec::new();
         let mut appended = None;
         let mut waiting = Vec::new();
@@ -157,7 +159,7 @@ impl Writer {
         for op in batch {
             match op {
                 Op::Close { committed, done } => {
-                    self.learn(committed);
+                    self.accept_committed(committed);
                     closing = Some(done);
                 }
                 Op::Write {
@@ -166,9 +168,9 @@ impl Writer {
                     done,
                     generation,
                 } => {
-                    self.learn(committed);
+                    self.accept_committed(committed);
                     waiting.push(done);
-                    if let Some(end) = self.sort_in(change, &mut changes) {
+                    if let Some(end) = self.add_change(change, &mut changes) {
                         appended = Some((end, generation));
                     }
                 }
@@ -184,29 +186,29 @@ impl Writer {
         // ascending order each position would wake it again. Two wake-ups within a microsecond cost
         // it a 1 ms timer.
         for done in waiting.into_iter().rev() {
-            done.tell(self.failed.as_deref().map_or(Ok(()), Err));
+            done.complete(self.failed.as_deref().map_or(Ok(()), Err));
         }
         if closing.is_some() && self.failed.is_none() {
-            let settled = self.settle().await;
-            self.note(settled);
+            let checkpointed = self.checkpoint_all().await;
+            self.fail_on_error(checkpointed);
         }
         closing
     }
 
     /// Accepts a commit index only if it lies within the log. One beyond the durable log would keep
     /// the node from starting.
-    fn learn(&mut self, committed: Option<LogIdRecord>) {
-        let is_here = |id: &LogIdRecord| id.index < self.log_end;
-        self.committed = committed.filter(is_here).or(self.committed);
+    fn accept_committed(&mut self, committed: Option<LogIdRecord>) {
+        let is_in_log = |id: &LogIdRecord| id.index < self.log_end;
+        self.committed = committed.filter(is_in_log).or(self.committed);
     }
 
     /// The commit index, if it is due to be saved.
-    fn committed_to_save(&mut self, is_closing: bool, has_company: bool) -> Option<Change> {
+    fn committed_to_save(&mut self, is_closing: bool, has_other_changes: bool) -> Option<Change> {
         let due = |id: &mut LogIdRecord| {
             let lags = self
                 .saved
                 .is_none_or(|saved| id.index >= saved + COMMITTED_LAG);
-            is_closing || has_company && lags
+            is_closing || has_other_changes && lags
         };
         let id = self.committed.take_if(due)?;
         self.saved = Some(id.index);
@@ -215,7 +217,7 @@ impl Writer {
 
     /// Adds a change to the batch and updates `log_end`. Returns the new log end if the change is
     /// an append.
-    fn sort_in(&mut self, change: Option<Change>, changes: &mut Vec<Change>) -> Option<u64> {
+    fn add_change(&mut self, change: Option<Change>, changes: &mut Vec<Change>) -> Option<u64> {
         let mut appended = None;
         match &change {
             Some(Change::Append(entries)) => {
@@ -240,7 +242,7 @@ impl Writer {
         let started = Instant::now();
         let written = self.try_write(changes, appended).await;
         telemetry::fsync(self.group, started.elapsed());
-        self.note(written);
+        self.fail_on_error(written);
     }
 
     async fn try_write(
@@ -250,7 +252,7 @@ impl Writer {
     ) -> Result<(), RaftStoreError> {
         let mut left = self.disk.write(changes)?;
         if let Some(changes) = left.take() {
-            self.turn().await?;
+            self.switch_half().await?;
             left = self.disk.write(changes)?;
         }
         self.appended = appended.or(self.appended);
@@ -258,29 +260,29 @@ impl Writer {
             return Ok(());
         };
         // The changes are larger than half the journal, so they go directly to the database.
-        self.turn().await?;
-        self.begin_to_settle(changes).await?;
-        self.settled().await
+        self.switch_half().await?;
+        self.start_checkpoint(changes).await?;
+        self.wait_for_checkpoint().await
     }
 
     /// Waits until the other half of the journal is free, switches to it, and starts moving the
     /// previous half into the database.
-    async fn turn(&mut self) -> Result<(), RaftStoreError> {
-        self.settled().await?;
-        if self.disk.is_fresh() {
+    async fn switch_half(&mut self) -> Result<(), RaftStoreError> {
+        self.wait_for_checkpoint().await?;
+        if self.disk.is_active_half_empty() {
             return Ok(());
         }
-        let changes = self.disk.turn();
-        self.begin_to_settle(changes).await
+        let changes = self.disk.switch_half();
+        self.start_checkpoint(changes).await
     }
 
     /// Starts committing changes to the database. All earlier changes must be in it or queued for
     /// it.
-    async fn begin_to_settle(&mut self, changes: Vec<Change>) -> Result<(), RaftStoreError> {
+    async fn start_checkpoint(&mut self, changes: Vec<Change>) -> Result<(), RaftStoreError> {
         let upto = self.disk.last_frame();
         let commit = move |db: &SharedDb| db.commit(&changes, upto);
-        let outcome = self.settler.start(commit).await;
-        self.settling = Some(Settling {
+        let outcome = self.checkpointer.start(commit).await;
+        self.checkpoint = Some(Checkpoint {
             outcome: outcome.map_err(|_| self.panicked())?,
             appended: self.appended.take(),
         });
@@ -289,31 +291,31 @@ impl Writer {
 
     /// redb panics on some kinds of corruption.
     fn panicked(&self) -> RaftStoreError {
-        let reason = "it panicked while it was written";
+        let reason = "redb panicked during a write";
         RaftStoreError::corrupt(self.disk.db().path(), "database", reason)
     }
 
     /// Waits for the database commit in progress, if any.
-    async fn settled(&mut self) -> Result<(), RaftStoreError> {
-        let Some(settling) = self.settling.take() else {
+    async fn wait_for_checkpoint(&mut self) -> Result<(), RaftStoreError> {
+        let Some(checkpoint) = self.checkpoint.take() else {
             return Ok(());
         };
-        let outcome = settling.outcome.await;
+        let outcome = checkpoint.outcome.await;
         outcome.map_err(|_| self.panicked())??;
-        if let Some((end, generation)) = settling.appended {
-            guard(&self.memory).tail.settled(end, generation);
+        if let Some((end, generation)) = checkpoint.appended {
+            guard(&self.memory).tail.mark_checkpointed(end, generation);
         }
         Ok(())
     }
 
     /// Moves everything into the database.
-    async fn settle(&mut self) -> Result<(), RaftStoreError> {
-        self.turn().await?;
-        self.settled().await
+    async fn checkpoint_all(&mut self) -> Result<(), RaftStoreError> {
+        self.switch_half().await?;
+        self.wait_for_checkpoint().await
     }
 
     /// Marks the store as failed if `outcome` is an error.
-    fn note(&mut self, outcome: Result<(), RaftStoreError>) {
+    fn fail_on_error(&mut self, outcome: Result<(), RaftStoreError>) {
         if let Err(error) = outcome {
             let failure = error.to_string();
             tracing::error!(group = self.group.get(), %failure, "the Raft log cannot be written");

@@ -36,10 +36,10 @@ pub(super) const ZSTD: u8 = 1;
 /// Compresses a frame, if that saves at least an eighth.
 #[cfg(feature = "compression")]
 fn compress(plain: &[u8]) -> Option<Vec<u8>> {
-    let mut room = vec![0; plain.len() - plain.len() / 8];
-    let length = rivven_core_types::compression::compress_into(plain, &mut room)?;
-    room.truncate(length);
-    Some(room)
+    let mut space = vec![0; plain.len() - plain.len() / 8];
+    let length = rivven_core_types::compression::compress_into(plain, &mut space)?;
+    space.truncate(length);
+    Some(space)
 }
 
 #[cfg(not(feature = "compression"))]
@@ -122,8 +122,8 @@ impl<'a> ImageWriter<'a> {
 
 impl Write for ImageWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = FRAME_BYTES - self.buffer.len();
-        let taken = bytes.get(..room).unwrap_or(bytes);
+        let space = FRAME_BYTES - self.buffer.len();
+        let taken = bytes.get(..space).unwrap_or(bytes);
         self.buffer.extend_from_slice(taken);
         if self.buffer.len() == FRAME_BYTES {
             self.flush()?;
@@ -190,9 +190,9 @@ impl Input {
 /// Reads the image from a file. It returns only bytes whose checksum was verified.
 pub(super) struct ImageReader {
     input: Input,
-    /// The uncompressed bytes of the current frame. `given` of them have been returned.
+    /// The uncompressed bytes of the current frame. `consumed` of them have been returned.
     frame: Vec<u8>,
-    given: usize,
+    consumed: usize,
     /// The uncompressed size of all frames so far, limited to `max`.
     length: u64,
     max: u64,
@@ -206,7 +206,7 @@ impl ImageReader {
         Self {
             input,
             frame: Vec::new(),
-            given: 0,
+            consumed: 0,
             length: 0,
             max,
             ended: false,
@@ -239,7 +239,7 @@ impl ImageReader {
             return Err(self.input.corrupt(text));
         }
         self.frame = self.decode(codec, bytes, plain)?;
-        self.given = 0;
+        self.consumed = 0;
         Ok(true)
     }
 
@@ -254,7 +254,7 @@ impl ImageReader {
             return Err(self.input.corrupt("bytes are left over"));
         }
         self.frame.clear();
-        self.given = 0;
+        self.consumed = 0;
         self.ended = true;
         Ok(())
     }
@@ -280,19 +280,19 @@ impl ImageReader {
 
 impl Read for ImageReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.given == self.frame.len() && !self.ended {
+        while self.consumed == self.frame.len() && !self.ended {
             if let Err(error) = self.advance() {
                 let text = error.to_string();
                 self.failure = Some(error);
                 return Err(io::Error::other(text));
             }
         }
-        let left = self.frame.get(self.given..).unwrap_or_default();
+        let left = self.frame.get(self.consumed..).unwrap_or_default();
         let n = left.len().min(buffer.len());
         if let (Some(to), Some(from)) = (buffer.get_mut(..n), left.get(..n)) {
             to.copy_from_slice(from);
         }
-        self.given += n;
+        self.consumed += n;
         Ok(n)
     }
 }

@@ -108,7 +108,7 @@ async fn when_the_leaders_process_ends_another_leads_as_soon_as_its_lease_is_ove
         cluster.write(&next, 1).await;
         let took = started.elapsed();
         assert!(took.as_millis() < 400, "{took:?}");
-        cluster.revive(&leader).await;
+        cluster.restart_killed(&leader).await;
         cluster.check().await;
     }
 }

@@ -92,7 +92,7 @@ async fn the_log_is_purged_while_a_follower_is_away_and_a_lossy_transfer_brings_
     cluster.net.isolate(&away, &others);
     for _ in 0..6 {
         cluster.write(&leader, 100).await;
-        cluster.purged_up_to_the_last(&leader, 150).await;
+        cluster.wait_for_purge(&leader, 150).await;
     }
     cluster.net.lose_chunks.store(4, Ordering::Relaxed);
     cluster.net.heal();
@@ -124,7 +124,7 @@ async fn a_leader_whose_snapshot_is_damaged_writes_another_one() {
     cluster.net.isolate(away, &others);
     for _ in 0..6 {
         cluster.write(&leader, 100).await;
-        cluster.purged_up_to_the_last(&leader, 150).await;
+        cluster.wait_for_purge(&leader, 150).await;
     }
     let vfs = &cluster.nodes[&leader].vfs;
     for path in vfs.read_dir("/data/raft/snapshots".as_ref()).unwrap() {
@@ -137,7 +137,7 @@ async fn a_leader_whose_snapshot_is_damaged_writes_another_one() {
 
 /// The default of 100,000 kept entries could take gigabytes.
 #[tokio::test(start_paused = true)]
-async fn of_long_entries_fewer_are_kept_behind_a_snapshot() {
+async fn fewer_entries_are_kept_behind_a_snapshot_when_they_are_large() {
     let mut cluster = Cluster::form(|config, options| {
         config.snapshot_threshold = 20;
         options.limits.log_bytes_kept_behind_snapshot = 2_000;
@@ -145,6 +145,6 @@ async fn of_long_entries_fewer_are_kept_behind_a_snapshot() {
     .await;
     let leader = cluster.leader(None).await;
     cluster.write(&leader, 600).await;
-    cluster.purged_up_to_the_last(&leader, 150).await;
+    cluster.wait_for_purge(&leader, 150).await;
     cluster.check().await;
 }

@@ -101,37 +101,37 @@ fn an_image_of_any_length_comes_back() {
 
 /// Every frame here comes from a valid file.
 #[test]
-fn a_frame_that_is_missing_moved_or_of_another_file_is_noticed_where_it_stands() {
+fn a_missing_moved_or_foreign_frame_is_detected_at_its_offset() {
     let dir = dir();
-    let sound = written(&dir, noise(1, 3 * FRAME_BYTES));
+    let intact = written(&dir, noise(1, 3 * FRAME_BYTES));
     let other = written(&dir, noise(2, 3 * FRAME_BYTES));
-    let begin = sound.len() - 3 * WHOLE_FRAME - (9 + 8 + CRC_BYTES);
+    let begin = intact.len() - 3 * WHOLE_FRAME - (9 + 8 + CRC_BYTES);
     let [first, second, third, end] = [0, 1, 2, 3].map(|n| begin + n * WHOLE_FRAME);
-    let head = &sound[..begin];
+    let head = &intact[..begin];
     let wrong = [
-        ([head, &sound[second..]].concat(), first),
+        ([head, &intact[second..]].concat(), first),
         (
             [
                 head,
-                &sound[second..third],
-                &sound[first..second],
-                &sound[third..],
+                &intact[second..third],
+                &intact[first..second],
+                &intact[third..],
             ]
             .concat(),
             first,
         ),
         (
-            [&sound[..second], &other[second..third], &sound[third..]].concat(),
+            [&intact[..second], &other[second..third], &intact[third..]].concat(),
             second,
         ),
-        ([&sound[..third], &sound[end..]].concat(), third),
-        (sound[..end].to_vec(), end),
-        (sound[..end + 5].to_vec(), end),
-        ([&sound[..], &[0]].concat(), sound.len()),
+        ([&intact[..third], &intact[end..]].concat(), third),
+        (intact[..end].to_vec(), end),
+        (intact[..end + 5].to_vec(), end),
+        ([&intact[..], &[0]].concat(), intact.len()),
     ];
     for (bytes, place) in wrong {
         let error = read(&dir, &bytes).unwrap_err();
-        assert!(error.is_damage(), "{error}");
+        assert!(error.is_corruption(), "{error}");
         assert!(
             error.to_string().contains(&format!("at byte {place}:")),
             "{place}: {error}"
@@ -142,12 +142,12 @@ fn a_frame_that_is_missing_moved_or_of_another_file_is_noticed_where_it_stands()
 #[test]
 fn every_flipped_bit_is_damage() {
     let dir = dir();
-    let sound = written(&dir, b"state".to_vec());
-    for bit in 0..sound.len() * 8 {
-        let mut bytes = sound.clone();
+    let intact = written(&dir, b"state".to_vec());
+    for bit in 0..intact.len() * 8 {
+        let mut bytes = intact.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
         let error = read(&dir, &bytes).unwrap_err();
-        assert!(error.is_damage(), "bit {bit}: {error}");
+        assert!(error.is_corruption(), "bit {bit}: {error}");
     }
 }
 
@@ -168,7 +168,7 @@ fn a_later_format_and_an_unknown_codec_are_not_taken_for_damage() {
     let bytes = of_frames(&dir, &[(PLAIN, 3, b"abc"), (UNKNOWN, 100, b"short")]);
     let error = read(&dir, &bytes).unwrap_err();
     assert!(
-        !error.is_damage() && error.to_string().contains("`compression`"),
+        !error.is_corruption() && error.to_string().contains("`compression`"),
         "{error}"
     );
     assert!(matches!(error, RaftStoreError::UnknownCodec { codec, .. } if codec == UNKNOWN));
@@ -185,7 +185,7 @@ fn no_frame_and_no_image_is_longer_than_a_reader_holds() {
         (PLAIN, 50, b"shorter than said"),
     ] {
         let error = read(&dir, &of_frames(&dir, &[frame])).unwrap_err();
-        assert!(error.is_damage(), "{error}");
+        assert!(error.is_corruption(), "{error}");
     }
 }
 
@@ -196,10 +196,10 @@ mod compressed {
     use super::*;
 
     fn packed(plain: &[u8]) -> Vec<u8> {
-        let mut room = vec![0; 64 * 1024];
-        let length = compress_into(plain, &mut room).unwrap();
-        room.truncate(length);
-        room
+        let mut space = vec![0; 64 * 1024];
+        let length = compress_into(plain, &mut space).unwrap();
+        space.truncate(length);
+        space
     }
 
     #[test]
@@ -219,7 +219,7 @@ mod compressed {
         // The frame decompresses to more than its declared length.
         let block = packed(&vec![0; 64 * FRAME_BYTES]);
         let error = read(&dir, &of_frames(&dir, &[(ZSTD, FRAME_BYTES, &block)]));
-        assert!(error.unwrap_err().is_damage());
+        assert!(error.unwrap_err().is_corruption());
         // Each frame is valid, but together they exceed the size limit.
         let block = packed(&vec![0; FRAME_BYTES]);
         let frames = vec![(ZSTD, FRAME_BYTES, &block[..]); 17];
