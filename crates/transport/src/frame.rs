@@ -3,13 +3,13 @@
 
 mod codec;
 mod header;
+mod mac;
 mod parts;
-mod seal;
 
 pub use codec::{
     Frame, FrameDecoder, FrameEncoder, GROWTH_STEP_BYTES, MAX_SLICES, PART_BYTES, WriteBatch,
     lane_limit,
 };
 pub use header::{FrameHeader, FrameType, HEADER_BYTES};
+pub use mac::{FrameSeal, SEAL_BYTES};
 pub use parts::{Assembler, MAX_OPEN_BODIES};
-pub use seal::{FrameSeal, SEAL_BYTES};

@@ -6,7 +6,6 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 
-mod answer;
 #[cfg(feature = "tokio")]
 mod bootstrap;
 #[cfg(feature = "tokio")]
@@ -15,6 +14,7 @@ mod config;
 #[cfg(feature = "tokio")]
 mod driver;
 mod error;
+mod failure;
 mod frame;
 mod handshake;
 #[cfg(feature = "test-util")]
@@ -55,9 +55,9 @@ pub use tls::{
 
 // Internals of the wire protocol, public for the fuzzer, the benchmarks and the format tests.
 #[doc(hidden)]
-pub use answer::{FailedAnswer, decode_answer, encode_failure};
-#[doc(hidden)]
 pub use error::{FrameError, HandshakeError};
+#[doc(hidden)]
+pub use failure::{FailedAnswer, decode_answer, encode_failure};
 #[doc(hidden)]
 pub use frame::{
     Assembler, Frame, FrameDecoder, FrameEncoder, FrameHeader, FrameSeal, FrameType,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rivven_core_types::{Address, ClusterId, Incarnation, NodeName, OsEntropy, PeerIdentity};
 use tokio::time::timeout;
 
-use super::addresses::resolve;
+use super::link::resolve::resolve;
 use super::transport::{Transport, TransportRuntimes};
 use crate::config::{Compression, Security, TransportConfig, TransportLimits};
 use crate::error::TransportError;

@@ -7,8 +7,8 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::lifecycle::{Phase, Shared};
-use super::secure::identify;
+use super::link::tls::identify;
+use super::shared::{Phase, Shared};
 use crate::tls::{TlsBundle, WATCH_INTERVAL};
 
 /// How often the peer of an open connection is verified again. A reload also triggers a
@@ -66,10 +66,7 @@ impl Judge {
     pub(super) fn new(shared: &Shared, chain: Vec<CertificateDer<'static>>) -> Self {
         Self {
             chain,
-            by: shared
-                .tls
-                .as_ref()
-                .map(super::super::tls::Reloader::current),
+            by: shared.tls.as_ref().map(crate::tls::Reloader::current),
             at: Instant::now(),
         }
     }

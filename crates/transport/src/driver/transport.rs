@@ -14,12 +14,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument as _, Span};
 
-use super::accept::accept_loop;
-use super::client::check_size;
-use super::dial::dial;
-use super::lifecycle::{Carrier, Phase, Shared, lock};
-use super::peers::{connection, open_connection};
-use super::socket;
+use super::client::calls::check_size;
+use super::client::dial::dial;
+use super::client::pool::{connection, open_connection};
+use super::link::socket;
+use super::server::accept_tcp::accept_loop;
+use super::shared::{Carrier, Phase, Shared, lock};
 use crate::config::TransportConfig;
 use crate::error::TransportError;
 
@@ -201,7 +201,7 @@ impl Transport {
         if let Some(quic) = &self.shared.quic
             && quic.advertised.is_some() == listener.is_some()
         {
-            control.spawn(super::quic::accept_loop(
+            control.spawn(super::server::accept_quic::accept_loop(
                 Arc::clone(&self.shared),
                 Arc::clone(&handler),
                 alive.clone(),
@@ -263,7 +263,7 @@ impl Transport {
     }
 
     #[cfg(all(test, feature = "quic"))]
-    pub(super) fn quic(&self) -> Option<&super::quic::Quic> {
+    pub(super) fn quic(&self) -> Option<&super::link::quic::Quic> {
         self.shared.quic.as_ref()
     }
 
@@ -380,9 +380,11 @@ async fn call(
     check_size(&request)?;
     let deadline = began + request.deadline.min(LONGEST_WAIT);
     #[cfg(feature = "quic")]
-    if super::early::may_go(shared, &request) {
+    if super::client::early_data::may_go(shared, &request) {
         // Boxed, so that this future's state does not enlarge every call.
-        let early = Box::pin(super::early::call(shared, &peer, &request, deadline));
+        let early = Box::pin(super::client::early_data::call(
+            shared, &peer, &request, deadline,
+        ));
         if let Some(answer) = early.await {
             return answer;
         }

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use rivven_core_types::{Lane, limits};
 
 use super::header::{FrameHeader, FrameType, HEADER_BYTES};
-use super::seal::{FrameSeal, SEAL_BYTES};
+use super::mac::{FrameSeal, SEAL_BYTES};
 use crate::error::FrameError;
 
 /// A receive buffer grows by at most this much ahead of the bytes that have arrived.

@@ -12,12 +12,12 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
 use super::support::*;
-use crate::answer::{FailedAnswer, encode_failure};
 use crate::config::Security;
-use crate::driver::dial::handshake_frame;
-use crate::driver::early::Acquaintances;
-use crate::driver::secure::NO_HOST_NAME;
+use crate::driver::client::dial::handshake_frame;
+use crate::driver::client::early_data::Acquaintances;
+use crate::driver::link::tls::NO_HOST_NAME;
 use crate::driver::{Transport, TransportRuntimes};
+use crate::failure::{FailedAnswer, encode_failure};
 use crate::frame::{
     Frame, FrameDecoder, FrameEncoder, FrameHeader, FrameType, MAX_SLICES, WriteBatch,
 };
@@ -313,7 +313,7 @@ async fn early_and_replayed_early_data_runs_nothing_that_changes_something() {
     let too_early = encode_failure(&FailedAnswer::TooEarly).unwrap();
     assert_eq!(refused.header.frame_type, FrameType::Failure);
     assert_eq!(refused.meta, too_early);
-    assert!(!crate::answer::decode_answer(&name("b"), &too_early).maybe_executed());
+    assert!(!crate::failure::decode_answer(&name("b"), &too_early).maybe_executed());
     path.replay(b.transport.local_addr()).await;
     path.forget();
 

@@ -7,7 +7,7 @@ use rivven_core_types::{Lane, PeerRpc, RpcError, limits};
 
 use super::hostile::{Raw, raw};
 use super::support::*;
-use crate::answer::decode_answer;
+use crate::failure::decode_answer;
 use crate::frame::{FrameHeader, FrameType, PART_BYTES};
 use crate::handshake::MAX_VERSION;
 

@@ -70,7 +70,10 @@ async fn on_the_control_lane_order_holds_beyond_the_bodies_that_may_be_open() {
 #[tokio::test]
 async fn a_cancelled_long_request_lets_the_next_of_its_kind_go() {
     let frames = vec![outgoing(1, 4 << 20), outgoing(2, 10)];
-    let later = vec![crate::driver::writer::Outgoing::bare(FrameType::Cancel, 1)];
+    let later = vec![crate::driver::connection::writer::Outgoing::bare(
+        FrameType::Cancel,
+        1,
+    )];
     let seen = written(Lane::Control, frames, later).await;
     let parts = seen.iter().filter(|(kind, _)| *kind == FrameType::Part);
     assert!(parts.count() < 20, "{seen:?}");

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 
 use super::support::*;
 use crate::config::Security;
-use crate::driver::reader::Pulse;
-use crate::driver::writer::{Outgoing, write_loop};
+use crate::driver::connection::reader::Pulse;
+use crate::driver::connection::writer::{Outgoing, write_loop};
 use crate::frame::{
     FrameDecoder, FrameEncoder, FrameType, MAX_OPEN_BODIES, PART_BYTES, lane_limit,
 };

@@ -10,12 +10,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::addresses::{first_success, resolve};
-use super::client::Connection;
-use super::lifecycle::Shared;
-use super::link::{Link, Socket};
-use super::reader::{FrameReader, ReadError};
-use super::socket;
+use super::calls::Connection;
+use crate::driver::connection::reader::{FrameReader, ReadError};
+use crate::driver::link::resolve::{first_success, resolve};
+use crate::driver::link::socket;
+use crate::driver::link::stream::{Link, Socket};
+use crate::driver::shared::Shared;
 use crate::error::HandshakeError;
 use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, MAX_SLICES, WriteBatch};
 use crate::handshake::{
@@ -27,7 +27,7 @@ const UNNEGOTIATED: u8 = 0;
 
 /// Connects to `address`, runs the handshake, and starts the connection on the current runtime.
 /// `expected` is the name that the peer must have. `label` names the peer in errors.
-pub(super) async fn dial(
+pub(crate) async fn dial(
     shared: &Arc<Shared>,
     address: &Address,
     expected: Option<&NodeName>,
@@ -75,7 +75,7 @@ impl Target<'_> {
     #[cfg(feature = "quic")]
     async fn over_the_better(
         &self,
-        quic: &super::quic::Quic,
+        quic: &crate::driver::link::quic::Quic,
         address: &Address,
     ) -> Result<Shaken, RpcError> {
         // The QUIC address whose handshake timed out, with its error.
@@ -139,7 +139,7 @@ impl Target<'_> {
     }
 
     fn not_connected(&self, carried: Carried, address: &Address, reason: &str) -> Failed {
-        super::metrics::connected(self.lane, carried.name(), "unreachable");
+        crate::driver::metrics::connected(self.lane, carried.name(), "unreachable");
         Failed {
             error: self.unreachable(address, reason),
             silent: false,
@@ -170,15 +170,15 @@ impl Target<'_> {
             let secured = match way {
                 Way::Tcp(stream) => secure_outgoing(shared, stream).await?,
                 #[cfg(feature = "quic")]
-                Way::Quic => super::quic::open(shared, remote, lane).await?,
+                Way::Quic => crate::driver::link::quic::open(shared, remote, lane).await?,
             };
             initiate(shared, secured, expected, lane).await
         });
         let error = match shaken.await.unwrap_or(Err(HandshakeError::Timeout)) {
             Ok(shaken) => {
                 let carrier = shaken.link.carrier();
-                super::metrics::shaken_hands("out", carrier, began.elapsed());
-                super::metrics::connected(lane, carrier, "ok");
+                crate::driver::metrics::shaken_hands("out", carrier, began.elapsed());
+                crate::driver::metrics::connected(lane, carrier, "ok");
                 return Ok(shaken);
             }
             Err(error) => error,
@@ -190,7 +190,7 @@ impl Target<'_> {
         {
             quic.forget(remote);
         }
-        super::metrics::connected(lane, carried.name(), error.name());
+        crate::driver::metrics::connected(lane, carried.name(), error.name());
         shared.handshake_failed("dialled", &format!("{label} at {remote}"), &error);
         let silent = error == HandshakeError::Timeout;
         let error = match error {
@@ -266,14 +266,14 @@ async fn way(shared: &Shared, carried: Carried, remote: SocketAddr) -> std::io::
 }
 
 /// A link, and the peer identity that TLS has verified, if any.
-pub(super) type Secured = (Link, Option<ProvenPeer>);
+pub(crate) type Secured = (Link, Option<ProvenPeer>);
 
 /// Runs the client side of the TLS handshake if the security mode requires it.
 async fn secure_outgoing(shared: &Shared, stream: TcpStream) -> Result<Secured, HandshakeError> {
     let socket = Socket::Live(stream);
     #[cfg(feature = "tls")]
     if let Some(tls) = &shared.tls {
-        return super::secure::connect(&tls.current(), socket).await;
+        return crate::driver::link::tls::connect(&tls.current(), socket).await;
     }
     #[cfg(not(feature = "tls"))]
     let _nothing_to_secure_with = shared;
@@ -281,14 +281,14 @@ async fn secure_outgoing(shared: &Shared, stream: TcpStream) -> Result<Secured, 
 }
 
 /// Runs the server side of the TLS handshake if the security mode requires it.
-pub(super) async fn secure_incoming(
+pub(crate) async fn secure_incoming(
     shared: &Shared,
     stream: TcpStream,
 ) -> Result<Secured, HandshakeError> {
     let socket = Socket::Live(stream);
     #[cfg(feature = "tls")]
     if let Some(tls) = &shared.tls {
-        return super::secure::accept(&tls.current(), socket).await;
+        return crate::driver::link::tls::accept(&tls.current(), socket).await;
     }
     #[cfg(not(feature = "tls"))]
     let _nothing_to_secure_with = shared;
@@ -301,7 +301,7 @@ struct Talk {
 }
 
 /// Appends a handshake message to `batch` as a frame.
-pub(super) fn handshake_frame(
+pub(crate) fn handshake_frame(
     message: &Bytes,
     batch: &mut WriteBatch,
 ) -> Result<(), HandshakeError> {
@@ -360,7 +360,7 @@ impl Talk {
 /// up here, because in TLS 1.3 the client finishes its handshake first.
 fn io_error(error: &std::io::Error) -> HandshakeError {
     #[cfg(feature = "tls")]
-    if let Some(refused) = super::secure::refusal(error) {
+    if let Some(refused) = crate::driver::link::tls::refusal(error) {
         return refused;
     }
     HandshakeError::Io(error.to_string())
@@ -368,18 +368,18 @@ fn io_error(error: &std::io::Error) -> HandshakeError {
 
 /// A link after the handshake, with the negotiated parameters and any bytes already read past the
 /// handshake.
-pub(super) struct Shaken {
-    pub(super) link: Link,
-    pub(super) established: Established,
-    pub(super) buffer: BytesMut,
+pub(crate) struct Shaken {
+    pub(crate) link: Link,
+    pub(crate) established: Established,
+    pub(crate) buffer: BytesMut,
     /// Whether the link carries a single early request instead of a lane; see the `early` module.
     #[cfg(feature = "quic")]
-    pub(super) early: bool,
+    pub(crate) early: bool,
 }
 
 /// Which first messages an accepted link may carry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Opening {
+pub(crate) enum Opening {
     /// Only the handshake of a lane.
     Lane,
     /// The handshake of a lane, or an early request.
@@ -402,7 +402,7 @@ impl Opening {
     }
 }
 
-pub(super) async fn initiate(
+pub(crate) async fn initiate(
     shared: &Shared,
     (link, proven): Secured,
     expected: Option<&NodeName>,
@@ -427,7 +427,7 @@ pub(super) async fn initiate(
 }
 
 /// Runs the server side of the handshake.
-pub(super) async fn respond(
+pub(crate) async fn respond(
     shared: &Shared,
     (link, proven): Secured,
 ) -> Result<Shaken, HandshakeError> {

@@ -9,10 +9,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::dial::{Shaken, respond, secure_incoming};
-use super::lifecycle::{Phase, Shared};
-use super::server::Serve;
-use super::{metrics, socket};
+use super::requests::Serve;
+use crate::driver::client::dial::{Shaken, respond, secure_incoming};
+use crate::driver::link::socket;
+use crate::driver::metrics;
+use crate::driver::shared::{Phase, Shared};
 use crate::error::HandshakeError;
 
 /// Backoff after a failed accept, for example when file descriptors run out. Without it the loop
@@ -21,7 +22,7 @@ const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts connections until shutdown.
-pub(super) async fn accept_loop(
+pub(crate) async fn accept_loop(
     shared: Arc<Shared>,
     listener: std::net::TcpListener,
     handler: Arc<dyn RpcHandler>,

@@ -9,9 +9,9 @@ use rivven_core_types::{Address, Lane, NodeName, RpcError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::client::Connection;
+use super::calls::Connection;
 use super::dial::dial;
-use super::lifecycle::{Shared, lock};
+use crate::driver::shared::{Shared, lock};
 
 /// A connection that breaks sooner than this counts as a failed attempt. This prevents a tight
 /// redial loop against a peer that accepts and immediately closes.
@@ -70,12 +70,12 @@ impl Peer {
 
 /// The address book: every peer that this node can call by name.
 #[derive(Default)]
-pub(super) struct Peers(Mutex<BTreeMap<NodeName, Peer>>);
+pub(crate) struct Peers(Mutex<BTreeMap<NodeName, Peer>>);
 
 impl Peers {
     /// Adds a peer or changes its address. Returns the name as an error if the book is full. Calls
     /// in flight finish on their connections to the old address.
-    pub(super) fn add(
+    pub(crate) fn add(
         &self,
         name: NodeName,
         address: Address,
@@ -92,17 +92,17 @@ impl Peers {
         }
     }
 
-    pub(super) fn remove(&self, name: &NodeName) {
+    pub(crate) fn remove(&self, name: &NodeName) {
         lock(&self.0).remove(name);
     }
 
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         lock(&self.0).clear();
     }
 
     /// Drops all pooled connections, so that later calls run a new handshake. Calls in flight
     /// finish on the old connections.
-    pub(super) fn reconnect_all(&self) {
+    pub(crate) fn reconnect_all(&self) {
         for peer in lock(&self.0).values_mut() {
             *peer = Peer::new(peer.address.clone());
         }
@@ -110,7 +110,7 @@ impl Peers {
 
     /// The address of a peer.
     #[cfg(feature = "quic")]
-    pub(super) fn address(&self, name: &NodeName) -> Option<Address> {
+    pub(crate) fn address(&self, name: &NodeName) -> Option<Address> {
         lock(&self.0).get(name).map(|peer| peer.address.clone())
     }
 
@@ -128,7 +128,7 @@ impl Peers {
 /// The address of `name`, if the lane has no usable connection, no dial in progress and no active
 /// backoff.
 #[cfg(feature = "quic")]
-pub(super) fn resting(shared: &Shared, name: &NodeName, lane: Lane) -> Option<Address> {
+pub(crate) fn resting(shared: &Shared, name: &NodeName, lane: Lane) -> Option<Address> {
     let (address, slot) = shared.peers.find(name, lane)?;
     let rests = match &lock(&slot).state {
         SlotState::Idle => true,
@@ -140,7 +140,7 @@ pub(super) fn resting(shared: &Shared, name: &NodeName, lane: Lane) -> Option<Ad
 }
 
 /// The pooled connection to `name`, if it is open and usable.
-pub(super) fn open_connection(
+pub(crate) fn open_connection(
     shared: &Shared,
     name: &NodeName,
     lane: Lane,
@@ -156,7 +156,7 @@ pub(super) fn open_connection(
 }
 
 /// The pooled connection to `name`. Dials if there is none.
-pub(super) async fn connection(
+pub(crate) async fn connection(
     shared: &Arc<Shared>,
     name: &NodeName,
     lane: Lane,

@@ -9,23 +9,23 @@ use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::bodies::{Received, received_body};
-use super::client::{Answer, Pending};
-use super::lifecycle::{Shared, lock};
-use super::link::ReadSide;
-use super::memory::{Held, Memory};
-use super::metrics;
-use super::reader::{FRAMES_IN_A_ROW, FrameReader, Pulse, ReadError};
-use super::writer::Outgoing;
-use crate::answer::decode_answer;
+use super::calls::{Answer, Pending};
+use crate::driver::connection::compression::{Received, received_body};
+use crate::driver::connection::memory::{Held, Memory};
+use crate::driver::connection::reader::{FRAMES_IN_A_ROW, FrameReader, Pulse, ReadError};
+use crate::driver::connection::writer::Outgoing;
+use crate::driver::link::stream::ReadSide;
+use crate::driver::metrics;
+use crate::driver::shared::{Shared, lock};
 use crate::error::FrameError;
+use crate::failure::decode_answer;
 use crate::frame::{Assembler, Frame, FrameType, lane_limit};
 
 /// Why a connection ended: the metric label and the details.
 type Ended = (&'static str, String);
 
 /// Delivers responses to their callers.
-pub(super) struct AnswerReader<'a> {
+pub(crate) struct AnswerReader<'a> {
     shared: Arc<Shared>,
     peer: &'a NodeName,
     lane: Lane,
@@ -39,7 +39,7 @@ pub(super) struct AnswerReader<'a> {
 }
 
 impl<'a> AnswerReader<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         shared: &Arc<Shared>,
         peer: &'a NodeName,
         lane: Lane,
@@ -63,7 +63,7 @@ impl<'a> AnswerReader<'a> {
     }
 
     /// Reads until the connection fails or is retired, and returns the reason.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &mut self,
         mut reader: FrameReader<ReadSide>,
         pulse: &Pulse,

@@ -8,14 +8,14 @@ use rivven_core_types::RpcHandler;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 
-use super::{CLOSED, Lane, ended, peer_of};
 use crate::driver::admission::Place;
-use crate::driver::dial::{Secured, Shaken, respond};
-use crate::driver::early;
-use crate::driver::lifecycle::{Phase, Shared};
-use crate::driver::link::Link;
+use crate::driver::client::dial::{Secured, Shaken, respond};
+use crate::driver::client::early_data as early;
+use crate::driver::link::quic::{CLOSED, Lane, ended, peer_of};
+use crate::driver::link::stream::Link;
 use crate::driver::metrics;
-use crate::driver::server::Serve;
+use crate::driver::server::requests::Serve;
+use crate::driver::shared::{Phase, Shared};
 use crate::error::HandshakeError;
 
 /// Number of unauthenticated connections from which a new client must first validate its address
@@ -23,7 +23,7 @@ use crate::error::HandshakeError;
 const CROWD: usize = 64;
 
 /// Accepts connections until shutdown.
-pub(in crate::driver) async fn accept_loop(
+pub(crate) async fn accept_loop(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
     alive: mpsc::Sender<()>,

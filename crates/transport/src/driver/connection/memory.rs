@@ -8,18 +8,18 @@ use rivven_core_types::{Lane, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::lifecycle::Shared;
+use crate::driver::shared::Shared;
 
 /// The budget of all control-lane connections: one append of maximum size from each of eight
 /// members.
 ///
 /// The semaphores are fair. In a budget shared with bulk bodies, an append and the heartbeats
 /// behind it would wait for those bodies, and the Raft leader would lose its leadership.
-pub(super) const CONTROL_BYTES: usize = 8 * limits::MAX_CONTROL_FRAME_BYTES;
+pub(crate) const CONTROL_BYTES: usize = 8 * limits::MAX_CONTROL_FRAME_BYTES;
 
 /// The budgets that one connection draws on.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     connection: Arc<Semaphore>,
     node: Arc<Semaphore>,
     patience: Duration,
@@ -27,13 +27,13 @@ pub(super) struct Memory {
 
 /// Reserved bytes, released when dropped.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(crate) struct Held {
     _connection: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
 }
 
 impl Memory {
-    pub(super) fn of(shared: &Shared, lane: Lane) -> Self {
+    pub(crate) fn of(shared: &Shared, lane: Lane) -> Self {
         Self {
             connection: Arc::new(Semaphore::new(shared.limits().max_in_flight_bytes)),
             node: Arc::clone(match lane {
@@ -45,7 +45,7 @@ impl Memory {
     }
 
     /// Reserves `length` bytes if they are available now.
-    pub(super) fn try_hold(&self, length: usize) -> Option<Held> {
+    pub(crate) fn try_hold(&self, length: usize) -> Option<Held> {
         let length = u32::try_from(length).ok()?;
         let connection = Arc::clone(&self.connection);
         let node = Arc::clone(&self.node);
@@ -56,7 +56,7 @@ impl Memory {
     }
 
     /// Waits until `length` bytes are available and reserves them.
-    pub(super) async fn hold(&self, length: usize) -> Option<Held> {
+    pub(crate) async fn hold(&self, length: usize) -> Option<Held> {
         let length = u32::try_from(length).ok()?;
         let connection = Arc::clone(&self.connection);
         let node = Arc::clone(&self.node);
@@ -71,7 +71,7 @@ impl Memory {
     /// This waits for up to one ping interval, which the peer tolerates, but only if `alone` says
     /// that the connection has no other partly received body. The connection is not read during the
     /// wait, so such a body could never release its memory.
-    pub(super) async fn for_body(&self, length: usize, alone: bool) -> Option<Held> {
+    pub(crate) async fn for_body(&self, length: usize, alone: bool) -> Option<Held> {
         match self.try_hold(length) {
             None if alone => timeout(self.patience, self.hold(length)).await.ok()?,
             held => held,

@@ -17,8 +17,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 
-use super::metrics::Moved;
 use super::reader::Pulse;
+use crate::driver::metrics::Moved;
 use crate::error::FrameError;
 use crate::frame::{
     FrameEncoder, FrameHeader, FrameType, MAX_OPEN_BODIES, MAX_SLICES, PART_BYTES, WriteBatch,
@@ -34,20 +34,20 @@ const BATCH_BYTES: usize = 4 * PART_BYTES;
 const WAITING_FRAMES: usize = 1024;
 
 /// A frame in the send queue.
-pub(super) struct Outgoing {
-    pub(super) header: FrameHeader,
-    pub(super) meta: Bytes,
-    pub(super) body: Bytes,
+pub(crate) struct Outgoing {
+    pub(crate) header: FrameHeader,
+    pub(crate) meta: Bytes,
+    pub(crate) body: Bytes,
     /// A request's deadline. The writer puts the remaining time into the header, and drops a
     /// request that has expired.
-    pub(super) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// The frame's permits for bytes in the queue, released once it is written.
-    pub(super) share: Option<OwnedSemaphorePermit>,
+    pub(crate) share: Option<OwnedSemaphorePermit>,
 }
 
 impl Outgoing {
     /// A frame that consists of a header only.
-    pub(super) const fn bare(frame_type: FrameType, correlation: u32) -> Self {
+    pub(crate) const fn bare(frame_type: FrameType, correlation: u32) -> Self {
         let mut header = FrameHeader::new(0, frame_type);
         header.correlation = correlation;
         Self {
@@ -233,7 +233,7 @@ impl Sending {
 
 /// Writes frames until the queue is closed and empty, then shuts the stream down. Fails if the
 /// socket fails or accepts no data for `stall`.
-pub(super) async fn write_loop<W: AsyncWrite + Unpin>(
+pub(crate) async fn write_loop<W: AsyncWrite + Unpin>(
     mut io: W,
     encoder: FrameEncoder,
     mut queue: mpsc::Receiver<Outgoing>,

@@ -30,17 +30,17 @@ use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
-use super::addresses::resolve;
-use super::client::Answer;
+use super::calls::Answer;
 use super::dial::{Shaken, handshake_frame};
-use super::lifecycle::{Phase, Shared, lock};
-use super::metrics::{self, EarlyData};
-use super::peers::{connection, resting};
-use super::quic::{Quic, live, peer_of};
-use super::reader::FrameReader;
-use super::secure::identify;
-use crate::answer::{FailedAnswer, decode_answer, encode_failure};
+use super::pool::{connection, resting};
+use crate::driver::connection::reader::FrameReader;
+use crate::driver::link::quic::{Quic, live, peer_of};
+use crate::driver::link::resolve::resolve;
+use crate::driver::link::tls::identify;
+use crate::driver::metrics::{self, EarlyData};
+use crate::driver::shared::{Phase, Shared, lock};
 use crate::error::HandshakeError;
+use crate::failure::{FailedAnswer, decode_answer, encode_failure};
 use crate::frame::{
     FrameDecoder, FrameEncoder, FrameHeader, FrameType, MAX_SLICES, PART_BYTES, WriteBatch,
 };
@@ -61,7 +61,7 @@ const ACQUAINTANCES: usize = 1024;
 const CORRELATION: u32 = 1;
 
 /// Derives TLS server settings that resume sessions and accept early data.
-pub(super) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
+pub(crate) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut server = server.clone();
     server.session_storage = ServerSessionMemoryCache::new(SESSIONS);
     server.send_tls13_tickets = 1;
@@ -72,7 +72,7 @@ pub(super) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConf
 
 /// The nodes that this node has connected to before, by address.
 #[derive(Default)]
-pub(super) struct Acquaintances(Mutex<BTreeMap<SocketAddr, Acquaintance>>);
+pub(crate) struct Acquaintances(Mutex<BTreeMap<SocketAddr, Acquaintance>>);
 
 /// The state needed to send an early request to one node.
 struct Acquaintance {
@@ -89,7 +89,7 @@ struct Acquaintance {
 
 impl Acquaintances {
     /// The TLS client settings for a connection to `address`.
-    pub(super) fn settings(
+    pub(crate) fn settings(
         &self,
         tls: &TlsBundle,
         address: SocketAddr,
@@ -119,7 +119,7 @@ impl Acquaintances {
     }
 
     /// Records the certificate chain that the node at `address` presented.
-    pub(super) fn met(
+    pub(crate) fn met(
         &self,
         tls: &TlsBundle,
         address: SocketAddr,
@@ -132,7 +132,7 @@ impl Acquaintances {
         }
     }
 
-    pub(super) fn forget_all(&self) {
+    pub(crate) fn forget_all(&self) {
         lock(&self.0).clear();
     }
 
@@ -147,7 +147,7 @@ impl Acquaintances {
 }
 
 /// Whether the settings and the request's kind and size allow sending it as early data.
-pub(super) fn may_go(shared: &Shared, request: &RpcRequest) -> bool {
+pub(crate) fn may_go(shared: &Shared, request: &RpcRequest) -> bool {
     let is_on = shared.quic.as_ref().is_some_and(|q| q.config.early_data);
     let length = request.meta.len() + request.body.len();
     is_on && request.kind.is_idempotent() && length <= REQUEST_BYTES
@@ -155,7 +155,7 @@ pub(super) fn may_go(shared: &Shared, request: &RpcRequest) -> bool {
 
 /// Calls `peer` with the first packet of a new connection, and opens the lane on that connection in
 /// the background. Returns `None` if the caller must make a normal call instead.
-pub(super) async fn call(
+pub(crate) async fn call(
     shared: &Arc<Shared>,
     peer: &NodeName,
     request: &RpcRequest,
@@ -348,7 +348,7 @@ async fn write(to: &mut (impl AsyncWrite + Unpin), mut batch: WriteBatch) -> std
 }
 
 /// Serves the single request of an early stream.
-pub(super) async fn answer(
+pub(crate) async fn answer(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
     shaken: Shaken,

@@ -8,13 +8,13 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
-use super::metrics::Moved;
+use crate::driver::metrics::Moved;
 use crate::error::FrameError;
 use crate::frame::{Frame, FrameDecoder};
 
 /// Why reading ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
+pub(crate) enum ReadError {
     #[error("closed by the peer")]
     Closed,
     #[error("{0}")]
@@ -24,7 +24,7 @@ pub(super) enum ReadError {
 }
 
 /// Reads frames from a byte stream.
-pub(super) struct FrameReader<R> {
+pub(crate) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
     decoder: FrameDecoder,
@@ -35,13 +35,13 @@ pub(super) struct FrameReader<R> {
 /// Maximum number of consecutive frames that a connection's task processes before it yields and
 /// checks its other events. Frames of every type count, because even a cancellation scans all
 /// requests in flight.
-pub(super) const FRAMES_IN_A_ROW: usize = 64;
+pub(crate) const FRAMES_IN_A_ROW: usize = 64;
 
 /// An empty receive buffer above this capacity is freed when the connection is idle.
 const RESTING_BYTES: usize = 32 * 1024;
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(io: R, decoder: FrameDecoder, buffer: BytesMut) -> Self {
+    pub(crate) fn new(io: R, decoder: FrameDecoder, buffer: BytesMut) -> Self {
         Self {
             io,
             buffer,
@@ -52,20 +52,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Frees the receive buffer if it is empty and large.
-    pub(super) fn rest(&mut self) {
+    pub(crate) fn rest(&mut self) {
         if self.buffer.is_empty() && self.buffer.capacity() > RESTING_BYTES {
             self.buffer = BytesMut::new();
         }
     }
 
     /// The next frame, if it is already complete in the buffer.
-    pub(super) fn buffered(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub(crate) fn buffered(&mut self) -> Result<Option<Frame>, FrameError> {
         self.decoder.decode(&mut self.buffer)
     }
 
     /// Reads the next frame, and records the arrival of bytes in `pulse`. This is cancel-safe:
     /// bytes already read stay in the buffer.
-    pub(super) async fn next(&mut self, pulse: Option<&Pulse>) -> Result<Frame, ReadError> {
+    pub(crate) async fn next(&mut self, pulse: Option<&Pulse>) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(frame);
@@ -84,24 +84,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// When bytes last arrived. The newest frame cannot have been sent later.
-    pub(super) const fn last_read(&self) -> Instant {
+    pub(crate) const fn last_read(&self) -> Instant {
         self.last_read
     }
 
     /// The underlying stream, for writing.
-    pub(super) const fn io_mut(&mut self) -> &mut R {
+    pub(crate) const fn io_mut(&mut self) -> &mut R {
         &mut self.io
     }
 
     /// The socket, and bytes that were read and not yet decoded.
-    pub(super) fn into_parts(self) -> (R, BytesMut) {
+    pub(crate) fn into_parts(self) -> (R, BytesMut) {
         (self.io, self.buffer)
     }
 }
 
 /// Tracks whether the peer is alive. The reader and the writer of a connection share it.
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(crate) struct Pulse {
     origin: Instant,
     /// When the last byte was received, in microseconds since `origin`.
     heard_at: AtomicU64,
@@ -114,7 +114,7 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             origin: Instant::now(),
             heard_at: AtomicU64::new(0),
@@ -134,12 +134,12 @@ impl Pulse {
 
     /// Records that bytes arrived. Also called when this node resumes reading, because its own
     /// pause says nothing about the peer.
-    pub(super) fn heard(&self) {
+    pub(crate) fn heard(&self) {
         self.heard_at(Instant::now());
     }
 
     /// Like [`Self::heard`], for a caller that has already read the clock.
-    pub(super) fn heard_at(&self, moment: Instant) {
+    pub(crate) fn heard_at(&self, moment: Instant) {
         let now = self.at(moment).max(1);
         self.heard_at.store(now, Ordering::Relaxed);
         let pinged = self.pinged_at.load(Ordering::Relaxed);
@@ -151,27 +151,27 @@ impl Pulse {
     }
 
     /// Takes the round-trip time of the last ping. Each measurement is returned once.
-    pub(super) fn take_round_trip(&self) -> Option<Duration> {
+    pub(crate) fn take_round_trip(&self) -> Option<Duration> {
         let took = self.round_trip.swap(0, Ordering::Relaxed);
         (took != 0).then(|| Duration::from_micros(took))
     }
 
     /// The current time for [`Self::pinged`]. It is never 0, which means that nothing has been
     /// received.
-    pub(super) fn mark(&self) -> u64 {
+    pub(crate) fn mark(&self) -> u64 {
         self.now().max(1)
     }
 
     /// Records that a ping was written, in a batch that started at `mark`. Bytes received since
     /// then may be its pong, so the ping is not outstanding in that case. Waiting for another pong
     /// would declare an idle, healthy peer dead.
-    pub(super) fn pinged(&self, mark: u64) {
+    pub(crate) fn pinged(&self, mark: u64) {
         if self.heard_at.load(Ordering::Relaxed) < mark {
             self.pinged_at.store(self.mark(), Ordering::Relaxed);
         }
     }
 
-    pub(super) fn silent_for(&self) -> Duration {
+    pub(crate) fn silent_for(&self) -> Duration {
         let heard = self.heard_at.load(Ordering::Relaxed);
         Duration::from_micros(self.now().saturating_sub(heard))
     }
@@ -179,7 +179,7 @@ impl Pulse {
     /// How long the outstanding ping has gone without any received bytes. The time starts when the
     /// ping leaves the send queue, so that a slow outgoing bulk transfer is not mistaken for a dead
     /// peer.
-    pub(super) fn unanswered_for(&self) -> Duration {
+    pub(crate) fn unanswered_for(&self) -> Duration {
         match self.pinged_at.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             at => Duration::from_micros(self.now().saturating_sub(at)),

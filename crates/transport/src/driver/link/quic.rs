@@ -16,21 +16,17 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::dial::{Opening, Secured};
-use super::early::{self, Acquaintances};
-use super::lifecycle::{Shared, lock};
-use super::link::{Link, ReadSide, WriteSide};
-use super::secure::{NO_HOST_NAME, identify, is_refusal, untrusted};
+use super::stream::{Link, ReadSide, WriteSide};
+use super::tls::{NO_HOST_NAME, identify, is_refusal, untrusted};
+use crate::driver::client::dial::{Opening, Secured};
+use crate::driver::client::early_data::{self as early, Acquaintances};
+use crate::driver::shared::{Shared, lock};
 use crate::error::{HandshakeError, TransportError};
 use crate::quic::QuicConfig;
 use crate::tls::TlsBundle;
 
-mod serve;
-
-pub(super) use serve::accept_loop;
-
 /// The application error code with which connections are closed.
-const CLOSED: quinn::VarInt = quinn::VarInt::from_u32(0);
+pub(crate) const CLOSED: quinn::VarInt = quinn::VarInt::from_u32(0);
 
 /// The sending half of a stream, whose shutdown waits until the peer has received everything.
 ///
@@ -89,7 +85,7 @@ impl AsyncWrite for Outlet {
 }
 
 /// The stream of one lane.
-pub(super) struct Lane {
+pub(crate) struct Lane {
     send: Outlet,
     receive: RecvStream,
     chain: Vec<CertificateDer<'static>>,
@@ -97,7 +93,7 @@ pub(super) struct Lane {
 
 impl Lane {
     /// Wraps a stream of `connection`, whose peer presented `chain`.
-    pub(super) fn new(
+    pub(crate) fn new(
         connection: Arc<Connection>,
         (send, receive): (SendStream, RecvStream),
         chain: Vec<CertificateDer<'static>>,
@@ -111,7 +107,7 @@ impl Lane {
     }
 
     /// Which first messages the stream may carry.
-    pub(super) fn opening(&self) -> Opening {
+    pub(crate) fn opening(&self) -> Opening {
         if self.receive.is_0rtt() {
             Opening::Early
         } else {
@@ -120,11 +116,11 @@ impl Lane {
     }
 
     /// The peer's certificate chain.
-    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
 
-    pub(super) fn split(self) -> (ReadSide, WriteSide) {
+    pub(crate) fn split(self) -> (ReadSide, WriteSide) {
         (Box::new(self.receive), Box::new(self.send))
     }
 }
@@ -178,24 +174,24 @@ const BROKEN_FOR: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The pool entry for one address. It refers to the connection while lanes use it, and is locked
 /// during a dial.
-pub(super) type Shelf = Arc<tokio::sync::Mutex<Weak<Connection>>>;
+pub(crate) type Shelf = Arc<tokio::sync::Mutex<Weak<Connection>>>;
 
 /// A node's QUIC endpoint: one UDP socket for incoming and outgoing connections.
-pub(super) struct Quic {
-    pub(super) endpoint: Endpoint,
-    pub(super) config: QuicConfig,
+pub(crate) struct Quic {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) config: QuicConfig,
     /// The QUIC address advertised to peers. It is set only if the node also listens on TCP.
-    pub(super) advertised: Option<Address>,
+    pub(crate) advertised: Option<Address>,
     /// The QUIC addresses that peers advertised, keyed by their TCP addresses.
     alternatives: Mutex<BTreeMap<Address, Alternative>>,
     /// One connection per address. Lanes that need it at the same time share one dial.
     connections: Mutex<BTreeMap<SocketAddr, Shelf>>,
-    pub(super) acquaintances: Acquaintances,
+    pub(crate) acquaintances: Acquaintances,
 }
 
 impl Quic {
-    /// Creates the endpoint on `socket`. It accepts nothing until [`accept_loop`] runs.
-    pub(super) fn new(
+    /// Creates the endpoint on `socket`. It accepts nothing until the accept loop runs.
+    pub(crate) fn new(
         socket: UdpSocket,
         config: QuicConfig,
         advertised: Option<Address>,
@@ -217,7 +213,7 @@ impl Quic {
     }
 
     /// The QUIC address that the node at `address` advertised, unless it has recently failed.
-    pub(super) fn alternative(&self, address: &Address) -> Option<Address> {
+    pub(crate) fn alternative(&self, address: &Address) -> Option<Address> {
         let alternatives = lock(&self.alternatives);
         let known = alternatives.get(address)?;
         let works = known
@@ -228,7 +224,7 @@ impl Quic {
 
     /// Records that the node at `address` advertises `quic`. Returns whether to try that address
     /// now.
-    pub(super) fn learn(&self, address: &Address, quic: Address, most: usize) -> bool {
+    pub(crate) fn learn(&self, address: &Address, quic: Address, most: usize) -> bool {
         let mut alternatives = lock(&self.alternatives);
         match alternatives.get(address) {
             Some(known) if known.address == quic => {}
@@ -254,19 +250,19 @@ impl Quic {
     }
 
     /// Records that the node at `address` no longer offers QUIC.
-    pub(super) fn unlearn(&self, address: &Address) {
+    pub(crate) fn unlearn(&self, address: &Address) {
         lock(&self.alternatives).remove(address);
     }
 
     /// Records that QUIC to the node at `address` failed, so that TCP is used for [`BROKEN_FOR`].
-    pub(super) fn broken(&self, address: &Address) {
+    pub(crate) fn broken(&self, address: &Address) {
         if let Some(known) = lock(&self.alternatives).get_mut(address) {
             known.broken_until = Some(Instant::now() + BROKEN_FOR);
         }
     }
 
     /// Uses these certificates for new connections. Calls in flight finish on the old connections.
-    pub(super) fn renew(&self, tls: &TlsBundle) -> Result<(), TransportError> {
+    pub(crate) fn renew(&self, tls: &TlsBundle) -> Result<(), TransportError> {
         let server = server_config(&self.config, tls)?;
         self.endpoint.set_server_config(Some(server));
         lock(&self.connections).clear();
@@ -274,14 +270,14 @@ impl Quic {
         Ok(())
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.endpoint.close(CLOSED, b"shut down");
         lock(&self.connections).clear();
     }
 
     /// Closes the connection to `address` after a new stream got no response, without waiting for
     /// its idle timeout.
-    pub(super) fn forget(&self, address: SocketAddr) {
+    pub(crate) fn forget(&self, address: SocketAddr) {
         let shelf = lock(&self.connections).remove(&address);
         if let Some(connection) = shelf.and_then(|shelf| shelf.try_lock().ok()?.upgrade()) {
             connection.close(CLOSED, b"no answer");
@@ -289,7 +285,7 @@ impl Quic {
     }
 
     #[cfg(test)]
-    pub(super) fn in_use(&self) -> usize {
+    pub(crate) fn in_use(&self) -> usize {
         let connections = lock(&self.connections);
         let in_use = connections.values().filter(|shelf| {
             let kept = shelf.try_lock();
@@ -299,7 +295,7 @@ impl Quic {
     }
 
     /// The pool entry for `address`.
-    pub(super) fn shelf(&self, address: SocketAddr) -> Shelf {
+    pub(crate) fn shelf(&self, address: SocketAddr) -> Shelf {
         let mut connections = lock(&self.connections);
         // Remove the entries of closed connections, but keep those that are being dialled.
         connections.retain(|_, shelf| shelf.try_lock().map_or(true, |kept| live(&kept).is_some()));
@@ -307,7 +303,7 @@ impl Quic {
     }
 
     /// Opens a lane to the node at `address`, on the connection that its other lanes use.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &self,
         tls: &TlsBundle,
         address: SocketAddr,
@@ -348,7 +344,7 @@ impl Quic {
     }
 
     /// Starts a QUIC handshake with `address`.
-    pub(super) fn connecting(
+    pub(crate) fn connecting(
         &self,
         tls: &TlsBundle,
         address: SocketAddr,
@@ -366,13 +362,13 @@ impl Quic {
 }
 
 /// The connection of a pool entry, if it is still open.
-pub(super) fn live(kept: &Weak<Connection>) -> Option<Arc<Connection>> {
+pub(crate) fn live(kept: &Weak<Connection>) -> Option<Arc<Connection>> {
     let connection = kept.upgrade()?;
     connection.close_reason().is_none().then_some(connection)
 }
 
 /// Opens a lane over the transport's QUIC endpoint.
-pub(super) async fn open(
+pub(crate) async fn open(
     shared: &Shared,
     address: SocketAddr,
     lane: RpcLane,
@@ -385,7 +381,7 @@ pub(super) async fn open(
 
 /// Verifies the peer's certificate chain against the current trust settings, and returns its
 /// identity and the chain.
-pub(super) fn peer_of(
+pub(crate) fn peer_of(
     tls: &TlsBundle,
     connection: &Connection,
 ) -> Result<(crate::handshake::ProvenPeer, Vec<CertificateDer<'static>>), HandshakeError> {
@@ -397,7 +393,7 @@ pub(super) fn peer_of(
 
 /// Converts a QUIC connection error to a handshake error. QUIC carries a TLS alert as error code
 /// 0x100 plus the alert (RFC 9001, section 4.8).
-fn ended(error: &ConnectionError) -> HandshakeError {
+pub(crate) fn ended(error: &ConnectionError) -> HandshakeError {
     let code = match error {
         ConnectionError::TimedOut => return HandshakeError::Timeout,
         ConnectionError::TransportError(e) => u64::from(e.code),

@@ -18,7 +18,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// Binds a listening socket, and returns it with its actual address. `SO_REUSEADDR` lets a
 /// restarted node bind its port despite connections in `TIME_WAIT`. Binding still fails if another
 /// process is listening.
-pub(super) fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), TransportError> {
+pub(crate) fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), TransportError> {
     let bound = || -> io::Result<(TcpListener, SocketAddr)> {
         let socket = Socket::new(
             Domain::for_address(address),
@@ -66,7 +66,7 @@ pub(crate) fn bind_udp(
 }
 
 /// Sets the options of an incoming or outgoing TCP connection.
-pub(super) fn configure(stream: &tokio::net::TcpStream, write_stall: Duration) -> io::Result<()> {
+pub(crate) fn configure(stream: &tokio::net::TcpStream, write_stall: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     let keepalive = TcpKeepalive::new()

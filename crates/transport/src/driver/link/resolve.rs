@@ -16,9 +16,9 @@ const MAX_ADDRESSES: usize = 64;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The distinct addresses of a name, in the resolver's order. Nothing is cached, so each dial sees a change.
-pub(super) async fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     #[cfg(test)]
-    if let Some(found) = super::tests::names::lookup(address) {
+    if let Some(found) = crate::driver::tests::names::lookup(address) {
         return Ok(found);
     }
     let mut addresses = Vec::new();
@@ -34,7 +34,7 @@ pub(super) async fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
 
 /// Returns the result of the first attempt that succeeds, or the errors of all attempts. The next
 /// attempt starts when the previous one has run for [`ATTEMPT_DELAY`] or when any attempt fails.
-pub(super) async fn first_success<T, E>(
+pub(crate) async fn first_success<T, E>(
     attempts: Vec<impl Future<Output = Result<T, E>>>,
 ) -> Result<T, Vec<E>> {
     let mut waiting = attempts.into_iter();

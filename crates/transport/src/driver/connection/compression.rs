@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use rivven_core_types::Lane;
 
-use super::lifecycle::Shared;
 use super::memory::{Held, Memory};
 use crate::compression::{declared_length, decompress};
 use crate::config::Compression;
+use crate::driver::shared::Shared;
 use crate::error::FrameError;
 use crate::frame::Frame;
 use crate::handshake::Abilities;
@@ -17,13 +17,13 @@ const OFF_THE_REACTOR_BYTES: usize = 256 * 1024;
 
 impl Shared {
     /// Whether bodies on this lane are compressed for a peer.
-    pub(super) fn compresses(&self, lane: Lane, peer: Abilities) -> bool {
+    pub(crate) fn compresses(&self, lane: Lane, peer: Abilities) -> bool {
         self.config.compression != Compression::None && lane != Lane::Control && peer.reads_zstd()
     }
 }
 
 /// Whether [`outgoing_body`] would try to compress this body.
-pub(super) const fn is_compressed_first(body: &Bytes, compress: bool) -> bool {
+pub(crate) const fn is_compressed_first(body: &Bytes, compress: bool) -> bool {
     #[cfg(feature = "compression")]
     return compress && body.len() >= crate::compression::COMPRESS_FROM_BYTES;
     #[cfg(not(feature = "compression"))]
@@ -34,7 +34,7 @@ pub(super) const fn is_compressed_first(body: &Bytes, compress: bool) -> bool {
 }
 
 /// Returns the body to send, and whether it is compressed.
-pub(super) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) {
+pub(crate) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) {
     #[cfg(feature = "compression")]
     if compress && body.len() >= crate::compression::COMPRESS_FROM_BYTES {
         let plain = body.clone();
@@ -53,7 +53,7 @@ pub(super) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) 
 }
 
 /// The result of decompressing a received body.
-pub(super) enum Received {
+pub(crate) enum Received {
     /// The frame with its uncompressed body, and any additional memory reserved for it.
     Plain(Frame, Option<Held>),
     /// There is no memory for the uncompressed body.
@@ -61,7 +61,7 @@ pub(super) enum Received {
 }
 
 /// Decompresses the body of a received frame if needed. The result has at most `max` bytes.
-pub(super) async fn received_body(
+pub(crate) async fn received_body(
     frame: Frame,
     memory: &Memory,
     max: usize,

@@ -13,11 +13,11 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::admission::Door;
-use super::memory::CONTROL_BYTES;
-use super::metrics::Calls;
-use super::peers::Peers;
+use super::client::pool::Peers;
+use super::connection::memory::CONTROL_BYTES;
 #[cfg(feature = "quic")]
-use super::quic::Quic;
+use super::link::quic::Quic;
+use super::metrics::Calls;
 use super::transport::TransportRuntimes;
 use crate::bootstrap::handle_if_allowed;
 #[cfg(feature = "tls")]

@@ -7,17 +7,17 @@ use rustls::{AlertDescription, CommonState};
 use rustls_pki_types::{ServerName, UnixTime};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::dial::Secured;
-use super::link::{Link, Socket};
+use super::stream::{Link, Socket};
+use crate::driver::client::dial::Secured;
 use crate::error::HandshakeError;
 use crate::handshake::ProvenPeer;
 use crate::tls::{ALPN, TlsBundle};
 
 /// A placeholder for the server name that rustls requires. It is not sent, and the verifier checks
 /// the node name in the certificate instead.
-pub(super) const NO_HOST_NAME: &str = "node.rivven.invalid";
+pub(crate) const NO_HOST_NAME: &str = "node.rivven.invalid";
 
-pub(super) async fn connect(tls: &TlsBundle, socket: Socket) -> Result<Secured, HandshakeError> {
+pub(crate) async fn connect(tls: &TlsBundle, socket: Socket) -> Result<Secured, HandshakeError> {
     let name = ServerName::try_from(NO_HOST_NAME).map_err(|e| io_of(&io::Error::other(e)))?;
     let connector = TlsConnector::from(tls.client.clone());
     let stream = connector
@@ -29,7 +29,7 @@ pub(super) async fn connect(tls: &TlsBundle, socket: Socket) -> Result<Secured, 
     Ok((Link::Tls(stream), Some(proven)))
 }
 
-pub(super) async fn accept(tls: &TlsBundle, socket: Socket) -> Result<Secured, HandshakeError> {
+pub(crate) async fn accept(tls: &TlsBundle, socket: Socket) -> Result<Secured, HandshakeError> {
     let acceptor = TlsAcceptor::from(tls.server.clone());
     let stream = acceptor.accept(socket).await.map_err(|e| io_of(&e))?;
     let proven = proven(tls, stream.get_ref().1)?;
@@ -46,7 +46,7 @@ fn proven(tls: &TlsBundle, session: &CommonState) -> Result<ProvenPeer, Handshak
 
 /// Verifies `chain` against the current trust settings and returns its identity. A resumed session
 /// needs this, because its own verification may be old.
-pub(super) fn identify(
+pub(crate) fn identify(
     tls: &TlsBundle,
     chain: &[rustls_pki_types::CertificateDer<'_>],
 ) -> Result<ProvenPeer, HandshakeError> {
@@ -60,7 +60,7 @@ pub(super) fn identify(
     })
 }
 
-pub(super) const fn untrusted(reason: String) -> HandshakeError {
+pub(crate) const fn untrusted(reason: String) -> HandshakeError {
     HandshakeError::Refused(HandshakeRefusal::UntrustedPeer { reason })
 }
 
@@ -69,12 +69,12 @@ fn io_of(error: &io::Error) -> HandshakeError {
 }
 
 /// Converts `error` to a refusal if it means that either side rejected the other's TLS handshake.
-pub(super) fn refusal(error: &io::Error) -> Option<HandshakeError> {
+pub(crate) fn refusal(error: &io::Error) -> Option<HandshakeError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     is_refusal(error).then(|| untrusted(error.to_string()))
 }
 
-pub(super) fn is_refusal(error: &rustls::Error) -> bool {
+pub(crate) fn is_refusal(error: &rustls::Error) -> bool {
     match error {
         rustls::Error::InvalidCertificate(_)
         | rustls::Error::NoCertificatesPresented
