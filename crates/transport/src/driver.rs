@@ -1,4 +1,7 @@
 //! The I/O layer: the sockets, tasks and timers that drive the frame codec and the handshake.
+//!
+//! Each layer uses only those before it: `link`, `shared`, `connection`, then `client` and
+//! `server`, and finally `transport`.
 
 mod admission;
 mod builder;
@@ -13,14 +16,22 @@ mod server;
 mod shared;
 mod transport;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use builder::TransportBuilder;
 #[cfg(feature = "quic")]
 pub(crate) use link::socket::bind_udp;
 pub use listener::Listener;
 pub use metrics::describe_metrics;
+pub use shared::TransportRuntimes;
+pub use transport::Transport;
 #[cfg(feature = "quic")]
 pub(crate) use transport::label_of as address_label;
-pub use transport::{Transport, TransportRuntimes};
+
+/// Locks a mutex and ignores poisoning. The guarded data is plain and stays valid after a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 #[cfg(test)]
 mod tests;

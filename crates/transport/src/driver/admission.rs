@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use super::shared::lock;
+use super::lock;
 use crate::config::TransportLimits;
 
 #[derive(Debug, Default)]

@@ -10,7 +10,8 @@ use rivven_core_types::{Address, ClusterId, Incarnation, NodeName, OsEntropy, Pe
 use tokio::time::timeout;
 
 use super::link::resolve::resolve;
-use super::transport::{Transport, TransportRuntimes};
+use super::shared::TransportRuntimes;
+use super::transport::Transport;
 use crate::config::{Compression, Security, TransportConfig, TransportLimits};
 use crate::error::TransportError;
 

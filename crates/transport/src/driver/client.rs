@@ -5,4 +5,4 @@ pub(super) mod dial;
 #[cfg(feature = "quic")]
 pub(super) mod early_data;
 pub(super) mod pool;
-pub(super) mod responses;
+mod responses;

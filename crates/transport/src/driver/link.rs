@@ -3,6 +3,8 @@
 #[cfg(feature = "quic")]
 pub(super) mod quic;
 pub(super) mod resolve;
+#[cfg(feature = "quic")]
+pub(super) mod resumption;
 pub(super) mod socket;
 pub(super) mod stream;
 #[cfg(feature = "tls")]

@@ -10,7 +10,7 @@ use metrics::{
 };
 use rivven_core_types::{Lane, RpcError, RpcKind};
 
-use super::shared::lock;
+use super::lock;
 
 const CONNECTIONS: &str = "rivven_transport_connections";
 const HANDSHAKE_FAILURES: &str = "rivven_transport_handshake_failures_total";

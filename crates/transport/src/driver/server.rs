@@ -3,6 +3,10 @@
 #[cfg(feature = "quic")]
 pub(super) mod accept_quic;
 pub(super) mod accept_tcp;
-pub(super) mod in_flight;
-pub(super) mod replies;
-pub(super) mod requests;
+#[cfg(feature = "quic")]
+mod early_data;
+mod in_flight;
+#[cfg(feature = "tls")]
+mod peer_trust;
+mod replies;
+mod requests;

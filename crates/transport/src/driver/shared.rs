@@ -2,23 +2,21 @@
 //! tasks are still running.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    Address, ClusterId, Entropy, Lane, PeerIdentity, Reply, Rng, RpcHandler, RpcRequest,
+    Address, ClusterId, Entropy, Lane, PeerIdentity, Reply, Rng, RpcHandler, RpcRequest, limits,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::admission::Door;
-use super::client::pool::Peers;
-use super::connection::memory::CONTROL_BYTES;
 #[cfg(feature = "quic")]
 use super::link::quic::Quic;
+use super::lock;
 use super::metrics::Calls;
-use super::transport::TransportRuntimes;
 use crate::bootstrap::handle_if_allowed;
 #[cfg(feature = "tls")]
 use crate::config::Security;
@@ -31,17 +29,42 @@ use crate::tls::Reloader;
 /// Minimum interval between two warnings of the same kind.
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
+/// The budget of all control-lane connections: one append of maximum size from each of eight
+/// members.
+///
+/// The semaphores are fair. In a budget shared with bulk bodies, an append and the heartbeats
+/// behind it would wait for those bodies, and the Raft leader would lose its leadership.
+const CONTROL_BYTES: usize = 8 * limits::MAX_CONTROL_FRAME_BYTES;
+
+/// The tokio runtimes that run each lane's connections. With two runtimes, record I/O cannot delay
+/// a heartbeat.
+#[derive(Debug, Clone)]
+pub struct TransportRuntimes {
+    /// Runs the accept loop, incoming handshakes, and the control and RPC lanes.
+    pub control: Handle,
+    /// Runs the bulk lane.
+    pub data: Handle,
+}
+
+impl TransportRuntimes {
+    /// Uses the current runtime for everything.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime, as [`Handle::current`] does.
+    pub fn current() -> Self {
+        Self {
+            control: Handle::current(),
+            data: Handle::current(),
+        }
+    }
+}
+
 /// The shutdown phase of a transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Running,
     Draining,
     Closed,
-}
-
-/// Locks a mutex and ignores poisoning. The guarded data is plain and stays valid after a panic.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The protocol that carries the connections.
@@ -65,7 +88,6 @@ pub(super) struct Shared {
     pub(super) tls: Option<Reloader>,
     #[cfg(feature = "quic")]
     pub(super) quic: Option<Quic>,
-    pub(super) peers: Peers,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) unpooled: Semaphore,
     /// Counts the TCP and QUIC connections that have not finished the handshake.
@@ -118,7 +140,6 @@ impl Shared {
             tls,
             #[cfg(feature = "quic")]
             quic,
-            peers: Peers::default(),
             phase: watch::Sender::new(Phase::Running),
             unpooled: Semaphore::new(config.limits.max_unpooled_calls),
             door: Door::default(),
@@ -212,26 +233,6 @@ impl Shared {
         if let Some(quic) = &self.quic {
             quic.close();
         }
-    }
-
-    /// Reloads the certificates; see [`Reloader::reload`]. On success, later calls open new
-    /// connections.
-    #[cfg(feature = "tls")]
-    pub(super) fn reload_certificates(&self) -> Result<(), TransportError> {
-        let Some(tls) = &self.tls else {
-            return Ok(());
-        };
-        let reloaded = tls.reload();
-        super::metrics::certificates_reloaded(reloaded.is_ok());
-        super::metrics::certificate_ends(tls.current().not_after);
-        if reloaded.is_ok() {
-            #[cfg(feature = "quic")]
-            if let Some(quic) = &self.quic {
-                quic.renew(&tls.current())?;
-            }
-            self.peers.reconnect_all();
-        }
-        reloaded
     }
 
     /// A token for a task to hold until it ends. Returns `None` once shutdown has started.

@@ -9,45 +9,22 @@ use rivven_core_types::{
     Address, BoxFuture, ClusterId, Entropy, NodeName, PeerIdentity, PeerRpc, RpcError, RpcHandler,
     RpcRequest, RpcResponse, limits,
 };
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument as _, Span};
 
 use super::client::calls::check_size;
 use super::client::dial::dial;
-use super::client::pool::{connection, open_connection};
+use super::client::pool::Pool;
 use super::link::socket;
+use super::lock;
 use super::server::accept_tcp::accept_loop;
-use super::shared::{Carrier, Phase, Shared, lock};
+use super::shared::{Carrier, Phase, Shared, TransportRuntimes};
 use crate::config::TransportConfig;
 use crate::error::TransportError;
 
 /// Upper bound on a call's deadline. A longer one would not fit the header's budget field.
 const LONGEST_WAIT: Duration = Duration::from_millis(u32::MAX as u64);
-
-/// The tokio runtimes that run each lane's connections. With two runtimes, record I/O cannot delay
-/// a heartbeat.
-#[derive(Debug, Clone)]
-pub struct TransportRuntimes {
-    /// Runs the accept loop, incoming handshakes, and the control and RPC lanes.
-    pub control: Handle,
-    /// Runs the bulk lane.
-    pub data: Handle,
-}
-
-impl TransportRuntimes {
-    /// Uses the current runtime for everything.
-    ///
-    /// # Panics
-    /// If called outside a tokio runtime, as [`Handle::current`] does.
-    pub fn current() -> Self {
-        Self {
-            control: Handle::current(),
-            data: Handle::current(),
-        }
-    }
-}
 
 /// A node's RPC endpoint: it calls peers by name and serves their requests.
 ///
@@ -57,13 +34,14 @@ impl TransportRuntimes {
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
+    pool: Arc<Pool>,
     owner: Arc<Owner>,
 }
 
 /// State that only [`Transport`] handles hold. No task holds it, so it is dropped with the last
 /// handle.
 struct Owner {
-    shared: Arc<Shared>,
+    pool: Arc<Pool>,
     listener: Mutex<Option<TcpListener>>,
     local: SocketAddr,
     all_gone: tokio::sync::Mutex<mpsc::Receiver<()>>,
@@ -71,10 +49,11 @@ struct Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.shared.advance(Phase::Closed);
-        self.shared.no_new_tasks();
-        self.shared.peers.clear();
-        self.shared.close_carrier();
+        let shared = self.pool.shared();
+        shared.advance(Phase::Closed);
+        shared.no_new_tasks();
+        self.pool.clear();
+        shared.close_carrier();
     }
 }
 
@@ -166,13 +145,18 @@ impl Transport {
         listener: Option<TcpListener>,
         local: SocketAddr,
     ) -> Self {
+        let pool = Arc::new(Pool::new(Arc::clone(&shared)));
         let owner = Arc::new(Owner {
-            shared: Arc::clone(&shared),
+            pool: Arc::clone(&pool),
             listener: Mutex::new(listener),
             local,
             all_gone: tokio::sync::Mutex::new(all_gone),
         });
-        Self { shared, owner }
+        Self {
+            shared,
+            pool,
+            owner,
+        }
     }
 
     /// The bound address. If the configured port was 0, it has the port that the operating system
@@ -193,7 +177,7 @@ impl Transport {
         let control = &self.shared.runtimes.control;
         #[cfg(feature = "tls")]
         {
-            let watching = super::certificates::watch(Arc::clone(&self.shared), alive.clone());
+            let watching = super::certificates::watch(Arc::clone(&self.pool), alive.clone());
             control.spawn(watching);
         }
         let listener = lock(&self.owner.listener).take();
@@ -232,7 +216,7 @@ impl Transport {
     /// The new files are unusable. The old certificates then stay in use.
     #[cfg(feature = "tls")]
     pub fn reload_certificates(&self) -> Result<(), TransportError> {
-        self.shared.reload_certificates()
+        super::certificates::reload(&self.pool)
     }
 
     /// Adds a peer to the address book, or changes its address. This is idempotent and does not
@@ -242,7 +226,7 @@ impl Transport {
     /// with [`RpcError::UnknownPeer`].
     pub fn add_peer(&self, name: NodeName, address: Address) {
         let most = self.shared.limits().max_peers;
-        if let Err(name) = self.shared.peers.add(name, address, most)
+        if let Err(name) = self.pool.add(name, address, most)
             && self.shared.may_warn("peers")
         {
             tracing::warn!(peer = %name, most, "the address book is full");
@@ -251,14 +235,14 @@ impl Transport {
 
     /// Removes a peer from the address book. Calls in flight still get their responses.
     pub fn remove_peer(&self, name: &NodeName) {
-        self.shared.peers.remove(name);
+        self.pool.remove(name);
     }
 
     /// The QUIC address that the peer advertised over TCP, unless connecting to it has recently
     /// failed.
     #[cfg(feature = "quic")]
     pub fn quic_address_of(&self, name: &NodeName) -> Option<Address> {
-        let address = self.shared.peers.address(name)?;
+        let address = self.pool.address(name)?;
         self.shared.quic.as_ref()?.alternative(&address)
     }
 
@@ -274,7 +258,7 @@ impl Transport {
     /// ([`RpcKind::is_bootstrap`](crate::RpcKind::is_bootstrap)) from peers without a cluster id.
     pub fn set_cluster_id(&self, cluster: ClusterId) {
         self.shared.set_cluster(cluster);
-        self.shared.peers.reconnect_all();
+        self.pool.reconnect_all();
     }
 
     /// Calls the peer named `peer` and returns its response. This is [`PeerRpc::call`] with the name as a
@@ -325,7 +309,7 @@ impl Transport {
     pub async fn shutdown(&self) {
         self.shared.advance(Phase::Draining);
         self.shared.no_new_tasks();
-        self.shared.peers.clear();
+        self.pool.clear();
         lock(&self.owner.listener).take();
         let mut all_gone = self.owner.all_gone.lock().await;
         let drain = self.shared.limits().drain_timeout;
@@ -355,35 +339,38 @@ impl PeerRpc for Transport {
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
-        let (shared, peer) = (Arc::clone(&self.shared), peer.clone());
+        let (pool, peer) = (Arc::clone(&self.pool), peer.clone());
         Box::pin(async move {
             let (kind, lane, began) = (request.kind, request.lane, Instant::now());
             let span = tracing::debug_span!(
                 "rpc.client", peer = %peer, kind = kind.name(), lane = lane.name(),
                 correlation = tracing::field::Empty
             );
-            let calling = call(&shared, peer, request, began, &span);
+            let calling = call(&pool, peer, request, began, &span);
             let result = calling.instrument(span.clone()).await;
-            shared.calls.ended((kind, lane), &result, began.elapsed());
+            pool.shared()
+                .calls
+                .ended((kind, lane), &result, began.elapsed());
             result
         })
     }
 }
 
 async fn call(
-    shared: &Arc<Shared>,
+    pool: &Arc<Pool>,
     peer: NodeName,
     request: RpcRequest,
     began: Instant,
     span: &Span,
 ) -> Result<RpcResponse, RpcError> {
     check_size(&request)?;
+    let shared = pool.shared();
     let deadline = began + request.deadline.min(LONGEST_WAIT);
     #[cfg(feature = "quic")]
     if super::client::early_data::may_go(shared, &request) {
         // Boxed, so that this future's state does not enlarge every call.
         let early = Box::pin(super::client::early_data::call(
-            shared, &peer, &request, deadline,
+            pool, &peer, &request, deadline,
         ));
         if let Some(answer) = early.await {
             return answer;
@@ -394,9 +381,9 @@ async fn call(
         if shared.phase_now() != Phase::Running {
             return Err(RpcError::Shutdown);
         }
-        let connection = match open_connection(shared, &peer, request.lane) {
+        let connection = match pool.open_connection(&peer, request.lane) {
             Some(connection) => connection,
-            None => Box::pin(connection(shared, &peer, request.lane, deadline)).await?,
+            None => Box::pin(pool.connection(&peer, request.lane, deadline)).await?,
         };
         match connection.call(request.clone(), deadline, span).await {
             // The pooled connection closed before the request was sent, so one retry is safe.

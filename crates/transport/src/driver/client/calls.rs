@@ -4,22 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rivven_core_types::{Lane, PeerIdentity, RpcError, RpcRequest, RpcResponse, limits};
+use rivven_core_types::{Lane, PeerIdentity, RpcError, RpcRequest, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::{Instrument as _, Span};
 
-use super::dial::Shaken;
 use super::responses::AnswerReader;
+use crate::driver::connection::Answer;
 use crate::driver::connection::compression::{is_compressed_first, outgoing_body};
+use crate::driver::connection::handshake::Shaken;
 use crate::driver::connection::reader::{FrameReader, Pulse};
 use crate::driver::connection::writer::{Outgoing, write_loop};
+use crate::driver::lock;
 use crate::driver::metrics::{self, ConnectionGauge};
-use crate::driver::shared::{Phase, Shared, lock};
+use crate::driver::shared::{Phase, Shared};
 use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, lane_limit};
 use crate::handshake::Established;
 
-pub(crate) type Answer = Result<RpcResponse, RpcError>;
 /// The permits that a call needs: a pending-call slot, its bytes in the send queue, and a slot in
 /// the send queue.
 type Entry<'a> = (

@@ -1,29 +1,21 @@
-//! Opening connections, and running the handshake on both the client and the server side.
+//! Dials a peer: chooses between TCP and QUIC, tries each of its addresses, and runs the handshake.
 
-use std::io::IoSlice;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use rivven_core_types::{Address, Lane, NodeName, RpcError, limits};
-use tokio::io::AsyncWriteExt;
+use rivven_core_types::{Address, Lane, NodeName, RpcError};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::calls::Connection;
-use crate::driver::connection::reader::{FrameReader, ReadError};
+use crate::driver::connection::handshake::{Shaken, initiate, secure_outgoing};
 use crate::driver::link::resolve::{first_success, resolve};
 use crate::driver::link::socket;
-use crate::driver::link::stream::{Link, Socket};
+#[cfg(feature = "quic")]
+use crate::driver::link::{quic::Quic, stream::Secured};
+use crate::driver::metrics;
 use crate::driver::shared::Shared;
 use crate::error::HandshakeError;
-use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, MAX_SLICES, WriteBatch};
-use crate::handshake::{
-    Established, Initiator, InitiatorStep, ProvenPeer, Responder, ResponderStep,
-};
-
-/// Handshake frames carry version 0, because no version has been negotiated yet.
-const UNNEGOTIATED: u8 = 0;
 
 /// Connects to `address`, runs the handshake, and starts the connection on the current runtime.
 /// `expected` is the name that the peer must have. `label` names the peer in errors.
@@ -73,11 +65,7 @@ impl Target<'_> {
     }
 
     #[cfg(feature = "quic")]
-    async fn over_the_better(
-        &self,
-        quic: &crate::driver::link::quic::Quic,
-        address: &Address,
-    ) -> Result<Shaken, RpcError> {
+    async fn over_the_better(&self, quic: &Quic, address: &Address) -> Result<Shaken, RpcError> {
         // The QUIC address whose handshake timed out, with its error.
         let mut silent = None;
         if let Some(better) = quic.alternative(address) {
@@ -139,7 +127,7 @@ impl Target<'_> {
     }
 
     fn not_connected(&self, carried: Carried, address: &Address, reason: &str) -> Failed {
-        crate::driver::metrics::connected(self.lane, carried.name(), "unreachable");
+        metrics::connected(self.lane, carried.name(), "unreachable");
         Failed {
             error: self.unreachable(address, reason),
             silent: false,
@@ -170,15 +158,15 @@ impl Target<'_> {
             let secured = match way {
                 Way::Tcp(stream) => secure_outgoing(shared, stream).await?,
                 #[cfg(feature = "quic")]
-                Way::Quic => crate::driver::link::quic::open(shared, remote, lane).await?,
+                Way::Quic => open_quic(shared, remote, lane).await?,
             };
             initiate(shared, secured, expected, lane).await
         });
         let error = match shaken.await.unwrap_or(Err(HandshakeError::Timeout)) {
             Ok(shaken) => {
                 let carrier = shaken.link.carrier();
-                crate::driver::metrics::shaken_hands("out", carrier, began.elapsed());
-                crate::driver::metrics::connected(lane, carrier, "ok");
+                metrics::shaken_hands("out", carrier, began.elapsed());
+                metrics::connected(lane, carrier, "ok");
                 return Ok(shaken);
             }
             Err(error) => error,
@@ -190,7 +178,7 @@ impl Target<'_> {
         {
             quic.forget(remote);
         }
-        crate::driver::metrics::connected(lane, carried.name(), error.name());
+        metrics::connected(lane, carried.name(), error.name());
         shared.handshake_failed("dialled", &format!("{label} at {remote}"), &error);
         let silent = error == HandshakeError::Timeout;
         let error = match error {
@@ -265,197 +253,15 @@ async fn way(shared: &Shared, carried: Carried, remote: SocketAddr) -> std::io::
     }
 }
 
-/// A link, and the peer identity that TLS has verified, if any.
-pub(crate) type Secured = (Link, Option<ProvenPeer>);
-
-/// Runs the client side of the TLS handshake if the security mode requires it.
-async fn secure_outgoing(shared: &Shared, stream: TcpStream) -> Result<Secured, HandshakeError> {
-    let socket = Socket::Live(stream);
-    #[cfg(feature = "tls")]
-    if let Some(tls) = &shared.tls {
-        return crate::driver::link::tls::connect(&tls.current(), socket).await;
-    }
-    #[cfg(not(feature = "tls"))]
-    let _nothing_to_secure_with = shared;
-    Ok((Link::Tcp(socket), None))
-}
-
-/// Runs the server side of the TLS handshake if the security mode requires it.
-pub(crate) async fn secure_incoming(
+/// Opens a lane over the transport's QUIC endpoint.
+#[cfg(feature = "quic")]
+async fn open_quic(
     shared: &Shared,
-    stream: TcpStream,
-) -> Result<Secured, HandshakeError> {
-    let socket = Socket::Live(stream);
-    #[cfg(feature = "tls")]
-    if let Some(tls) = &shared.tls {
-        return crate::driver::link::tls::accept(&tls.current(), socket).await;
-    }
-    #[cfg(not(feature = "tls"))]
-    let _nothing_to_secure_with = shared;
-    Ok((Link::Tcp(socket), None))
-}
-
-/// A link that exchanges handshake frames.
-struct Talk {
-    reader: FrameReader<Link>,
-}
-
-/// Appends a handshake message to `batch` as a frame.
-pub(crate) fn handshake_frame(
-    message: &Bytes,
-    batch: &mut WriteBatch,
-) -> Result<(), HandshakeError> {
-    let header = FrameHeader::new(UNNEGOTIATED, FrameType::Handshake);
-    let max = limits::MAX_UNAUTHENTICATED_FRAME_BYTES;
-    let mut encoder = FrameEncoder::new(UNNEGOTIATED, max, None);
-    Ok(encoder.encode(header, message, Bytes::new(), batch)?)
-}
-
-impl Talk {
-    fn new(link: Link) -> Self {
-        let max = limits::MAX_UNAUTHENTICATED_FRAME_BYTES;
-        let decoder = FrameDecoder::new(UNNEGOTIATED, max, None);
-        Self {
-            reader: FrameReader::new(link, decoder, BytesMut::new()),
-        }
-    }
-
-    async fn say(&mut self, message: &Bytes) -> Result<(), HandshakeError> {
-        let mut batch = WriteBatch::default();
-        handshake_frame(message, &mut batch)?;
-        batch.close_segment();
-        let link = self.reader.io_mut();
-        let mut room = [IoSlice::new(&[]); MAX_SLICES];
-        for slice in batch.slices(&mut room) {
-            link.write_all(slice).await.map_err(|e| io_error(&e))?;
-        }
-        link.flush().await.map_err(|e| io_error(&e))
-    }
-
-    async fn hear(&mut self) -> Result<Bytes, HandshakeError> {
-        let frame = self.reader.next(None).await.map_err(|e| match e {
-            ReadError::Frame(e) => HandshakeError::Frame(e),
-            ReadError::Io(e) => io_error(&e),
-            ReadError::Closed => HandshakeError::Io(e.to_string()),
-        })?;
-        if frame.header.frame_type != FrameType::Handshake {
-            return Err(HandshakeError::Unexpected);
-        }
-        Ok(frame.meta)
-    }
-
-    fn done(self, established: Established) -> Shaken {
-        let (link, buffer) = self.reader.into_parts();
-        Shaken {
-            link,
-            established,
-            buffer,
-            #[cfg(feature = "quic")]
-            early: false,
-        }
-    }
-}
-
-/// Converts an I/O error during the handshake. A server's rejection of the client certificate shows
-/// up here, because in TLS 1.3 the client finishes its handshake first.
-fn io_error(error: &std::io::Error) -> HandshakeError {
-    #[cfg(feature = "tls")]
-    if let Some(refused) = crate::driver::link::tls::refusal(error) {
-        return refused;
-    }
-    HandshakeError::Io(error.to_string())
-}
-
-/// A link after the handshake, with the negotiated parameters and any bytes already read past the
-/// handshake.
-pub(crate) struct Shaken {
-    pub(crate) link: Link,
-    pub(crate) established: Established,
-    pub(crate) buffer: BytesMut,
-    /// Whether the link carries a single early request instead of a lane; see the `early` module.
-    #[cfg(feature = "quic")]
-    pub(crate) early: bool,
-}
-
-/// Which first messages an accepted link may carry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Opening {
-    /// Only the handshake of a lane.
-    Lane,
-    /// The handshake of a lane, or an early request.
-    #[cfg(feature = "quic")]
-    Either,
-    /// Only an early request, because the stream was opened before the QUIC handshake finished.
-    #[cfg(feature = "quic")]
-    Early,
-}
-
-impl Opening {
-    const fn takes_lane(self) -> bool {
-        match self {
-            Self::Lane => true,
-            #[cfg(feature = "quic")]
-            Self::Either => true,
-            #[cfg(feature = "quic")]
-            Self::Early => false,
-        }
-    }
-}
-
-pub(crate) async fn initiate(
-    shared: &Shared,
-    (link, proven): Secured,
-    expected: Option<&NodeName>,
+    address: SocketAddr,
     lane: Lane,
-) -> Result<Shaken, HandshakeError> {
-    let mut talk = Talk::new(link);
-    let (mut initiator, mut message) = Initiator::start(
-        shared.identity(),
-        shared.config.security.clone(),
-        proven,
-        expected.cloned(),
-        lane,
-        shared.entropy.as_ref(),
-    )?;
-    loop {
-        talk.say(&message).await?;
-        match initiator.receive(&talk.hear().await?)? {
-            InitiatorStep::Send(next) => message = next,
-            InitiatorStep::Done(established) => return Ok(talk.done(*established)),
-        }
-    }
-}
-
-/// Runs the server side of the handshake.
-pub(crate) async fn respond(
-    shared: &Shared,
-    (link, proven): Secured,
-) -> Result<Shaken, HandshakeError> {
-    let opening = link.opening();
-    let mut talk = Talk::new(link);
-    let security = shared.config.security.clone();
-    let mut responder = Responder::new(shared.identity(), security, proven);
-    loop {
-        let heard = talk.hear().await?;
-        match responder.receive(&heard, shared.entropy.as_ref())? {
-            #[cfg(feature = "quic")]
-            ResponderStep::Early(established) if opening != Opening::Lane => {
-                let early = true;
-                let shaken = talk.done(*established);
-                return Ok(Shaken { early, ..shaken });
-            }
-            ResponderStep::Early(_) => return Err(HandshakeError::Unexpected),
-            _ if !opening.takes_lane() => return Err(HandshakeError::Unexpected),
-            ResponderStep::Send(message) => talk.say(&message).await?,
-            ResponderStep::Done(message, established) => {
-                talk.say(&message).await?;
-                return Ok(talk.done(*established));
-            }
-            ResponderStep::Refuse(message, refusal) => {
-                // Report the refusal whether or not it reaches the peer.
-                let _heard = talk.say(&message).await.is_ok();
-                return Err(HandshakeError::Refused(refusal));
-            }
-        }
-    }
+) -> Result<Secured, HandshakeError> {
+    let (Some(quic), Some(tls)) = (&shared.quic, &shared.tls) else {
+        return Err(HandshakeError::Io("not a transport over QUIC".to_owned()));
+    };
+    quic.connect(&tls.current(), address, lane).await
 }

@@ -11,7 +11,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::calls::Connection;
 use super::dial::dial;
-use crate::driver::shared::{Shared, lock};
+use crate::driver::lock;
+use crate::driver::shared::Shared;
 
 /// A connection that breaks sooner than this counts as a failed attempt. This prevents a tight
 /// redial loop against a peer that accepts and immediately closes.
@@ -68,11 +69,22 @@ impl Peer {
     }
 }
 
-/// The address book: every peer that this node can call by name.
-#[derive(Default)]
-pub(crate) struct Peers(Mutex<BTreeMap<NodeName, Peer>>);
+/// Every peer that this node can call by name, with its connections.
+pub(crate) struct Pool {
+    shared: Arc<Shared>,
+    peers: Mutex<BTreeMap<NodeName, Peer>>,
+}
 
-impl Peers {
+impl Pool {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let peers = Mutex::default();
+        Self { shared, peers }
+    }
+
+    pub(crate) const fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
     /// Adds a peer or changes its address. Returns the name as an error if the book is full. Calls
     /// in flight finish on their connections to the old address.
     pub(crate) fn add(
@@ -81,7 +93,7 @@ impl Peers {
         address: Address,
         most: usize,
     ) -> Result<(), NodeName> {
-        let mut peers = lock(&self.0);
+        let mut peers = lock(&self.peers);
         match peers.get(&name) {
             Some(peer) if peer.address == address => Ok(()),
             None if peers.len() >= most => Err(name),
@@ -93,17 +105,17 @@ impl Peers {
     }
 
     pub(crate) fn remove(&self, name: &NodeName) {
-        lock(&self.0).remove(name);
+        lock(&self.peers).remove(name);
     }
 
     pub(crate) fn clear(&self) {
-        lock(&self.0).clear();
+        lock(&self.peers).clear();
     }
 
     /// Drops all pooled connections, so that later calls run a new handshake. Calls in flight
     /// finish on the old connections.
     pub(crate) fn reconnect_all(&self) {
-        for peer in lock(&self.0).values_mut() {
+        for peer in lock(&self.peers).values_mut() {
             *peer = Peer::new(peer.address.clone());
         }
     }
@@ -111,74 +123,70 @@ impl Peers {
     /// The address of a peer.
     #[cfg(feature = "quic")]
     pub(crate) fn address(&self, name: &NodeName) -> Option<Address> {
-        lock(&self.0).get(name).map(|peer| peer.address.clone())
+        lock(&self.peers).get(name).map(|peer| peer.address.clone())
     }
 
     fn slot(&self, name: &NodeName, lane: Lane) -> Option<Arc<Mutex<Slot>>> {
-        Some(lock(&self.0).get(name)?.slot(lane))
+        Some(lock(&self.peers).get(name)?.slot(lane))
     }
 
     fn find(&self, name: &NodeName, lane: Lane) -> Option<(Address, Arc<Mutex<Slot>>)> {
-        let peers = lock(&self.0);
+        let peers = lock(&self.peers);
         let peer = peers.get(name)?;
         Some((peer.address.clone(), peer.slot(lane)))
     }
-}
 
-/// The address of `name`, if the lane has no usable connection, no dial in progress and no active
-/// backoff.
-#[cfg(feature = "quic")]
-pub(crate) fn resting(shared: &Shared, name: &NodeName, lane: Lane) -> Option<Address> {
-    let (address, slot) = shared.peers.find(name, lane)?;
-    let rests = match &lock(&slot).state {
-        SlotState::Idle => true,
-        SlotState::Ready(connection) => !connection.usable(),
-        SlotState::Backoff { until, .. } => Instant::now() >= *until,
-        SlotState::Dialling(_) => false,
-    };
-    rests.then_some(address)
-}
-
-/// The pooled connection to `name`, if it is open and usable.
-pub(crate) fn open_connection(
-    shared: &Shared,
-    name: &NodeName,
-    lane: Lane,
-) -> Option<Arc<Connection>> {
-    let slot = shared.peers.slot(name, lane)?;
-    match &lock(&slot).state {
-        SlotState::Ready(connection) if connection.usable() => Some(Arc::clone(connection)),
-        SlotState::Ready(_)
-        | SlotState::Idle
-        | SlotState::Dialling(_)
-        | SlotState::Backoff { .. } => None,
+    /// The address of `name`, if the lane has no usable connection, no dial in progress and no active
+    /// backoff.
+    #[cfg(feature = "quic")]
+    pub(crate) fn idle_address(&self, name: &NodeName, lane: Lane) -> Option<Address> {
+        let (address, slot) = self.find(name, lane)?;
+        let rests = match &lock(&slot).state {
+            SlotState::Idle => true,
+            SlotState::Ready(connection) => !connection.usable(),
+            SlotState::Backoff { until, .. } => Instant::now() >= *until,
+            SlotState::Dialling(_) => false,
+        };
+        rests.then_some(address)
     }
-}
 
-/// The pooled connection to `name`. Dials if there is none.
-pub(crate) async fn connection(
-    shared: &Arc<Shared>,
-    name: &NodeName,
-    lane: Lane,
-    deadline: Instant,
-) -> Result<Arc<Connection>, RpcError> {
-    let Some((address, slot)) = shared.peers.find(name, lane) else {
-        return Err(RpcError::UnknownPeer { peer: name.clone() });
-    };
-    let mut dialled = match poll_slot(shared, name, &address, lane, &slot) {
-        Poll::Settled(result) => return result,
-        Poll::Wait(dialled) => dialled,
-    };
-    let unreachable = |reason: &str| RpcError::Unreachable {
-        peer: name.clone(),
-        reason: reason.to_owned(),
-    };
-    match timeout_at(deadline, dialled.wait_for(Option::is_some)).await {
-        Ok(Ok(result)) => result
-            .clone()
-            .unwrap_or_else(|| Err(unreachable("the dial ended without a result"))),
-        Ok(Err(_)) => Err(unreachable("the dial was abandoned")),
-        Err(_) => Err(unreachable("still connecting at the deadline")),
+    /// The pooled connection to `name`, if it is open and usable.
+    pub(crate) fn open_connection(&self, name: &NodeName, lane: Lane) -> Option<Arc<Connection>> {
+        let slot = self.slot(name, lane)?;
+        match &lock(&slot).state {
+            SlotState::Ready(connection) if connection.usable() => Some(Arc::clone(connection)),
+            SlotState::Ready(_)
+            | SlotState::Idle
+            | SlotState::Dialling(_)
+            | SlotState::Backoff { .. } => None,
+        }
+    }
+
+    /// The pooled connection to `name`. Dials if there is none.
+    pub(crate) async fn connection(
+        &self,
+        name: &NodeName,
+        lane: Lane,
+        deadline: Instant,
+    ) -> Result<Arc<Connection>, RpcError> {
+        let Some((address, slot)) = self.find(name, lane) else {
+            return Err(RpcError::UnknownPeer { peer: name.clone() });
+        };
+        let mut dialled = match poll_slot(&self.shared, name, &address, lane, &slot) {
+            Poll::Settled(result) => return result,
+            Poll::Wait(dialled) => dialled,
+        };
+        let unreachable = |reason: &str| RpcError::Unreachable {
+            peer: name.clone(),
+            reason: reason.to_owned(),
+        };
+        match timeout_at(deadline, dialled.wait_for(Option::is_some)).await {
+            Ok(Ok(result)) => result
+                .clone()
+                .unwrap_or_else(|| Err(unreachable("the dial ended without a result"))),
+            Ok(Err(_)) => Err(unreachable("the dial was abandoned")),
+            Err(_) => Err(unreachable("still connecting at the deadline")),
+        }
     }
 }
 

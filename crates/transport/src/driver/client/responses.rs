@@ -9,14 +9,16 @@ use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::calls::{Answer, Pending};
+use super::calls::Pending;
+use crate::driver::connection::Answer;
 use crate::driver::connection::compression::{Received, received_body};
 use crate::driver::connection::memory::{Held, Memory};
 use crate::driver::connection::reader::{FRAMES_IN_A_ROW, FrameReader, Pulse, ReadError};
 use crate::driver::connection::writer::Outgoing;
 use crate::driver::link::stream::ReadSide;
+use crate::driver::lock;
 use crate::driver::metrics;
-use crate::driver::shared::{Shared, lock};
+use crate::driver::shared::Shared;
 use crate::error::FrameError;
 use crate::failure::decode_answer;
 use crate::frame::{Assembler, Frame, FrameType, lane_limit};
@@ -25,7 +27,7 @@ use crate::frame::{Assembler, Frame, FrameType, lane_limit};
 type Ended = (&'static str, String);
 
 /// Delivers responses to their callers.
-pub(crate) struct AnswerReader<'a> {
+pub(super) struct AnswerReader<'a> {
     shared: Arc<Shared>,
     peer: &'a NodeName,
     lane: Lane,
@@ -39,7 +41,7 @@ pub(crate) struct AnswerReader<'a> {
 }
 
 impl<'a> AnswerReader<'a> {
-    pub(crate) fn new(
+    pub(super) fn new(
         shared: &Arc<Shared>,
         peer: &'a NodeName,
         lane: Lane,
@@ -63,7 +65,7 @@ impl<'a> AnswerReader<'a> {
     }
 
     /// Reads until the connection fails or is retired, and returns the reason.
-    pub(crate) async fn read(
+    pub(super) async fn read(
         &mut self,
         mut reader: FrameReader<ReadSide>,
         pulse: &Pulse,

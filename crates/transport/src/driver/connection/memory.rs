@@ -4,18 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Lane, limits};
+use rivven_core_types::Lane;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::driver::shared::Shared;
-
-/// The budget of all control-lane connections: one append of maximum size from each of eight
-/// members.
-///
-/// The semaphores are fair. In a budget shared with bulk bodies, an append and the heartbeats
-/// behind it would wait for those bodies, and the Raft leader would lose its leadership.
-pub(crate) const CONTROL_BYTES: usize = 8 * limits::MAX_CONTROL_FRAME_BYTES;
 
 /// The budgets that one connection draws on.
 #[derive(Debug)]

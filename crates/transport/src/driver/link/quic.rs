@@ -16,11 +16,10 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::stream::{Link, ReadSide, WriteSide};
+use super::resumption::{self, Acquaintances};
+use super::stream::{Link, Opening, ReadSide, Secured, WriteSide};
 use super::tls::{NO_HOST_NAME, identify, is_refusal, untrusted};
-use crate::driver::client::dial::{Opening, Secured};
-use crate::driver::client::early_data::{self as early, Acquaintances};
-use crate::driver::shared::{Shared, lock};
+use crate::driver::lock;
 use crate::error::{HandshakeError, TransportError};
 use crate::quic::QuicConfig;
 use crate::tls::TlsBundle;
@@ -367,18 +366,6 @@ pub(crate) fn live(kept: &Weak<Connection>) -> Option<Arc<Connection>> {
     connection.close_reason().is_none().then_some(connection)
 }
 
-/// Opens a lane over the transport's QUIC endpoint.
-pub(crate) async fn open(
-    shared: &Shared,
-    address: SocketAddr,
-    lane: RpcLane,
-) -> Result<Secured, HandshakeError> {
-    let (Some(quic), Some(tls)) = (&shared.quic, &shared.tls) else {
-        return Err(HandshakeError::Io("not a transport over QUIC".to_owned()));
-    };
-    quic.connect(&tls.current(), address, lane).await
-}
-
 /// Verifies the peer's certificate chain against the current trust settings, and returns its
 /// identity and the chain.
 pub(crate) fn peer_of(
@@ -418,7 +405,7 @@ fn server_config(
         TransportError::Certificate(format!("QUIC: {e}"))
     };
     let crypto = if config.early_data {
-        early::accepting(&tls.server)
+        resumption::accepting(&tls.server)
     } else {
         Arc::clone(&tls.server)
     };

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::driver::client::dial::Opening;
+use crate::handshake::ProvenPeer;
 
 /// The reading half of a link.
 pub(crate) type ReadSide = Box<dyn AsyncRead + Send + Unpin>;
@@ -85,6 +85,34 @@ impl AsyncWrite for Socket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.live()?.poll_shutdown(cx)
+    }
+}
+
+/// A link, and the peer identity that TLS has verified, if any.
+pub(crate) type Secured = (Link, Option<ProvenPeer>);
+
+/// Which first messages an accepted link may carry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Opening {
+    /// Only the handshake of a lane.
+    Lane,
+    /// The handshake of a lane, or an early request.
+    #[cfg(feature = "quic")]
+    Either,
+    /// Only an early request, because the stream was opened before the QUIC handshake finished.
+    #[cfg(feature = "quic")]
+    Early,
+}
+
+impl Opening {
+    pub(crate) const fn takes_lane(self) -> bool {
+        match self {
+            Self::Lane => true,
+            #[cfg(feature = "quic")]
+            Self::Either => true,
+            #[cfg(feature = "quic")]
+            Self::Early => false,
+        }
     }
 }
 

@@ -7,8 +7,7 @@ use rustls::{AlertDescription, CommonState};
 use rustls_pki_types::{ServerName, UnixTime};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::stream::{Link, Socket};
-use crate::driver::client::dial::Secured;
+use super::stream::{Link, Secured, Socket};
 use crate::error::HandshakeError;
 use crate::handshake::ProvenPeer;
 use crate::tls::{ALPN, TlsBundle};

@@ -8,13 +8,13 @@ use rivven_core_types::RpcHandler;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 
+use super::early_data;
+use super::requests::Serve;
 use crate::driver::admission::Place;
-use crate::driver::client::dial::{Secured, Shaken, respond};
-use crate::driver::client::early_data as early;
+use crate::driver::connection::handshake::{Shaken, respond};
 use crate::driver::link::quic::{CLOSED, Lane, ended, peer_of};
-use crate::driver::link::stream::Link;
+use crate::driver::link::stream::{Link, Secured};
 use crate::driver::metrics;
-use crate::driver::server::requests::Serve;
 use crate::driver::shared::{Phase, Shared};
 use crate::error::HandshakeError;
 
@@ -189,7 +189,7 @@ async fn welcome(
         let closing = Arc::clone(&shared);
         runtime.spawn(async move {
             tokio::select! {
-                () = early::answer(shared, handler, shaken, permit, alive) => {}
+                () = early_data::serve(shared, handler, shaken, permit, alive) => {}
                 () = closing.reached(Phase::Closed) => {}
             }
         });

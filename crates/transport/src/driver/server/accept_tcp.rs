@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::requests::Serve;
-use crate::driver::client::dial::{Shaken, respond, secure_incoming};
+use crate::driver::connection::handshake::{Shaken, respond, secure_incoming};
 use crate::driver::link::socket;
 use crate::driver::metrics;
 use crate::driver::shared::{Phase, Shared};

@@ -8,11 +8,11 @@ use tokio::task::AbortHandle;
 
 /// The handler tasks, each of which holds a permit of `requests` while it runs. Dropping this
 /// aborts them.
-pub(crate) struct Flight {
-    pub(crate) requests: Arc<Semaphore>,
+pub(super) struct Flight {
+    pub(super) requests: Arc<Semaphore>,
     most: usize,
     /// The highest correlation id of a request that has been run.
-    pub(crate) last: u32,
+    pub(super) last: u32,
     /// The tasks with their correlation ids, which a faulty peer may have reused.
     ///
     /// A finished task keeps its future's memory until its entry is removed. So each start removes
@@ -23,7 +23,7 @@ pub(crate) struct Flight {
 }
 
 impl Flight {
-    pub(crate) fn new(max_requests: usize) -> Self {
+    pub(super) fn new(max_requests: usize) -> Self {
         Self {
             requests: Arc::new(Semaphore::new(max_requests)),
             most: max_requests,
@@ -34,7 +34,7 @@ impl Flight {
     }
 
     /// Spawns `task`, which must hold a permit of `requests` until it ends or is cancelled.
-    pub(crate) fn start(
+    pub(super) fn start(
         &mut self,
         correlation: u32,
         task: impl Future<Output = ()> + Send + 'static,
@@ -51,7 +51,7 @@ impl Flight {
         self.running.push_back((correlation, task));
     }
 
-    pub(crate) fn cancel(&mut self, correlation: u32) {
+    pub(super) fn cancel(&mut self, correlation: u32) {
         self.running.retain(|(id, task)| {
             let is_it = *id == correlation;
             if is_it {
@@ -62,7 +62,7 @@ impl Flight {
     }
 
     /// Waits until all tasks have ended.
-    pub(crate) async fn land(&mut self) {
+    pub(super) async fn land(&mut self) {
         let all = u32::try_from(self.most).unwrap_or(u32::MAX);
         // The semaphore is never closed.
         let _landed = self.requests.acquire_many(all).await.is_ok();

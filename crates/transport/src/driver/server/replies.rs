@@ -19,17 +19,17 @@ fn length_of(frame: &Outgoing) -> Option<u32> {
 }
 
 /// The send queue of an incoming connection.
-pub(crate) struct Replies {
-    pub(crate) queue: mpsc::Sender<Outgoing>,
-    pub(crate) bytes: Arc<Semaphore>,
-    pub(crate) max_payload: usize,
-    pub(crate) compress: bool,
+pub(super) struct Replies {
+    pub(super) queue: mpsc::Sender<Outgoing>,
+    pub(super) bytes: Arc<Semaphore>,
+    pub(super) max_payload: usize,
+    pub(super) compress: bool,
 }
 
 impl Replies {
     /// Queues a response, or drops it if the queue stays full until the caller's deadline. Returns
     /// whether it had to wait.
-    pub(crate) async fn send(
+    pub(super) async fn send(
         &self,
         correlation: u32,
         result: Result<RpcResponse, RpcError>,
@@ -98,12 +98,12 @@ impl Replies {
     }
 
     /// Tells the caller that its request was not run for lack of memory.
-    pub(crate) fn refuse_overloaded(&self, correlation: u32) {
+    pub(super) fn refuse_overloaded(&self, correlation: u32) {
         self.refuse(correlation, &FailedAnswer::Overloaded);
     }
 
     /// Tells the caller that its request was not run.
-    pub(crate) fn refuse(&self, correlation: u32, why: &FailedAnswer) {
+    pub(super) fn refuse(&self, correlation: u32, why: &FailedAnswer) {
         let mut frame = Outgoing::bare(FrameType::Failure, correlation);
         frame.meta = encode_failure(why).unwrap_or_default();
         // If the queue is full, the caller waits for its deadline instead.
@@ -111,7 +111,7 @@ impl Replies {
     }
 
     /// Sends GOAWAY: no request after `last` will be run.
-    pub(crate) fn go_away(&self, last: u32) {
+    pub(super) fn go_away(&self, last: u32) {
         let frame = Outgoing::bare(FrameType::GoAway, last);
         // If the queue is full, the caller only sees the connection close, and cannot tell which
         // requests ran.
@@ -120,7 +120,7 @@ impl Replies {
 
     /// Sends a pong. With a full queue it is skipped, because the queued frames show that this node
     /// is alive.
-    pub(crate) fn pong(&self) {
+    pub(super) fn pong(&self) {
         let _sent = self
             .queue
             .try_send(Outgoing::bare(FrameType::Pong, 0))

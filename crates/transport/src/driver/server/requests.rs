@@ -12,12 +12,12 @@ use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
 
 use super::in_flight::Flight;
-use super::replies::Replies;
 #[cfg(feature = "tls")]
-use crate::driver::certificates::Judge;
-use crate::driver::client::calls::Answer;
-use crate::driver::client::dial::Shaken;
+use super::peer_trust::Judge;
+use super::replies::Replies;
+use crate::driver::connection::Answer;
 use crate::driver::connection::compression::{Received, received_body};
+use crate::driver::connection::handshake::Shaken;
 use crate::driver::connection::memory::{Held, Memory};
 use crate::driver::connection::reader::{FRAMES_IN_A_ROW, FrameReader, Pulse, ReadError};
 use crate::driver::connection::writer::{Outgoing, write_loop};
@@ -41,14 +41,14 @@ enum Ended {
 }
 
 /// Serves the requests of one connection.
-pub(crate) struct Serve {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) handler: Arc<dyn RpcHandler>,
-    pub(crate) peer: PeerIdentity,
+pub(super) struct Serve {
+    pub(super) shared: Arc<Shared>,
+    pub(super) handler: Arc<dyn RpcHandler>,
+    pub(super) peer: PeerIdentity,
 }
 
 impl Serve {
-    pub(crate) async fn run(
+    pub(super) async fn run(
         self,
         shaken: Shaken,
         _permit: OwnedSemaphorePermit,

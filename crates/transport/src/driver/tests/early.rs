@@ -13,8 +13,8 @@ use tokio::sync::watch;
 
 use super::support::*;
 use crate::config::Security;
-use crate::driver::client::dial::handshake_frame;
-use crate::driver::client::early_data::Acquaintances;
+use crate::driver::connection::handshake::handshake_frame;
+use crate::driver::link::resumption::Acquaintances;
 use crate::driver::link::tls::NO_HOST_NAME;
 use crate::driver::{Transport, TransportRuntimes};
 use crate::failure::{FailedAnswer, encode_failure};

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::support::*;
-use crate::driver::client::calls::Answer;
+use crate::driver::connection::Answer;
 use crate::driver::{Transport, TransportRuntimes};
 use crate::error::TransportError;
 

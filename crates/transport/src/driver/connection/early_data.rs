@@ -1,0 +1,34 @@
+//! 0-RTT requests (RFC 9001, section 4.6). If both sides enable them, the first call after a QUIC
+//! reconnect is sent with the connection's first packet.
+//!
+//! An attacker who records that packet can replay it, so three rules apply:
+//!
+//! - Only read-only requests (`RpcKind::is_idempotent`) are sent early. The server refuses any
+//!   other kind before a handler sees it.
+//! - A session ticket is valid once, so the server no longer has the keys for a replay (RFC 8446,
+//!   section 8.1).
+//! - A lane is never opened in early data.
+//!
+//! If an early request gets no response, the client sends it again after the handshake as a normal
+//! call.
+
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+use crate::frame::{MAX_SLICES, PART_BYTES, WriteBatch};
+
+/// Maximum frame size on the stream of an early request, in both directions.
+pub(crate) const FRAME_BYTES: usize = 2 * PART_BYTES;
+/// The correlation id of an early request, which is the only request on its stream.
+pub(crate) const CORRELATION: u32 = 1;
+
+pub(crate) async fn write(
+    to: &mut (impl AsyncWrite + Unpin),
+    mut batch: WriteBatch,
+) -> std::io::Result<()> {
+    batch.close_segment();
+    let mut room = [std::io::IoSlice::new(&[]); MAX_SLICES];
+    for slice in batch.slices(&mut room) {
+        to.write_all(slice).await?;
+    }
+    to.flush().await
+}

@@ -1,0 +1,191 @@
+//! Runs the TLS handshake and the transport's own handshake on a link, as client or as server.
+
+use std::io::IoSlice;
+
+use bytes::{Bytes, BytesMut};
+use rivven_core_types::{Lane, NodeName, limits};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+use super::reader::{FrameReader, ReadError};
+#[cfg(feature = "quic")]
+use crate::driver::link::stream::Opening;
+use crate::driver::link::stream::{Link, Secured, Socket};
+use crate::driver::shared::Shared;
+use crate::error::HandshakeError;
+use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, MAX_SLICES, WriteBatch};
+use crate::handshake::{Established, Initiator, InitiatorStep, Responder, ResponderStep};
+
+/// Handshake frames carry version 0, because no version has been negotiated yet.
+const UNNEGOTIATED: u8 = 0;
+
+/// Runs the client side of the TLS handshake if the security mode requires it.
+pub(crate) async fn secure_outgoing(
+    shared: &Shared,
+    stream: TcpStream,
+) -> Result<Secured, HandshakeError> {
+    let socket = Socket::Live(stream);
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &shared.tls {
+        return crate::driver::link::tls::connect(&tls.current(), socket).await;
+    }
+    #[cfg(not(feature = "tls"))]
+    let _nothing_to_secure_with = shared;
+    Ok((Link::Tcp(socket), None))
+}
+
+/// Runs the server side of the TLS handshake if the security mode requires it.
+pub(crate) async fn secure_incoming(
+    shared: &Shared,
+    stream: TcpStream,
+) -> Result<Secured, HandshakeError> {
+    let socket = Socket::Live(stream);
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &shared.tls {
+        return crate::driver::link::tls::accept(&tls.current(), socket).await;
+    }
+    #[cfg(not(feature = "tls"))]
+    let _nothing_to_secure_with = shared;
+    Ok((Link::Tcp(socket), None))
+}
+
+/// A link that exchanges handshake frames.
+struct Talk {
+    reader: FrameReader<Link>,
+}
+
+/// Appends a handshake message to `batch` as a frame.
+pub(crate) fn handshake_frame(
+    message: &Bytes,
+    batch: &mut WriteBatch,
+) -> Result<(), HandshakeError> {
+    let header = FrameHeader::new(UNNEGOTIATED, FrameType::Handshake);
+    let max = limits::MAX_UNAUTHENTICATED_FRAME_BYTES;
+    let mut encoder = FrameEncoder::new(UNNEGOTIATED, max, None);
+    Ok(encoder.encode(header, message, Bytes::new(), batch)?)
+}
+
+impl Talk {
+    fn new(link: Link) -> Self {
+        let max = limits::MAX_UNAUTHENTICATED_FRAME_BYTES;
+        let decoder = FrameDecoder::new(UNNEGOTIATED, max, None);
+        Self {
+            reader: FrameReader::new(link, decoder, BytesMut::new()),
+        }
+    }
+
+    async fn say(&mut self, message: &Bytes) -> Result<(), HandshakeError> {
+        let mut batch = WriteBatch::default();
+        handshake_frame(message, &mut batch)?;
+        batch.close_segment();
+        let link = self.reader.io_mut();
+        let mut room = [IoSlice::new(&[]); MAX_SLICES];
+        for slice in batch.slices(&mut room) {
+            link.write_all(slice).await.map_err(|e| io_error(&e))?;
+        }
+        link.flush().await.map_err(|e| io_error(&e))
+    }
+
+    async fn hear(&mut self) -> Result<Bytes, HandshakeError> {
+        let frame = self.reader.next(None).await.map_err(|e| match e {
+            ReadError::Frame(e) => HandshakeError::Frame(e),
+            ReadError::Io(e) => io_error(&e),
+            ReadError::Closed => HandshakeError::Io(e.to_string()),
+        })?;
+        if frame.header.frame_type != FrameType::Handshake {
+            return Err(HandshakeError::Unexpected);
+        }
+        Ok(frame.meta)
+    }
+
+    fn done(self, established: Established) -> Shaken {
+        let (link, buffer) = self.reader.into_parts();
+        Shaken {
+            link,
+            established,
+            buffer,
+            #[cfg(feature = "quic")]
+            early: false,
+        }
+    }
+}
+
+/// Converts an I/O error during the handshake. A server's rejection of the client certificate shows
+/// up here, because in TLS 1.3 the client finishes its handshake first.
+fn io_error(error: &std::io::Error) -> HandshakeError {
+    #[cfg(feature = "tls")]
+    if let Some(refused) = crate::driver::link::tls::refusal(error) {
+        return refused;
+    }
+    HandshakeError::Io(error.to_string())
+}
+
+/// A link after the handshake, with the negotiated parameters and any bytes already read past the
+/// handshake.
+pub(crate) struct Shaken {
+    pub(crate) link: Link,
+    pub(crate) established: Established,
+    pub(crate) buffer: BytesMut,
+    /// Whether the link carries a single early request instead of a lane; see the `early_data` module.
+    #[cfg(feature = "quic")]
+    pub(crate) early: bool,
+}
+
+/// Runs the client side of the handshake.
+pub(crate) async fn initiate(
+    shared: &Shared,
+    (link, proven): Secured,
+    expected: Option<&NodeName>,
+    lane: Lane,
+) -> Result<Shaken, HandshakeError> {
+    let mut talk = Talk::new(link);
+    let (mut initiator, mut message) = Initiator::start(
+        shared.identity(),
+        shared.config.security.clone(),
+        proven,
+        expected.cloned(),
+        lane,
+        shared.entropy.as_ref(),
+    )?;
+    loop {
+        talk.say(&message).await?;
+        match initiator.receive(&talk.hear().await?)? {
+            InitiatorStep::Send(next) => message = next,
+            InitiatorStep::Done(established) => return Ok(talk.done(*established)),
+        }
+    }
+}
+
+/// Runs the server side of the handshake.
+pub(crate) async fn respond(
+    shared: &Shared,
+    (link, proven): Secured,
+) -> Result<Shaken, HandshakeError> {
+    let opening = link.opening();
+    let mut talk = Talk::new(link);
+    let security = shared.config.security.clone();
+    let mut responder = Responder::new(shared.identity(), security, proven);
+    loop {
+        let heard = talk.hear().await?;
+        match responder.receive(&heard, shared.entropy.as_ref())? {
+            #[cfg(feature = "quic")]
+            ResponderStep::Early(established) if opening != Opening::Lane => {
+                let early = true;
+                let shaken = talk.done(*established);
+                return Ok(Shaken { early, ..shaken });
+            }
+            ResponderStep::Early(_) => return Err(HandshakeError::Unexpected),
+            _ if !opening.takes_lane() => return Err(HandshakeError::Unexpected),
+            ResponderStep::Send(message) => talk.say(&message).await?,
+            ResponderStep::Done(message, established) => {
+                talk.say(&message).await?;
+                return Ok(talk.done(*established));
+            }
+            ResponderStep::Refuse(message, refusal) => {
+                // Report the refusal whether or not it reaches the peer.
+                let _heard = talk.say(&message).await.is_ok();
+                return Err(HandshakeError::Refused(refusal));
+            }
+        }
+    }
+}
