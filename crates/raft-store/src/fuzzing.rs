@@ -8,10 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use rivven_core_types::limits::MAX_RPC_META_BYTES;
-use rivven_core_types::{Address, NodeName, RaftGroupId, StateMachine, Vfs, wire};
+use rivven_core_types::{
+    Address, ClusterId, NodeName, RaftGroupId, RaftNodeId, StateMachine, Vfs, wire,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::cluster::membership_change::{Change, ChangeOutcome};
+use crate::cluster::{bootstrap, forward};
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
 use crate::network::messages::{
@@ -85,7 +89,7 @@ pub fn restore_snapshot(
 }
 
 /// The number of message kinds.
-pub const KINDS: u8 = 9;
+pub const KINDS: u8 = 15;
 
 /// Whether `bytes` decode completely as a message of this kind.
 pub fn decodes(kind: u8, bytes: &[u8]) -> bool {
@@ -99,7 +103,13 @@ pub fn decodes(kind: u8, bytes: &[u8]) -> bool {
         5 => is::<AppendReply>(bytes),
         6 => is::<VoteReply>(bytes),
         7 => is::<SnapshotReply>(bytes),
-        _ => is::<TransferReply>(bytes),
+        8 => is::<TransferReply>(bytes),
+        9 => is::<bootstrap::Request>(bytes),
+        10 => is::<bootstrap::Report>(bytes),
+        11 => is::<forward::Request>(bytes),
+        12 => forward::decode_commands(bytes).is_ok(),
+        13 => forward::decode_outcomes(bytes).is_ok(),
+        _ => is::<ChangeOutcome>(bytes),
     }
 }
 
@@ -180,7 +190,41 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         encode(&SnapshotReply::Installed(vote)),
         encode(&refused),
     ];
-    (0..KINDS).zip(encoded).collect()
+    let encoded = encoded.into_iter().chain(bootstrap_samples());
+    (0..KINDS).zip(encoded.chain(forward_samples())).collect()
+}
+
+/// A `RAFT_BOOTSTRAP` request and its response.
+fn bootstrap_samples() -> [Vec<u8>; 2] {
+    let cluster = ClusterId::from_bytes([2; 16]);
+    let members = ["a", "b"].into_iter().filter_map(peer);
+    let roster: BTreeMap<_, _> = members.map(|m| (m.name, Some(m.address))).collect();
+    let report = bootstrap::Report {
+        raft_id: RaftNodeId::new(5),
+        cluster: Some(cluster),
+        initialized: true,
+        roster: roster.clone(),
+        caller: Some(RaftNodeId::new(9)),
+    };
+    let request = bootstrap::Request::Found { cluster, roster };
+    [encode(&request), encode(&report)]
+}
+
+/// A `RAFT_PROPOSE` request, a body of commands, their outcomes, and the outcome of a membership
+/// change.
+fn forward_samples() -> [Vec<u8>; 4] {
+    let add = |PeerNode { name, address }| forward::Request::Change(Change::Add { name, address });
+    let commands = vec![Bytes::from_static(b"a command"), Bytes::new()];
+    let outcomes: forward::WireOutcomes = Ok(vec![
+        Ok((70, Bytes::from_static(b"a result"))),
+        Err(forward::Failure::NotLeader(NodeName::new("b").ok())),
+    ]);
+    [
+        encode(&peer("c").map_or(forward::Request::Commands, add)),
+        encode(&commands),
+        encode(&outcomes),
+        encode(&ChangeOutcome::Refused("a reason".to_owned())),
+    ]
 }
 
 fn membership() -> Membership {

@@ -59,13 +59,13 @@ pub(crate) enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) raft_id: RaftNodeId,
-    cluster: Option<ClusterId>,
+    pub(crate) cluster: Option<ClusterId>,
     /// Whether the node's log has a membership.
     pub(crate) initialized: bool,
     /// The node's `initial_members`, and the node itself.
-    roster: Roster,
+    pub(crate) roster: Roster,
     /// The Raft id that the node's membership has for the caller's name.
-    caller: Option<RaftNodeId>,
+    pub(crate) caller: Option<RaftNodeId>,
 }
 
 /// The result of one round of probes.

@@ -24,14 +24,14 @@ use crate::network::messages::{
 const MAX_BODY_BYTES: usize = MAX_RPC_FRAME_BYTES - 2 * MAX_RPC_META_BYTES;
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Request {
+pub(crate) enum Request {
     Commands,
     Change(Change),
 }
 
 /// [`ProposeError`] on the wire.
 #[derive(Debug, Serialize, Deserialize)]
-enum Failure {
+pub(crate) enum Failure {
     NotLeader(Option<NodeName>),
     NotInitialized,
     TooLarge { length: usize, max: usize },
@@ -41,7 +41,7 @@ enum Failure {
     Unavailable(String),
 }
 
-type WireOutcomes = Result<Vec<Result<(u64, Bytes), Failure>>, Failure>;
+pub(crate) type WireOutcomes = Result<Vec<Result<(u64, Bytes), Failure>>, Failure>;
 
 impl Failure {
     fn new(error: ProposeError) -> Self {
@@ -82,6 +82,16 @@ const fn was_not_executed(error: &RpcError) -> bool {
             | RpcError::UnknownKind { .. }
             | RpcError::Refused(_)
     )
+}
+
+/// Decodes the body of a [`Request::Commands`].
+pub(crate) fn decode_commands(body: &[u8]) -> Result<Vec<Bytes>, WireError> {
+    wire::decode(VERSION, body, MAX_BODY_BYTES)
+}
+
+/// Decodes the body of the response to a [`Request::Commands`].
+pub(crate) fn decode_outcomes(body: &[u8]) -> Result<WireOutcomes, WireError> {
+    wire::decode(VERSION, body, MAX_BODY_BYTES)
 }
 
 /// Converts an error of encoding a proposal.
@@ -134,7 +144,7 @@ pub(crate) async fn propose(
         index: LogIndex::new(index),
         result,
     };
-    match wire::decode::<WireOutcomes>(VERSION, &response.body, MAX_BODY_BYTES) {
+    match decode_outcomes(&response.body) {
         Ok(Ok(outcomes)) if outcomes.len() == commands.len() => Ok(outcomes
             .into_iter()
             .map(|outcome| outcome.map(proposed).map_err(Failure::into_error))
@@ -173,8 +183,8 @@ pub(super) async fn serve(
         let deadline = request.deadline - request.deadline / 10;
         return encode_reply(&membership_change::apply(&client, &change, deadline).await);
     }
-    let commands: Vec<Bytes> = wire::decode(VERSION, &request.body, MAX_BODY_BYTES)
-        .map_err(|error| RpcError::Malformed(error.to_string()))?;
+    let commands =
+        decode_commands(&request.body).map_err(|error| RpcError::Malformed(error.to_string()))?;
     let proposed = client.handle.propose_batch(commands, request.deadline);
     let encode = |outcome: Result<Proposed, ProposeError>| match outcome {
         Ok(proposed) => Ok((proposed.index.get(), proposed.result)),
