@@ -26,10 +26,10 @@ pub(crate) fn compress(body: &Bytes) -> Option<Bytes> {
     let length = u32::try_from(body.len()).ok()?;
     let most = body.len() - body.len() / 8;
     let mut out = vec![0; most];
-    let (prefix, room) = out.split_at_mut_checked(PREFIX_BYTES)?;
+    let (prefix, space) = out.split_at_mut_checked(PREFIX_BYTES)?;
     prefix.copy_from_slice(&length.to_be_bytes());
     // The buffer holds seven eighths of the body, so compression fails if it saves less.
-    let written = compress_into(body, room)?;
+    let written = compress_into(body, space)?;
     if body.len() > written.saturating_mul(MAX_COMPRESSION_RATIO) {
         // The peer would reject the body as a decompression bomb.
         return None;

@@ -10,7 +10,7 @@ use rivven_core_types::{NodeName, RpcError, RpcKind, limits};
 use serde::{Deserialize, Serialize};
 
 /// Version of [`FailedAnswer`] on the wire.
-const ANSWER_VERSION: u8 = 1;
+const FAILURE_VERSION: u8 = 1;
 /// Maximum length of the reason text, in bytes.
 const MAX_REASON_BYTES: usize = 1024;
 
@@ -41,7 +41,7 @@ impl FailedAnswer {
     pub fn from_handler(error: &RpcError) -> Self {
         #[expect(
             clippy::wildcard_enum_match_arm,
-            reason = "the error is non-exhaustive; any other one is told as its text"
+            reason = "the error is non-exhaustive; other variants are sent as text"
         )]
         match error {
             RpcError::UnknownKind { kind } => Self::UnknownKind(*kind),
@@ -85,13 +85,13 @@ fn truncated(text: &str) -> String {
 /// Encodes a failure for a failure frame.
 #[doc(hidden)]
 pub fn encode_failure(failure: &FailedAnswer) -> Result<Bytes, WireError> {
-    wire::encode(ANSWER_VERSION, failure, limits::MAX_RPC_META_BYTES)
+    wire::encode(FAILURE_VERSION, failure, limits::MAX_RPC_META_BYTES)
 }
 
 /// Decodes the message part of a failure frame from `peer`.
 #[doc(hidden)]
 pub fn decode_answer(peer: &NodeName, meta: &[u8]) -> RpcError {
-    wire::decode::<FailedAnswer>(ANSWER_VERSION, meta, limits::MAX_RPC_META_BYTES).map_or_else(
+    wire::decode::<FailedAnswer>(FAILURE_VERSION, meta, limits::MAX_RPC_META_BYTES).map_or_else(
         // The peer responded, perhaps in a newer format, so it may have executed the request.
         |e| RpcError::AnswerFailed {
             peer: peer.clone(),

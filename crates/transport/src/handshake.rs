@@ -36,7 +36,7 @@ use self::messages::{
 use self::session::{Transcript, prove, verify};
 use crate::config::{Security, SecurityMode};
 use crate::error::HandshakeError;
-use crate::secret::Held;
+use crate::secret::SecretValue;
 
 /// The lowest protocol version that this build supports.
 pub const MIN_VERSION: u8 = 2;
@@ -182,7 +182,7 @@ pub struct Initiator {
     lane: Lane,
     transcript: Transcript,
     /// The negotiated version, set once the claim has been sent.
-    answered: Option<u8>,
+    challenged_version: Option<u8>,
 }
 
 impl Initiator {
@@ -212,14 +212,14 @@ impl Initiator {
             expected,
             lane,
             transcript,
-            answered: None,
+            challenged_version: None,
         };
         Ok((initiator, hello))
     }
 
     /// Processes the responder's next message.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<InitiatorStep, HandshakeError> {
-        match (decode(bytes)?, self.answered) {
+        match (decode(bytes)?, self.challenged_version) {
             (HandshakeMessage::Challenge { version, mode, .. }, None) => {
                 self.transcript.add(bytes);
                 self.claim(version, mode).map(InitiatorStep::Send)
@@ -259,7 +259,7 @@ impl Initiator {
                 .map(|secret| prove(secret, INITIATOR, &self.transcript))
                 .collect()
         });
-        self.answered = Some(version);
+        self.challenged_version = Some(version);
         encode(&HandshakeMessage::Claim { claim, proofs })
     }
 
@@ -350,9 +350,9 @@ impl Responder {
                 self.challenge(&hello, entropy)
             }
             (HandshakeMessage::Claim { claim, proofs }, Some((version, lane))) => {
-                self.judge(&claim, &proofs, version, lane)
+                self.verify_claim(&claim, &proofs, version, lane)
             }
-            (HandshakeMessage::Early(early), None) => self.judge_early(early),
+            (HandshakeMessage::Early(early), None) => self.verify_early(early),
             (
                 HandshakeMessage::Hello(_)
                 | HandshakeMessage::Early(_)
@@ -367,7 +367,7 @@ impl Responder {
 
     /// Checks an early claim. The message carries no proof, so it is accepted only if TLS has
     /// verified the peer.
-    fn judge_early(&self, early: Early) -> Result<ResponderStep, HandshakeError> {
+    fn verify_early(&self, early: Early) -> Result<ResponderStep, HandshakeError> {
         let Early {
             version,
             lane,
@@ -427,7 +427,7 @@ impl Responder {
         Ok(ResponderStep::Send(challenge))
     }
 
-    fn judge(
+    fn verify_claim(
         &mut self,
         claim: &Claim,
         proofs: &[[u8; 32]],
@@ -508,7 +508,7 @@ fn refuse(reply: RefusalReply, refusal: HandshakeRefusal) -> Result<ResponderSte
 }
 
 /// The current secrets, in the shared-secret mode.
-fn secret(security: &Security) -> Option<Arc<Held>> {
+fn secret(security: &Security) -> Option<Arc<SecretValue>> {
     match security {
         Security::SharedSecret(secret) => Some(secret.held()),
         #[cfg(feature = "tls")]

@@ -325,7 +325,7 @@ impl MemoryNetwork {
         self.world().traffic
     }
 
-    fn tell(&self, from: SocketAddr, to: SocketAddr, event: MemoryEvent<'_>) {
+    fn notify(&self, from: SocketAddr, to: SocketAddr, event: MemoryEvent<'_>) {
         if let Some(observer) = &self.observer {
             observer(from, to, event);
         }
@@ -370,7 +370,7 @@ impl MemoryNetwork {
         Some(latency)
     }
 
-    fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
+    fn is_partitioned(&self, from: SocketAddr, to: SocketAddr) -> bool {
         self.world().cut.contains(&(from, to))
     }
 }

@@ -22,15 +22,15 @@ pub const MAX_SECRET_BYTES: usize = 1024;
 ///    [`with_previous`](Secret::with_previous). Each pair of nodes uses a secret that both know.
 /// 2. Give each node the new secret alone.
 #[derive(Clone)]
-pub struct Secret(Arc<RwLock<Arc<Held>>>);
+pub struct Secret(Arc<RwLock<Arc<SecretValue>>>);
 
 /// The current value of a [`Secret`].
-pub(crate) struct Held {
+pub(crate) struct SecretValue {
     primary: Zeroizing<Vec<u8>>,
     previous: Option<Zeroizing<Vec<u8>>>,
 }
 
-impl Held {
+impl SecretValue {
     /// The secrets to try, the primary one first.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.primary.as_slice())
@@ -52,7 +52,10 @@ impl Secret {
     }
 
     fn holding(primary: Zeroizing<Vec<u8>>, previous: Option<Zeroizing<Vec<u8>>>) -> Self {
-        Self(Arc::new(RwLock::new(Arc::new(Held { primary, previous }))))
+        Self(Arc::new(RwLock::new(Arc::new(SecretValue {
+            primary,
+            previous,
+        }))))
     }
 
     /// Replaces the value of this secret and of all its clones with the value of `other`. Later
@@ -62,7 +65,7 @@ impl Secret {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = held;
     }
 
-    pub(crate) fn held(&self) -> Arc<Held> {
+    pub(crate) fn held(&self) -> Arc<SecretValue> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 }

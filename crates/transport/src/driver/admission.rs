@@ -15,46 +15,46 @@ struct Counts {
 
 /// Counts the accepted connections that have not finished the handshake.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Door(Arc<Mutex<Counts>>);
+pub(super) struct HandshakeLimiter(Arc<Mutex<Counts>>);
 
 /// The slot of one unauthenticated connection. Dropping it frees the slot.
 #[derive(Debug)]
-pub(super) struct Place {
-    door: Door,
+pub(super) struct HandshakeSlot {
+    limiter: HandshakeLimiter,
     source: IpAddr,
 }
 
-impl Door {
+impl HandshakeLimiter {
     /// The number of unauthenticated connections.
     #[cfg(feature = "quic")]
-    pub(super) fn crowd(&self) -> usize {
+    pub(super) fn in_progress(&self) -> usize {
         lock(&self.0).total
     }
 
     /// Takes a slot for a connection from `source`. Returns `None` at the total limit or at the
     /// limit for that source.
-    pub(super) fn admit(&self, source: IpAddr, limits: &TransportLimits) -> Option<Place> {
+    pub(super) fn admit(&self, source: IpAddr, limits: &TransportLimits) -> Option<HandshakeSlot> {
         let mut counts = lock(&self.0);
-        let here = counts.per_source.get(&source).copied().unwrap_or(0);
+        let from_source = counts.per_source.get(&source).copied().unwrap_or(0);
         let full = counts.total >= limits.max_unauthenticated
-            || here >= limits.max_unauthenticated_per_source;
+            || from_source >= limits.max_unauthenticated_per_source;
         if full {
             return None;
         }
         counts.total += 1;
-        counts.per_source.insert(source, here + 1);
-        let door = self.clone();
-        Some(Place { door, source })
+        counts.per_source.insert(source, from_source + 1);
+        let limiter = self.clone();
+        Some(HandshakeSlot { limiter, source })
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        let mut counts = lock(&self.door.0);
+        let mut counts = lock(&self.limiter.0);
         counts.total = counts.total.saturating_sub(1);
-        if let Some(here) = counts.per_source.get_mut(&self.source) {
-            *here = here.saturating_sub(1);
-            if *here == 0 {
+        if let Some(from_source) = counts.per_source.get_mut(&self.source) {
+            *from_source = from_source.saturating_sub(1);
+            if *from_source == 0 {
                 counts.per_source.remove(&self.source);
             }
         }
@@ -66,21 +66,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_source_cannot_take_every_place_at_the_door() {
+    fn one_source_cannot_take_every_handshake_slot() {
         let limits = TransportLimits {
             max_unauthenticated: 3,
             max_unauthenticated_per_source: 2,
             ..TransportLimits::default()
         };
         let (a, b) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
-        let door = Door::default();
-        let first = door.admit(a, &limits).unwrap();
-        let _second = door.admit(a, &limits).unwrap();
-        assert!(door.admit(a, &limits).is_none());
-        let _third = door.admit(b, &limits).unwrap();
-        assert!(door.admit(b, &limits).is_none(), "the door is full");
+        let limiter = HandshakeLimiter::default();
+        let first = limiter.admit(a, &limits).unwrap();
+        let _second = limiter.admit(a, &limits).unwrap();
+        assert!(limiter.admit(a, &limits).is_none());
+        let _third = limiter.admit(b, &limits).unwrap();
+        assert!(
+            limiter.admit(b, &limits).is_none(),
+            "the total limit is reached"
+        );
         drop(first);
-        assert!(door.admit(a, &limits).is_some());
-        assert_eq!(lock(&door.0).per_source.len(), 2);
+        assert!(limiter.admit(a, &limits).is_some());
+        assert_eq!(lock(&limiter.0).per_source.len(), 2);
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn reload(pool: &Pool) -> Result<(), TransportError> {
     };
     let reloaded = tls.reload();
     metrics::certificates_reloaded(reloaded.is_ok());
-    metrics::certificate_ends(tls.current().not_after);
+    metrics::certificate_expires(tls.current().not_after);
     reloaded?;
     #[cfg(feature = "quic")]
     if let Some(quic) = &pool.shared().quic {
@@ -39,7 +39,7 @@ pub(super) async fn watch(pool: Arc<Pool>, _alive: mpsc::Sender<()>) {
     let Some(tls) = &shared.tls else {
         return;
     };
-    metrics::certificate_ends(tls.current().not_after);
+    metrics::certificate_expires(tls.current().not_after);
     let mut ticker = interval(WATCH_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned: Option<Instant> = None;
@@ -54,7 +54,7 @@ pub(super) async fn watch(pool: Arc<Pool>, _alive: mpsc::Sender<()>) {
             .is_some_and(|at| at < SystemTime::now() + WARN_BEFORE);
         if ends_soon && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             warned = Some(Instant::now());
-            tracing::warn!("this node's certificate ends within 14 days; replace its files");
+            tracing::warn!("this node's certificate expires within 14 days; replace its files");
         }
         let pool = Arc::clone(&pool);
         let reloaded = tokio::task::spawn_blocking(move || {

@@ -12,4 +12,4 @@ pub(super) mod writer;
 use rivven_core_types::{RpcError, RpcResponse};
 
 /// The outcome of a call.
-pub(super) type Answer = Result<RpcResponse, RpcError>;
+pub(super) type CallResult = Result<RpcResponse, RpcError>;

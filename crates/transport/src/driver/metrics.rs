@@ -178,7 +178,7 @@ pub(super) fn certificates_reloaded(ok: bool) {
 }
 
 #[cfg(feature = "tls")]
-pub(super) fn certificate_ends(at: Option<std::time::SystemTime>) {
+pub(super) fn certificate_expires(at: Option<std::time::SystemTime>) {
     let since = at.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
     if let Some(since) = since {
         gauge!(CERT_EXPIRY).set(since.as_secs_f64());
@@ -224,7 +224,7 @@ pub(super) fn handshake_failed(reason: &'static str) {
     counter!(HANDSHAKE_FAILURES, "reason" => reason).increment(1);
 }
 
-pub(super) fn shaken_hands(direction: &'static str, carrier: &'static str, took: Duration) {
+pub(super) fn handshake_finished(direction: &'static str, carrier: &'static str, took: Duration) {
     histogram!(HANDSHAKE_SECONDS, "direction" => direction, "carrier" => carrier)
         .record(took.as_secs_f64());
 }
@@ -371,24 +371,24 @@ impl Served {
     }
 
     /// Records how long a request waited for its handler.
-    pub(super) fn begun(&self, waited: Duration) {
+    pub(super) fn started(&self, waited: Duration) {
         self.queued.record(waited.as_secs_f64());
     }
 
     /// Records how long a handler took.
-    pub(super) fn answered(&self, took: Duration) {
+    pub(super) fn finished(&self, took: Duration) {
         self.handled.record(took.as_secs_f64());
     }
 }
 
 /// One connection's cache of [`Served`] by kind. It needs no lock.
 #[derive(Debug)]
-pub(super) struct ServedHere {
+pub(super) struct ServedCache {
     lane: Lane,
     kinds: BTreeMap<u16, Arc<Served>>,
 }
 
-impl ServedHere {
+impl ServedCache {
     pub(super) const fn on(lane: Lane) -> Self {
         let kinds = BTreeMap::new();
         Self { lane, kinds }
@@ -425,9 +425,9 @@ pub(super) fn request_expired(kind: RpcKind) {
 }
 
 /// Counts the bytes of one direction of one connection.
-pub(super) struct Moved(Counter);
+pub(super) struct ByteCounter(Counter);
 
-impl Moved {
+impl ByteCounter {
     pub(super) fn new(direction: &'static str) -> Self {
         Self(counter!(BYTES, "direction" => direction))
     }
@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn user_kinds_are_counted_separately() {
-        let mut served = ServedHere::on(Lane::Rpc);
+        let mut served = ServedCache::on(Lane::Rpc);
         for kind in [RpcKind::user(1), RpcKind::user(2), RpcKind(1), RpcKind(2)] {
             served.of(kind);
         }

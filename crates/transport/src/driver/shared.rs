@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-use super::admission::Door;
+use super::admission::HandshakeLimiter;
 #[cfg(feature = "quic")]
 use super::link::quic::Quic;
 use super::lock;
@@ -91,7 +91,7 @@ pub(super) struct Shared {
     pub(super) phase: watch::Sender<Phase>,
     pub(super) unpooled: Semaphore,
     /// Counts the TCP and QUIC connections that have not finished the handshake.
-    pub(super) door: Door,
+    pub(super) handshakes: HandshakeLimiter,
     /// Permits for accepted TCP connections and QUIC streams.
     pub(super) accepted: Arc<Semaphore>,
     /// The remaining memory budget of the RPC and bulk lanes, in bytes.
@@ -132,7 +132,7 @@ impl Shared {
         };
         #[cfg(not(feature = "quic"))]
         let Carrier::Tcp = carrier;
-        let (alive, all_gone) = mpsc::channel(1);
+        let (alive, all_tasks_ended) = mpsc::channel(1);
         let shared = Arc::new(Self {
             runtimes,
             entropy,
@@ -142,7 +142,7 @@ impl Shared {
             quic,
             phase: watch::Sender::new(Phase::Running),
             unpooled: Semaphore::new(config.limits.max_unpooled_calls),
-            door: Door::default(),
+            handshakes: HandshakeLimiter::default(),
             accepted: Arc::new(Semaphore::new(config.limits.max_connections)),
             memory: Arc::new(Semaphore::new(config.limits.max_node_bytes)),
             control_memory: Arc::new(Semaphore::new(CONTROL_BYTES)),
@@ -152,7 +152,7 @@ impl Shared {
             alive: Mutex::new(Some(alive)),
             config,
         });
-        Ok((shared, all_gone))
+        Ok((shared, all_tasks_ended))
     }
 
     pub(super) const fn limits(&self) -> &TransportLimits {
@@ -221,7 +221,7 @@ impl Shared {
     }
 
     /// Updates the gauge of reserved memory.
-    pub(super) fn note_memory(&self) {
+    pub(super) fn update_memory_gauge(&self) {
         let left = self.memory.available_permits() + self.control_memory.available_permits();
         let all = self.limits().max_node_bytes + CONTROL_BYTES;
         super::metrics::memory_held(all.saturating_sub(left));
@@ -240,7 +240,7 @@ impl Shared {
         lock(&self.alive).clone()
     }
 
-    pub(super) fn no_new_tasks(&self) {
+    pub(super) fn forbid_new_tasks(&self) {
         lock(&self.alive).take();
     }
 
@@ -249,9 +249,9 @@ impl Shared {
     pub(super) fn backoff(&self, doublings: u32) -> Duration {
         let limits = self.limits();
         let factor = 1u32.checked_shl(doublings).unwrap_or(u32::MAX);
-        let most = limits.backoff_min.saturating_mul(factor);
-        let most = most.min(limits.backoff_max);
-        let micros = u64::try_from(most.as_micros()).unwrap_or(u64::MAX);
+        let max = limits.backoff_min.saturating_mul(factor);
+        let max = max.min(limits.backoff_max);
+        let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(Rng::new(self.entropy.next_u64()).below(micros.saturating_add(1)))
     }
 

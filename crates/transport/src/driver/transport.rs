@@ -44,14 +44,14 @@ struct Owner {
     pool: Arc<Pool>,
     listener: Mutex<Option<TcpListener>>,
     local: SocketAddr,
-    all_gone: tokio::sync::Mutex<mpsc::Receiver<()>>,
+    all_tasks_ended: tokio::sync::Mutex<mpsc::Receiver<()>>,
 }
 
 impl Drop for Owner {
     fn drop(&mut self) {
         let shared = self.pool.shared();
         shared.advance(Phase::Closed);
-        shared.no_new_tasks();
+        shared.forbid_new_tasks();
         self.pool.clear();
         shared.close_carrier();
     }
@@ -67,7 +67,7 @@ impl Transport {
     /// - [`TransportError::Limit`]: a limit is out of range.
     #[expect(
         clippy::unused_async,
-        reason = "binding over QUIC, or by name, has to wait; callers need not change then"
+        reason = "async like the other ways to bind, so that callers can switch between them"
     )]
     pub async fn bind(
         config: TransportConfig,
@@ -98,7 +98,7 @@ impl Transport {
     #[cfg(feature = "quic")]
     #[expect(
         clippy::unused_async,
-        reason = "an endpoint is made inside of a runtime"
+        reason = "a QUIC endpoint must be created inside a runtime"
     )]
     pub(crate) async fn over_quic(
         socket: std::net::UdpSocket,
@@ -122,7 +122,7 @@ impl Transport {
     #[cfg(feature = "quic")]
     #[expect(
         clippy::unused_async,
-        reason = "an endpoint is made inside of a runtime"
+        reason = "a QUIC endpoint must be created inside a runtime"
     )]
     pub async fn bind_beside_quic(
         config: TransportConfig,
@@ -141,7 +141,7 @@ impl Transport {
     }
 
     fn from_parts(
-        (shared, all_gone): (Arc<Shared>, mpsc::Receiver<()>),
+        (shared, all_tasks_ended): (Arc<Shared>, mpsc::Receiver<()>),
         listener: Option<TcpListener>,
         local: SocketAddr,
     ) -> Self {
@@ -150,7 +150,7 @@ impl Transport {
             pool: Arc::clone(&pool),
             listener: Mutex::new(listener),
             local,
-            all_gone: tokio::sync::Mutex::new(all_gone),
+            all_tasks_ended: tokio::sync::Mutex::new(all_tasks_ended),
         });
         Self {
             shared,
@@ -225,11 +225,11 @@ impl Transport {
     /// If the book already has `max_peers` entries, a new peer is not added, and calls to it fail
     /// with [`RpcError::UnknownPeer`].
     pub fn add_peer(&self, name: NodeName, address: Address) {
-        let most = self.shared.limits().max_peers;
-        if let Err(name) = self.pool.add(name, address, most)
+        let max = self.shared.limits().max_peers;
+        if let Err(name) = self.pool.add(name, address, max)
             && self.shared.may_warn("peers")
         {
-            tracing::warn!(peer = %name, most, "the address book is full");
+            tracing::warn!(peer = %name, max, "the address book is full");
         }
     }
 
@@ -291,13 +291,13 @@ impl Transport {
     ) -> BoxFuture<'static, Result<(PeerIdentity, RpcResponse), RpcError>> {
         let (shared, address) = (Arc::clone(&self.shared), address.clone());
         Box::pin(async move {
-            let (kind, lane, began) = (request.kind, request.lane, Instant::now());
+            let (kind, lane, started) = (request.kind, request.lane, Instant::now());
             let span = tracing::debug_span!(
                 "rpc.client", peer = %address, kind = kind.name(), lane = lane.name()
             );
             let calling = call_address(Arc::clone(&shared), address, request);
             let result = calling.instrument(span).await;
-            shared.calls.ended((kind, lane), &result, began.elapsed());
+            shared.calls.ended((kind, lane), &result, started.elapsed());
             result
         })
     }
@@ -308,16 +308,16 @@ impl Transport {
     /// outgoing requests in flight up to `drain_timeout` to finish, then closes every connection.
     pub async fn shutdown(&self) {
         self.shared.advance(Phase::Draining);
-        self.shared.no_new_tasks();
+        self.shared.forbid_new_tasks();
         self.pool.clear();
         lock(&self.owner.listener).take();
-        let mut all_gone = self.owner.all_gone.lock().await;
+        let mut all_tasks_ended = self.owner.all_tasks_ended.lock().await;
         let drain = self.shared.limits().drain_timeout;
-        if timeout(drain, all_gone.recv()).await.is_err() {
+        if timeout(drain, all_tasks_ended.recv()).await.is_err() {
             self.shared.advance(Phase::Closed);
             // Tasks end at their next await point. A task that never reaches one must not block the
             // shutdown.
-            let _ended = timeout(drain, all_gone.recv()).await.is_ok();
+            let _ended = timeout(drain, all_tasks_ended.recv()).await.is_ok();
         }
         self.shared.advance(Phase::Closed);
         self.shared.close_carrier();
@@ -341,16 +341,16 @@ impl PeerRpc for Transport {
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
         let (pool, peer) = (Arc::clone(&self.pool), peer.clone());
         Box::pin(async move {
-            let (kind, lane, began) = (request.kind, request.lane, Instant::now());
+            let (kind, lane, started) = (request.kind, request.lane, Instant::now());
             let span = tracing::debug_span!(
                 "rpc.client", peer = %peer, kind = kind.name(), lane = lane.name(),
                 correlation = tracing::field::Empty
             );
-            let calling = call(&pool, peer, request, began, &span);
+            let calling = call(&pool, peer, request, started, &span);
             let result = calling.instrument(span.clone()).await;
             pool.shared()
                 .calls
-                .ended((kind, lane), &result, began.elapsed());
+                .ended((kind, lane), &result, started.elapsed());
             result
         })
     }
@@ -360,20 +360,20 @@ async fn call(
     pool: &Arc<Pool>,
     peer: NodeName,
     request: RpcRequest,
-    began: Instant,
+    started: Instant,
     span: &Span,
 ) -> Result<RpcResponse, RpcError> {
     check_size(&request)?;
     let shared = pool.shared();
-    let deadline = began + request.deadline.min(LONGEST_WAIT);
+    let deadline = started + request.deadline.min(LONGEST_WAIT);
     #[cfg(feature = "quic")]
-    if super::client::early_data::may_go(shared, &request) {
+    if super::client::early_data::is_eligible(shared, &request) {
         // Boxed, so that this future's state does not enlarge every call.
         let early = Box::pin(super::client::early_data::call(
             pool, &peer, &request, deadline,
         ));
-        if let Some(answer) = early.await {
-            return answer;
+        if let Some(result) = early.await {
+            return result;
         }
     }
     let mut second_try = false;

@@ -21,7 +21,7 @@ pub const GROWTH_STEP_BYTES: usize = 256 * 1024;
 #[doc(hidden)]
 pub const PART_BYTES: usize = 64 * 1024;
 /// The usual minimum of free space in a receive buffer, so that one read takes many small frames.
-const READ_ROOM_BYTES: usize = 32 * 1024;
+const READ_BUFFER_BYTES: usize = 32 * 1024;
 /// Bodies up to this length are copied next to their header. A longer body gets its own slice in
 /// the vectored write.
 const COPY_BODY_BYTES: usize = 8 * 1024;
@@ -82,13 +82,13 @@ impl FrameDecoder {
             return Ok(None);
         };
         let (meta_len, body_len) = lengths_here(&header);
-        let seal_len = if header.sealed { SEAL_BYTES } else { 0 };
-        if buffer.len() < HEADER_BYTES + meta_len + body_len + seal_len {
+        let tag_len = if header.sealed { SEAL_BYTES } else { 0 };
+        if buffer.len() < HEADER_BYTES + meta_len + body_len + tag_len {
             return Ok(None);
         }
         buffer.advance(HEADER_BYTES);
-        let meta = cut(buffer, meta_len);
-        let body = cut(buffer, body_len);
+        let meta = take_bytes(buffer, meta_len);
+        let body = take_bytes(buffer, body_len);
         if let Some(seal) = &mut self.seal {
             let mut found = [0; SEAL_BYTES];
             buffer.copy_to_slice(&mut found);
@@ -100,7 +100,7 @@ impl FrameDecoder {
     /// How many bytes to reserve before the next read. The result is at most [`GROWTH_STEP_BYTES`],
     /// whatever length the header declares.
     pub fn room(&self, buffer: &BytesMut) -> usize {
-        let mut least = READ_ROOM_BYTES;
+        let mut least = READ_BUFFER_BYTES;
         let missing = match self.header(buffer) {
             Ok(Some(header)) => {
                 if header.frame_type == FrameType::Part {
@@ -141,7 +141,7 @@ impl FrameDecoder {
 
 /// Splits off the first `length` bytes of `buffer`. An empty result does not refer to the buffer,
 /// because every reference keeps its memory in use.
-fn cut(buffer: &mut BytesMut, length: usize) -> Bytes {
+fn take_bytes(buffer: &mut BytesMut, length: usize) -> Bytes {
     match length {
         0 => Bytes::new(),
         _ => buffer.split_to(length).freeze(),
@@ -253,8 +253,8 @@ impl FrameEncoder {
         header.sealed = self.seal.is_some();
         let head = header.encode();
         let seal = self.seal.as_mut().map(|seal| seal.seal(&head, meta, &body));
-        let seal_len = if seal.is_some() { SEAL_BYTES } else { 0 };
-        batch.pending += HEADER_BYTES + meta.len() + body.len() + seal_len;
+        let tag_len = if seal.is_some() { SEAL_BYTES } else { 0 };
+        batch.pending += HEADER_BYTES + meta.len() + body.len() + tag_len;
         batch.small.extend_from_slice(&head);
         batch.small.extend_from_slice(meta);
         batch.push_body(body);
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seal_is_neither_optional_nor_volunteered() {
+    fn a_missing_or_unexpected_tag_is_refused() {
         let unsealed = wire(&mut encoder(false), &[(Bytes::new(), Bytes::new())]);
         let sealed = wire(&mut encoder(true), &[(Bytes::new(), Bytes::new())]);
         let flags = |r| matches!(r, Err(FrameError::Flags(_)));
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replayed_dropped_or_reordered_frame_has_a_wrong_seal() {
+    fn a_replayed_dropped_or_reordered_frame_has_a_wrong_tag() {
         let mut e = encoder(true);
         let frame = [(Bytes::from_static(b"meta"), Bytes::from_static(b"body"))];
         let first = wire(&mut e, &frame);

@@ -13,12 +13,12 @@ pub const HEADER_BYTES: usize = 24;
 const MAGIC: u16 = 0x5256;
 
 /// Flag: an authentication tag follows the body.
-const FLAG_SEALED: u16 = 1;
+const FLAG_MAC: u16 = 1;
 /// Flag: the body follows in part frames. The header's body length is that of the whole body.
 const FLAG_IN_PARTS: u16 = 2;
 /// Flag: the body is compressed.
 const FLAG_COMPRESSED: u16 = 4;
-const KNOWN_FLAGS: u16 = FLAG_SEALED | FLAG_IN_PARTS | FLAG_COMPRESSED;
+const KNOWN_FLAGS: u16 = FLAG_MAC | FLAG_IN_PARTS | FLAG_COMPRESSED;
 
 /// The type of a frame. The type numbers are part of the wire protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,7 +130,7 @@ impl FrameHeader {
         bytes[3] = self.frame_type.number();
         bytes[4..6].copy_from_slice(&self.kind.to_be_bytes());
         let flag = |set: bool, flag: u16| if set { flag } else { 0 };
-        let flags = flag(self.sealed, FLAG_SEALED)
+        let flags = flag(self.sealed, FLAG_MAC)
             | flag(self.in_parts, FLAG_IN_PARTS)
             | flag(self.compressed, FLAG_COMPRESSED);
         bytes[6..8].copy_from_slice(&flags.to_be_bytes());
@@ -162,7 +162,7 @@ impl FrameHeader {
             version: bytes[2],
             frame_type,
             kind: u16_at(4),
-            sealed: flags & FLAG_SEALED != 0,
+            sealed: flags & FLAG_MAC != 0,
             in_parts: flags & FLAG_IN_PARTS != 0,
             compressed: flags & FLAG_COMPRESSED != 0,
             meta_len: u32_at(8),

@@ -112,7 +112,7 @@ mod tests {
     /// The expected tags come from OpenSSL: AES-256-GCM without plaintext, with the padded parts as
     /// associated data.
     #[test]
-    fn a_seal_is_the_tag_of_aes_256_gcm_over_the_padded_parts() {
+    fn the_tag_is_that_of_aes_256_gcm_over_the_padded_parts() {
         let mut key = [0; 32];
         key.iter_mut().zip(0..).for_each(|(byte, n)| *byte = n);
         let body: Vec<u8> = (0..200).collect();

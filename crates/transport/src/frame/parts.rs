@@ -45,15 +45,15 @@ impl<T> Assembler<T> {
     /// error the connection must be closed.
     pub fn begin(&mut self, frame: Frame, ticket: Option<T>) -> Result<(), FrameError> {
         if self.open.len() >= MAX_OPEN_BODIES {
-            return Err(FrameError::Parts("too many at once"));
+            return Err(FrameError::Parts("too many bodies in progress"));
         }
         let Frame { header, meta, .. } = frame;
         if self.position(header.correlation).is_some() {
-            return Err(FrameError::Parts("one was announced twice"));
+            return Err(FrameError::Parts("a body was announced twice"));
         }
         let missing = usize::try_from(header.body_len).unwrap_or(usize::MAX);
         if missing <= PART_BYTES {
-            return Err(FrameError::Parts("one is short enough for a single frame"));
+            return Err(FrameError::Parts("an announced body fits a single frame"));
         }
         self.open.push(Assembly {
             header,
@@ -68,13 +68,13 @@ impl<T> Assembler<T> {
     /// is being discarded. After an error the connection must be closed.
     pub fn part(&mut self, frame: &Frame) -> Result<Option<(Frame, T)>, FrameError> {
         let at = self.position(frame.header.correlation);
-        let at = at.ok_or(FrameError::Parts("one that was not announced"))?;
+        let at = at.ok_or(FrameError::Parts("a part has no announcement"))?;
         let Some(assembly) = self.open.get_mut(at) else {
             return Ok(None);
         };
         let length = frame.body.len();
         if length == 0 || !frame.meta.is_empty() || length > assembly.missing {
-            return Err(FrameError::Parts("one that does not fit its announcement"));
+            return Err(FrameError::Parts("a part does not fit its announcement"));
         }
         assembly.missing -= length;
         if let Some((body, _)) = &mut assembly.kept {

@@ -11,8 +11,8 @@ use super::messages::encode;
 use crate::error::HandshakeError;
 use crate::frame::FrameSeal;
 
-const SEAL_KEY_INITIATOR: &[u8] = b"rivven transport 1 seal initiator";
-const SEAL_KEY_RESPONDER: &[u8] = b"rivven transport 1 seal responder";
+const MAC_KEY_INITIATOR: &[u8] = b"rivven transport 1 seal initiator";
+const MAC_KEY_RESPONDER: &[u8] = b"rivven transport 1 seal responder";
 
 /// A running hash of the handshake messages so far, each prefixed with its length.
 #[derive(Debug, Clone, Default)]
@@ -73,8 +73,8 @@ impl SessionKeys {
     /// Derives the initiator's keys.
     pub(super) fn derive(secret: &[u8], transcript: &Transcript) -> Self {
         Self {
-            send: Zeroizing::new(prove(secret, SEAL_KEY_INITIATOR, transcript)),
-            receive: Zeroizing::new(prove(secret, SEAL_KEY_RESPONDER, transcript)),
+            send: Zeroizing::new(prove(secret, MAC_KEY_INITIATOR, transcript)),
+            receive: Zeroizing::new(prove(secret, MAC_KEY_RESPONDER, transcript)),
         }
     }
 

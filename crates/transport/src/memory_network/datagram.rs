@@ -43,7 +43,7 @@ impl MemoryDatagram {
             network.until_resumed(from).await;
             tokio::time::sleep(latency).await;
             network.until_resumed(to).await;
-            network.tell(from, to, MemoryEvent::Datagram(&payload));
+            network.notify(from, to, MemoryEvent::Datagram(&payload));
             let world = network.world();
             let target = world.hosts.get(&to).and_then(|h| h.datagrams.as_ref());
             if let Some(target) = target {

@@ -28,7 +28,7 @@ struct Callee {
     checks_name: bool,
 }
 
-type Answer = Result<(PeerIdentity, RpcResponse), RpcError>;
+type CallResult = Result<(PeerIdentity, RpcResponse), RpcError>;
 
 /// One process instance on a [`MemoryNetwork`]. It calls peers by name and serves their requests.
 ///
@@ -139,14 +139,14 @@ impl MemoryHost {
         }
     }
 
-    async fn deliver(self, callee: Callee, request: RpcRequest) -> Answer {
+    async fn deliver(self, callee: Callee, request: RpcRequest) -> CallResult {
         let waited = request.deadline;
         let deadline = Instant::now() + waited.min(LONGEST_WAIT);
         if self.network.is_alive(self.address, self.generation) {
-            let (answer, answered) = oneshot::channel();
-            let message = self.clone().carry(callee.clone(), request, answer);
+            let (respond, responded) = oneshot::channel();
+            let message = self.clone().carry(callee.clone(), request, respond);
             drop(tokio::spawn(message));
-            if let Ok(Ok(outcome)) = tokio::time::timeout_at(deadline, answered).await {
+            if let Ok(Ok(outcome)) = tokio::time::timeout_at(deadline, responded).await {
                 return outcome;
             }
         }
@@ -157,7 +157,12 @@ impl MemoryHost {
     }
 
     /// Delivers one request and its response. Sends nothing to the caller if either is lost.
-    async fn carry(self, callee: Callee, request: RpcRequest, answer: oneshot::Sender<Answer>) {
+    async fn carry(
+        self,
+        callee: Callee,
+        request: RpcRequest,
+        respond: oneshot::Sender<CallResult>,
+    ) {
         let (to, peer) = (callee.address, callee.name);
         let from = self.identity();
         let weather = {
@@ -167,7 +172,7 @@ impl MemoryHost {
         };
         let here = self.address;
         self.network.until_resumed(here).await;
-        self.network.tell(here, to, MemoryEvent::Sent(&request));
+        self.network.notify(here, to, MemoryEvent::Sent(&request));
         let (lost, stalled) = (weather.lost_requests, weather.stalled(request.kind));
         let Some(latency) = self.network.send(here, to, lost, stalled) else {
             return;
@@ -179,7 +184,7 @@ impl MemoryHost {
             .transmit((here, to, request.lane), bytes);
         tokio::time::sleep(latency + transfer).await;
         self.network.until_resumed(to).await;
-        if self.network.is_cut(here, to) {
+        if self.network.is_partitioned(here, to) {
             return;
         }
         let target = self.network.world().hosts.get(&to).and_then(|host| {
@@ -187,24 +192,26 @@ impl MemoryHost {
             Some((handler, identity, host.generation))
         });
         self.network
-            .tell(here, to, MemoryEvent::Delivered(&request));
+            .notify(here, to, MemoryEvent::Delivered(&request));
         let (Some(from), Some((handler, identity, generation))) = (from, target) else {
             let reason = "connection refused in the simulated network".to_owned();
-            drop(answer.send(Err(RpcError::Unreachable { peer, reason })));
+            drop(respond.send(Err(RpcError::Unreachable { peer, reason })));
             return;
         };
         if callee.checks_name && identity.name != peer {
-            drop(answer.send(Err(wrong_node(peer, identity.name))));
+            drop(respond.send(Err(wrong_node(peer, identity.name))));
             return;
         }
-        let patience = request.deadline;
+        let handler_deadline = request.deadline;
         let response =
             match handle_if_allowed(&*handler, || identity.cluster, &from, request.clone()) {
                 Reply::Now(response) => response,
-                Reply::Later(response) => match tokio::time::timeout(patience, response).await {
-                    Ok(response) => response,
-                    Err(_elapsed) => return,
-                },
+                Reply::Later(response) => {
+                    match tokio::time::timeout(handler_deadline, response).await {
+                        Ok(response) => response,
+                        Err(_elapsed) => return,
+                    }
+                }
             };
         self.network.until_resumed(to).await;
         // A killed host sends no response.
@@ -219,11 +226,11 @@ impl MemoryHost {
                 .transmit((to, here, request.lane), bytes);
             tokio::time::sleep(latency + transfer).await;
             self.network.until_resumed(here).await;
-            if !self.network.is_cut(to, here) {
+            if !self.network.is_partitioned(to, here) {
                 let event = MemoryEvent::Answered(&request, &response);
-                self.network.tell(here, to, event);
+                self.network.notify(here, to, event);
                 // The caller may have given up.
-                drop(answer.send(response.map(|response| (identity, response))));
+                drop(respond.send(response.map(|response| (identity, response))));
             }
         }
     }

@@ -60,9 +60,9 @@ impl std::fmt::Debug for Handler {
 }
 
 /// The initial handler, which fails every request with `UnknownKind`.
-struct Nobody;
+struct NoHandler;
 
-impl RpcHandler for Nobody {
+impl RpcHandler for NoHandler {
     fn handle(&self, _peer: &PeerIdentity, request: RpcRequest) -> Reply {
         let kind = request.kind;
         Reply::Now(Err(RpcError::UnknownKind { kind }))
@@ -105,7 +105,7 @@ impl QuicTransport {
         Ok(Self {
             transport,
             name,
-            handler: Handler(Arc::new(Mutex::new(Arc::new(Nobody)))),
+            handler: Handler(Arc::new(Mutex::new(Arc::new(NoHandler)))),
         })
     }
 

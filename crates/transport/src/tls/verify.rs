@@ -145,7 +145,7 @@ impl PeerVerifier {
     }
 
     /// Verifies a chain in the form that rustls passes. Clients and servers get the same checks.
-    fn judge(
+    fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -186,7 +186,7 @@ fn refused(reason: String) -> Error {
 fn certificate_error(error: &webpki::Error) -> Error {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "only what has an alert of its own; the rest is told as text"
+        reason = "only errors with a TLS alert of their own are listed; others are reported as text"
     )]
     let known = match error {
         webpki::Error::CertExpired { .. } => CertificateError::Expired,
@@ -205,7 +205,7 @@ fn certificate_error(error: &webpki::Error) -> Error {
     Error::InvalidCertificate(known)
 }
 
-const ONLY_TLS13: &str = "TLS 1.3 is the only version spoken here";
+const ONLY_TLS13: &str = "TLS 1.3 is the only supported version";
 
 impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
@@ -216,7 +216,7 @@ impl ServerCertVerifier for PeerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.judge(end_entity, intermediates, now)?;
+        self.verify_chain(end_entity, intermediates, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -256,7 +256,7 @@ impl ClientCertVerifier for PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.judge(end_entity, intermediates, now)?;
+        self.verify_chain(end_entity, intermediates, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -287,7 +287,7 @@ impl ClientCertVerifier for PeerVerifier {
 
 /// Checks that the certificate `issued` verifies against the CA certificate `authority`.
 pub(super) fn check_issued(authority: &str, issued: &str) -> Result<(), TransportError> {
-    let judge = || {
+    let verify_chain = || {
         let anchors = anchors(&certificates(authority.as_bytes())?)?;
         let chain = certificates(issued.as_bytes())?;
         let identity = CertificateIdentity::of(chain.first().ok_or("empty")?)?;
@@ -297,5 +297,7 @@ pub(super) fn check_issued(authority: &str, issued: &str) -> Result<(), Transpor
         verified
             .map_err(|e| format!("the CA's key and certificate do not fit for this cluster: {e}"))
     };
-    judge().map(drop).map_err(TransportError::Certificate)
+    verify_chain()
+        .map(drop)
+        .map_err(TransportError::Certificate)
 }

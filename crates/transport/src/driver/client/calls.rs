@@ -9,11 +9,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, onesho
 use tokio::time::{Instant, timeout_at};
 use tracing::{Instrument as _, Span};
 
-use super::responses::AnswerReader;
-use crate::driver::connection::Answer;
+use super::responses::ResponseReader;
+use crate::driver::connection::CallResult;
 use crate::driver::connection::compression::{is_compressed_first, outgoing_body};
-use crate::driver::connection::handshake::Shaken;
-use crate::driver::connection::reader::{FrameReader, Pulse};
+use crate::driver::connection::handshake::Handshaken;
+use crate::driver::connection::reader::{FrameReader, Liveness};
 use crate::driver::connection::writer::{Outgoing, write_loop};
 use crate::driver::lock;
 use crate::driver::metrics::{self, ConnectionGauge};
@@ -23,7 +23,7 @@ use crate::handshake::Established;
 
 /// The permits that a call needs: a pending-call slot, its bytes in the send queue, and a slot in
 /// the send queue.
-type Entry<'a> = (
+type Permits<'a> = (
     SemaphorePermit<'a>,
     OwnedSemaphorePermit,
     mpsc::Permit<'a, Outgoing>,
@@ -35,8 +35,8 @@ pub(crate) struct Pending {
     /// The next correlation id. `None` once the connection takes no new calls.
     pub(crate) next_id: Option<u32>,
     /// Whether either side retired the connection gracefully, as opposed to a failure.
-    pub(crate) in_order: bool,
-    pub(crate) calls: BTreeMap<u32, oneshot::Sender<Answer>>,
+    pub(crate) is_graceful: bool,
+    pub(crate) calls: BTreeMap<u32, oneshot::Sender<CallResult>>,
 }
 
 /// The client side of a connection. It closes when the last `Arc` to it is dropped.
@@ -61,19 +61,19 @@ struct PendingCall<'a> {
     connection: &'a Connection,
     id: u32,
     /// Whether the call may still be among the pending calls.
-    is_out: bool,
+    is_pending: bool,
 }
 
 impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        if !self.is_out {
+        if !self.is_pending {
             return;
         }
-        let given_up = lock(&self.connection.pending).calls.remove(&self.id);
-        if given_up.is_some() {
+        let abandoned = lock(&self.connection.pending).calls.remove(&self.id);
+        if abandoned.is_some() {
             // Best effort: without the cancellation, the peer drops the request at its deadline.
             let cancel = Outgoing::bare(FrameType::Cancel, self.id);
-            let _told = self.connection.queue.try_send(cancel).is_ok();
+            let _sent = self.connection.queue.try_send(cancel).is_ok();
         }
     }
 }
@@ -82,16 +82,16 @@ impl Connection {
     /// Starts the connection's task on the current runtime.
     pub(crate) fn start(
         shared: &Arc<Shared>,
-        shaken: Shaken,
+        handshaken: Handshaken,
         alive: mpsc::Sender<()>,
     ) -> Arc<Self> {
         let limits = shared.limits().clone();
-        let Shaken {
+        let Handshaken {
             link,
             established,
             buffer,
             ..
-        } = shaken;
+        } = handshaken;
         let Established {
             peer,
             lane,
@@ -105,7 +105,7 @@ impl Connection {
         let (queue, frames) = mpsc::channel(limits.send_queue_frames);
         let pending = Arc::new(Mutex::new(Pending {
             next_id: Some(1),
-            in_order: false,
+            is_graceful: false,
             calls: BTreeMap::new(),
         }));
         let connection = Arc::new(Self {
@@ -127,16 +127,16 @@ impl Connection {
         let running = async move {
             let _alive = alive;
             let _gauge = ConnectionGauge::new(lane, "out", link.carrier());
-            let pulse = Pulse::new();
+            let liveness = Liveness::new();
             let (read, write) = link.split();
             let encoder = FrameEncoder::new(version, max, send);
             let reader = FrameReader::new(read, FrameDecoder::new(version, max, receive), buffer);
-            let mut answers = AnswerReader::new(&shared, &peer.name, lane, &pending);
+            let mut responses = ResponseReader::new(&shared, &peer.name, lane, &pending);
             let (reason, ended) = tokio::select! {
-                end = write_loop(write, encoder, frames, lane, &pulse, limits.write_stall) => {
+                end = write_loop(write, encoder, frames, lane, &liveness, limits.write_stall) => {
                     end.map_or_else(|e| ("io", e.to_string()), |()| ("unused", String::new()))
                 }
-                end = answers.read(reader, &pulse, &queue) => end,
+                end = responses.read(reader, &liveness, &queue) => end,
                 () = shared.reached(Phase::Closed) => ("shutdown", String::new()),
             };
             metrics::disconnected("out", reason);
@@ -160,8 +160,8 @@ impl Connection {
     }
 
     /// Whether the connection was retired gracefully.
-    pub(crate) fn ended_in_order(&self) -> bool {
-        lock(&self.pending).in_order
+    pub(crate) fn ended_gracefully(&self) -> bool {
+        lock(&self.pending).is_graceful
     }
 
     pub(crate) fn age(&self) -> Duration {
@@ -173,7 +173,7 @@ impl Connection {
         RpcError::Overloaded { peer }
     }
 
-    fn gone(&self) -> RpcError {
+    fn closed_error(&self) -> RpcError {
         RpcError::Unreachable {
             peer: self.peer.name.clone(),
             reason: "the connection has just been closed".to_owned(),
@@ -181,7 +181,12 @@ impl Connection {
     }
 
     /// Makes one call, which fails at `deadline`. `Unreachable` means that nothing was sent.
-    pub(crate) async fn call(&self, request: RpcRequest, deadline: Instant, span: &Span) -> Answer {
+    pub(crate) async fn call(
+        &self,
+        request: RpcRequest,
+        deadline: Instant,
+        span: &Span,
+    ) -> CallResult {
         let _admitted = self.admitted.try_acquire().map_err(|_| self.overloaded())?;
         let (body, compressed) = if is_compressed_first(&request.body, self.compress) {
             // The blocking threads that compress may be busy. A timeout here means that nothing was
@@ -192,39 +197,39 @@ impl Connection {
             (request.body, false)
         };
         let length = request.meta.len() + body.len();
-        let share = u32::try_from(length).map_err(|_| self.overloaded())?;
-        let (_slot, share, place) = match self.enter_now(share) {
+        let length = u32::try_from(length).map_err(|_| self.overloaded())?;
+        let (_slot, byte_permit, queue_slot) = match self.try_permits(length) {
             // The waiting future is boxed, so that its state does not enlarge the calls that never
             // wait.
             Err(RpcError::Overloaded { .. }) if self.lane != Lane::Control => {
-                Box::pin(self.enter(share, deadline)).await?
+                Box::pin(self.wait_for_permits(length, deadline)).await?
             }
-            entered => entered?,
+            permits => permits?,
         };
-        let (answered, answer) = oneshot::channel();
-        let id = self.register(answered).ok_or_else(|| self.gone())?;
+        let (respond, response) = oneshot::channel();
+        let id = self.register(respond).ok_or_else(|| self.closed_error())?;
         span.record("correlation", id);
         let mut call = PendingCall {
             connection: self,
             id,
-            is_out: true,
+            is_pending: true,
         };
         let mut header = FrameHeader::new(0, FrameType::Request);
         header.kind = request.kind.0;
         header.correlation = id;
         header.compressed = compressed;
-        place.send(Outgoing {
+        queue_slot.send(Outgoing {
             header,
             meta: request.meta,
             body,
             deadline: Some(deadline),
-            share: Some(share),
+            byte_permit: Some(byte_permit),
         });
         let peer = || self.peer.name.clone();
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => {
-                call.is_out = false;
-                answer
+        match timeout_at(deadline, response).await {
+            Ok(Ok(response)) => {
+                call.is_pending = false;
+                response
             }
             Ok(Err(_)) => Err(RpcError::ConnectionLost { peer: peer() }),
             Err(_) => Err(RpcError::Timeout {
@@ -236,40 +241,44 @@ impl Connection {
 
     /// Takes the permits for a call if they are available now. Calls on the control lane use only
     /// this and never wait: a delayed Raft message is useless, because Raft sends a newer one.
-    fn enter_now(&self, share: u32) -> Result<Entry<'_>, RpcError> {
+    fn try_permits(&self, length: u32) -> Result<Permits<'_>, RpcError> {
         let slot = self.slots.try_acquire().map_err(|_| self.overloaded())?;
-        let share = Arc::clone(&self.bytes)
-            .try_acquire_many_owned(share)
+        let byte_permit = Arc::clone(&self.bytes)
+            .try_acquire_many_owned(length)
             .map_err(|_| self.overloaded())?;
         match self.queue.try_reserve() {
-            Ok(place) => Ok((slot, share, place)),
+            Ok(queue_slot) => Ok((slot, byte_permit, queue_slot)),
             Err(mpsc::error::TrySendError::Full(())) => Err(self.overloaded()),
-            Err(mpsc::error::TrySendError::Closed(())) => Err(self.gone()),
+            Err(mpsc::error::TrySendError::Closed(())) => Err(self.closed_error()),
         }
     }
 
     /// Waits for the permits for a call, until `deadline`.
-    async fn enter(&self, share: u32, deadline: Instant) -> Result<Entry<'_>, RpcError> {
+    async fn wait_for_permits(
+        &self,
+        length: u32,
+        deadline: Instant,
+    ) -> Result<Permits<'_>, RpcError> {
         let bytes = Arc::clone(&self.bytes);
-        let entry = async {
+        let permits = async {
             let slot = self.slots.acquire().await;
-            let share = bytes.acquire_many_owned(share).await;
-            (slot, share, self.queue.reserve().await)
+            let byte_permit = bytes.acquire_many_owned(length).await;
+            (slot, byte_permit, self.queue.reserve().await)
         };
-        match timeout_at(deadline, entry).await {
-            Ok((Ok(slot), Ok(share), Ok(place))) => Ok((slot, share, place)),
-            Ok(_) => Err(self.gone()),
+        match timeout_at(deadline, permits).await {
+            Ok((Ok(slot), Ok(byte_permit), Ok(queue_slot))) => Ok((slot, byte_permit, queue_slot)),
+            Ok(_) => Err(self.closed_error()),
             Err(_) => Err(self.overloaded()),
         }
     }
 
     /// Registers a call and returns its correlation id. Ids are never reused, so a late response
     /// cannot match another call. The connection is retired when they run out.
-    fn register(&self, answered: oneshot::Sender<Answer>) -> Option<u32> {
+    fn register(&self, respond: oneshot::Sender<CallResult>) -> Option<u32> {
         let mut pending = lock(&self.pending);
         let id = pending.next_id?;
         pending.next_id = id.checked_add(1);
-        pending.calls.insert(id, answered);
+        pending.calls.insert(id, respond);
         Some(id)
     }
 }

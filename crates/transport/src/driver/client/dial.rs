@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::calls::Connection;
-use crate::driver::connection::handshake::{Shaken, initiate, secure_outgoing};
+use crate::driver::connection::handshake::{Handshaken, initiate, secure_outgoing};
 use crate::driver::link::resolve::{first_success, resolve};
 use crate::driver::link::socket;
 #[cfg(feature = "quic")]
@@ -33,8 +33,8 @@ pub(crate) async fn dial(
         label,
         lane,
     };
-    let shaken = target.shake_hands(address).await?;
-    Ok(Connection::start(shared, shaken, alive))
+    let handshaken = target.connect_and_handshake(address).await?;
+    Ok(Connection::start(shared, handshaken, alive))
 }
 
 /// The peer and the lane to dial.
@@ -49,73 +49,74 @@ impl Target<'_> {
     /// Connects over the transport's protocol and runs the handshake. A transport with both TCP and
     /// QUIC prefers QUIC if the peer advertises it. A call by address stays on TCP, because one
     /// call does not justify a second dial.
-    async fn shake_hands(&self, address: &Address) -> Result<Shaken, RpcError> {
+    async fn connect_and_handshake(&self, address: &Address) -> Result<Handshaken, RpcError> {
         #[cfg(feature = "quic")]
         if let Some(quic) = &self.shared.quic {
             if quic.advertised.is_none() {
-                let shaken = self.over(Carried::Quic, address).await;
-                return shaken.map_err(|failed| failed.error);
+                let handshaken = self.over(Protocol::Quic, address).await;
+                return handshaken.map_err(|failed| failed.error);
             }
             if self.expected.is_some() {
-                return self.over_the_better(quic, address).await;
+                return self.prefer_quic(quic, address).await;
             }
         }
-        let shaken = self.over(Carried::Tcp, address).await;
-        shaken.map_err(|failed| failed.error)
+        let handshaken = self.over(Protocol::Tcp, address).await;
+        handshaken.map_err(|failed| failed.error)
     }
 
     #[cfg(feature = "quic")]
-    async fn over_the_better(&self, quic: &Quic, address: &Address) -> Result<Shaken, RpcError> {
+    async fn prefer_quic(&self, quic: &Quic, address: &Address) -> Result<Handshaken, RpcError> {
         // The QUIC address whose handshake timed out, with its error.
-        let mut silent = None;
-        if let Some(better) = quic.alternative(address) {
-            match self.over(Carried::Quic, &better).await {
-                Ok(shaken) => return Ok(shaken),
-                Err(failed) => silent = failed.silent.then_some((better, failed.error)),
+        let mut timed_out = None;
+        if let Some(quic_address) = quic.alternative(address) {
+            match self.over(Protocol::Quic, &quic_address).await {
+                Ok(handshaken) => return Ok(handshaken),
+                Err(failed) => timed_out = failed.timed_out.then_some((quic_address, failed.error)),
             }
         }
         // If QUIC failed, either the peer was down or UDP is blocked. A TCP connection tells the
         // two apart.
-        let shaken = self.over(Carried::Tcp, address).await;
-        let shaken = shaken.map_err(|failed| failed.error)?;
-        let Some(better) = shaken.established.quic.clone() else {
+        let handshaken = self.over(Protocol::Tcp, address).await;
+        let handshaken = handshaken.map_err(|failed| failed.error)?;
+        let Some(quic_address) = handshaken.established.quic.clone() else {
             // The peer does not offer QUIC. Forget its old address, or every dial would wait for it
             // to time out.
             quic.unlearn(address);
-            return Ok(shaken);
+            return Ok(handshaken);
         };
-        let most = self.shared.limits().max_peers;
-        if quic.learn(address, better.clone(), most) {
+        let max = self.shared.limits().max_peers;
+        if quic.learn(address, quic_address.clone(), max) {
             // After a timeout UDP is probably blocked, and a second attempt would only time out
             // again. After an explicit failure, such as a stateless reset from a restarted peer, it
             // can succeed.
-            let error = match silent {
-                Some((same, error)) if same == better => error,
-                _ => match self.over(Carried::Quic, &better).await {
-                    Ok(shaken) => return Ok(shaken),
+            let error = match timed_out {
+                Some((same, error)) if same == quic_address => error,
+                _ => match self.over(Protocol::Quic, &quic_address).await {
+                    Ok(handshaken) => return Ok(handshaken),
                     Err(failed) => failed.error,
                 },
             };
             quic.broken(address);
-            tracing::info!(peer = %self.label, "not over QUIC, using TCP for now: {error}");
+            tracing::info!(peer = %self.label, "QUIC failed; using TCP for now: {error}");
         }
-        Ok(shaken)
+        Ok(handshaken)
     }
 
     /// Tries every address of the host name until one leads to the expected peer.
-    async fn over(&self, carried: Carried, address: &Address) -> Result<Shaken, Failed> {
+    async fn over(&self, protocol: Protocol, address: &Address) -> Result<Handshaken, Failed> {
         let limit = self.shared.limits().connect_timeout;
         let remotes = match timeout(limit, resolve(address)).await {
             Ok(found) => found.map_err(|e| e.to_string()),
             Err(_) => Err(format!("the name was not resolved within {limit:?}")),
         };
-        let remotes = remotes.map_err(|reason| self.not_connected(carried, address, &reason))?;
+        let remotes = remotes.map_err(|reason| self.not_connected(protocol, address, &reason))?;
         let attempts = remotes
             .into_iter()
-            .map(|to| self.attempt(carried, address, to));
+            .map(|to| self.attempt(protocol, address, to));
         first_success(attempts.collect()).await.map_err(|failures| {
             let worst = failures.into_iter().max_by_key(Failed::weight);
-            worst.unwrap_or_else(|| self.not_connected(carried, address, "the name has no address"))
+            worst
+                .unwrap_or_else(|| self.not_connected(protocol, address, "the name has no address"))
         })
     }
 
@@ -126,21 +127,21 @@ impl Target<'_> {
         }
     }
 
-    fn not_connected(&self, carried: Carried, address: &Address, reason: &str) -> Failed {
-        metrics::connected(self.lane, carried.name(), "unreachable");
+    fn not_connected(&self, protocol: Protocol, address: &Address, reason: &str) -> Failed {
+        metrics::connected(self.lane, protocol.name(), "unreachable");
         Failed {
             error: self.unreachable(address, reason),
-            silent: false,
+            timed_out: false,
         }
     }
 
     /// Connects to `remote`, which is one resolved address of `address`, and runs the handshake.
     async fn attempt(
         &self,
-        carried: Carried,
+        protocol: Protocol,
         address: &Address,
         remote: SocketAddr,
-    ) -> Result<Shaken, Failed> {
+    ) -> Result<Handshaken, Failed> {
         let Self {
             shared,
             expected,
@@ -148,39 +149,44 @@ impl Target<'_> {
             lane,
         } = *self;
         let limits = shared.limits();
-        let began = Instant::now();
-        let way = match timeout(limits.connect_timeout, way(shared, carried, remote)).await {
-            Ok(way) => way.map_err(|e| e.to_string()),
+        let started = Instant::now();
+        let raw = match timeout(
+            limits.connect_timeout,
+            connect_raw(shared, protocol, remote),
+        )
+        .await
+        {
+            Ok(raw) => raw.map_err(|e| e.to_string()),
             Err(_) => Err(format!("no connection within {:?}", limits.connect_timeout)),
         };
-        let way = way.map_err(|reason| self.not_connected(carried, address, &reason))?;
-        let shaken = timeout(limits.handshake_timeout, async {
-            let secured = match way {
-                Way::Tcp(stream) => secure_outgoing(shared, stream).await?,
+        let raw = raw.map_err(|reason| self.not_connected(protocol, address, &reason))?;
+        let handshaken = timeout(limits.handshake_timeout, async {
+            let secured = match raw {
+                RawConnection::Tcp(stream) => secure_outgoing(shared, stream).await?,
                 #[cfg(feature = "quic")]
-                Way::Quic => open_quic(shared, remote, lane).await?,
+                RawConnection::Quic => open_quic(shared, remote, lane).await?,
             };
             initiate(shared, secured, expected, lane).await
         });
-        let error = match shaken.await.unwrap_or(Err(HandshakeError::Timeout)) {
-            Ok(shaken) => {
-                let carrier = shaken.link.carrier();
-                metrics::shaken_hands("out", carrier, began.elapsed());
+        let error = match handshaken.await.unwrap_or(Err(HandshakeError::Timeout)) {
+            Ok(handshaken) => {
+                let carrier = handshaken.link.carrier();
+                metrics::handshake_finished("out", carrier, started.elapsed());
                 metrics::connected(lane, carrier, "ok");
-                return Ok(shaken);
+                return Ok(handshaken);
             }
             Err(error) => error,
         };
         #[cfg(feature = "quic")]
-        if carried == Carried::Quic
+        if protocol == Protocol::Quic
             && error == HandshakeError::Timeout
             && let Some(quic) = &shared.quic
         {
             quic.forget(remote);
         }
-        metrics::connected(lane, carried.name(), error.name());
+        metrics::connected(lane, protocol.name(), error.name());
         shared.handshake_failed("dialled", &format!("{label} at {remote}"), &error);
-        let silent = error == HandshakeError::Timeout;
+        let timed_out = error == HandshakeError::Timeout;
         let error = match error {
             HandshakeError::Refused(reason) => RpcError::Handshake {
                 peer: label.clone(),
@@ -192,7 +198,7 @@ impl Target<'_> {
             | HandshakeError::Io(_)
             | HandshakeError::Timeout) => self.unreachable(address, &other.to_string()),
         };
-        Err(Failed { error, silent })
+        Err(Failed { error, timed_out })
     }
 }
 
@@ -200,7 +206,7 @@ impl Target<'_> {
 struct Failed {
     error: RpcError,
     /// Whether the handshake timed out.
-    silent: bool,
+    timed_out: bool,
 }
 
 impl Failed {
@@ -209,20 +215,20 @@ impl Failed {
     const fn weight(&self) -> (bool, bool) {
         (
             matches!(self.error, RpcError::Handshake { .. }),
-            self.silent,
+            self.timed_out,
         )
     }
 }
 
 /// The protocol to connect with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Carried {
+enum Protocol {
     Tcp,
     #[cfg(feature = "quic")]
     Quic,
 }
 
-impl Carried {
+impl Protocol {
     /// The metric label. A failed TCP attempt counts as `tcp` whether or not it would have used
     /// TLS.
     const fn name(self) -> &'static str {
@@ -235,21 +241,25 @@ impl Carried {
 }
 
 /// A connection to a peer before TLS is established.
-enum Way {
+enum RawConnection {
     Tcp(TcpStream),
     #[cfg(feature = "quic")]
     Quic,
 }
 
-async fn way(shared: &Shared, carried: Carried, remote: SocketAddr) -> std::io::Result<Way> {
-    match carried {
-        Carried::Tcp => {
+async fn connect_raw(
+    shared: &Shared,
+    protocol: Protocol,
+    remote: SocketAddr,
+) -> std::io::Result<RawConnection> {
+    match protocol {
+        Protocol::Tcp => {
             let stream = TcpStream::connect(remote).await?;
             socket::configure(&stream, shared.limits().write_stall)?;
-            Ok(Way::Tcp(stream))
+            Ok(RawConnection::Tcp(stream))
         }
         #[cfg(feature = "quic")]
-        Carried::Quic => Ok(Way::Quic),
+        Protocol::Quic => Ok(RawConnection::Quic),
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::pool::Pool;
-use crate::driver::connection::Answer;
+use crate::driver::connection::CallResult;
 use crate::driver::connection::early_data::{CORRELATION, FRAME_BYTES, write};
 use crate::driver::connection::handshake::handshake_frame;
 use crate::driver::connection::reader::FrameReader;
@@ -26,7 +26,7 @@ use crate::handshake::{MAX_VERSION, early_claim};
 const REQUEST_BYTES: usize = 8 * 1024;
 
 /// Whether the settings and the request's kind and size allow sending it as early data.
-pub(crate) fn may_go(shared: &Shared, request: &RpcRequest) -> bool {
+pub(crate) fn is_eligible(shared: &Shared, request: &RpcRequest) -> bool {
     let is_on = shared.quic.as_ref().is_some_and(|q| q.config.early_data);
     let length = request.meta.len() + request.body.len();
     is_on && request.kind.is_idempotent() && length <= REQUEST_BYTES
@@ -39,7 +39,7 @@ pub(crate) async fn call(
     peer: &NodeName,
     request: &RpcRequest,
     deadline: Instant,
-) -> Option<Answer> {
+) -> Option<CallResult> {
     let shared = pool.shared();
     let quic = shared.quic.as_ref()?;
     if shared.phase_now() != Phase::Running {
@@ -50,18 +50,18 @@ pub(crate) async fn call(
         None => address,
         Some(_) => quic.alternative(&address)?,
     };
-    let patience = deadline.min(Instant::now() + shared.limits().connect_timeout);
-    let asked = async {
+    let give_up_at = deadline.min(Instant::now() + shared.limits().connect_timeout);
+    let attempt = async {
         let remote = known_address(shared, quic, &address, peer).await?;
-        let (connection, settling) = begin(shared, quic, remote, peer)?;
+        let (connection, pending) = begin(shared, quic, remote, peer)?;
         let lane = request.lane;
-        tokio::spawn(settling.follow(Arc::clone(pool), peer.clone(), lane, deadline));
+        tokio::spawn(pending.open_lane(Arc::clone(pool), peer.clone(), lane, deadline));
         let connection = connection?;
-        ask(shared, &connection, peer, request, deadline).await
+        send_request(shared, &connection, peer, request, deadline).await
     };
-    match timeout_at(patience, asked).await {
-        Ok(answer) => answer,
-        Err(_) if patience < deadline => None,
+    match timeout_at(give_up_at, attempt).await {
+        Ok(result) => result,
+        Err(_) if give_up_at < deadline => None,
         Err(_) => Some(Err(RpcError::Timeout {
             peer: peer.clone(),
             waited: request.deadline,
@@ -79,22 +79,22 @@ async fn known_address(
 ) -> Option<SocketAddr> {
     let mut remotes = resolve(address).await.ok()?;
     let tls = shared.tls.as_ref()?.current();
-    remotes.retain(|remote| quic.acquaintances.trusts(&tls, *remote, peer));
+    remotes.retain(|remote| quic.sessions.trusts(&tls, *remote, peer));
     remotes.pop().filter(|_| remotes.is_empty())
 }
 
 /// A connection whose handshake is in progress, and the locked pool entry that will hold it.
-struct Settling {
-    shelf: OwnedMutexGuard<std::sync::Weak<Connection>>,
-    way: Way,
+struct PendingConnection {
+    pool_entry: OwnedMutexGuard<std::sync::Weak<Connection>>,
+    handshake: Handshake,
     alive: mpsc::Sender<()>,
 }
 
-enum Way {
+enum Handshake {
     /// The session was resumed, so a request can be sent before the handshake ends.
     Early(Arc<Connection>, ZeroRttAccepted),
     /// There was no session to resume.
-    Late(Connecting),
+    Full(Connecting),
 }
 
 /// Dials a known node if there is no connection to it. Also returns the connection if it can carry
@@ -104,41 +104,48 @@ fn begin(
     quic: &Quic,
     remote: SocketAddr,
     expected: &NodeName,
-) -> Option<(Option<Arc<Connection>>, Settling)> {
+) -> Option<(Option<Arc<Connection>>, PendingConnection)> {
     let tls = shared.tls.as_ref()?.current();
-    if !quic.acquaintances.trusts(&tls, remote, expected) {
+    if !quic.sessions.trusts(&tls, remote, expected) {
         return None;
     }
     let alive = shared.alive()?;
     // If another task is dialling this address, leave the connection to it.
-    let shelf = quic.shelf(remote).try_lock_owned().ok()?;
-    if live(&shelf).is_some() {
+    let pool_entry = quic.pool_entry(remote).try_lock_owned().ok()?;
+    if live(&pool_entry).is_some() {
         return None;
     }
-    let (early, way) = match quic.connecting(&tls, remote).ok()?.into_0rtt() {
+    let (early, handshake) = match quic.connecting(&tls, remote).ok()?.into_0rtt() {
         Ok((connection, accepted)) => {
             let connection = Arc::new(connection);
             (
                 Some(Arc::clone(&connection)),
-                Way::Early(connection, accepted),
+                Handshake::Early(connection, accepted),
             )
         }
-        Err(connecting) => (None, Way::Late(connecting)),
+        Err(connecting) => (None, Handshake::Full(connecting)),
     };
-    Some((early, Settling { shelf, way, alive }))
+    Some((
+        early,
+        PendingConnection {
+            pool_entry,
+            handshake,
+            alive,
+        },
+    ))
 }
 
-impl Settling {
+impl PendingConnection {
     /// Waits for the handshake to finish, then opens the lane for later calls.
-    async fn follow(self, pool: Arc<Pool>, peer: NodeName, lane: Lane, deadline: Instant) {
+    async fn open_lane(self, pool: Arc<Pool>, peer: NodeName, lane: Lane, deadline: Instant) {
         let Self {
-            mut shelf,
-            way,
+            mut pool_entry,
+            handshake,
             alive,
         } = self;
-        let settled = timeout(pool.shared().limits().connect_timeout, async {
-            match way {
-                Way::Early(connection, accepted) => {
+        let established = timeout(pool.shared().limits().connect_timeout, async {
+            match handshake {
+                Handshake::Early(connection, accepted) => {
                     metrics::early_data(if accepted.await {
                         EarlyData::Accepted
                     } else {
@@ -146,30 +153,30 @@ impl Settling {
                     });
                     Some(connection)
                 }
-                Way::Late(connecting) => Some(Arc::new(connecting.await.ok()?)),
+                Handshake::Full(connecting) => Some(Arc::new(connecting.await.ok()?)),
             }
         });
-        let Ok(Some(settled)) = settled.await else {
+        let Ok(Some(established)) = established.await else {
             return;
         };
-        *shelf = Arc::downgrade(&settled);
-        drop(shelf);
+        *pool_entry = Arc::downgrade(&established);
+        drop(pool_entry);
         // Later callers see the result of this dial. Waiting here keeps the connection alive until
         // the lane holds it.
         let _opened = pool.connection(&peer, lane, deadline).await.is_ok();
-        drop((settled, alive));
+        drop((established, alive));
     }
 }
 
 /// Sends this node's identity and one request, and reads the response. Returns `None` if there was
 /// no response or the peer asks for a normal call.
-async fn ask(
+async fn send_request(
     shared: &Shared,
     connection: &Connection,
     peer: &NodeName,
     request: &RpcRequest,
     deadline: Instant,
-) -> Option<Answer> {
+) -> Option<CallResult> {
     let (mut send, receive) = connection.open_bi().await.ok()?;
     let claim = early_claim(&shared.identity(), peer, request.lane).ok()?;
     let mut batch = WriteBatch::default();

@@ -16,7 +16,7 @@ use crate::driver::shared::Shared;
 
 /// A connection that breaks sooner than this counts as a failed attempt. This prevents a tight
 /// redial loop against a peer that accepts and immediately closes.
-const SHORT_LIFE: Duration = Duration::from_secs(1);
+const MIN_HEALTHY_AGE: Duration = Duration::from_secs(1);
 
 type Dialled = Option<Result<Arc<Connection>, RpcError>>;
 
@@ -87,16 +87,11 @@ impl Pool {
 
     /// Adds a peer or changes its address. Returns the name as an error if the book is full. Calls
     /// in flight finish on their connections to the old address.
-    pub(crate) fn add(
-        &self,
-        name: NodeName,
-        address: Address,
-        most: usize,
-    ) -> Result<(), NodeName> {
+    pub(crate) fn add(&self, name: NodeName, address: Address, max: usize) -> Result<(), NodeName> {
         let mut peers = lock(&self.peers);
         match peers.get(&name) {
             Some(peer) if peer.address == address => Ok(()),
-            None if peers.len() >= most => Err(name),
+            None if peers.len() >= max => Err(name),
             Some(_) | None => {
                 peers.insert(name, Peer::new(address));
                 Ok(())
@@ -141,13 +136,13 @@ impl Pool {
     #[cfg(feature = "quic")]
     pub(crate) fn idle_address(&self, name: &NodeName, lane: Lane) -> Option<Address> {
         let (address, slot) = self.find(name, lane)?;
-        let rests = match &lock(&slot).state {
+        let is_idle = match &lock(&slot).state {
             SlotState::Idle => true,
             SlotState::Ready(connection) => !connection.usable(),
             SlotState::Backoff { until, .. } => Instant::now() >= *until,
             SlotState::Dialling(_) => false,
         };
-        rests.then_some(address)
+        is_idle.then_some(address)
     }
 
     /// The pooled connection to `name`, if it is open and usable.
@@ -173,7 +168,7 @@ impl Pool {
             return Err(RpcError::UnknownPeer { peer: name.clone() });
         };
         let mut dialled = match poll_slot(&self.shared, name, &address, lane, &slot) {
-            Poll::Settled(result) => return result,
+            Poll::Ready(result) => return result,
             Poll::Wait(dialled) => dialled,
         };
         let unreachable = |reason: &str| RpcError::Unreachable {
@@ -191,7 +186,7 @@ impl Pool {
 }
 
 enum Poll {
-    Settled(Result<Arc<Connection>, RpcError>),
+    Ready(Result<Arc<Connection>, RpcError>),
     Wait(watch::Receiver<Dialled>),
 }
 
@@ -206,9 +201,9 @@ fn poll_slot(
     let slot = &mut *slot;
     if let SlotState::Ready(connection) = &slot.state {
         if connection.usable() {
-            return Poll::Settled(Ok(Arc::clone(connection)));
+            return Poll::Ready(Ok(Arc::clone(connection)));
         }
-        if connection.age() < SHORT_LIFE && !connection.ended_in_order() {
+        if connection.age() < MIN_HEALTHY_AGE && !connection.ended_gracefully() {
             let error = RpcError::Unreachable {
                 peer: name.clone(),
                 reason: format!("{address}: the last connection closed at once"),
@@ -221,7 +216,7 @@ fn poll_slot(
     }
     match &slot.state {
         SlotState::Backoff { until, error } if Instant::now() < *until => {
-            return Poll::Settled(Err(error.clone()));
+            return Poll::Ready(Err(error.clone()));
         }
         // The channel closes without a result only if the dialling task was dropped.
         SlotState::Dialling(dialled) if dialled.has_changed().is_ok() => {
@@ -232,20 +227,20 @@ fn poll_slot(
         | SlotState::Dialling(_)
         | SlotState::Ready(_) => {}
     }
-    let (tell, dialled) = watch::channel(None);
+    let (publish, dialled) = watch::channel(None);
     slot.state = SlotState::Dialling(dialled.clone());
     let (shared, name, address) = (Arc::clone(shared), name.clone(), address.clone());
-    let settled = Arc::clone(shared_slot);
+    let dialled_slot = Arc::clone(shared_slot);
     let runtime = shared.runtime(lane).clone();
     runtime.spawn(async move {
         let result = dial(&shared, &address, Some(&name), &name, lane).await;
-        let mut slot = lock(&settled);
+        let mut slot = lock(&dialled_slot);
         match &result {
             Ok(connection) => slot.state = SlotState::Ready(Arc::clone(connection)),
             Err(error) => slot.fail(&shared, error.clone()),
         }
         drop(slot);
-        tell.send_replace(Some(result));
+        publish.send_replace(Some(result));
     });
     Poll::Wait(dialled)
 }

@@ -10,10 +10,10 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::calls::Pending;
-use crate::driver::connection::Answer;
+use crate::driver::connection::CallResult;
 use crate::driver::connection::compression::{Received, received_body};
-use crate::driver::connection::memory::{Held, Memory};
-use crate::driver::connection::reader::{FRAMES_IN_A_ROW, FrameReader, Pulse, ReadError};
+use crate::driver::connection::memory::{Memory, Reservation};
+use crate::driver::connection::reader::{FrameReader, Liveness, MAX_CONSECUTIVE_FRAMES, ReadError};
 use crate::driver::connection::writer::Outgoing;
 use crate::driver::link::stream::ReadSide;
 use crate::driver::lock;
@@ -27,20 +27,20 @@ use crate::frame::{Assembler, Frame, FrameType, lane_limit};
 type Ended = (&'static str, String);
 
 /// Delivers responses to their callers.
-pub(super) struct AnswerReader<'a> {
+pub(super) struct ResponseReader<'a> {
     shared: Arc<Shared>,
     peer: &'a NodeName,
     lane: Lane,
     pending: &'a Mutex<Pending>,
     memory: Memory,
-    bodies: Assembler<Held>,
+    bodies: Assembler<Reservation>,
     /// When the connection stops taking new calls.
     retire_at: Instant,
     /// The next correlation id when activity was last seen, and the time of that check.
     used: (Option<u32>, Instant),
 }
 
-impl<'a> AnswerReader<'a> {
+impl<'a> ResponseReader<'a> {
     pub(super) fn new(
         shared: &Arc<Shared>,
         peer: &'a NodeName,
@@ -68,7 +68,7 @@ impl<'a> AnswerReader<'a> {
     pub(super) async fn read(
         &mut self,
         mut reader: FrameReader<ReadSide>,
-        pulse: &Pulse,
+        liveness: &Liveness,
         queue: &mpsc::WeakSender<Outgoing>,
     ) -> Ended {
         let limits = self.shared.limits().clone();
@@ -77,30 +77,30 @@ impl<'a> AnswerReader<'a> {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_ping = Instant::now();
         let mut load = metrics::Load::of(self.peer.as_str(), self.lane);
-        let mut in_a_row = 0;
+        let mut consecutive_frames = 0;
         loop {
-            let come = if in_a_row >= FRAMES_IN_A_ROW {
-                in_a_row = 0;
+            let buffered = if consecutive_frames >= MAX_CONSECUTIVE_FRAMES {
+                consecutive_frames = 0;
                 yield_now().await;
                 Ok(None)
             } else {
                 reader.buffered()
             };
-            in_a_row += 1;
-            let frame = match come {
+            consecutive_frames += 1;
+            let frame = match buffered {
                 Ok(Some(frame)) => Ok(frame),
                 Err(e) => Err(ReadError::Frame(e)),
                 Ok(None) => tokio::select! {
-                    frame = reader.next(Some(pulse)) => frame,
+                    frame = reader.next(Some(liveness)) => frame,
                     _ = ticker.tick() => {
-                        if pulse.unanswered_for() > limits.dead_after - limits.ping_interval {
-                            return ("silent", "no sign of life".to_owned());
+                        if liveness.ping_pending_for() > limits.dead_after - limits.ping_interval {
+                            return ("silent", "no response to a ping".to_owned());
                         }
-                        if let Some(took) = pulse.take_round_trip() {
+                        if let Some(took) = liveness.take_round_trip() {
                             metrics::round_trip(self.peer.as_str(), took);
                         }
                         let due = last_ping.elapsed() >= limits.ping_interval;
-                        if due && pulse.unanswered_for().is_zero() {
+                        if due && liveness.ping_pending_for().is_zero() {
                             last_ping = Instant::now();
                             // With a full queue no ping is needed: either the peer responds to the
                             // queued frames or the writer detects a stall.
@@ -114,8 +114,8 @@ impl<'a> AnswerReader<'a> {
                             .upgrade()
                             .map_or(0, |queue| queue.max_capacity() - queue.capacity());
                         load.is(lock(self.pending).calls.len(), queued);
-                        self.shared.note_memory();
-                        reader.rest();
+                        self.shared.update_memory_gauge();
+                        reader.shrink_if_idle();
                         if let Some(ended) = self.retire() {
                             return ended;
                         }
@@ -123,13 +123,13 @@ impl<'a> AnswerReader<'a> {
                     }
                 },
             };
-            let taken = match frame {
-                Ok(frame) => self.take(frame, pulse).await,
+            let handled = match frame {
+                Ok(frame) => self.handle_frame(frame, liveness).await,
                 Err(ReadError::Closed) => return ("closed", String::new()),
                 Err(ReadError::Io(e)) => return ("io", e.to_string()),
                 Err(ReadError::Frame(e)) => Err(e),
             };
-            match taken {
+            match handled {
                 Ok(None) => {}
                 Ok(Some(ended)) => return ended,
                 Err(error) => {
@@ -160,18 +160,22 @@ impl<'a> AnswerReader<'a> {
         if idle || now >= self.retire_at {
             // Later callers find the connection unusable and dial a new one.
             pending.next_id = None;
-            pending.in_order = true;
+            pending.is_graceful = true;
         }
         (pending.next_id.is_none() && pending.calls.is_empty())
             .then(|| ("retired", if idle { "idle" } else { "old" }.to_owned()))
     }
 
-    async fn take(&mut self, frame: Frame, pulse: &Pulse) -> Result<Option<Ended>, FrameError> {
+    async fn handle_frame(
+        &mut self,
+        frame: Frame,
+        liveness: &Liveness,
+    ) -> Result<Option<Ended>, FrameError> {
         let id = frame.header.correlation;
         match frame.header.frame_type {
             FrameType::Pong => return Ok(None),
             FrameType::Response if frame.header.in_parts => {
-                self.announced(frame, pulse).await?;
+                self.announced(frame, liveness).await?;
                 return Ok(None);
             }
             FrameType::Response if frame.header.compressed => {
@@ -182,14 +186,14 @@ impl<'a> AnswerReader<'a> {
                 return Ok(self.deliver(id, Ok(RpcResponse { meta, body })));
             }
             FrameType::Part => {
-                if let Some((frame, held)) = self.bodies.part(&frame)? {
-                    Box::pin(self.respond(frame, Some(held))).await?;
+                if let Some((frame, reservation)) = self.bodies.part(&frame)? {
+                    Box::pin(self.respond(frame, Some(reservation))).await?;
                 }
             }
             FrameType::Failure => {
                 return Ok(self.deliver(id, Err(decode_answer(self.peer, &frame.meta))));
             }
-            FrameType::GoAway => self.went_away(id),
+            FrameType::GoAway => self.handle_go_away(id),
             other @ (FrameType::Handshake
             | FrameType::Request
             | FrameType::Cancel
@@ -201,29 +205,33 @@ impl<'a> AnswerReader<'a> {
     }
 
     /// Reserves memory for a response whose body follows in parts.
-    async fn announced(&mut self, frame: Frame, pulse: &Pulse) -> Result<(), FrameError> {
+    async fn announced(&mut self, frame: Frame, liveness: &Liveness) -> Result<(), FrameError> {
         let id = frame.header.correlation;
         let awaited = lock(self.pending).calls.contains_key(&id);
-        let mut held = None;
+        let mut reservation = None;
         if awaited {
             let length = usize::try_from(frame.header.body_len).unwrap_or(usize::MAX);
-            held = self.memory.for_body(length, self.bodies.is_empty()).await;
+            reservation = self.memory.for_body(length, self.bodies.is_empty()).await;
             // Time in which this task did not read must not count as silence of the peer.
-            pulse.heard();
-            if held.is_none() {
+            liveness.record_activity();
+            if reservation.is_none() {
                 self.no_memory(id);
             }
         }
-        self.bodies.begin(frame, held)
+        self.bodies.begin(frame, reservation)
     }
 
-    async fn respond(&self, frame: Frame, held: Option<Held>) -> Result<(), FrameError> {
+    async fn respond(
+        &self,
+        frame: Frame,
+        reservation: Option<Reservation>,
+    ) -> Result<(), FrameError> {
         let id = frame.header.correlation;
         match received_body(frame, &self.memory, lane_limit(self.lane)).await? {
-            Received::Plain(frame, more) => {
+            Received::Plain(frame, extra) => {
                 let (meta, body) = (frame.meta, frame.body);
                 self.deliver(id, Ok(RpcResponse { meta, body }));
-                drop((held, more));
+                drop((reservation, extra));
             }
             Received::NoMemory(_) => self.no_memory(id),
         }
@@ -234,19 +242,19 @@ impl<'a> AnswerReader<'a> {
     fn no_memory(&self, id: u32) {
         let failed = RpcError::AnswerFailed {
             peer: self.peer.clone(),
-            reason: "there is no memory left for its answer".to_owned(),
+            reason: "there is no memory left for its response".to_owned(),
         };
         self.deliver(id, Err(failed));
     }
 
     /// Delivers a response to its caller. Returns the reason to close if this was the last call of
     /// a retired connection.
-    fn deliver(&self, id: u32, answer: Answer) -> Option<Ended> {
+    fn deliver(&self, id: u32, result: CallResult) -> Option<Ended> {
         let mut pending = lock(self.pending);
         let caller = pending.calls.remove(&id);
         let done = done(&pending);
         drop(pending);
-        let delivered = caller.is_some_and(|caller| caller.send(answer).is_ok());
+        let delivered = caller.is_some_and(|caller| caller.send(result).is_ok());
         if !delivered {
             metrics::late_response();
         }
@@ -255,17 +263,17 @@ impl<'a> AnswerReader<'a> {
 
     /// Handles GOAWAY: the peer takes no more calls on this connection, and has not run those after
     /// `last`.
-    fn went_away(&self, last: u32) {
+    fn handle_go_away(&self, last: u32) {
         let mut pending = lock(self.pending);
         pending.next_id = None;
-        pending.in_order = true;
+        pending.is_graceful = true;
         let not_run = match last.checked_add(1) {
             Some(first) => pending.calls.split_off(&first),
             None => return,
         };
         drop(pending);
         for caller in not_run.into_values() {
-            let _told = caller.send(Err(RpcError::Unreachable {
+            let _sent = caller.send(Err(RpcError::Unreachable {
                 peer: self.peer.clone(),
                 reason: "it is shutting down and has not run the call".to_owned(),
             }));
@@ -276,5 +284,5 @@ impl<'a> AnswerReader<'a> {
 /// Returns the reason to close if the connection is retired and has no pending calls.
 fn done(pending: &Pending) -> Option<Ended> {
     (pending.next_id.is_none() && pending.calls.is_empty())
-        .then(|| ("retired", "the peer goes away".to_owned()))
+        .then(|| ("retired", "the peer sent GOAWAY".to_owned()))
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rivven_core_types::Lane;
 
-use super::memory::{Held, Memory};
+use super::memory::{Memory, Reservation};
 use crate::compression::{declared_length, decompress};
 use crate::config::Compression;
 use crate::driver::shared::Shared;
@@ -13,7 +13,7 @@ use crate::handshake::Abilities;
 
 /// Bodies above this size are compressed and decompressed on a blocking thread, because that takes
 /// about a millisecond.
-const OFF_THE_REACTOR_BYTES: usize = 256 * 1024;
+const MAX_INLINE_BYTES: usize = 256 * 1024;
 
 impl Shared {
     /// Whether bodies on this lane are compressed for a peer.
@@ -38,14 +38,14 @@ pub(crate) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) 
     #[cfg(feature = "compression")]
     if compress && body.len() >= crate::compression::COMPRESS_FROM_BYTES {
         let plain = body.clone();
-        let short = if body.len() > OFF_THE_REACTOR_BYTES {
+        let compressed = if body.len() > MAX_INLINE_BYTES {
             let compressing =
                 tokio::task::spawn_blocking(move || crate::compression::compress(&plain));
             compressing.await.unwrap_or_default()
         } else {
             crate::compression::compress(&plain)
         };
-        return short.map_or((body, false), |short| (short, true));
+        return compressed.map_or((body, false), |compressed| (compressed, true));
     }
     #[cfg(not(feature = "compression"))]
     let _never = compress;
@@ -55,7 +55,7 @@ pub(crate) async fn outgoing_body(body: Bytes, compress: bool) -> (Bytes, bool) 
 /// The result of decompressing a received body.
 pub(crate) enum Received {
     /// The frame with its uncompressed body, and any additional memory reserved for it.
-    Plain(Frame, Option<Held>),
+    Plain(Frame, Option<Reservation>),
     /// There is no memory for the uncompressed body.
     NoMemory(Frame),
 }
@@ -70,7 +70,7 @@ pub(crate) async fn received_body(
         return Ok(Received::Plain(frame, None));
     }
     let length = declared_length(&frame.body, max)?;
-    let Some(held) = memory.try_hold(length) else {
+    let Some(reservation) = memory.try_reserve(length) else {
         return Ok(Received::NoMemory(frame));
     };
     let Frame {
@@ -79,7 +79,7 @@ pub(crate) async fn received_body(
         body,
     } = frame;
     header.compressed = false;
-    let body = if length > OFF_THE_REACTOR_BYTES {
+    let body = if length > MAX_INLINE_BYTES {
         let plain = tokio::task::spawn_blocking(move || decompress(body, length));
         plain
             .await
@@ -87,5 +87,8 @@ pub(crate) async fn received_body(
     } else {
         decompress(body, length)?
     };
-    Ok(Received::Plain(Frame { header, meta, body }, Some(held)))
+    Ok(Received::Plain(
+        Frame { header, meta, body },
+        Some(reservation),
+    ))
 }

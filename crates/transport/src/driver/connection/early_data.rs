@@ -26,8 +26,8 @@ pub(crate) async fn write(
     mut batch: WriteBatch,
 ) -> std::io::Result<()> {
     batch.close_segment();
-    let mut room = [std::io::IoSlice::new(&[]); MAX_SLICES];
-    for slice in batch.slices(&mut room) {
+    let mut slices = [std::io::IoSlice::new(&[]); MAX_SLICES];
+    for slice in batch.slices(&mut slices) {
         to.write_all(slice).await?;
     }
     to.flush().await

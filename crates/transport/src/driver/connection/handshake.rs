@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use super::reader::{FrameReader, ReadError};
 #[cfg(feature = "quic")]
-use crate::driver::link::stream::Opening;
+use crate::driver::link::stream::FirstMessage;
 use crate::driver::link::stream::{Link, Secured, Socket};
 use crate::driver::shared::Shared;
 use crate::error::HandshakeError;
@@ -50,7 +50,7 @@ pub(crate) async fn secure_incoming(
 }
 
 /// A link that exchanges handshake frames.
-struct Talk {
+struct HandshakeIo {
     reader: FrameReader<Link>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn handshake_frame(
     Ok(encoder.encode(header, message, Bytes::new(), batch)?)
 }
 
-impl Talk {
+impl HandshakeIo {
     fn new(link: Link) -> Self {
         let max = limits::MAX_UNAUTHENTICATED_FRAME_BYTES;
         let decoder = FrameDecoder::new(UNNEGOTIATED, max, None);
@@ -74,19 +74,19 @@ impl Talk {
         }
     }
 
-    async fn say(&mut self, message: &Bytes) -> Result<(), HandshakeError> {
+    async fn send(&mut self, message: &Bytes) -> Result<(), HandshakeError> {
         let mut batch = WriteBatch::default();
         handshake_frame(message, &mut batch)?;
         batch.close_segment();
         let link = self.reader.io_mut();
-        let mut room = [IoSlice::new(&[]); MAX_SLICES];
-        for slice in batch.slices(&mut room) {
+        let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+        for slice in batch.slices(&mut slices) {
             link.write_all(slice).await.map_err(|e| io_error(&e))?;
         }
         link.flush().await.map_err(|e| io_error(&e))
     }
 
-    async fn hear(&mut self) -> Result<Bytes, HandshakeError> {
+    async fn receive(&mut self) -> Result<Bytes, HandshakeError> {
         let frame = self.reader.next(None).await.map_err(|e| match e {
             ReadError::Frame(e) => HandshakeError::Frame(e),
             ReadError::Io(e) => io_error(&e),
@@ -98,9 +98,9 @@ impl Talk {
         Ok(frame.meta)
     }
 
-    fn done(self, established: Established) -> Shaken {
+    fn done(self, established: Established) -> Handshaken {
         let (link, buffer) = self.reader.into_parts();
-        Shaken {
+        Handshaken {
             link,
             established,
             buffer,
@@ -122,7 +122,7 @@ fn io_error(error: &std::io::Error) -> HandshakeError {
 
 /// A link after the handshake, with the negotiated parameters and any bytes already read past the
 /// handshake.
-pub(crate) struct Shaken {
+pub(crate) struct Handshaken {
     pub(crate) link: Link,
     pub(crate) established: Established,
     pub(crate) buffer: BytesMut,
@@ -137,8 +137,8 @@ pub(crate) async fn initiate(
     (link, proven): Secured,
     expected: Option<&NodeName>,
     lane: Lane,
-) -> Result<Shaken, HandshakeError> {
-    let mut talk = Talk::new(link);
+) -> Result<Handshaken, HandshakeError> {
+    let mut io = HandshakeIo::new(link);
     let (mut initiator, mut message) = Initiator::start(
         shared.identity(),
         shared.config.security.clone(),
@@ -148,10 +148,10 @@ pub(crate) async fn initiate(
         shared.entropy.as_ref(),
     )?;
     loop {
-        talk.say(&message).await?;
-        match initiator.receive(&talk.hear().await?)? {
+        io.send(&message).await?;
+        match initiator.receive(&io.receive().await?)? {
             InitiatorStep::Send(next) => message = next,
-            InitiatorStep::Done(established) => return Ok(talk.done(*established)),
+            InitiatorStep::Done(established) => return Ok(io.done(*established)),
         }
     }
 }
@@ -160,30 +160,33 @@ pub(crate) async fn initiate(
 pub(crate) async fn respond(
     shared: &Shared,
     (link, proven): Secured,
-) -> Result<Shaken, HandshakeError> {
-    let opening = link.opening();
-    let mut talk = Talk::new(link);
+) -> Result<Handshaken, HandshakeError> {
+    let first_message = link.first_message();
+    let mut io = HandshakeIo::new(link);
     let security = shared.config.security.clone();
     let mut responder = Responder::new(shared.identity(), security, proven);
     loop {
-        let heard = talk.hear().await?;
-        match responder.receive(&heard, shared.entropy.as_ref())? {
+        let received = io.receive().await?;
+        match responder.receive(&received, shared.entropy.as_ref())? {
             #[cfg(feature = "quic")]
-            ResponderStep::Early(established) if opening != Opening::Lane => {
+            ResponderStep::Early(established) if first_message != FirstMessage::Lane => {
                 let early = true;
-                let shaken = talk.done(*established);
-                return Ok(Shaken { early, ..shaken });
+                let handshaken = io.done(*established);
+                return Ok(Handshaken {
+                    early,
+                    ..handshaken
+                });
             }
             ResponderStep::Early(_) => return Err(HandshakeError::Unexpected),
-            _ if !opening.takes_lane() => return Err(HandshakeError::Unexpected),
-            ResponderStep::Send(message) => talk.say(&message).await?,
+            _ if !first_message.takes_lane() => return Err(HandshakeError::Unexpected),
+            ResponderStep::Send(message) => io.send(&message).await?,
             ResponderStep::Done(message, established) => {
-                talk.say(&message).await?;
-                return Ok(talk.done(*established));
+                io.send(&message).await?;
+                return Ok(io.done(*established));
             }
             ResponderStep::Refuse(message, refusal) => {
                 // Report the refusal whether or not it reaches the peer.
-                let _heard = talk.say(&message).await.is_ok();
+                let _sent = io.send(&message).await.is_ok();
                 return Err(HandshakeError::Refused(refusal));
             }
         }

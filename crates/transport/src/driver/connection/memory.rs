@@ -15,12 +15,12 @@ use crate::driver::shared::Shared;
 pub(crate) struct Memory {
     connection: Arc<Semaphore>,
     node: Arc<Semaphore>,
-    patience: Duration,
+    max_wait: Duration,
 }
 
 /// Reserved bytes, released when dropped.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct Reservation {
     _connection: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
 }
@@ -33,27 +33,27 @@ impl Memory {
                 Lane::Control => &shared.control_memory,
                 Lane::Rpc | Lane::Bulk => &shared.memory,
             }),
-            patience: shared.limits().ping_interval,
+            max_wait: shared.limits().ping_interval,
         }
     }
 
     /// Reserves `length` bytes if they are available now.
-    pub(crate) fn try_hold(&self, length: usize) -> Option<Held> {
+    pub(crate) fn try_reserve(&self, length: usize) -> Option<Reservation> {
         let length = u32::try_from(length).ok()?;
         let connection = Arc::clone(&self.connection);
         let node = Arc::clone(&self.node);
-        Some(Held {
+        Some(Reservation {
             _connection: connection.try_acquire_many_owned(length).ok()?,
             _node: node.try_acquire_many_owned(length).ok()?,
         })
     }
 
     /// Waits until `length` bytes are available and reserves them.
-    pub(crate) async fn hold(&self, length: usize) -> Option<Held> {
+    pub(crate) async fn reserve(&self, length: usize) -> Option<Reservation> {
         let length = u32::try_from(length).ok()?;
         let connection = Arc::clone(&self.connection);
         let node = Arc::clone(&self.node);
-        Some(Held {
+        Some(Reservation {
             _connection: connection.acquire_many_owned(length).await.ok()?,
             _node: node.acquire_many_owned(length).await.ok()?,
         })
@@ -64,10 +64,10 @@ impl Memory {
     /// This waits for up to one ping interval, which the peer tolerates, but only if `alone` says
     /// that the connection has no other partly received body. The connection is not read during the
     /// wait, so such a body could never release its memory.
-    pub(crate) async fn for_body(&self, length: usize, alone: bool) -> Option<Held> {
-        match self.try_hold(length) {
-            None if alone => timeout(self.patience, self.hold(length)).await.ok()?,
-            held => held,
+    pub(crate) async fn for_body(&self, length: usize, alone: bool) -> Option<Reservation> {
+        match self.try_reserve(length) {
+            None if alone => timeout(self.max_wait, self.reserve(length)).await.ok()?,
+            reservation => reservation,
         }
     }
 }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
-use crate::driver::metrics::Moved;
+use crate::driver::metrics::ByteCounter;
 use crate::error::FrameError;
 use crate::frame::{Frame, FrameDecoder};
 
@@ -29,16 +29,16 @@ pub(crate) struct FrameReader<R> {
     buffer: BytesMut,
     decoder: FrameDecoder,
     last_read: Instant,
-    moved: Moved,
+    byte_counter: ByteCounter,
 }
 
 /// Maximum number of consecutive frames that a connection's task processes before it yields and
 /// checks its other events. Frames of every type count, because even a cancellation scans all
 /// requests in flight.
-pub(crate) const FRAMES_IN_A_ROW: usize = 64;
+pub(crate) const MAX_CONSECUTIVE_FRAMES: usize = 64;
 
 /// An empty receive buffer above this capacity is freed when the connection is idle.
-const RESTING_BYTES: usize = 32 * 1024;
+const MAX_IDLE_BUFFER_BYTES: usize = 32 * 1024;
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(io: R, decoder: FrameDecoder, buffer: BytesMut) -> Self {
@@ -47,13 +47,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             buffer,
             decoder,
             last_read: Instant::now(),
-            moved: Moved::new("in"),
+            byte_counter: ByteCounter::new("in"),
         }
     }
 
     /// Frees the receive buffer if it is empty and large.
-    pub(crate) fn rest(&mut self) {
-        if self.buffer.is_empty() && self.buffer.capacity() > RESTING_BYTES {
+    pub(crate) fn shrink_if_idle(&mut self) {
+        if self.buffer.is_empty() && self.buffer.capacity() > MAX_IDLE_BUFFER_BYTES {
             self.buffer = BytesMut::new();
         }
     }
@@ -63,9 +63,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.decoder.decode(&mut self.buffer)
     }
 
-    /// Reads the next frame, and records the arrival of bytes in `pulse`. This is cancel-safe:
+    /// Reads the next frame, and records the arrival of bytes in `liveness`. This is cancel-safe:
     /// bytes already read stay in the buffer.
-    pub(crate) async fn next(&mut self, pulse: Option<&Pulse>) -> Result<Frame, ReadError> {
+    pub(crate) async fn next(&mut self, liveness: Option<&Liveness>) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(frame);
@@ -76,9 +76,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return Err(ReadError::Closed);
             }
             self.last_read = Instant::now();
-            if let Some(pulse) = pulse {
-                pulse.heard_at(self.last_read);
-                self.moved.by(read);
+            if let Some(liveness) = liveness {
+                liveness.received_at(self.last_read);
+                self.byte_counter.by(read);
             }
         }
     }
@@ -101,10 +101,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 /// Tracks whether the peer is alive. The reader and the writer of a connection share it.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct Liveness {
     origin: Instant,
     /// When the last byte was received, in microseconds since `origin`.
-    heard_at: AtomicU64,
+    received_at: AtomicU64,
     /// When the outstanding ping was sent, in microseconds since `origin` (at least 1). 0 means
     /// that no ping is outstanding.
     pinged_at: AtomicU64,
@@ -113,11 +113,11 @@ pub(crate) struct Pulse {
     round_trip: AtomicU64,
 }
 
-impl Pulse {
+impl Liveness {
     pub(crate) fn new() -> Self {
         Self {
             origin: Instant::now(),
-            heard_at: AtomicU64::new(0),
+            received_at: AtomicU64::new(0),
             pinged_at: AtomicU64::new(0),
             round_trip: AtomicU64::new(0),
         }
@@ -134,14 +134,14 @@ impl Pulse {
 
     /// Records that bytes arrived. Also called when this node resumes reading, because its own
     /// pause says nothing about the peer.
-    pub(crate) fn heard(&self) {
-        self.heard_at(Instant::now());
+    pub(crate) fn record_activity(&self) {
+        self.received_at(Instant::now());
     }
 
-    /// Like [`Self::heard`], for a caller that has already read the clock.
-    pub(crate) fn heard_at(&self, moment: Instant) {
+    /// Like [`Self::record_activity`], for a caller that has already read the clock.
+    pub(crate) fn received_at(&self, moment: Instant) {
         let now = self.at(moment).max(1);
-        self.heard_at.store(now, Ordering::Relaxed);
+        self.received_at.store(now, Ordering::Relaxed);
         let pinged = self.pinged_at.load(Ordering::Relaxed);
         if pinged != 0 {
             self.pinged_at.store(0, Ordering::Relaxed);
@@ -166,20 +166,20 @@ impl Pulse {
     /// then may be its pong, so the ping is not outstanding in that case. Waiting for another pong
     /// would declare an idle, healthy peer dead.
     pub(crate) fn pinged(&self, mark: u64) {
-        if self.heard_at.load(Ordering::Relaxed) < mark {
+        if self.received_at.load(Ordering::Relaxed) < mark {
             self.pinged_at.store(self.mark(), Ordering::Relaxed);
         }
     }
 
     pub(crate) fn silent_for(&self) -> Duration {
-        let heard = self.heard_at.load(Ordering::Relaxed);
-        Duration::from_micros(self.now().saturating_sub(heard))
+        let received = self.received_at.load(Ordering::Relaxed);
+        Duration::from_micros(self.now().saturating_sub(received))
     }
 
     /// How long the outstanding ping has gone without any received bytes. The time starts when the
     /// ping leaves the send queue, so that a slow outgoing bulk transfer is not mistaken for a dead
     /// peer.
-    pub(crate) fn unanswered_for(&self) -> Duration {
+    pub(crate) fn ping_pending_for(&self) -> Duration {
         match self.pinged_at.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             at => Duration::from_micros(self.now().saturating_sub(at)),
@@ -192,25 +192,25 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_heard_while_the_ping_was_being_written_counts() {
-        let pulse = Pulse::new();
-        let silent = |pulse: &Pulse| !pulse.unanswered_for().is_zero();
+    async fn a_pong_received_while_the_ping_was_being_written_counts() {
+        let liveness = Liveness::new();
+        let silent = |liveness: &Liveness| !liveness.ping_pending_for().is_zero();
         let step = Duration::from_millis(1);
-        pulse.pinged(pulse.mark());
+        liveness.pinged(liveness.mark());
         tokio::time::advance(step).await;
-        assert!(silent(&pulse), "nothing has ever been heard");
-        pulse.heard();
-        assert!(!silent(&pulse));
+        assert!(silent(&liveness), "nothing has been received yet");
+        liveness.record_activity();
+        assert!(!silent(&liveness));
         tokio::time::advance(step).await;
-        let mark = pulse.mark();
+        let mark = liveness.mark();
         // The pong arrives before the writer has finished its batch.
-        pulse.heard();
+        liveness.record_activity();
         tokio::time::advance(step).await;
-        pulse.pinged(mark);
+        liveness.pinged(mark);
         tokio::time::advance(step).await;
-        assert!(!silent(&pulse));
-        pulse.pinged(pulse.mark());
+        assert!(!silent(&liveness));
+        liveness.pinged(liveness.mark());
         tokio::time::advance(step).await;
-        assert!(silent(&pulse));
+        assert!(silent(&liveness));
     }
 }

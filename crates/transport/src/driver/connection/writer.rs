@@ -17,8 +17,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 
-use super::reader::Pulse;
-use crate::driver::metrics::Moved;
+use super::reader::Liveness;
+use crate::driver::metrics::ByteCounter;
 use crate::error::FrameError;
 use crate::frame::{
     FrameEncoder, FrameHeader, FrameType, MAX_OPEN_BODIES, MAX_SLICES, PART_BYTES, WriteBatch,
@@ -42,7 +42,7 @@ pub(crate) struct Outgoing {
     /// request that has expired.
     pub(crate) deadline: Option<Instant>,
     /// The frame's permits for bytes in the queue, released once it is written.
-    pub(crate) share: Option<OwnedSemaphorePermit>,
+    pub(crate) byte_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Outgoing {
@@ -55,7 +55,7 @@ impl Outgoing {
             meta: Bytes::new(),
             body: Bytes::new(),
             deadline: None,
-            share: None,
+            byte_permit: None,
         }
     }
 
@@ -76,12 +76,12 @@ struct OpenBody {
     correlation: u32,
     /// The request's kind, if requests of one kind must stay in order.
     kind: Option<u16>,
-    rest: Bytes,
-    share: Option<OwnedSemaphorePermit>,
+    remaining: Bytes,
+    byte_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The writer's state between batches.
-struct Sending {
+struct WriterState {
     encoder: FrameEncoder,
     batch: WriteBatch,
     /// Whether requests of one kind stay in order, so that a small one waits for a large one.
@@ -93,11 +93,11 @@ struct Sending {
     open: VecDeque<OpenBody>,
     waiting: VecDeque<Outgoing>,
     /// The byte permits to release when the batch is written, merged into one.
-    shares: Option<OwnedSemaphorePermit>,
+    byte_permits: Option<OwnedSemaphorePermit>,
     has_ping: bool,
 }
 
-impl Sending {
+impl WriterState {
     fn has_bodies(&self) -> bool {
         !(self.open.is_empty() && self.waiting.is_empty())
     }
@@ -145,22 +145,22 @@ impl Sending {
                 self.send_whole(frame)?;
             }
         }
-        self.take_turns(now)
+        self.add_parts(now)
     }
 
-    /// Releases `share` together with the batch. Merging is safe, because all permits come from
-    /// this writer's queue.
-    fn give_back(&mut self, share: Option<OwnedSemaphorePermit>) {
-        match (&mut self.shares, share) {
-            (Some(shares), Some(share)) => shares.merge(share),
-            (none @ None, share) => *none = share,
+    /// Releases `byte_permit` together with the batch. Merging is safe, because all permits come
+    /// from this writer's queue.
+    fn release_with_batch(&mut self, byte_permit: Option<OwnedSemaphorePermit>) {
+        match (&mut self.byte_permits, byte_permit) {
+            (Some(byte_permits), Some(byte_permit)) => byte_permits.merge(byte_permit),
+            (none @ None, byte_permit) => *none = byte_permit,
             (Some(_), None) => {}
         }
     }
 
     /// Appends a frame with its complete body to the batch.
     fn send_whole(&mut self, frame: Outgoing) -> Result<(), FrameError> {
-        self.give_back(frame.share);
+        self.release_with_batch(frame.byte_permit);
         let batch = &mut self.batch;
         self.encoder
             .encode(frame.header, &frame.meta, frame.body, batch)
@@ -194,35 +194,37 @@ impl Sending {
         self.open.push_back(OpenBody {
             correlation: frame.header.correlation,
             kind: self.order_of(&frame.header),
-            rest: frame.body,
-            share: frame.share,
+            remaining: frame.body,
+            byte_permit: frame.byte_permit,
         });
         Ok(false)
     }
 
     /// Adds parts of the open bodies round-robin until the batch is full. It adds at least one, so
     /// that small frames that fill every batch cannot starve large bodies.
-    fn take_turns(&mut self, now: Instant) -> Result<(), FrameError> {
-        let mut turned = false;
-        while !turned || self.batch.pending() < BATCH_BYTES {
+    fn add_parts(&mut self, now: Instant) -> Result<(), FrameError> {
+        let mut has_added = false;
+        while !has_added || self.batch.pending() < BATCH_BYTES {
             let full = self.batch.pending() >= BATCH_BYTES;
             if (self.open.is_empty() || !full)
                 && let Some(frame) = self.next_waiting()
             {
-                turned |= self.begin(frame, now)?;
+                has_added |= self.begin(frame, now)?;
                 continue;
             }
             let Some(mut body) = self.open.pop_front() else {
                 break;
             };
-            turned = true;
-            let part = body.rest.split_to(PART_BYTES.min(body.rest.len()));
+            has_added = true;
+            let part = body
+                .remaining
+                .split_to(PART_BYTES.min(body.remaining.len()));
             let mut header = FrameHeader::new(0, FrameType::Part);
             header.correlation = body.correlation;
             self.encoder
                 .encode(header, &Bytes::new(), part, &mut self.batch)?;
-            if body.rest.is_empty() {
-                self.give_back(body.share);
+            if body.remaining.is_empty() {
+                self.release_with_batch(body.byte_permit);
             } else {
                 self.open.push_back(body);
             }
@@ -238,22 +240,22 @@ pub(crate) async fn write_loop<W: AsyncWrite + Unpin>(
     encoder: FrameEncoder,
     mut queue: mpsc::Receiver<Outgoing>,
     lane: Lane,
-    pulse: &Pulse,
+    liveness: &Liveness,
     stall: Duration,
 ) -> io::Result<()> {
     let mut frames = Vec::new();
-    let moved = Moved::new("out");
-    let mut sending = Sending {
+    let byte_counter = ByteCounter::new("out");
+    let mut state = WriterState {
         encoder,
         batch: WriteBatch::default(),
         ordered: lane == Lane::Control,
         open: VecDeque::new(),
         waiting: VecDeque::new(),
-        shares: None,
+        byte_permits: None,
         has_ping: false,
     };
     loop {
-        if !sending.has_bodies() {
+        if !state.has_bodies() {
             if queue.recv_many(&mut frames, BATCH_FRAMES).await == 0 {
                 return timeout(stall, io.shutdown())
                     .await
@@ -264,18 +266,18 @@ pub(crate) async fn write_loop<W: AsyncWrite + Unpin>(
             // those writes cost a third of the CPU time.
             tokio::task::yield_now().await;
         }
-        let room = WAITING_FRAMES.saturating_sub(sending.waiting.len());
-        while frames.len() < BATCH_FRAMES.min(room) {
+        let space = WAITING_FRAMES.saturating_sub(state.waiting.len());
+        while frames.len() < BATCH_FRAMES.min(space) {
             let Ok(frame) = queue.try_recv() else { break };
             frames.push(frame);
         }
-        sending.fill(&mut frames).map_err(io::Error::other)?;
-        sending.batch.close_segment();
-        let mark = std::mem::take(&mut sending.has_ping).then(|| pulse.mark());
-        write_batch(&mut io, &mut sending.batch, stall, &moved).await?;
-        sending.shares = None;
+        state.fill(&mut frames).map_err(io::Error::other)?;
+        state.batch.close_segment();
+        let mark = std::mem::take(&mut state.has_ping).then(|| liveness.mark());
+        write_batch(&mut io, &mut state.batch, stall, &byte_counter).await?;
+        state.byte_permits = None;
         if let Some(mark) = mark {
-            pulse.pinged(mark);
+            liveness.pinged(mark);
         }
     }
 }
@@ -284,16 +286,16 @@ async fn write_batch<W: AsyncWrite + Unpin>(
     io: &mut W,
     batch: &mut WriteBatch,
     stall: Duration,
-    moved: &Moved,
+    byte_counter: &ByteCounter,
 ) -> io::Result<()> {
     while !batch.is_empty() {
-        let mut room = [IoSlice::new(&[]); MAX_SLICES];
-        let slices = batch.slices(&mut room);
+        let mut space = [IoSlice::new(&[]); MAX_SLICES];
+        let slices = batch.slices(&mut space);
         let written = within(stall, io.write_vectored(slices)).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        moved.by(written);
+        byte_counter.by(written);
         batch.advance(written);
     }
     // TLS may still buffer data that the socket did not accept.

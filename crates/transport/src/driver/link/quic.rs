@@ -16,8 +16,8 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::resumption::{self, Acquaintances};
-use super::stream::{Link, Opening, ReadSide, Secured, WriteSide};
+use super::resumption::{self, SessionCache};
+use super::stream::{FirstMessage, Link, ReadSide, Secured, WriteSide};
 use super::tls::{NO_HOST_NAME, identify, is_refusal, untrusted};
 use crate::driver::lock;
 use crate::error::{HandshakeError, TransportError};
@@ -31,7 +31,7 @@ pub(crate) const CLOSED: quinn::VarInt = quinn::VarInt::from_u32(0);
 ///
 /// `finish` only queues the end of the stream. Dropping a connection's last stream closes the
 /// connection, which discards undelivered data (RFC 9000, section 10.2).
-struct Outlet {
+struct SendHalf {
     stream: SendStream,
     /// Completes when the data is delivered. Set once the end of the stream is queued.
     delivered: Option<BoxFuture<'static, io::Result<()>>>,
@@ -39,7 +39,7 @@ struct Outlet {
     _connection: Arc<Connection>,
 }
 
-impl Outlet {
+impl SendHalf {
     const fn new(stream: SendStream, connection: Arc<Connection>) -> Self {
         Self {
             stream,
@@ -65,7 +65,7 @@ impl Outlet {
     }
 }
 
-impl AsyncWrite for Outlet {
+impl AsyncWrite for SendHalf {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -85,7 +85,7 @@ impl AsyncWrite for Outlet {
 
 /// The stream of one lane.
 pub(crate) struct Lane {
-    send: Outlet,
+    send: SendHalf,
     receive: RecvStream,
     chain: Vec<CertificateDer<'static>>,
 }
@@ -97,7 +97,7 @@ impl Lane {
         (send, receive): (SendStream, RecvStream),
         chain: Vec<CertificateDer<'static>>,
     ) -> Self {
-        let send = Outlet::new(send, connection);
+        let send = SendHalf::new(send, connection);
         Self {
             send,
             receive,
@@ -106,11 +106,11 @@ impl Lane {
     }
 
     /// Which first messages the stream may carry.
-    pub(crate) fn opening(&self) -> Opening {
+    pub(crate) fn first_message(&self) -> FirstMessage {
         if self.receive.is_0rtt() {
-            Opening::Early
+            FirstMessage::Early
         } else {
-            Opening::Either
+            FirstMessage::Either
         }
     }
 
@@ -173,7 +173,7 @@ const BROKEN_FOR: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The pool entry for one address. It refers to the connection while lanes use it, and is locked
 /// during a dial.
-pub(crate) type Shelf = Arc<tokio::sync::Mutex<Weak<Connection>>>;
+pub(crate) type PoolEntry = Arc<tokio::sync::Mutex<Weak<Connection>>>;
 
 /// A node's QUIC endpoint: one UDP socket for incoming and outgoing connections.
 pub(crate) struct Quic {
@@ -184,8 +184,8 @@ pub(crate) struct Quic {
     /// The QUIC addresses that peers advertised, keyed by their TCP addresses.
     alternatives: Mutex<BTreeMap<Address, Alternative>>,
     /// One connection per address. Lanes that need it at the same time share one dial.
-    connections: Mutex<BTreeMap<SocketAddr, Shelf>>,
-    pub(crate) acquaintances: Acquaintances,
+    connections: Mutex<BTreeMap<SocketAddr, PoolEntry>>,
+    pub(crate) sessions: SessionCache,
 }
 
 impl Quic {
@@ -207,7 +207,7 @@ impl Quic {
             advertised,
             alternatives: Mutex::default(),
             connections: Mutex::default(),
-            acquaintances: Acquaintances::default(),
+            sessions: SessionCache::default(),
         })
     }
 
@@ -223,12 +223,12 @@ impl Quic {
 
     /// Records that the node at `address` advertises `quic`. Returns whether to try that address
     /// now.
-    pub(crate) fn learn(&self, address: &Address, quic: Address, most: usize) -> bool {
+    pub(crate) fn learn(&self, address: &Address, quic: Address, max: usize) -> bool {
         let mut alternatives = lock(&self.alternatives);
         match alternatives.get(address) {
             Some(known) if known.address == quic => {}
             // Peers that moved leave stale entries. Active peers advertise their addresses again.
-            None if alternatives.len() >= most => alternatives.clear(),
+            None if alternatives.len() >= max => alternatives.clear(),
             Some(_) | None => {}
         }
         let known = alternatives
@@ -265,7 +265,7 @@ impl Quic {
         let server = server_config(&self.config, tls)?;
         self.endpoint.set_server_config(Some(server));
         lock(&self.connections).clear();
-        self.acquaintances.forget_all();
+        self.sessions.forget_all();
         Ok(())
     }
 
@@ -277,8 +277,10 @@ impl Quic {
     /// Closes the connection to `address` after a new stream got no response, without waiting for
     /// its idle timeout.
     pub(crate) fn forget(&self, address: SocketAddr) {
-        let shelf = lock(&self.connections).remove(&address);
-        if let Some(connection) = shelf.and_then(|shelf| shelf.try_lock().ok()?.upgrade()) {
+        let pool_entry = lock(&self.connections).remove(&address);
+        if let Some(connection) =
+            pool_entry.and_then(|pool_entry| pool_entry.try_lock().ok()?.upgrade())
+        {
             connection.close(CLOSED, b"no answer");
         }
     }
@@ -286,18 +288,22 @@ impl Quic {
     #[cfg(test)]
     pub(crate) fn in_use(&self) -> usize {
         let connections = lock(&self.connections);
-        let in_use = connections.values().filter(|shelf| {
-            let kept = shelf.try_lock();
+        let in_use = connections.values().filter(|pool_entry| {
+            let kept = pool_entry.try_lock();
             kept.map_or(true, |kept| live(&kept).is_some())
         });
         in_use.count()
     }
 
     /// The pool entry for `address`.
-    pub(crate) fn shelf(&self, address: SocketAddr) -> Shelf {
+    pub(crate) fn pool_entry(&self, address: SocketAddr) -> PoolEntry {
         let mut connections = lock(&self.connections);
         // Remove the entries of closed connections, but keep those that are being dialled.
-        connections.retain(|_, shelf| shelf.try_lock().map_or(true, |kept| live(&kept).is_some()));
+        connections.retain(|_, pool_entry| {
+            pool_entry
+                .try_lock()
+                .map_or(true, |kept| live(&kept).is_some())
+        });
         Arc::clone(connections.entry(address).or_default())
     }
 
@@ -308,8 +314,8 @@ impl Quic {
         address: SocketAddr,
         lane: RpcLane,
     ) -> Result<Secured, HandshakeError> {
-        let shelf = self.shelf(address);
-        let mut kept = shelf.lock().await;
+        let pool_entry = self.pool_entry(address);
+        let mut kept = pool_entry.lock().await;
         let connection = match live(&kept) {
             Some(connection) => connection,
             None => {
@@ -337,7 +343,7 @@ impl Quic {
         if self.config.early_data
             && let Ok((_, chain)) = peer_of(tls, &connection)
         {
-            self.acquaintances.met(tls, address, chain);
+            self.sessions.record_chain(tls, address, chain);
         }
         Ok(connection)
     }
@@ -349,7 +355,7 @@ impl Quic {
         address: SocketAddr,
     ) -> Result<Connecting, HandshakeError> {
         let crypto = if self.config.early_data {
-            self.acquaintances.settings(tls, address)
+            self.sessions.settings(tls, address)
         } else {
             Arc::clone(&tls.client)
         };

@@ -18,7 +18,7 @@ const SESSIONS: usize = 1024;
 /// Maximum number of session tickets that the client stores per address.
 const TICKETS: usize = 8;
 /// Maximum number of addresses for which the client stores tickets.
-const ACQUAINTANCES: usize = 1024;
+const MAX_CACHED_ADDRESSES: usize = 1024;
 
 /// Derives TLS server settings that resume sessions and accept early data.
 pub(crate) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
@@ -32,22 +32,22 @@ pub(crate) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConf
 
 /// The nodes that this node has connected to before, by address.
 #[derive(Default)]
-pub(crate) struct Acquaintances(Mutex<BTreeMap<SocketAddr, Acquaintance>>);
+pub(crate) struct SessionCache(Mutex<BTreeMap<SocketAddr, CachedSession>>);
 
 /// The state needed to send an early request to one node.
-struct Acquaintance {
+struct CachedSession {
     /// Client settings with a ticket store for this address only, since only the issuing node
     /// accepts a ticket.
     client: Arc<rustls::ClientConfig>,
     /// The settings that `client` was derived from. Sessions are discarded when the certificates
     /// change.
-    made_from: Arc<rustls::ClientConfig>,
+    derived_from: Arc<rustls::ClientConfig>,
     /// The certificate chain that the node presented. A resumed handshake carries none, so this
     /// chain is verified instead.
     chain: Vec<CertificateDer<'static>>,
 }
 
-impl Acquaintances {
+impl SessionCache {
     /// The TLS client settings for a connection to `address`.
     pub(crate) fn settings(
         &self,
@@ -56,7 +56,7 @@ impl Acquaintances {
     ) -> Arc<rustls::ClientConfig> {
         let mut known = lock(&self.0);
         if let Some(known) = known.get(&address)
-            && Arc::ptr_eq(&known.made_from, &tls.client)
+            && Arc::ptr_eq(&known.derived_from, &tls.client)
         {
             return Arc::clone(&known.client);
         }
@@ -64,14 +64,14 @@ impl Acquaintances {
         client.resumption = Resumption::in_memory_sessions(TICKETS);
         client.enable_early_data = true;
         let client = Arc::new(client);
-        if known.len() >= ACQUAINTANCES {
+        if known.len() >= MAX_CACHED_ADDRESSES {
             // Nodes that moved leave stale entries. Active peers are added again when they are next
             // dialled.
             known.clear();
         }
-        let new = Acquaintance {
+        let new = CachedSession {
             client: Arc::clone(&client),
-            made_from: Arc::clone(&tls.client),
+            derived_from: Arc::clone(&tls.client),
             chain: Vec::new(),
         };
         known.insert(address, new);
@@ -79,14 +79,14 @@ impl Acquaintances {
     }
 
     /// Records the certificate chain that the node at `address` presented.
-    pub(crate) fn met(
+    pub(crate) fn record_chain(
         &self,
         tls: &TlsBundle,
         address: SocketAddr,
         chain: Vec<CertificateDer<'static>>,
     ) {
         if let Some(known) = lock(&self.0).get_mut(&address)
-            && Arc::ptr_eq(&known.made_from, &tls.client)
+            && Arc::ptr_eq(&known.derived_from, &tls.client)
         {
             known.chain = chain;
         }
@@ -100,7 +100,7 @@ impl Acquaintances {
     pub(crate) fn trusts(&self, tls: &TlsBundle, address: SocketAddr, expected: &NodeName) -> bool {
         let known = lock(&self.0);
         known.get(&address).is_some_and(|known| {
-            Arc::ptr_eq(&known.made_from, &tls.client)
+            Arc::ptr_eq(&known.derived_from, &tls.client)
                 && identify(tls, &known.chain).is_ok_and(|proven| proven.name == *expected)
         })
     }

@@ -93,7 +93,7 @@ pub(crate) type Secured = (Link, Option<ProvenPeer>);
 
 /// Which first messages an accepted link may carry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Opening {
+pub(crate) enum FirstMessage {
     /// Only the handshake of a lane.
     Lane,
     /// The handshake of a lane, or an early request.
@@ -104,7 +104,7 @@ pub(crate) enum Opening {
     Early,
 }
 
-impl Opening {
+impl FirstMessage {
     pub(crate) const fn takes_lane(self) -> bool {
         match self {
             Self::Lane => true,
@@ -151,13 +151,13 @@ impl Link {
     }
 
     /// Which first messages the link may carry.
-    pub(crate) fn opening(&self) -> Opening {
+    pub(crate) fn first_message(&self) -> FirstMessage {
         match self {
-            Self::Tcp(_) => Opening::Lane,
+            Self::Tcp(_) => FirstMessage::Lane,
             #[cfg(feature = "tls")]
-            Self::Tls(_) => Opening::Lane,
+            Self::Tls(_) => FirstMessage::Lane,
             #[cfg(feature = "quic")]
-            Self::Quic(lane) => lane.opening(),
+            Self::Quic(lane) => lane.first_message(),
         }
     }
 
@@ -208,7 +208,7 @@ impl Link {
     }
 
     /// The link as one bidirectional stream, for the handshake.
-    fn io(&mut self) -> Pin<&mut (dyn Both + Send)> {
+    fn io(&mut self) -> Pin<&mut (dyn ReadWrite + Send)> {
         match self {
             Self::Tcp(socket) => Pin::new(socket),
             #[cfg(feature = "tls")]
@@ -220,9 +220,9 @@ impl Link {
 }
 
 /// A stream that can be read and written.
-trait Both: AsyncRead + AsyncWrite + Unpin {}
+trait ReadWrite: AsyncRead + AsyncWrite + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Both for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin> ReadWrite for T {}
 
 impl AsyncRead for Link {
     fn poll_read(

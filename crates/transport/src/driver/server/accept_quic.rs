@@ -9,9 +9,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::early_data;
-use super::requests::Serve;
-use crate::driver::admission::Place;
-use crate::driver::connection::handshake::{Shaken, respond};
+use super::requests::ServerConnection;
+use crate::driver::admission::HandshakeSlot;
+use crate::driver::connection::handshake::{Handshaken, respond};
 use crate::driver::link::quic::{CLOSED, Lane, ended, peer_of};
 use crate::driver::link::stream::{Link, Secured};
 use crate::driver::metrics;
@@ -20,7 +20,7 @@ use crate::error::HandshakeError;
 
 /// Number of unauthenticated connections from which a new client must first validate its address
 /// (RFC 9000, section 8.1.2).
-const CROWD: usize = 64;
+const RETRY_THRESHOLD: usize = 64;
 
 /// Accepts connections until shutdown.
 pub(crate) async fn accept_loop(
@@ -40,40 +40,42 @@ pub(crate) async fn accept_loop(
             return;
         };
         let remote = incoming.remote_address();
-        if !incoming.remote_address_validated() && shared.door.crowd() >= CROWD {
+        if !incoming.remote_address_validated()
+            && shared.handshakes.in_progress() >= RETRY_THRESHOLD
+        {
             // A client with a forged source address never receives the retry token.
             let _asked = incoming.retry().is_ok();
             continue;
         }
-        let Some(place) = shared.door.admit(remote.ip(), shared.limits()) else {
+        let Some(slot) = shared.handshakes.admit(remote.ip(), shared.limits()) else {
             metrics::handshake_failed("too_many_connections");
             incoming.refuse();
             continue;
         };
-        let visit = Visit {
+        let accepted = Accepted {
             shared: Arc::clone(&shared),
             handler: Arc::clone(&handler),
             remote,
             alive: alive.clone(),
         };
-        tokio::spawn(async move { visit.receive(incoming, place).await });
+        tokio::spawn(async move { accepted.receive(incoming, slot).await });
     }
 }
 
 /// One accepted connection.
-struct Visit {
+struct Accepted {
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
     remote: SocketAddr,
     alive: mpsc::Sender<()>,
 }
 
-impl Visit {
-    async fn receive(self, incoming: quinn::Incoming, place: Place) {
+impl Accepted {
+    async fn receive(self, incoming: quinn::Incoming, slot: HandshakeSlot) {
         let limits = self.shared.limits();
-        let shaken = timeout(limits.handshake_timeout, self.shake_hands(incoming)).await;
-        drop(place);
-        let connection = match shaken.unwrap_or(Err(HandshakeError::Timeout)) {
+        let handshaken = timeout(limits.handshake_timeout, self.handshake(incoming)).await;
+        drop(slot);
+        let connection = match handshaken.unwrap_or(Err(HandshakeError::Timeout)) {
             Ok(connection) => connection,
             Err(error) => return self.failed(&error),
         };
@@ -85,14 +87,14 @@ impl Visit {
             let Ok(stream) = stream else {
                 return;
             };
-            if !self.welcome(&connection, stream) {
+            if !self.start_stream(&connection, stream) {
                 return;
             }
         }
     }
 
     /// Runs the QUIC handshake. If early data is enabled, serves one early stream meanwhile.
-    async fn shake_hands(
+    async fn handshake(
         &self,
         incoming: quinn::Incoming,
     ) -> Result<Arc<Connection>, HandshakeError> {
@@ -118,7 +120,7 @@ impl Visit {
                 _ = &mut finished => break,
                 stream = connection.accept_bi(), if !taken => {
                     taken = true;
-                    if !self.welcome(&connection, stream.map_err(|e| ended(&e))?) {
+                    if !self.start_stream(&connection, stream.map_err(|e| ended(&e))?) {
                         return Err(HandshakeError::Unexpected);
                     }
                 }
@@ -130,7 +132,7 @@ impl Visit {
     }
 
     /// Verifies the peer and starts serving a new stream. Returns whether the peer is trusted.
-    fn welcome(&self, connection: &Arc<Connection>, stream: (SendStream, RecvStream)) -> bool {
+    fn start_stream(&self, connection: &Arc<Connection>, stream: (SendStream, RecvStream)) -> bool {
         let Some(tls) = &self.shared.tls else {
             return false;
         };
@@ -148,7 +150,7 @@ impl Visit {
         };
         let lane = Lane::new(Arc::clone(connection), stream, chain);
         let secured = (Link::Quic(lane), Some(proven));
-        tokio::spawn(welcome(
+        tokio::spawn(start_stream(
             Arc::clone(&self.shared),
             Arc::clone(&self.handler),
             secured,
@@ -166,7 +168,7 @@ impl Visit {
 }
 
 /// Runs the transport's handshake on a stream, then serves its lane or its early request.
-async fn welcome(
+async fn start_stream(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
     secured: Secured,
@@ -174,32 +176,32 @@ async fn welcome(
     permit: OwnedSemaphorePermit,
     alive: mpsc::Sender<()>,
 ) {
-    let began = Instant::now();
-    let shaken = timeout(shared.limits().handshake_timeout, respond(&shared, secured));
-    let shaken: Shaken = match shaken.await.unwrap_or(Err(HandshakeError::Timeout)) {
-        Ok(shaken) => shaken,
+    let started = Instant::now();
+    let handshaken = timeout(shared.limits().handshake_timeout, respond(&shared, secured));
+    let handshaken: Handshaken = match handshaken.await.unwrap_or(Err(HandshakeError::Timeout)) {
+        Ok(handshaken) => handshaken,
         Err(error) => {
             shared.handshake_failed("accepted", &remote.to_string(), &error);
             return;
         }
     };
-    metrics::shaken_hands("in", "quic", began.elapsed());
-    let runtime = shared.runtime(shaken.established.lane).clone();
-    if shaken.early {
+    metrics::handshake_finished("in", "quic", started.elapsed());
+    let runtime = shared.runtime(handshaken.established.lane).clone();
+    if handshaken.early {
         let closing = Arc::clone(&shared);
         runtime.spawn(async move {
             tokio::select! {
-                () = early_data::serve(shared, handler, shaken, permit, alive) => {}
+                () = early_data::serve(shared, handler, handshaken, permit, alive) => {}
                 () = closing.reached(Phase::Closed) => {}
             }
         });
         return;
     }
-    let peer = shaken.established.peer.clone();
-    let serve = Serve {
+    let peer = handshaken.established.peer.clone();
+    let serve = ServerConnection {
         shared,
         handler,
         peer,
     };
-    runtime.spawn(serve.run(shaken, permit, alive));
+    runtime.spawn(serve.run(handshaken, permit, alive));
 }

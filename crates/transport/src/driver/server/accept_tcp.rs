@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::requests::Serve;
-use crate::driver::connection::handshake::{Shaken, respond, secure_incoming};
+use super::requests::ServerConnection;
+use crate::driver::connection::handshake::{Handshaken, respond, secure_incoming};
 use crate::driver::link::socket;
 use crate::driver::metrics;
 use crate::driver::shared::{Phase, Shared};
@@ -44,10 +44,10 @@ pub(crate) async fn accept_loop(
         match accepted {
             Ok((stream, remote)) => {
                 pause = ACCEPT_PAUSE_MIN;
-                let place = shared.door.admit(remote.ip(), shared.limits());
+                let slot = shared.handshakes.admit(remote.ip(), shared.limits());
                 let permit = Arc::clone(&shared.accepted).try_acquire_owned();
                 // Both limits apply before a task is spawned or a byte is read.
-                let (Some(place), Ok(permit)) = (place, permit) else {
+                let (Some(slot), Ok(permit)) = (slot, permit) else {
                     metrics::handshake_failed("too_many_connections");
                     if shared.may_warn("too_many_connections") {
                         tracing::warn!(address = %remote, "too many connections; closed this one");
@@ -57,16 +57,16 @@ pub(crate) async fn accept_loop(
                 let (shared, handler) = (Arc::clone(&shared), Arc::clone(&handler));
                 let alive = alive.clone();
                 tokio::spawn(async move {
-                    let welcomed = welcome(&shared, stream, remote).await;
-                    drop(place);
-                    if let Some(shaken) = welcomed {
-                        let runtime = shared.runtime(shaken.established.lane).clone();
-                        let serve = Serve {
+                    let finished = handshake(&shared, stream, remote).await;
+                    drop(slot);
+                    if let Some(handshaken) = finished {
+                        let runtime = shared.runtime(handshaken.established.lane).clone();
+                        let serve = ServerConnection {
                             shared,
                             handler,
-                            peer: shaken.established.peer.clone(),
+                            peer: handshaken.established.peer.clone(),
                         };
-                        runtime.spawn(serve.run(shaken, permit, alive));
+                        runtime.spawn(serve.run(handshaken, permit, alive));
                     }
                 });
             }
@@ -83,25 +83,25 @@ pub(crate) async fn accept_loop(
 
 /// Runs the handshake. The returned socket is detached from the runtime, because its lane may run
 /// on another one.
-async fn welcome(shared: &Shared, stream: TcpStream, remote: SocketAddr) -> Option<Shaken> {
+async fn handshake(shared: &Shared, stream: TcpStream, remote: SocketAddr) -> Option<Handshaken> {
     let limits = shared.limits();
-    let began = Instant::now();
+    let started = Instant::now();
     let io = |e: std::io::Error| HandshakeError::Io(e.to_string());
-    let shaken = async {
+    let handshaken = async {
         socket::configure(&stream, limits.write_stall).map_err(io)?;
-        let shaken = timeout(limits.handshake_timeout, async {
+        let handshaken = timeout(limits.handshake_timeout, async {
             respond(shared, secure_incoming(shared, stream).await?).await
         });
-        let mut shaken = shaken.await.unwrap_or(Err(HandshakeError::Timeout))?;
-        metrics::shaken_hands("in", shaken.link.carrier(), began.elapsed());
-        shaken.link.park().map_err(io)?;
-        Ok(shaken)
+        let mut handshaken = handshaken.await.unwrap_or(Err(HandshakeError::Timeout))?;
+        metrics::handshake_finished("in", handshaken.link.carrier(), started.elapsed());
+        handshaken.link.park().map_err(io)?;
+        Ok(handshaken)
     };
-    let shaken = tokio::select! {
-        shaken = shaken => shaken,
+    let handshaken = tokio::select! {
+        handshaken = handshaken => handshaken,
         () = shared.reached(Phase::Draining) => return None,
     };
-    shaken
+    handshaken
         .map_err(|error| shared.handshake_failed("accepted", &remote.to_string(), &error))
         .ok()
 }

@@ -10,9 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 
-use crate::driver::connection::Answer;
+use crate::driver::connection::CallResult;
 use crate::driver::connection::early_data::{CORRELATION, FRAME_BYTES, write};
-use crate::driver::connection::handshake::Shaken;
+use crate::driver::connection::handshake::Handshaken;
 use crate::driver::connection::reader::FrameReader;
 use crate::driver::metrics::{self, EarlyData};
 use crate::driver::shared::Shared;
@@ -24,16 +24,16 @@ use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, PART_BYTE
 pub(super) async fn serve(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
-    shaken: Shaken,
+    handshaken: Handshaken,
     _permit: OwnedSemaphorePermit,
     _alive: mpsc::Sender<()>,
 ) {
     let limits = shared.limits();
-    let (peer, lane) = (shaken.established.peer, shaken.established.lane);
-    let version = shaken.established.version;
-    let (read, mut write_side) = shaken.link.split();
+    let (peer, lane) = (handshaken.established.peer, handshaken.established.lane);
+    let version = handshaken.established.version;
+    let (read, mut write_side) = handshaken.link.split();
     let decoder = FrameDecoder::new(version, FRAME_BYTES, None);
-    let mut reader = FrameReader::new(read, decoder, shaken.buffer);
+    let mut reader = FrameReader::new(read, decoder, handshaken.buffer);
     let Ok(Ok(frame)) = timeout(limits.handshake_timeout, reader.next(None)).await else {
         return;
     };
@@ -54,46 +54,46 @@ pub(super) async fn serve(
             body: frame.body,
             deadline: deadline.saturating_duration_since(Instant::now()),
         };
-        let began = Instant::now();
+        let started = Instant::now();
         let span = tracing::debug_span!(
             "rpc.server", peer = %peer.name, kind = kind.name(), lane = lane.name(), early = true
         );
         let result = match span.in_scope(|| shared.handle(&*handler, &peer, request)) {
             Reply::Now(result) => result,
-            Reply::Later(answer) => match timeout_at(deadline, answer.instrument(span)).await {
+            Reply::Later(response) => match timeout_at(deadline, response.instrument(span)).await {
                 Ok(result) => result,
                 Err(_) => return metrics::request_expired(kind),
             },
         };
-        metrics::Served::of(kind, lane).answered(began.elapsed());
+        metrics::Served::of(kind, lane).finished(started.elapsed());
         Ok(result)
     } else {
         metrics::early_data(EarlyData::Refused);
         if shared.may_warn("early") {
-            tracing::warn!(peer = %peer.name, kind = kind.name(), "refused: it came too early");
+            tracing::warn!(peer = %peer.name, kind = kind.name(), "refused a 0-RTT request that is not read-only");
         }
         Err(FailedAnswer::TooEarly)
     };
     let mut batch = WriteBatch::default();
     if encode(result, version, &mut batch).is_ok() {
-        let told = async {
+        let send = async {
             write(&mut write_side, batch).await?;
             write_side.shutdown().await
         };
-        let _told = timeout(limits.write_stall, told).await.is_ok();
+        let _sent = timeout(limits.write_stall, send).await.is_ok();
     }
 }
 
 /// Encodes the result. A response too large for one frame becomes `TooEarly`, so the caller repeats
 /// the request on a lane.
 fn encode(
-    result: Result<Answer, FailedAnswer>,
+    result: Result<CallResult, FailedAnswer>,
     version: u8,
     batch: &mut WriteBatch,
 ) -> Result<(), HandshakeError> {
     let (frame_type, meta, body) = match result {
-        Ok(Ok(answer)) if answer.body.len() <= PART_BYTES => {
-            (FrameType::Response, answer.meta, answer.body)
+        Ok(Ok(response)) if response.body.len() <= PART_BYTES => {
+            (FrameType::Response, response.meta, response.body)
         }
         Ok(Ok(_)) => (
             FrameType::Failure,

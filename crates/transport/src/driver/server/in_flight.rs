@@ -8,9 +8,9 @@ use tokio::task::AbortHandle;
 
 /// The handler tasks, each of which holds a permit of `requests` while it runs. Dropping this
 /// aborts them.
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) requests: Arc<Semaphore>,
-    most: usize,
+    max: usize,
     /// The highest correlation id of a request that has been run.
     pub(super) last: u32,
     /// The tasks with their correlation ids, which a faulty peer may have reused.
@@ -22,11 +22,11 @@ pub(super) struct Flight {
     sweep_at: usize,
 }
 
-impl Flight {
+impl InFlight {
     pub(super) fn new(max_requests: usize) -> Self {
         Self {
             requests: Arc::new(Semaphore::new(max_requests)),
-            most: max_requests,
+            max: max_requests,
             last: 0,
             running: VecDeque::new(),
             sweep_at: 2 * max_requests,
@@ -53,23 +53,23 @@ impl Flight {
 
     pub(super) fn cancel(&mut self, correlation: u32) {
         self.running.retain(|(id, task)| {
-            let is_it = *id == correlation;
-            if is_it {
+            let matches = *id == correlation;
+            if matches {
                 task.abort();
             }
-            !is_it
+            !matches
         });
     }
 
     /// Waits until all tasks have ended.
-    pub(super) async fn land(&mut self) {
-        let all = u32::try_from(self.most).unwrap_or(u32::MAX);
+    pub(super) async fn wait_for_all(&mut self) {
+        let all = u32::try_from(self.max).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        let _landed = self.requests.acquire_many(all).await.is_ok();
+        let _acquired = self.requests.acquire_many(all).await.is_ok();
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlight {
     fn drop(&mut self) {
         for (_, task) in &self.running {
             task.abort();
@@ -84,9 +84,9 @@ mod tests {
     use super::*;
 
     /// Starts a request that holds a permit and never finishes.
-    fn endless(flight: &mut Flight, correlation: u32) {
-        let permit = Arc::clone(&flight.requests).try_acquire_owned().unwrap();
-        flight.start(correlation, async move {
+    fn endless(in_flight: &mut InFlight, correlation: u32) {
+        let permit = Arc::clone(&in_flight.requests).try_acquire_owned().unwrap();
+        in_flight.start(correlation, async move {
             pending::<()>().await;
             drop(permit);
         });
@@ -99,48 +99,51 @@ mod tests {
 
     #[tokio::test]
     async fn an_id_used_twice_is_cancelled_twice() {
-        let mut flight = Flight::new(4);
+        let mut in_flight = InFlight::new(4);
         for correlation in [7, 7, 8] {
-            endless(&mut flight, correlation);
+            endless(&mut in_flight, correlation);
         }
-        assert_eq!(flight.requests.available_permits(), 1);
-        flight.cancel(7);
-        free(&flight.requests, 3).await;
-        assert_eq!(flight.requests.available_permits(), 3);
+        assert_eq!(in_flight.requests.available_permits(), 1);
+        in_flight.cancel(7);
+        free(&in_flight.requests, 3).await;
+        assert_eq!(in_flight.requests.available_permits(), 3);
     }
 
     #[tokio::test]
-    async fn none_outlives_the_connection_and_those_that_ended_leave_nothing() {
-        let mut flight = Flight::new(4);
-        endless(&mut flight, 1);
+    async fn tasks_end_with_the_connection_and_finished_ones_are_removed() {
+        let mut in_flight = InFlight::new(4);
+        endless(&mut in_flight, 1);
         for correlation in 2..1_000 {
-            let permit = Arc::clone(&flight.requests).acquire_owned().await.unwrap();
-            flight.start(correlation, async move { drop(permit) });
+            let permit = Arc::clone(&in_flight.requests)
+                .acquire_owned()
+                .await
+                .unwrap();
+            in_flight.start(correlation, async move { drop(permit) });
             assert!(
-                flight.running.len() <= 8,
+                in_flight.running.len() <= 8,
                 "behind the first that does not end"
             );
         }
-        let requests = Arc::clone(&flight.requests);
-        drop(flight);
+        let requests = Arc::clone(&in_flight.requests);
+        drop(in_flight);
         free(&requests, 4).await;
     }
 
     #[tokio::test]
-    async fn landing_waits_for_all() {
-        let mut flight = Flight::new(4);
-        let (tell, told) = tokio::sync::oneshot::channel::<()>();
-        let permit = Arc::clone(&flight.requests).try_acquire_owned().unwrap();
-        flight.start(1, async move {
-            let _told = told.await.is_ok();
+    async fn waiting_ends_when_all_tasks_have_ended() {
+        let mut in_flight = InFlight::new(4);
+        let (finish, finished) = tokio::sync::oneshot::channel::<()>();
+        let permit = Arc::clone(&in_flight.requests).try_acquire_owned().unwrap();
+        in_flight.start(1, async move {
+            let _finished = finished.await.is_ok();
             drop(permit);
         });
         {
-            let landing = std::pin::pin!(flight.land());
-            let landing = tokio::time::timeout(std::time::Duration::ZERO, landing);
-            assert!(landing.await.is_err());
+            let waiting = std::pin::pin!(in_flight.wait_for_all());
+            let waiting = tokio::time::timeout(std::time::Duration::ZERO, waiting);
+            assert!(waiting.await.is_err());
         }
-        tell.send(()).unwrap();
-        flight.land().await;
+        finish.send(()).unwrap();
+        in_flight.wait_for_all().await;
     }
 }

@@ -12,33 +12,33 @@ use crate::tls::TlsBundle;
 
 /// How often the peer of an open connection is verified again. A reload also triggers a
 /// verification.
-const JUDGE_EVERY: Duration = Duration::from_secs(60);
+const VERIFY_EVERY: Duration = Duration::from_secs(60);
 
 /// Periodically verifies the peer of one connection.
-pub(super) struct Judge {
+pub(super) struct PeerTrust {
     chain: Vec<CertificateDer<'static>>,
-    by: Option<Arc<TlsBundle>>,
-    at: Instant,
+    verified_with: Option<Arc<TlsBundle>>,
+    verified_at: Instant,
 }
 
-impl Judge {
+impl PeerTrust {
     pub(super) fn new(shared: &Shared, chain: Vec<CertificateDer<'static>>) -> Self {
         Self {
             chain,
-            by: shared.tls.as_ref().map(crate::tls::Reloader::current),
-            at: Instant::now(),
+            verified_with: shared.tls.as_ref().map(crate::tls::Reloader::current),
+            verified_at: Instant::now(),
         }
     }
 
     /// Verifies the peer if that is due. Returns the reason if the peer is no longer trusted.
-    pub(super) fn objection(&mut self, shared: &Shared) -> Option<String> {
+    pub(super) fn distrust_reason(&mut self, shared: &Shared) -> Option<String> {
         let current = shared.tls.as_ref()?.current();
-        let by = self.by.as_ref()?;
-        if Arc::ptr_eq(by, &current) && self.at.elapsed() < JUDGE_EVERY {
+        let verified_with = self.verified_with.as_ref()?;
+        if Arc::ptr_eq(verified_with, &current) && self.verified_at.elapsed() < VERIFY_EVERY {
             return None;
         }
-        let judged = identify(&current, &self.chain);
-        (self.by, self.at) = (Some(current), Instant::now());
-        judged.err().map(|e| format!("trusted no longer: {e}"))
+        let verified = identify(&current, &self.chain);
+        (self.verified_with, self.verified_at) = (Some(current), Instant::now());
+        verified.err().map(|e| format!("no longer trusted: {e}"))
     }
 }

@@ -56,15 +56,15 @@ impl Replies {
 
     /// Queues a frame, or returns it if the queue is full.
     fn queue_now(&self, mut frame: Outgoing) -> Option<Outgoing> {
-        let Ok(place) = self.queue.try_reserve() else {
+        let Ok(queue_slot) = self.queue.try_reserve() else {
             return Some(frame);
         };
-        let share = Arc::clone(&self.bytes).try_acquire_many_owned(length_of(&frame)?);
-        let Ok(share) = share else {
+        let byte_permit = Arc::clone(&self.bytes).try_acquire_many_owned(length_of(&frame)?);
+        let Ok(byte_permit) = byte_permit else {
             return Some(frame);
         };
-        frame.share = Some(share);
-        place.send(frame);
+        frame.byte_permit = Some(byte_permit);
+        queue_slot.send(frame);
         None
     }
 
@@ -75,7 +75,7 @@ impl Replies {
         };
         let queued = async {
             let bytes = Arc::clone(&self.bytes);
-            frame.share = bytes.acquire_many_owned(length).await.ok();
+            frame.byte_permit = bytes.acquire_many_owned(length).await.ok();
             // A closed queue means that the connection is gone, which the caller detects itself.
             let _sent = self.queue.send(frame).await.is_ok();
         };
@@ -88,7 +88,7 @@ impl Replies {
                 let encoder = FrameEncoder::new(0, self.max_payload, None);
                 match encoder.check(&meta, &body) {
                     Ok(()) => return (FrameType::Response, meta, body),
-                    Err(e) => FailedAnswer::Failed(format!("its answer: {e}")),
+                    Err(e) => FailedAnswer::Failed(format!("its response: {e}")),
                 }
             }
             Err(error) => FailedAnswer::from_handler(&error),

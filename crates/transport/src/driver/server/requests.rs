@@ -11,18 +11,18 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
 
-use super::in_flight::Flight;
+use super::in_flight::InFlight;
 #[cfg(feature = "tls")]
-use super::peer_trust::Judge;
+use super::peer_trust::PeerTrust;
 use super::replies::Replies;
-use crate::driver::connection::Answer;
+use crate::driver::connection::CallResult;
 use crate::driver::connection::compression::{Received, received_body};
-use crate::driver::connection::handshake::Shaken;
-use crate::driver::connection::memory::{Held, Memory};
-use crate::driver::connection::reader::{FRAMES_IN_A_ROW, FrameReader, Pulse, ReadError};
+use crate::driver::connection::handshake::Handshaken;
+use crate::driver::connection::memory::{Memory, Reservation};
+use crate::driver::connection::reader::{FrameReader, Liveness, MAX_CONSECUTIVE_FRAMES, ReadError};
 use crate::driver::connection::writer::{Outgoing, write_loop};
 use crate::driver::link::stream::ReadSide;
-use crate::driver::metrics::{self, ConnectionGauge, Served, ServedHere};
+use crate::driver::metrics::{self, ConnectionGauge, Served, ServedCache};
 use crate::driver::shared::{Phase, Shared};
 use crate::error::FrameError;
 use crate::failure::{FailedAnswer, encode_failure};
@@ -41,25 +41,25 @@ enum Ended {
 }
 
 /// Serves the requests of one connection.
-pub(super) struct Serve {
+pub(super) struct ServerConnection {
     pub(super) shared: Arc<Shared>,
     pub(super) handler: Arc<dyn RpcHandler>,
     pub(super) peer: PeerIdentity,
 }
 
-impl Serve {
+impl ServerConnection {
     pub(super) async fn run(
         self,
-        shaken: Shaken,
+        handshaken: Handshaken,
         _permit: OwnedSemaphorePermit,
         _alive: mpsc::Sender<()>,
     ) {
-        let Shaken {
+        let Handshaken {
             mut link,
             established,
             buffer,
             ..
-        } = shaken;
+        } = handshaken;
         let Established {
             lane,
             version,
@@ -72,10 +72,10 @@ impl Serve {
             return;
         }
         #[cfg(feature = "tls")]
-        let mut judge = Judge::new(&self.shared, link.chain());
-        let mut objection = || -> Option<String> {
+        let mut trust = PeerTrust::new(&self.shared, link.chain());
+        let mut distrust_reason = || -> Option<String> {
             #[cfg(feature = "tls")]
-            return judge.objection(&self.shared);
+            return trust.distrust_reason(&self.shared);
             #[cfg(not(feature = "tls"))]
             None
         };
@@ -86,11 +86,11 @@ impl Serve {
         let (read, write) = link.split();
         let max = lane_limit(lane);
         let (queue, frames) = mpsc::channel(limits.send_queue_frames);
-        let pulse = Pulse::new();
+        let liveness = Liveness::new();
         let encoder = FrameEncoder::new(version, max, send);
-        let writer = write_loop(write, encoder, frames, lane, &pulse, limits.write_stall);
+        let writer = write_loop(write, encoder, frames, lane, &liveness, limits.write_stall);
         tokio::pin!(writer);
-        let answers = Arc::new(Replies {
+        let replies = Arc::new(Replies {
             queue,
             bytes: Arc::new(Semaphore::new(limits.send_queue_bytes)),
             max_payload: max,
@@ -102,7 +102,8 @@ impl Serve {
         let span = tracing::debug_span!(
             "conn", peer = %self.peer.name, lane = lane.name(), carrier, direction = "in"
         );
-        let served = self.serve_requests(&mut reader, lane, &answers, &pulse, &mut objection);
+        let served =
+            self.serve_requests(&mut reader, lane, &replies, &liveness, &mut distrust_reason);
         let served = served.instrument(span);
         let ended = tokio::select! {
             end = &mut writer => {
@@ -120,7 +121,7 @@ impl Serve {
                 metrics::disconnected("in", "drained");
                 // Dropping the last sender closes the queue. The writer then flushes and shuts the
                 // stream down.
-                drop(answers);
+                drop(replies);
                 tokio::select! {
                     _flushed = &mut writer => {}
                     () = self.shared.reached(Phase::Closed) => {}
@@ -135,18 +136,18 @@ impl Serve {
         &self,
         reader: &mut FrameReader<ReadSide>,
         lane: Lane,
-        answers: &Arc<Replies>,
-        pulse: &Pulse,
-        objection: &mut (dyn FnMut() -> Option<String> + Send),
+        replies: &Arc<Replies>,
+        liveness: &Liveness,
+        distrust_reason: &mut (dyn FnMut() -> Option<String> + Send),
     ) -> Ended {
         let limits = self.shared.limits();
-        let mut flight = Flight::new(limits.max_in_flight_requests);
-        let mut here = Here {
+        let mut in_flight = InFlight::new(limits.max_in_flight_requests);
+        let mut state = ConnectionState {
             lane,
             memory: Memory::of(&self.shared, lane),
-            times: ServedHere::on(lane),
+            times: ServedCache::on(lane),
             now: Instant::now(),
-            in_a_row: 0,
+            consecutive_frames: 0,
         };
         let mut bodies = Bodies::default();
         let mut ticker = interval(limits.ping_interval);
@@ -155,18 +156,18 @@ impl Serve {
         tokio::pin!(draining);
         loop {
             // Buffered frames are processed without checking for other events, up to
-            // `FRAMES_IN_A_ROW`. Without that limit, a peer that keeps sending would delay a
+            // `MAX_CONSECUTIVE_FRAMES`. Without that limit, a peer that keeps sending would delay a
             // shutdown indefinitely.
-            let come = if here.in_a_row >= FRAMES_IN_A_ROW {
-                here.in_a_row = 0;
+            let buffered = if state.consecutive_frames >= MAX_CONSECUTIVE_FRAMES {
+                state.consecutive_frames = 0;
                 yield_now().await;
-                here.now = Instant::now();
+                state.now = Instant::now();
                 Ok(None)
             } else {
                 reader.buffered()
             };
-            here.in_a_row += 1;
-            let frame = match come {
+            state.consecutive_frames += 1;
+            let frame = match buffered {
                 Ok(Some(frame)) => Ok(frame),
                 Err(e) => Err(ReadError::Frame(e)),
                 Ok(None) => tokio::select! {
@@ -178,21 +179,21 @@ impl Serve {
                         // caller that later ones did not run. A partly received request with a
                         // lower id than the last started one needs an explicit failure. The caller
                         // would otherwise conclude from the id that a response is coming.
-                        for id in bodies.half_read().filter(|id| *id <= flight.last) {
-                            answers.refuse(id, &FailedAnswer::Shutdown);
+                        for id in bodies.half_read().filter(|id| *id <= in_flight.last) {
+                            replies.refuse(id, &FailedAnswer::Shutdown);
                         }
-                        answers.go_away(flight.last);
-                        flight.land().await;
+                        replies.go_away(in_flight.last);
+                        in_flight.wait_for_all().await;
                         return Ended::Drained;
                     }
                     _ = ticker.tick() => {
                         // The caller pings more often than `dead_after`.
-                        if pulse.silent_for() > limits.dead_after {
-                            return Ended::Closed("silent", "no sign of life".to_owned());
+                        if liveness.silent_for() > limits.dead_after {
+                            return Ended::Closed("silent", "nothing received from the peer".to_owned());
                         }
-                        if let Some(objection) = objection() {
-                            tracing::warn!(peer = %self.peer.name, "closed a connection: {objection}");
-                            return Ended::Closed("untrusted", objection);
+                        if let Some(reason) = distrust_reason() {
+                            tracing::warn!(peer = %self.peer.name, "closed a connection: {reason}");
+                            return Ended::Closed("untrusted", reason);
                         }
                         // A peer that announces a body and sends no parts holds the memory only
                         // until the request's deadline.
@@ -204,44 +205,45 @@ impl Serve {
                             }
                             over
                         });
-                        self.shared.note_memory();
-                        reader.rest();
+                        self.shared.update_memory_gauge();
+                        reader.shrink_if_idle();
                         continue;
                     }
-                    frame = reader.next(Some(pulse)) => frame,
+                    frame = reader.next(Some(liveness)) => frame,
                 },
             };
             let frame = match frame {
                 Ok(frame) => frame,
                 Err(ReadError::Closed) => return Ended::Closed("closed", String::new()),
                 Err(ReadError::Io(e)) => return Ended::Closed("io", e.to_string()),
-                Err(ReadError::Frame(e)) => return broken(&e),
+                Err(ReadError::Frame(e)) => return protocol_error(&e),
             };
             let received = reader.last_read();
-            let request = match self.assemble(frame, received, answers, &mut bodies, &mut flight) {
-                Ok(Heard::Nothing) => continue,
-                Ok(Heard::Announced(frame)) => {
-                    let announced = announce(frame, received, answers, &here.memory, &mut bodies);
+            let request = match self.assemble(frame, received, replies, &mut bodies, &mut in_flight)
+            {
+                Ok(Assembled::Nothing) => continue,
+                Ok(Assembled::Announced(frame)) => {
+                    let announced = announce(frame, received, replies, &state.memory, &mut bodies);
                     let announced = announced.await;
-                    here.now = Instant::now();
-                    pulse.heard_at(here.now);
-                    self.shared.note_memory();
+                    state.now = Instant::now();
+                    liveness.received_at(state.now);
+                    self.shared.update_memory_gauge();
                     match announced {
                         Ok(()) => continue,
-                        Err(e) => return broken(&e),
+                        Err(e) => return protocol_error(&e),
                     }
                 }
-                Ok(Heard::Request(request)) => request,
+                Ok(Assembled::Request(request)) => request,
                 Err(ended) => return ended,
             };
             let alone = bodies.is_empty();
-            here.now = here.now.max(received);
-            let dispatched = self.dispatch(request, alone, answers, &mut here, &mut flight);
+            state.now = state.now.max(received);
+            let dispatched = self.dispatch(request, alone, replies, &mut state, &mut in_flight);
             if let Err(e) = dispatched.await {
-                return broken(&e);
+                return protocol_error(&e);
             }
             // Time in which this task did not read must not count as silence of the peer.
-            pulse.heard_at(here.now);
+            liveness.received_at(state.now);
         }
     }
 
@@ -250,41 +252,41 @@ impl Serve {
         &self,
         frame: Frame,
         received: Instant,
-        answers: &Replies,
+        replies: &Replies,
         bodies: &mut Bodies,
-        flight: &mut Flight,
-    ) -> Result<Heard, Ended> {
+        in_flight: &mut InFlight,
+    ) -> Result<Assembled, Ended> {
         let foreign = || Ended::Closed("cluster", "it belongs to another cluster".to_owned());
         let correlation = frame.header.correlation;
         match frame.header.frame_type {
             FrameType::Request if self.is_foreign() => Err(foreign()),
-            FrameType::Request if frame.header.in_parts => Ok(Heard::Announced(frame)),
-            FrameType::Request => Ok(Heard::Request(Incoming {
+            FrameType::Request if frame.header.in_parts => Ok(Assembled::Announced(frame)),
+            FrameType::Request => Ok(Assembled::Request(Incoming {
                 frame,
-                held: None,
+                reservation: None,
                 received,
             })),
             FrameType::Part => match bodies.part(&frame) {
-                Ok(None) => Ok(Heard::Nothing),
+                Ok(None) => Ok(Assembled::Nothing),
                 Ok(Some(_)) if self.is_foreign() => Err(foreign()),
-                Ok(Some((frame, (held, received)))) => Ok(Heard::Request(Incoming {
+                Ok(Some((frame, (reservation, received)))) => Ok(Assembled::Request(Incoming {
                     frame,
-                    held: Some(held),
+                    reservation: Some(reservation),
                     received,
                 })),
-                Err(e) => Err(broken(&e)),
+                Err(e) => Err(protocol_error(&e)),
             },
             FrameType::Cancel => {
                 bodies.forget(correlation);
-                flight.cancel(correlation);
+                in_flight.cancel(correlation);
                 metrics::request_cancelled();
-                Ok(Heard::Nothing)
+                Ok(Assembled::Nothing)
             }
             FrameType::Ping => {
-                answers.pong();
-                Ok(Heard::Nothing)
+                replies.pong();
+                Ok(Assembled::Nothing)
             }
-            FrameType::Pong => Ok(Heard::Nothing),
+            FrameType::Pong => Ok(Assembled::Nothing),
             other @ (FrameType::Handshake
             | FrameType::Response
             | FrameType::Failure
@@ -308,25 +310,25 @@ impl Serve {
         &self,
         request: Incoming,
         alone: bool,
-        answers: &Arc<Replies>,
-        here: &mut Here,
-        flight: &mut Flight,
+        replies: &Arc<Replies>,
+        state: &mut ConnectionState,
+        in_flight: &mut InFlight,
     ) -> Result<(), FrameError> {
         let Incoming {
             frame,
-            held,
+            reservation,
             received,
         } = request;
-        let (lane, memory) = (here.lane, &here.memory);
-        flight.last = flight.last.max(frame.header.correlation);
-        let (frame, more) = if frame.header.compressed {
+        let (lane, memory) = (state.lane, &state.memory);
+        in_flight.last = in_flight.last.max(frame.header.correlation);
+        let (frame, extra) = if frame.header.compressed {
             match Box::pin(received_body(frame, memory, lane_limit(lane))).await? {
-                Received::Plain(frame, more) => {
-                    here.now = Instant::now();
-                    (frame, more)
+                Received::Plain(frame, extra) => {
+                    state.now = Instant::now();
+                    (frame, extra)
                 }
                 Received::NoMemory(frame) => {
-                    answers.refuse_overloaded(frame.header.correlation);
+                    replies.refuse_overloaded(frame.header.correlation);
                     return Ok(());
                 }
             }
@@ -336,14 +338,14 @@ impl Serve {
         let kind = RpcKind(frame.header.kind);
         let correlation = frame.header.correlation;
         let deadline = deadline_of(&frame.header, received);
-        let began = here.now;
-        let left = deadline.saturating_duration_since(began);
+        let started = state.now;
+        let left = deadline.saturating_duration_since(started);
         if left.is_zero() {
             metrics::request_expired(kind);
             return Ok(());
         }
         // A body that arrived in parts or compressed has already reserved its memory.
-        let mut length = match (&held, &more) {
+        let mut length = match (&reservation, &extra) {
             (None, None) => frame.meta.len() + frame.body.len(),
             _ => 0,
         };
@@ -351,9 +353,9 @@ impl Serve {
         if !alone {
             // Waiting for memory could deadlock: partly received bodies may hold it, and this task
             // reads no parts while it waits. So the request gets its memory now or is refused.
-            ahead = memory.try_hold(length);
+            ahead = memory.try_reserve(length);
             if ahead.is_none() {
-                answers.refuse_overloaded(correlation);
+                replies.refuse_overloaded(correlation);
                 return Ok(());
             }
             length = 0;
@@ -365,45 +367,45 @@ impl Serve {
             body: frame.body,
             deadline: left,
         };
-        let times = here.times.of(kind);
-        times.begun(began.duration_since(received));
+        let times = state.times.of(kind);
+        times.started(started.duration_since(received));
         let span = tracing::debug_span!(
             "rpc.server", peer = %self.peer.name, kind = kind.name(), lane = lane.name(), correlation
         );
         match span.in_scope(|| self.shared.handle(&*self.handler, &self.peer, request)) {
             Reply::Now(result) => {
-                here.now = Instant::now();
-                times.answered(here.now.duration_since(began));
-                if answers.send(correlation, result, deadline).await {
-                    here.now = Instant::now();
+                state.now = Instant::now();
+                times.finished(state.now.duration_since(started));
+                if replies.send(correlation, result, deadline).await {
+                    state.now = Instant::now();
                 }
             }
-            Reply::Later(answer) => {
+            Reply::Later(response) => {
                 let times = Arc::clone(times);
-                let permits = match room(length, memory, flight) {
+                let permits = match try_permits(length, memory, in_flight) {
                     None => {
-                        here.in_a_row = FRAMES_IN_A_ROW;
-                        let permits = self.permits(length, deadline, answers, memory, flight);
+                        state.consecutive_frames = MAX_CONSECUTIVE_FRAMES;
+                        let permits = self.permits(length, deadline, replies, memory, in_flight);
                         Box::pin(permits).await
                     }
-                    there => there,
+                    available => available,
                 };
-                here.now = Instant::now();
+                state.now = Instant::now();
                 let Some(permits) = permits else {
                     metrics::request_expired(kind);
                     return Ok(());
                 };
-                let later = Later {
-                    answers: Arc::clone(answers),
+                let deferred = DeferredResponse {
+                    replies: Arc::clone(replies),
                     times,
                     kind,
                     correlation,
-                    began,
+                    started,
                     deadline,
                 };
-                let holds = (permits, held, more, ahead);
-                flight.start(correlation, async move {
-                    later.answer(answer.instrument(span)).await;
+                let holds = (permits, reservation, extra, ahead);
+                in_flight.start(correlation, async move {
+                    deferred.respond(response.instrument(span)).await;
                     drop(holds);
                 });
             }
@@ -421,27 +423,27 @@ impl Serve {
         &self,
         length: usize,
         deadline: Instant,
-        answers: &Replies,
+        replies: &Replies,
         memory: &Memory,
-        flight: &Flight,
-    ) -> Option<(OwnedSemaphorePermit, Option<Held>)> {
-        let room = async {
-            let request = Arc::clone(&flight.requests).acquire_owned().await.ok()?;
-            let held = match length {
+        in_flight: &InFlight,
+    ) -> Option<(OwnedSemaphorePermit, Option<Reservation>)> {
+        let permits = async {
+            let request = Arc::clone(&in_flight.requests).acquire_owned().await.ok()?;
+            let reservation = match length {
                 0 => None,
-                _ => Some(memory.hold(length).await?),
+                _ => Some(memory.reserve(length).await?),
             };
-            Some((request, held))
+            Some((request, reservation))
         };
-        let told = async {
+        let go_away_on_shutdown = async {
             self.shared.reached(Phase::Draining).await;
-            answers.go_away(flight.last);
+            replies.go_away(in_flight.last);
             pending().await
         };
         let wait = async {
             tokio::select! {
-                room = room => room,
-                never = told => never,
+                permits = permits => permits,
+                never = go_away_on_shutdown => never,
             }
         };
         tokio::pin!(wait);
@@ -453,36 +455,36 @@ impl Serve {
             if Instant::now() >= deadline {
                 return None;
             }
-            answers.pong();
+            replies.pong();
         }
     }
 }
 
 /// A request whose response is produced by a task.
-struct Later {
-    answers: Arc<Replies>,
+struct DeferredResponse {
+    replies: Arc<Replies>,
     times: Arc<Served>,
     kind: RpcKind,
     correlation: u32,
-    began: Instant,
+    started: Instant,
     deadline: Instant,
 }
 
-impl Later {
+impl DeferredResponse {
     /// Runs the handler's future until it completes or the deadline passes, and sends the response.
-    async fn answer(self, answer: Instrumented<BoxFuture<'static, Answer>>) {
-        match timeout_at(self.deadline, answer).await {
+    async fn respond(self, response: Instrumented<BoxFuture<'static, CallResult>>) {
+        match timeout_at(self.deadline, response).await {
             Ok(result) => {
-                self.times.answered(self.began.elapsed());
-                let answers = &self.answers;
-                answers.send(self.correlation, result, self.deadline).await;
+                self.times.finished(self.started.elapsed());
+                let replies = &self.replies;
+                replies.send(self.correlation, result, self.deadline).await;
             }
             Err(_) => metrics::request_expired(self.kind),
         }
     }
 }
 
-impl Drop for Later {
+impl Drop for DeferredResponse {
     /// Reports a panic of the handler to the caller, so that the caller does not wait for its
     /// deadline.
     fn drop(&mut self) {
@@ -491,24 +493,24 @@ impl Drop for Later {
             if let Ok(meta) = encode_failure(&failed) {
                 let mut frame = Outgoing::bare(FrameType::Failure, self.correlation);
                 frame.meta = meta;
-                let _sent = self.answers.queue.try_send(frame).is_ok();
+                let _sent = self.replies.queue.try_send(frame).is_ok();
             }
         }
     }
 }
 
 /// Takes a request permit and memory if both are available now.
-fn room(
+fn try_permits(
     length: usize,
     memory: &Memory,
-    flight: &Flight,
-) -> Option<(OwnedSemaphorePermit, Option<Held>)> {
-    let request = Arc::clone(&flight.requests).try_acquire_owned().ok()?;
-    let held = match length {
+    in_flight: &InFlight,
+) -> Option<(OwnedSemaphorePermit, Option<Reservation>)> {
+    let request = Arc::clone(&in_flight.requests).try_acquire_owned().ok()?;
+    let reservation = match length {
         0 => None,
-        _ => Some(memory.try_hold(length)?),
+        _ => Some(memory.try_reserve(length)?),
     };
-    Some((request, held))
+    Some((request, reservation))
 }
 
 /// The caller's deadline for a request that started to arrive at `received`.
@@ -516,37 +518,37 @@ fn deadline_of(header: &FrameHeader, received: Instant) -> Instant {
     received + Duration::from_millis(u64::from(header.budget_ms))
 }
 
-fn broken(error: &FrameError) -> Ended {
+fn protocol_error(error: &FrameError) -> Ended {
     metrics::frame_rejected(error.name());
     Ended::Closed("protocol", error.to_string())
 }
 
 /// State that the requests of one connection share.
-struct Here {
+struct ConnectionState {
     lane: Lane,
     memory: Memory,
-    times: ServedHere,
+    times: ServedCache,
     /// Cached current time: the later of when the current request's last bytes arrived and when the
     /// previous request was dispatched. With it, a request costs one clock read.
     now: Instant,
     /// Frames processed since this task last yielded. A request that had to wait forces a yield.
-    in_a_row: usize,
+    consecutive_frames: usize,
 }
 
 /// A completely received request.
 struct Incoming {
     frame: Frame,
     /// The memory reserved for a body that arrived in parts.
-    held: Option<Held>,
+    reservation: Option<Reservation>,
     /// When the request started to arrive. Its time budget runs from then.
     received: Instant,
 }
 
 /// Partly received bodies, each with its reserved memory and the time of its announcement.
-type Bodies = Assembler<(Held, Instant)>;
+type Bodies = Assembler<(Reservation, Instant)>;
 
 /// The result of interpreting a frame on the server side.
-enum Heard {
+enum Assembled {
     /// The frame needs no further action.
     Nothing,
     /// A request whose body follows in parts.
@@ -560,14 +562,17 @@ enum Heard {
 async fn announce(
     frame: Frame,
     received: Instant,
-    answers: &Replies,
+    replies: &Replies,
     memory: &Memory,
     bodies: &mut Bodies,
 ) -> Result<(), FrameError> {
     let length = usize::try_from(frame.header.body_len).unwrap_or(usize::MAX);
-    let held = memory.for_body(length, bodies.is_empty()).await;
-    if held.is_none() {
-        answers.refuse_overloaded(frame.header.correlation);
+    let reservation = memory.for_body(length, bodies.is_empty()).await;
+    if reservation.is_none() {
+        replies.refuse_overloaded(frame.header.correlation);
     }
-    bodies.begin(frame, held.map(|held| (held, received)))
+    bodies.begin(
+        frame,
+        reservation.map(|reservation| (reservation, received)),
+    )
 }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::support::*;
 use crate::config::Security;
 use crate::driver::connection::handshake::handshake_frame;
-use crate::driver::link::resumption::Acquaintances;
+use crate::driver::link::resumption::SessionCache;
 use crate::driver::link::tls::NO_HOST_NAME;
 use crate::driver::{Transport, TransportRuntimes};
 use crate::failure::{FailedAnswer, encode_failure};
@@ -49,7 +49,7 @@ async fn quic(node: &str, tls: &TlsConfig, early_data: bool, listen: Option<Sock
 /// A UDP relay that records the client's datagrams and can withhold the server's.
 struct Path {
     address: SocketAddr,
-    keep_back: watch::Sender<bool>,
+    withhold: watch::Sender<bool>,
     recorded: Arc<Mutex<Vec<Vec<u8>>>>,
     /// The number of datagrams from the server, delivered or withheld.
     answered: Arc<AtomicUsize>,
@@ -62,11 +62,11 @@ impl Path {
         back.connect(server).await.unwrap();
         let path = Self {
             address: front.local_addr().unwrap(),
-            keep_back: watch::Sender::new(false),
+            withhold: watch::Sender::new(false),
             recorded: Arc::default(),
             answered: Arc::default(),
         };
-        let mut kept_back = path.keep_back.subscribe();
+        let mut kept_back = path.withhold.subscribe();
         let (recorded, answered) = (Arc::clone(&path.recorded), Arc::clone(&path.answered));
         tokio::spawn(async move {
             let mut client = None;
@@ -128,7 +128,7 @@ fn probes(node: &Node) -> usize {
 
 /// Calls `b`, then waits until `a` has closed the idle connection. `a` then has a session to
 /// resume.
-async fn meet_and_part(a: &Node, path: &Path) {
+async fn connect_and_let_idle(a: &Node, path: &Path) {
     a.transport.add_peer(name("b"), Address::from(path.address));
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     let in_use = async || a.transport.quic().unwrap().in_use();
@@ -137,23 +137,23 @@ async fn meet_and_part(a: &Node, path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_call_of_a_reconnection_goes_early_if_it_only_asks() {
+async fn the_first_call_after_a_reconnect_goes_early_if_it_is_read_only() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
     let (a, b) = (
         quic("a", &tls, true, None).await,
         quic("b", &tls, true, None).await,
     );
     let path = Path::to(b.transport.local_addr()).await;
-    meet_and_part(&a, &path).await;
+    connect_and_let_idle(&a, &path).await;
     // The handshake cannot finish without the server's datagrams, so any request that runs was
     // early data.
-    path.keep_back.send_replace(true);
+    path.withhold.send_replace(true);
     let transport = a.transport.clone();
     let call =
         rivven_core_types::PeerRpc::call(&transport, &name("b"), request(PROBE, Lane::Rpc, b"?"));
     let call = tokio::spawn(call);
     eventually(async || probes(&b), |run| *run == 1).await;
-    path.keep_back.send_replace(false);
+    path.withhold.send_replace(false);
     assert_eq!(&within(call).await.unwrap().unwrap().meta[..], b"?");
     // The lane was opened on the same connection, and requests that may not be early use it.
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
@@ -172,8 +172,8 @@ async fn a_request_that_changes_something_waits_for_the_handshake() {
         quic("b", &tls, true, None).await,
     );
     let path = Path::to(b.transport.local_addr()).await;
-    meet_and_part(&a, &path).await;
-    path.keep_back.send_replace(true);
+    connect_and_let_idle(&a, &path).await;
+    path.withhold.send_replace(true);
     let transport = a.transport.clone();
     let mut gated = request(GATED, Lane::Rpc, b"");
     gated.deadline = Duration::from_secs(15);
@@ -186,7 +186,7 @@ async fn a_request_that_changes_something_waits_for_the_handshake() {
     )
     .await;
     assert_eq!(b.handler.arrived.available_permits(), 0);
-    path.keep_back.send_replace(false);
+    path.withhold.send_replace(false);
     b.handler.gate.add_permits(1);
     within(call).await.unwrap().unwrap();
 }
@@ -199,7 +199,7 @@ async fn a_server_that_has_forgotten_the_session_is_called_after_the_handshake()
         quic("b", &tls, true, None).await,
     );
     let path = Path::to(b.transport.local_addr()).await;
-    meet_and_part(&a, &path).await;
+    connect_and_let_idle(&a, &path).await;
     let address = b.transport.local_addr();
     within(b.transport.shutdown()).await;
     drop(b);
@@ -214,7 +214,7 @@ async fn a_server_that_has_forgotten_the_session_is_called_after_the_handshake()
 /// A QUIC client with a valid certificate that can violate the protocol.
 struct Member {
     endpoint: quinn::Endpoint,
-    known: Acquaintances,
+    known: SessionCache,
     tls: TlsBundle,
     server: SocketAddr,
 }
@@ -225,7 +225,7 @@ impl Member {
         let tls = TlsBundle::load(&tls.clone().for_node(node.clone()), &node).unwrap();
         Self {
             endpoint: quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap(),
-            known: Acquaintances::default(),
+            known: SessionCache::default(),
             tls,
             server,
         }
@@ -385,7 +385,7 @@ async fn an_early_request_of_a_peer_without_a_cluster_id_is_refused() {
         quic("b", &tls, true, None).await,
     );
     let path = Path::to(b.transport.local_addr()).await;
-    meet_and_part(&a, &path).await;
+    connect_and_let_idle(&a, &path).await;
     b.transport.set_cluster_id(cluster(1));
     let outcome = a.call("b", request(PROBE, Lane::Rpc, b"")).await;
     assert!(matches!(outcome, Err(RpcError::Refused(_))), "{outcome:?}");

@@ -60,13 +60,13 @@ async fn nodes_in_the_middle_of_a_rotation_still_talk() {
 }
 
 #[tokio::test]
-async fn a_foreign_cluster_is_refused_and_a_blank_node_is_seen_as_blank() {
+async fn a_foreign_cluster_is_refused_and_an_unjoined_node_has_no_cluster_id() {
     let member = |node: &str, of: u8| {
         let mut settings = config(node, shared("s"));
         settings.cluster_id = Some(cluster(of));
         start(settings)
     };
-    let (a, b, blank) = (member("a", 1).await, member("b", 2).await, node("c").await);
+    let (a, b, unjoined) = (member("a", 1).await, member("b", 2).await, node("c").await);
     a.knows(&b, "b");
     let outcome = a.call("b", request(ECHO, Lane::Rpc, b"")).await;
     let (ours, theirs) = (cluster(1), cluster(2));
@@ -75,13 +75,13 @@ async fn a_foreign_cluster_is_refused_and_a_blank_node_is_seen_as_blank() {
         HandshakeRefusal::ForeignCluster { ours, theirs }
     );
 
-    blank.knows(&b, "b");
+    unjoined.knows(&b, "b");
     let who = || request(WHO, Lane::Rpc, b"");
-    let answer = blank.call("b", who()).await.unwrap();
+    let answer = unjoined.call("b", who()).await.unwrap();
     assert_eq!(&answer.meta[..], b"c None");
     // Once the node has joined, it opens a new connection, on which its peers see its cluster id.
-    blank.transport.set_cluster_id(cluster(2));
-    let answer = blank.call("b", who()).await.unwrap();
+    unjoined.transport.set_cluster_id(cluster(2));
+    let answer = unjoined.call("b", who()).await.unwrap();
     assert_eq!(answer.meta, format!("c Some({})", cluster(2)));
 
     // A peer of another cluster that connected before this node had a cluster id is no longer
@@ -131,7 +131,7 @@ impl Raw {
     }
 
     /// The next frame; `None` if the other side has closed the connection.
-    pub(super) async fn hear(&mut self) -> Option<Frame> {
+    pub(super) async fn receive(&mut self) -> Option<Frame> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.buffer).unwrap() {
                 return Some(frame);
@@ -147,9 +147,9 @@ impl Raw {
     }
 
     /// The next frame with this id.
-    pub(super) async fn hear_from(&mut self, correlation: u32) -> Frame {
+    pub(super) async fn receive_id(&mut self, correlation: u32) -> Frame {
         loop {
-            let frame = self.hear().await.expect("it hung up");
+            let frame = self.receive().await.expect("it hung up");
             if frame.header.correlation == correlation {
                 return frame;
             }
@@ -161,7 +161,12 @@ impl Raw {
         self.stream.write_all(&bytes).await.unwrap();
     }
 
-    pub(super) async fn say(&mut self, what: FrameType, correlation: u32, meta: &'static [u8]) {
+    pub(super) async fn send_frame(
+        &mut self,
+        what: FrameType,
+        correlation: u32,
+        meta: &'static [u8],
+    ) {
         let mut header = FrameHeader::new(MAX_VERSION, what);
         header.correlation = correlation;
         self.send(header, &Bytes::from_static(meta), Bytes::new())
@@ -299,7 +304,7 @@ async fn a_replayed_or_altered_frame_closes_the_connection_and_is_not_run() {
 }
 
 #[tokio::test]
-async fn strangers_who_say_nothing_are_few_and_do_not_stay() {
+async fn silent_unauthenticated_connections_are_limited_and_time_out() {
     let mut settings = config("b", shared("s"));
     settings.limits.max_unauthenticated_per_source = 2;
     settings.limits.handshake_timeout = Duration::from_millis(300);
@@ -402,7 +407,7 @@ pub(super) async fn taken(listener: &TcpListener, count: usize) -> (Raw, Vec<(u3
 
 /// A peer that waits for the second request. It then responds twice to the first, once to an id
 /// that was never sent, and finally to the second.
-async fn tardy_peer(listener: TcpListener) {
+async fn late_peer(listener: TcpListener) {
     let (mut raw, requests) = taken(&listener, 2).await;
     for (correlation, meta) in [
         (requests[0].0, "late"),
@@ -410,7 +415,7 @@ async fn tardy_peer(listener: TcpListener) {
         (4711, "to nobody"),
         (requests[1].0, "in time"),
     ] {
-        raw.say(FrameType::Response, correlation, meta.as_bytes())
+        raw.send_frame(FrameType::Response, correlation, meta.as_bytes())
             .await;
     }
     let _until_closed = raw.stream.read(&mut [0; 64]).await;
@@ -422,7 +427,7 @@ async fn a_late_answer_never_reaches_another_caller() {
     // next caller.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::from(listener.local_addr().unwrap());
-    let peer = tokio::spawn(tardy_peer(listener));
+    let peer = tokio::spawn(late_peer(listener));
     let a = start(config("a", Security::InsecureDev)).await;
     a.transport.add_peer(name("b"), address);
     let mut hasty = request(ECHO, Lane::Rpc, b"first");
@@ -436,7 +441,7 @@ async fn a_late_answer_never_reaches_another_caller() {
 
 /// Slowloris: sending a byte now and then does not extend the handshake timeout.
 #[tokio::test]
-async fn a_stranger_who_trickles_bytes_is_cut_off() {
+async fn an_unauthenticated_peer_that_trickles_bytes_times_out() {
     let mut settings = config("b", shared("s"));
     settings.limits.handshake_timeout = Duration::from_millis(300);
     let b = start(settings).await;
@@ -484,7 +489,7 @@ async fn garbage_after_the_handshake_closes_the_connection() {
         FrameType::Part,
     ] {
         let mut member = raw(&b, Lane::Rpc).await;
-        member.say(what, 9, b"").await;
+        member.send_frame(what, 9, b"").await;
         closed(&mut member.stream).await;
     }
     assert_eq!(b.handler.arrived.available_permits(), 0);
@@ -501,7 +506,7 @@ fn descriptors_to_spare() -> usize {
 /// Five thousand sockets connect and send nothing. Members are unaffected, and the handshake slots
 /// are free again afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_storm_of_sockets_does_not_reach_those_who_are_in() {
+async fn a_flood_of_sockets_does_not_affect_members() {
     let mut settings = config("b", shared("s"));
     settings.limits.handshake_timeout = Duration::from_secs(2);
     let (a, b) = (node("a").await, start(settings).await);

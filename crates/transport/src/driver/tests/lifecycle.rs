@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::support::*;
-use crate::driver::connection::Answer;
+use crate::driver::connection::CallResult;
 use crate::driver::{Transport, TransportRuntimes};
 use crate::error::TransportError;
 
@@ -47,7 +47,7 @@ async fn a_restarted_peer_is_found_again() {
 
 #[tokio::test]
 async fn a_peer_that_moves_or_goes_is_followed() {
-    let (a, b, moved) = (node("a").await, node("b").await, node("b").await);
+    let (a, b, byte_counter) = (node("a").await, node("b").await, node("b").await);
     let outcome = a.call("b", request(ECHO, Lane::Rpc, b"")).await;
     assert_eq!(
         outcome.unwrap_err(),
@@ -55,14 +55,14 @@ async fn a_peer_that_moves_or_goes_is_followed() {
     );
     a.knows(&b, "b");
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
-    a.knows(&moved, "b");
+    a.knows(&byte_counter, "b");
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
-    within(moved.handler.arrived.acquire())
+    within(byte_counter.handler.arrived.acquire())
         .await
         .unwrap()
         .forget();
     a.transport.remove_peer(&name("b"));
-    moved.handler.gate.add_permits(1);
+    byte_counter.handler.gate.add_permits(1);
     within(call).await.unwrap().unwrap();
     let outcome = a.call("b", request(ECHO, Lane::Rpc, b"")).await;
     assert!(matches!(outcome, Err(RpcError::UnknownPeer { .. })));
@@ -232,7 +232,7 @@ async fn the_bulk_lane_runs_on_the_data_runtime_and_the_others_do_not() {
 }
 
 /// Starts `calls` calls together on an existing connection.
-async fn all_at_once(a: &Node, kind: RpcKind, calls: usize) -> Vec<JoinHandle<Answer>> {
+async fn all_at_once(a: &Node, kind: RpcKind, calls: usize) -> Vec<JoinHandle<CallResult>> {
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     (0..calls)
         .map(|_| tokio::spawn(a.transport.call(&name("b"), request(kind, Lane::Rpc, b""))))
@@ -240,7 +240,7 @@ async fn all_at_once(a: &Node, kind: RpcKind, calls: usize) -> Vec<JoinHandle<An
 }
 
 /// Whether the error tells the caller that a retry is safe.
-fn was_not_run(outcome: &Answer) -> bool {
+fn was_not_run(outcome: &CallResult) -> bool {
     matches!(outcome, Err(RpcError::Unreachable { .. }))
 }
 
@@ -285,7 +285,7 @@ async fn shutdown_is_seen_in_the_midst_of_requests_that_have_come_in() {
 }
 
 #[tokio::test]
-async fn those_behind_a_request_that_finds_no_room_are_told_at_once_that_they_were_not_run() {
+async fn shutdown_promptly_fails_requests_behind_one_that_waits_for_a_permit() {
     let mut settings = config("b", shared("s"));
     settings.limits.max_in_flight_requests = 1;
     let (a, b) = (node("a").await, start(settings).await);
@@ -344,7 +344,7 @@ impl RpcHandler for Counting {
 }
 
 #[tokio::test]
-async fn others_have_their_turn_among_cancellations() {
+async fn a_run_of_cancellations_does_not_starve_other_tasks() {
     let a = node("a").await;
     let runtimes = TransportRuntimes::current();
     let transport = Transport::bind(config("b", shared("s")), runtimes, Arc::new(OsEntropy));

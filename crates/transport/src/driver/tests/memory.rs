@@ -70,7 +70,7 @@ async fn a_short_request_between_parts_does_not_wait_for_memory_that_the_parts_h
     }
     let arrived = within(b.handler.arrived.acquire_many(2)).await;
     arrived.unwrap().forget();
-    let refused = member.hear_from(3).await;
+    let refused = member.receive_id(3).await;
     assert_eq!(refused.header.frame_type, FrameType::Failure);
     let refused = decode_answer(&name("b"), &refused.meta);
     assert!(
@@ -92,26 +92,29 @@ async fn a_request_half_read_at_shutdown_is_known_not_to_have_run() {
         .send(header(2, ECHO, 60_000), &Bytes::new(), Bytes::new())
         .await;
     assert_eq!(
-        member.hear_from(2).await.header.frame_type,
+        member.receive_id(2).await.header.frame_type,
         FrameType::Response
     );
     member
         .announce(header(3, GATED, 60_000), 2 * PART_BYTES)
         .await;
     // Frames are read in order, so the pong proves that the announcement was read.
-    member.say(FrameType::Ping, 0, b"").await;
-    assert_eq!(member.hear_from(0).await.header.frame_type, FrameType::Pong);
+    member.send_frame(FrameType::Ping, 0, b"").await;
+    assert_eq!(
+        member.receive_id(0).await.header.frame_type,
+        FrameType::Pong
+    );
     within(b.transport.shutdown()).await;
-    let answer = member.hear().await.unwrap();
+    let answer = member.receive().await.unwrap();
     assert_eq!(answer.header.correlation, 1);
     assert_eq!(answer.header.frame_type, FrameType::Failure);
     let answer = decode_answer(&name("b"), &answer.meta);
     assert!(!answer.maybe_executed(), "{answer:?}");
     // Requests after the last one that ran need no failure frame: GOAWAY covers them.
-    let away = member.hear().await.unwrap();
+    let away = member.receive().await.unwrap();
     assert_eq!(away.header.frame_type, FrameType::GoAway);
     assert_eq!(away.header.correlation, 2);
-    assert!(member.hear().await.is_none());
+    assert!(member.receive().await.is_none());
     assert_eq!(b.handler.arrived.available_permits(), 0);
 }
 
@@ -126,8 +129,11 @@ async fn a_body_whose_parts_do_not_come_gives_its_memory_back_with_its_budget() 
     let mut member = raw(&b, Lane::Bulk).await;
     let longest = limits::MAX_BULK_FRAME_BYTES;
     member.announce(header(1, GATED, 500), longest).await;
-    member.say(FrameType::Ping, 0, b"").await;
-    assert_eq!(member.hear_from(0).await.header.frame_type, FrameType::Pong);
+    member.send_frame(FrameType::Ping, 0, b"").await;
+    assert_eq!(
+        member.receive_id(0).await.header.frame_type,
+        FrameType::Pong
+    );
     let echo = async || {
         let mut long = request(ECHO, Lane::Bulk, b"");
         long.body = Bytes::from(vec![3; longest]);
@@ -140,7 +146,7 @@ async fn a_body_whose_parts_do_not_come_gives_its_memory_back_with_its_budget() 
         .send(header(2, ECHO, 60_000), &Bytes::new(), Bytes::new())
         .await;
     assert_eq!(
-        member.hear_from(2).await.header.frame_type,
+        member.receive_id(2).await.header.frame_type,
         FrameType::Response
     );
     assert_eq!(b.handler.arrived.available_permits(), 0);

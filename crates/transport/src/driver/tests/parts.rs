@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::support::*;
 use crate::config::Security;
-use crate::driver::connection::reader::Pulse;
+use crate::driver::connection::reader::Liveness;
 use crate::driver::connection::writer::{Outgoing, write_loop};
 use crate::frame::{
     FrameDecoder, FrameEncoder, FrameType, MAX_OPEN_BODIES, PART_BYTES, lane_limit,
@@ -42,7 +42,7 @@ pub(super) async fn written(
     let writer = tokio::spawn(async move {
         let encoder = FrameEncoder::new(MAX_VERSION, max, None);
         let stall = Duration::from_secs(20);
-        write_loop(ours, encoder, receive, lane, &Pulse::new(), stall).await
+        write_loop(ours, encoder, receive, lane, &Liveness::new(), stall).await
     });
     let mut more = Some((queue, later));
     let mut decoder = FrameDecoder::new(MAX_VERSION, max, None);
@@ -243,14 +243,18 @@ async fn a_peer_that_goes_away_has_the_calls_it_did_not_run_made_elsewhere() {
     let address = Address::from(listener.local_addr().unwrap());
     let peer = tokio::spawn(async move {
         let (mut first, requests) = super::hostile::taken(&listener, 2).await;
-        first.say(FrameType::GoAway, requests[0].0, b"").await;
         first
-            .say(FrameType::Response, requests[0].0, b"first")
+            .send_frame(FrameType::GoAway, requests[0].0, b"")
+            .await;
+        first
+            .send_frame(FrameType::Response, requests[0].0, b"first")
             .await;
         let mut end = [0; 64];
         while first.stream.read(&mut end).await.unwrap_or(0) > 0 {}
         let (mut second, again) = super::hostile::taken(&listener, 1).await;
-        second.say(FrameType::Response, again[0].0, b"second").await;
+        second
+            .send_frame(FrameType::Response, again[0].0, b"second")
+            .await;
         let _until_closed = second.stream.read(&mut end).await;
         (requests, again)
     });

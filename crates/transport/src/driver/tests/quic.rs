@@ -60,7 +60,7 @@ async fn quic_talks_on_every_lane_and_carries_long_bodies() {
 }
 
 #[tokio::test]
-async fn a_stranger_on_quic_is_untrusted_and_a_wrong_name_is_noticed() {
+async fn an_untrusted_certificate_and_a_wrong_name_are_refused_over_quic() {
     let ours = TlsConfig::self_signed("rivven-cluster").unwrap();
     let theirs = TlsConfig::self_signed("rivven-cluster").unwrap();
     let (a, _) = quic(ours.clone()).await;

@@ -213,7 +213,7 @@ async fn an_observer_sees_each_message_on_its_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_host_neither_answers_nor_hears_until_it_goes_on() {
+async fn a_paused_host_neither_responds_nor_receives_until_it_resumes() {
     let pair = pair(9);
     let (a, b) = (pair.a.clone(), pair.b.clone());
     pair.network.pause(at(2));
