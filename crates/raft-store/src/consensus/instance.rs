@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft::{Config, Raft, SnapshotPolicy};
 use rivven_core_types::{
-    Admission, FrozenState, OpenMode, PeerRpc, RaftGroupId, StateMachine, Vfs, planted,
+    Admission, FrozenState, OpenMode, PeerRpc, RaftGroupId, StateMachine, Vfs,
 };
 use tokio::sync::mpsc;
 
@@ -79,7 +79,7 @@ pub(crate) fn raft_config(
         enable_pre_vote: Some(true),
         // A restarted leader must campaign again. It has lost its unsynced log tail, so in the same
         // term it would write new entries at indexes where followers hold the old ones.
-        enable_leader_restore: Some(planted("raft-store.leader-restored")),
+        enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         ..Config::default()
     };
@@ -252,7 +252,7 @@ impl Context {
         let limits = &self.options.limits;
         let config = Arc::new(raft_config(&self.config, &self.options)?);
         let promise = Duration::from_millis(self.config.election_timeout_max_ms);
-        if self.options.lease_reads && !planted("raft-store.promise-forgotten") {
+        if self.options.lease_reads {
             // The core does not persist lease promises. Wait until any promise of the previous
             // instance has expired, since a leader may still rely on it.
             sleep(promise).await;

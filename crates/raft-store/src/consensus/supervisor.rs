@@ -14,7 +14,7 @@ use arc_swap::ArcSwapOption;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftMetrics, ServerState};
-use rivven_core_types::{LogIndex, RaftGroupId, Term, planted};
+use rivven_core_types::{LogIndex, RaftGroupId, Term};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::consensus::instance::{Context, Instance};
@@ -317,11 +317,6 @@ impl Shared {
                 biased;
                 _ = &mut *stop => return Ended::StopRequested,
                 changed = status_changed(&mut metrics, &published, not_before) => if changed.is_err() {
-                    let looks_well = metrics.borrow_watched().running_state.is_ok();
-                    if looks_well && planted("raft-store.core-death-not-noticed") {
-                        let _stopped = (&mut *stop).await;
-                        return Ended::StopRequested;
-                    }
                     return Ended::CoreDied;
                 },
                 () = sleep(next_disk_check.left()) => {}

@@ -6,9 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use rivven_core_types::limits::MAX_COMMAND_BYTES;
-use rivven_core_types::{
-    BoxFuture, LogIndex, ProposeError, Proposed, Proposer, RaftGroupId, planted,
-};
+use rivven_core_types::{BoxFuture, LogIndex, ProposeError, Proposed, Proposer, RaftGroupId};
 
 use super::{RaftHandle, not_leader, unavailable};
 use crate::runtime::timeout;
@@ -74,10 +72,6 @@ impl RaftHandle {
         match timeout(deadline, instance.raft.client_write(Command(command))).await {
             Ok(Ok(written)) => Ok(done(written.log_id, written.data)),
             Ok(Err(RaftError::APIError(error))) => Err(failed(error)),
-            Ok(Err(_)) if planted("raft-store.dead-core-acknowledges") => Ok(Proposed {
-                index: LogIndex::default(),
-                result: Bytes::new(),
-            }),
             Ok(Err(error)) => Err(unknown(error)),
             Err(_) => Err(timed_out(deadline)),
         }

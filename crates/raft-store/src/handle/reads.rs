@@ -6,9 +6,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
-use rivven_core_types::{
-    Lane, LogIndex, NodeName, ProposeError, RpcError, RpcKind, RpcRequest, planted,
-};
+use rivven_core_types::{Lane, LogIndex, NodeName, ProposeError, RpcError, RpcKind, RpcRequest};
 
 use super::{RaftHandle, not_leader, unavailable};
 use crate::consensus::instance::Instance;
@@ -129,7 +127,7 @@ impl RaftHandle {
             let own = self.shared.context.raft_id();
             instance.lease.holds(own, at.leader_id.term, voters)
         };
-        if !holds && !planted("raft-store.lease-outlives-the-promise") {
+        if !holds {
             return Err(unavailable("the lease has expired"));
         }
         let index = LogIndex::new(at.index);

@@ -10,7 +10,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
-use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile, planted};
+use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile};
 use tokio::sync::Mutex;
 
 use crate::network::messages::{
@@ -294,9 +294,7 @@ impl Receiver {
         // openraft responds immediately if the snapshot is not ahead of the local commit index,
         // which may be ahead of the durable log. The leader takes the response as proof of
         // durability, so sync first.
-        if !planted("raft-store.snapshot-without-barrier") {
-            log.barrier().await.map_err(refused)?;
-        }
+        log.barrier().await.map_err(refused)?;
         self.discard(done.at).await;
         Ok((&reply.vote).into())
     }

@@ -297,6 +297,7 @@ async fn a_power_loss_at_any_write_or_sync_loses_nothing_acknowledged_and_leaves
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn the_same_losses_of_power_find_every_planted_bug() {
     const FINDS: [&str; 4] = [
         "raft-store.answers-before-the-sync",

@@ -184,6 +184,7 @@ async fn a_slow_reply_does_not_extend_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "runs in cargo xtask soak planted"]
 async fn a_planted_lease_that_outlives_the_promise_is_found() {
     let _planted = plant("raft-store.lease-outlives-the-promise").unwrap();
     let seen = slow_replies().await;
@@ -234,6 +235,7 @@ async fn a_voter_that_restarts_keeps_its_promise() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "runs in cargo xtask soak planted"]
 async fn a_planted_voter_that_forgets_its_promise_is_found() {
     let _planted = plant("raft-store.promise-forgotten").unwrap();
     let seen = restarted_voter().await;

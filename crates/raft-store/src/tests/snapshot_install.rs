@@ -155,6 +155,7 @@ async fn a_snapshot_that_is_not_needed_is_confirmed_only_when_the_log_is_durable
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn a_planted_answer_before_the_barrier_loses_a_confirmed_snapshot() {
     let _planted = plant("raft-store.snapshot-without-barrier").unwrap();
     let lost = a_snapshot_that_is_not_needed_is_confirmed_only_when_the_log_is_durable;
@@ -206,6 +207,7 @@ async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry(
 /// The core panics here only with debug assertions.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn a_planted_supervisor_that_trusts_the_running_state_leaves_the_node_without_a_core() {
     let _planted = plant("raft-store.core-death-not-noticed").unwrap();
     let dead = a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry;

@@ -9,7 +9,7 @@ use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageBackend as _, TableDefinition,
 };
 use rivven_core_types::wire;
-use rivven_core_types::{Incarnation, OpenMode, RaftGroupId, Vfs, VfsFile, limits, planted};
+use rivven_core_types::{Incarnation, OpenMode, RaftGroupId, Vfs, VfsFile, limits};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -451,7 +451,6 @@ impl Db {
                             log.insert((self.group, index), record.as_slice())?;
                         }
                     }
-                    Change::TruncateAfter(_) if planted("raft-store.truncation-not-stored") => {}
                     Change::TruncateAfter(last) => {
                         let first = last.map_or(0, |index| index + 1);
                         let range = (self.group, first)..=(self.group, u64::MAX);
@@ -462,7 +461,6 @@ impl Db {
                         let range = (self.group, 0)..=(self.group, upto.index);
                         log.retain_in(range, |_, _| false)?;
                     }
-                    Change::Vote(_) if planted("raft-store.vote-not-stored") => {}
                     Change::Vote(vote) => self.put_meta(&mut meta, KEY_VOTE, vote)?,
                     Change::Snapshot { newest, previous } => {
                         self.put_meta(&mut meta, KEY_SNAPSHOT, newest)?;
@@ -484,12 +482,7 @@ impl Db {
     ) -> Result<(), RaftStoreError> {
         let run = || {
             let mut txn = self.database.begin_write()?;
-            let durability = if planted("raft-store.answers-before-the-sync") {
-                Durability::None
-            } else {
-                Durability::Immediate
-            };
-            txn.set_durability(durability)?;
+            txn.set_durability(Durability::Immediate)?;
             txn.set_two_phase_commit(true);
             edit(&txn)?;
             txn.commit()?;

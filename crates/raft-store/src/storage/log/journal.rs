@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rivven_core_types::{Incarnation, JournalError, OpenMode, SectorJournal, Vfs, planted};
+use rivven_core_types::{Incarnation, JournalError, OpenMode, SectorJournal, Vfs};
 
 use crate::error::RaftStoreError;
 
@@ -88,7 +88,7 @@ impl Journal {
     ) -> Result<bool, RaftStoreError> {
         let written = self.sectors.write(frame, max_bytes);
         let written = written.map_err(RaftStoreError::io("write", &self.path))?;
-        if written && !planted("raft-store.answers-before-the-sync") {
+        if written {
             let synced = self.sectors.sync();
             synced.map_err(RaftStoreError::io("sync", &self.path))?;
         }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::{Stream, stream};
 use openraft::async_runtime::Instant as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use rivven_core_types::planted;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::RaftStoreError;
@@ -64,12 +63,7 @@ impl Memory {
     pub(crate) fn new(stored: Stored, tail_bytes: usize) -> Self {
         let last = stored.last;
         // The saved commit index is only a hint. It must never point beyond the local log.
-        let saved = stored.committed.map(LogId::from);
-        let committed = if planted("raft-store.committed-beyond-the-log") {
-            saved
-        } else {
-            saved.min(last)
-        };
+        let committed = stored.committed.map(LogId::from).min(last);
         let purged = stored.purged.map(LogId::from);
         Self {
             tail: Tail::new(

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use openraft::async_runtime::Instant as _;
 use openraft::storage::IOFlushed;
-use rivven_core_types::{RaftGroupId, planted};
+use rivven_core_types::RaftGroupId;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::RaftStoreError;
@@ -175,10 +175,6 @@ impl Writer {
                     }
                 }
             }
-        }
-        if planted("raft-store.committed-beyond-the-log") {
-            let early = self.committed.take().map(Change::Committed);
-            self.write(early.into_iter().collect(), None).await;
         }
         changes.extend(self.committed_to_save(closing.is_some(), !changes.is_empty()));
         self.write(changes, appended).await;

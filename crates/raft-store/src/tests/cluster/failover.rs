@@ -28,6 +28,7 @@ async fn a_leader_whose_disk_stalls_hands_over_within_two_seconds_and_loses_noth
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn a_planted_ack_of_a_core_that_has_panicked_loses_a_write() {
     let _planted = plant("raft-store.dead-core-acknowledges").unwrap();
     let lost = panics_of_leaders_before_they_have_replicated_cost_no_acknowledged_write;
