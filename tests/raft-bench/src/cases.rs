@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::{Figure, Target as Goal};
+use rivven_core_types::test_util::{median, percentile};
 use rivven_core_types::{NodeName, PeerRpc, RpcKind};
 use rivven_harness::{Failure, wait};
 
 use crate::Options;
 use crate::catchup::catchup;
 use crate::cluster::{Cluster, request};
-use crate::load::{Load, Operation, Seen, Target, command};
+use crate::load::{Load, Measurements, Operation, Target, command};
 use crate::node::runtime;
 use crate::peer;
 use crate::soak::soak;
@@ -81,11 +82,6 @@ pub(crate) fn load(
     }
 }
 
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
-}
-
 /// Runs `turn` repeatedly. Each run measures a table of values; returns the median of each cell.
 async fn medians<const ROWS: usize, const VALUES: usize>(
     turn: impl AsyncFn() -> Result<[[f64; VALUES]; ROWS], Failure>,
@@ -96,17 +92,20 @@ async fn medians<const ROWS: usize, const VALUES: usize>(
         eprintln!("  {rows:.2?}");
         turns.push(rows);
     }
-    let of = |row: usize, at: usize| median(turns.iter().map(|rows| rows[row][at]).collect());
+    let of = |row: usize, at: usize| {
+        let mut values: Vec<f64> = turns.iter().map(|rows| rows[row][at]).collect();
+        median(&mut values).unwrap_or_default()
+    };
     Ok(from_fn(|row| from_fn(|at| of(row, at))))
 }
 
 /// Runs a load, and fails if any request fails.
-async fn measure(load: Load) -> Result<Seen, Failure> {
+async fn measure(load: Load) -> Result<Measurements, Failure> {
     let seen = load.run().await?;
     check(&seen).map(|()| seen)
 }
 
-pub(crate) fn check(seen: &Seen) -> Result<(), Failure> {
+pub(crate) fn check(seen: &Measurements) -> Result<(), Failure> {
     if seen.errors > 0 {
         return Err(Failure::new(format!("{} requests failed", seen.errors)));
     }
@@ -139,7 +138,7 @@ struct Row {
     /// Minimum throughput as a multiple of etcd's.
     times: f64,
     /// A latency percentile and its maximum in milliseconds.
-    latency: (usize, f64),
+    latency: (u32, f64),
     /// etcd's throughput and latency as recorded; `--compare` measures them.
     recorded: (f64, f64),
 }
@@ -179,7 +178,7 @@ async fn turn_of_three(options: &Options) -> Result<[[f64; 4]; ROWS.len()], Fail
     let mut values = [[0.0; 4]; ROWS.len()];
     for (at, row) in ROWS.iter().enumerate() {
         eprintln!("three nodes, {} clients", row.clients);
-        let of = |seen: &Seen| (seen.per_second(), seen.millis(row.latency.0));
+        let of = |seen: &Measurements| (seen.per_second(), seen.millis(row.latency.0));
         let writes = load(
             &cluster,
             &leader,
@@ -239,7 +238,7 @@ async fn journal(options: &Options) -> Result<(), Failure> {
                 rates.push(measure(run).await?.per_second());
             }
         }
-        let [without, with] = rates.map(median);
+        let [without, with] = rates.map(|mut rates| median(&mut rates).unwrap_or_default());
         Figure {
             case: &format!("{nodes} nodes, {clients} clients, with the journal against without"),
             metric: "durable proposals",
@@ -334,16 +333,12 @@ async fn failover(
         cluster.spawn(leader)?;
         cluster.applied(leader, applied).await?;
     }
-    millis.sort_by(f64::total_cmp);
-    let median = millis.get(millis.len() / 2).copied().unwrap_or_default();
+    let median = median(&mut millis).unwrap_or_default();
+    let longest = percentile(&mut millis, 100.0).unwrap_or_default();
     let case = format!("failover after kill -9, {preset} settings");
     for (metric, value, target) in [
         ("median of the time to the next write", median, target),
-        (
-            "longest",
-            millis.last().copied().unwrap_or_default(),
-            target * 2.0,
-        ),
+        ("longest", longest, target * 2.0),
     ] {
         Figure {
             case: &case,

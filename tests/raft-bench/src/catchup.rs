@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use rivven_core_types::test_util::median;
 use rivven_core_types::test_util::{Figure, Target as Goal};
 use rivven_harness::Failure;
 
 use crate::Options;
-use crate::cases::{ENTRIES, FOREVER, check, load, median};
+use crate::cases::{ENTRIES, FOREVER, check, load};
 use crate::cluster::Cluster;
 use crate::load::Operation;
 
@@ -26,14 +27,14 @@ pub(crate) async fn catchup(options: &Options) -> Result<(), Failure> {
             seconds.push(took.as_secs_f64());
             ratios.push(busy / calm.max(0.001));
         }
-        for (metric, values, unit, most) in [
+        for (metric, mut values, unit, most) in [
             ("time until it has 100,000 keys", seconds, "s", 3.0),
             ("p99 of the leader, against calm", ratios, "x", 2.0),
         ] {
             Figure::new(
                 &case,
                 metric,
-                median(values),
+                median(&mut values).unwrap_or_default(),
                 unit,
                 Some(Goal::AtMost(most)),
             )

@@ -23,7 +23,7 @@ const MEMBERS: usize = 3;
 const CONNECTIONS: usize = 16;
 const START: Duration = Duration::from_secs(30);
 /// Maximum size of a response.
-const MAX_ANSWER_BYTES: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Three `etcd` processes. Dropping it kills them.
 pub(crate) struct Etcd {
@@ -236,7 +236,7 @@ impl Connections {
                 .release_capacity(data.len())
                 .map_err(failed)?;
             answer.extend_from_slice(&data);
-            if answer.len() > MAX_ANSWER_BYTES {
+            if answer.len() > MAX_RESPONSE_BYTES {
                 return Err(failed("the answer is too long"));
             }
         }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rivven_core_types::test_util::percentile;
 use rivven_core_types::{NodeName, PeerRpc, Rng, RpcKind};
 use rivven_harness::Failure;
 use rivven_raft_store::KvCommand;
@@ -98,27 +99,24 @@ impl Target {
 
 /// The measurements of one run.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
-    /// Latencies in microseconds, sorted.
+pub(crate) struct Measurements {
+    /// Latencies in microseconds.
     micros: Vec<u64>,
     pub(crate) errors: u64,
     wall: Duration,
 }
 
-impl Seen {
+impl Measurements {
     pub(crate) fn per_second(&self) -> f64 {
         let count = u32::try_from(self.micros.len()).unwrap_or(u32::MAX);
         f64::from(count) / self.wall.as_secs_f64().max(1e-9)
     }
 
     /// A latency percentile in milliseconds.
-    pub(crate) fn millis(&self, percent: usize) -> f64 {
-        let last = self.micros.len().saturating_sub(1);
-        let at = self
-            .micros
-            .get((self.micros.len() * percent / 100).min(last));
+    pub(crate) fn millis(&self, percent: u32) -> f64 {
+        let at = percentile(&mut self.micros.clone(), f64::from(percent));
         at.map_or(0.0, |micros| {
-            f64::from(u32::try_from(*micros).unwrap_or(u32::MAX)) / 1000.0
+            f64::from(u32::try_from(micros).unwrap_or(u32::MAX)) / 1000.0
         })
     }
 }
@@ -139,7 +137,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) async fn run(&self) -> Result<Seen, Failure> {
+    pub(crate) async fn run(&self) -> Result<Measurements, Failure> {
         let issued = Arc::new(AtomicU64::new(0));
         let started = Instant::now();
         let mut clients = tokio::task::JoinSet::new();
@@ -148,14 +146,13 @@ impl Load {
             let issued = Arc::clone(&issued);
             clients.spawn(async move { this.client(client, started, &issued).await });
         }
-        let mut seen = Seen::default();
+        let mut seen = Measurements::default();
         while let Some(ended) = clients.join_next().await {
             let (micros, errors) = ended.map_err(|e| Failure::new(e.to_string()))??;
             seen.micros.extend(micros);
             seen.errors += errors;
         }
         seen.wall = started.elapsed();
-        seen.micros.sort_unstable();
         Ok(seen)
     }
 

@@ -209,11 +209,11 @@ pub(crate) fn members(text: &[u8]) -> Result<Vec<Voter>, RpcError> {
 }
 
 impl Handler {
-    fn propose(&self, command: Bytes, tells_result: bool) -> Reply {
+    fn propose(&self, command: Bytes, returns_result: bool) -> Reply {
         let proposal = self.raft.propose(RaftGroupId::METADATA, command, DEADLINE);
         Reply::Later(Box::pin(async move {
             match proposal.await {
-                Ok(done) if tells_result => Ok(body(done.result)),
+                Ok(done) if returns_result => Ok(body(done.result)),
                 Ok(_) => Ok(RpcResponse::default()),
                 Err(ProposeError::NotLeader { .. }) => Err(refused("not the leader")),
                 Err(error) => Err(refused(error)),

@@ -3,11 +3,11 @@
 use rivven_harness::Failure;
 
 use crate::Options;
-use crate::load::Seen;
+use crate::load::Measurements;
 
 #[cfg(not(feature = "compare"))]
 mod none {
-    use super::{Failure, Options, Seen};
+    use super::{Failure, Measurements, Options};
 
     fn say(options: &Options) {
         if options.compare {
@@ -17,12 +17,18 @@ mod none {
         }
     }
 
-    pub(crate) async fn writes(options: &Options, _: &[usize]) -> Result<Vec<Seen>, Failure> {
+    pub(crate) async fn writes(
+        options: &Options,
+        _: &[usize],
+    ) -> Result<Vec<Measurements>, Failure> {
         say(options);
         Ok(Vec::new())
     }
 
-    pub(crate) async fn reads(options: &Options, _: usize) -> Result<Option<[Seen; 2]>, Failure> {
+    pub(crate) async fn reads(
+        options: &Options,
+        _: usize,
+    ) -> Result<Option<[Measurements; 2]>, Failure> {
         say(options);
         Ok(None)
     }
@@ -39,8 +45,10 @@ mod none {
 mod some {
     use std::sync::Arc;
 
-    use super::{Failure, Options, Seen};
-    use crate::cases::{ENTRIES, FOREVER, check, median};
+    use rivven_core_types::test_util::median;
+
+    use super::{Failure, Measurements, Options};
+    use crate::cases::{ENTRIES, FOREVER, check};
     use crate::etcd::{Connections, Etcd};
     use crate::load::{Load, Operation, Target};
 
@@ -61,7 +69,7 @@ mod some {
         targets: &[Connections],
         operation: Operation,
         clients: usize,
-    ) -> Result<Seen, Failure> {
+    ) -> Result<Measurements, Failure> {
         eprintln!("etcd, {what}, {clients} clients");
         let load = Load {
             targets: targets.iter().cloned().map(Target::Etcd).collect(),
@@ -101,7 +109,7 @@ mod some {
             eprintln!("etcd, kill {kill}: {took:?}");
             millis.push(took.as_secs_f64() * 1000.0);
         }
-        Ok(Some(median(millis)))
+        Ok(Some(median(&mut millis).unwrap_or_default()))
     }
 
     /// Milliseconds from restarting all three members with a full log to the first write.
@@ -115,7 +123,10 @@ mod some {
     }
 
     /// One run of writes at the leader per number of clients; none if there is no etcd.
-    pub(crate) async fn writes(options: &Options, clients: &[usize]) -> Result<Vec<Seen>, Failure> {
+    pub(crate) async fn writes(
+        options: &Options,
+        clients: &[usize],
+    ) -> Result<Vec<Measurements>, Failure> {
         let mut all = Vec::new();
         if let Some(etcd) = start(options).await? {
             let [leader, _] = etcd.connect().await?;
@@ -130,7 +141,7 @@ mod some {
     pub(crate) async fn reads(
         options: &Options,
         clients: usize,
-    ) -> Result<Option<[Seen; 2]>, Failure> {
+    ) -> Result<Option<[Measurements; 2]>, Failure> {
         let Some(etcd) = start(options).await? else {
             return Ok(None);
         };

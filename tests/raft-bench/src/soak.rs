@@ -32,14 +32,14 @@ const RETRY: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: f64 = 1_000.0;
 
 /// The time of the last acknowledgement, and the longest gap between two.
-struct Pulse {
+struct AckGaps {
     started: Instant,
     last_micros: AtomicU64,
     longest_micros: AtomicU64,
 }
 
-impl Pulse {
-    fn beat(&self) {
+impl AckGaps {
+    fn record_ack(&self) {
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let last = self.last_micros.fetch_max(now, Ordering::Relaxed);
         let pause = now.saturating_sub(last);
@@ -101,7 +101,7 @@ impl Client {
     }
 
     /// Writes until the time is over; returns how many writes were acknowledged.
-    async fn run(&mut self, until: Instant, pulse: &Pulse) -> Result<u64, Failure> {
+    async fn run(&mut self, until: Instant, gaps: &AckGaps) -> Result<u64, Failure> {
         let (mut write, mut acknowledged) = (0, 0);
         while Instant::now() < until {
             write += 1;
@@ -121,7 +121,7 @@ impl Client {
                 held.unknown.push(write);
                 continue;
             };
-            pulse.beat();
+            gaps.record_ack();
             acknowledged += 1;
             let before = KvResult::decode(&answer).map_err(|e| Failure::new(e.to_string()))?;
             let KvResult::Value(before) = before else {
@@ -131,7 +131,7 @@ impl Client {
             held.acknowledged = write;
         }
         // A pause that lasts until the end counts too.
-        pulse.beat();
+        gaps.record_ack();
         Ok(acknowledged)
     }
 
@@ -162,12 +162,12 @@ pub(crate) async fn soak(options: &Options) -> Result<(), Failure> {
     );
     let cluster = Cluster::start(3, "snapshots").await?;
     let leader = cluster.leader().await?;
-    let pulse = Arc::new(Pulse {
+    let gaps = Arc::new(AckGaps {
         started: Instant::now(),
         last_micros: AtomicU64::new(0),
         longest_micros: AtomicU64::new(0),
     });
-    let until = pulse.started + options.seconds;
+    let until = gaps.started + options.seconds;
     let mut clients = tokio::task::JoinSet::new();
     for number in 0..CLIENTS {
         let mut client = Client {
@@ -177,9 +177,9 @@ pub(crate) async fn soak(options: &Options) -> Result<(), Failure> {
             at: leader,
             keys: (0..KEYS).map(|_| Key::default()).collect(),
         };
-        let pulse = Arc::clone(&pulse);
+        let gaps = Arc::clone(&gaps);
         clients.spawn(async move {
-            let acknowledged = client.run(until, &pulse).await?;
+            let acknowledged = client.run(until, &gaps).await?;
             client.check().await?;
             Ok::<_, Failure>(acknowledged)
         });
@@ -199,13 +199,13 @@ pub(crate) async fn soak(options: &Options) -> Result<(), Failure> {
         restarts += status.restarts;
         snapshots += status.snapshots;
     }
-    report(options, &pulse, [acknowledged, snapshots, restarts])
+    report(options, &gaps, [acknowledged, snapshots, restarts])
 }
 
-fn report(options: &Options, pulse: &Pulse, counts: [u64; 3]) -> Result<(), Failure> {
+fn report(options: &Options, gaps: &AckGaps, counts: [u64; 3]) -> Result<(), Failure> {
     let float = |n: u64| f64::from(u32::try_from(n).unwrap_or(u32::MAX));
     let [acknowledged, snapshots, restarts] = counts.map(float);
-    let pause = float(pulse.longest_micros.load(Ordering::Relaxed)) / 1000.0;
+    let pause = float(gaps.longest_micros.load(Ordering::Relaxed)) / 1000.0;
     let rate = acknowledged / options.seconds.as_secs_f64().max(1e-9);
     for (metric, value, unit, target) in [
         ("acknowledged writes, all found", rate, "1/s", None),

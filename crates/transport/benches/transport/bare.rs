@@ -4,12 +4,12 @@
 use std::time::Instant;
 
 use rivven_core_types::test_util::Figure;
+use rivven_core_types::test_util::median;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cases::{Bench, WINDOWS};
-use crate::figures::median;
 use crate::server::{Server, wait_for_end};
 
 /// Header and payload of an echo of 64 bytes.
@@ -79,7 +79,7 @@ pub(crate) fn measure(bench: &Bench) -> Limits {
         let mut runs: Vec<f64> = (0..3)
             .map(|_| runtime.block_on(echo(&server, window, bench)))
             .collect();
-        *slot = median(&mut runs);
+        *slot = median(&mut runs).unwrap();
         let case = format!("bare echo 64 B x{window}");
         Figure {
             case: &case,
@@ -94,7 +94,7 @@ pub(crate) fn measure(bench: &Bench) -> Limits {
     let mut runs: Vec<f64> = (0..3)
         .map(|_| runtime.block_on(bulk(&server, bench)))
         .collect();
-    limits.bulk = median(&mut runs);
+    limits.bulk = median(&mut runs).unwrap();
     Figure {
         case: "bare bulk 64 KiB",
         metric: "throughput",

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{median, percentile};
 use rivven_core_types::{Address, Lane, NodeName, PeerRpc, RpcKind, RpcRequest};
 use rivven_transport::Transport;
 
 use crate::bare::Limits;
-use crate::figures::{median, quantile};
 use crate::mode::Mode;
 use crate::server::{ECHO, ECHO_SPAWNED, Runtimes, SINK, Server};
 
@@ -141,6 +141,12 @@ impl Pair {
     }
 }
 
+/// A percentile of latencies in microseconds; 0 if there are none.
+fn micros_at(times: &mut [u64], percent: f64) -> f64 {
+    let micros = percentile(times, percent).unwrap_or(0);
+    f64::from(u32::try_from(micros).unwrap_or(u32::MAX))
+}
+
 fn rate(done: usize, took: Duration) -> f64 {
     f64::from(u32::try_from(done).unwrap()) / took.as_secs_f64()
 }
@@ -175,10 +181,9 @@ impl Bench {
                             pair.flood(kind, Lane::Rpc, &body, window, self.length);
                         let spent = (pair.server.cpu() - before) * 1e6;
                         cpu.push(spent / f64::from(u32::try_from(times.len()).unwrap()));
-                        times.sort_unstable();
                         rates.push(rate(times.len(), took));
-                        p50.push(quantile(&times, 0.5));
-                        p99.push(quantile(&times, 0.99));
+                        p50.push(micros_at(&mut times, 50.0));
+                        p99.push(micros_at(&mut times, 99.0));
                     }
                     let figure = |metric, value, unit, target| Figure {
                         case: &case,
@@ -195,12 +200,18 @@ impl Bench {
                         (Mode::Tls, 32) if inline => (Some(Target::AtLeast(140_000.0)), None),
                         _ => (None, None),
                     };
-                    figure("rate", median(&mut rates), "req/s", rate).print();
-                    figure("cpu of both sides", median(&mut cpu), "us/req", None).print();
-                    figure("p50", median(&mut p50), "us", time).print();
-                    figure("p99", median(&mut p99), "us", None).print();
+                    figure("rate", median(&mut rates).unwrap(), "req/s", rate).print();
+                    figure(
+                        "cpu of both sides",
+                        median(&mut cpu).unwrap(),
+                        "us/req",
+                        None,
+                    )
+                    .print();
+                    figure("p50", median(&mut p50).unwrap(), "us", time).print();
+                    figure("p99", median(&mut p99).unwrap(), "us", None).print();
                     if let (Mode::Tcp, 64, Some(tonic)) = (mode, size, limits.tonic) {
-                        let ratio = median(&mut rates) / tonic[i];
+                        let ratio = median(&mut rates).unwrap() / tonic[i];
                         let target = match (window, kind) {
                             (256, ECHO) => Some(Target::AtLeast(10.0)),
                             (256, _) => Some(Target::AtLeast(4.0)),
@@ -237,7 +248,7 @@ impl Bench {
             Figure {
                 case: &case,
                 metric: "throughput",
-                value: median(&mut runs),
+                value: median(&mut runs).unwrap(),
                 unit: "MB/s",
                 target,
                 baseline: Some(limits.bulk),
@@ -255,9 +266,8 @@ impl Bench {
         let (mut p50, mut p99, mut bulk) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..RUNS {
             let (mut times, throughput) = pair.heartbeat(self.length);
-            times.sort_unstable();
-            p50.push(quantile(&times, 0.5));
-            p99.push(quantile(&times, 0.99));
+            p50.push(micros_at(&mut times, 50.0));
+            p99.push(micros_at(&mut times, 99.0));
             bulk.push(throughput);
         }
         let figure = |metric, value, unit, target| Figure {
@@ -268,15 +278,15 @@ impl Bench {
             target,
             baseline: None,
         };
-        figure("p50", median(&mut p50), "us", None).print();
+        figure("p50", median(&mut p50).unwrap(), "us", None).print();
         figure(
             "p99",
-            median(&mut p99),
+            median(&mut p99).unwrap(),
             "us",
             Some(Target::AtMost(10_000.0)),
         )
         .print();
-        figure("bulk beside it", median(&mut bulk), "MB/s", None).print();
+        figure("bulk beside it", median(&mut bulk).unwrap(), "MB/s", None).print();
     }
 
     /// Measures what an idle connection costs the server.
@@ -334,11 +344,10 @@ impl Bench {
                 u64::try_from(sent.elapsed().as_micros()).unwrap()
             })
             .collect();
-        times.sort_unstable();
         Figure {
             case: &case,
             metric: "p50",
-            value: quantile(&times, 0.5),
+            value: micros_at(&mut times, 50.0),
             unit: "us",
             target: None,
             baseline: None,

@@ -1,25 +1,4 @@
-//! Helpers for reporting the measurements.
-
-/// The middle of some measurements.
-pub(crate) fn median(values: &mut [f64]) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(0.0)
-}
-
-/// The value below which `share` of the sorted `times` lie.
-pub(crate) fn quantile(times: &[u64], share: f64) -> f64 {
-    #[allow(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        clippy::cast_precision_loss,
-        reason = "an index into what was measured"
-    )]
-    let at = ((times.len() as f64) * share) as usize;
-    #[allow(clippy::cast_precision_loss, reason = "microseconds fit")]
-    times
-        .get(at.min(times.len().saturating_sub(1)))
-        .map_or(0.0, |t| *t as f64)
-}
+//! Describes the machine that the figures were measured on.
 
 /// Prints the machine's processor, cores and load.
 pub(crate) fn machine() {

@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use rivven_core_types::test_util::Figure;
+use rivven_core_types::test_util::median;
 
 use crate::cases::{Bench, WINDOWS};
-use crate::figures::median;
 
 /// The variable in which `cargo xtask bench transport --compare` passes the program's path.
 const PEER: &str = "RIVVEN_TONIC_PEER";
@@ -61,7 +61,7 @@ fn with_threads(peer: &OsStr, threads: usize, bench: &Bench) -> [f64; 3] {
             let rate = line.split_whitespace().next().unwrap();
             rate.parse::<f64>().unwrap()
         });
-        median(&mut runs)
+        median(&mut runs).unwrap()
     });
     drop(server.stdin.take());
     drop(server.wait());
