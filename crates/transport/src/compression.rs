@@ -71,7 +71,8 @@ pub(crate) fn decompress(_body: Bytes, _length: usize) -> Result<Bytes, FrameErr
     ))
 }
 
-#[cfg(all(test, feature = "compression"))]
+#[cfg(feature = "compression")]
+#[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
