@@ -1,4 +1,5 @@
-//! The manager's request and response types.
+//! The manager's request and response types and the interfaces that it needs. The submodules hold
+//! default implementations, replica events and setup errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +14,10 @@ use rivven_core_types::{
 
 use crate::core::Acks;
 use crate::error::ReplicationError;
+
+pub(super) mod defaults;
+pub(super) mod events;
+pub(super) mod setup_error;
 
 /// The controller could not be reached. It may or may not have applied the proposals, which are
 /// sent again.

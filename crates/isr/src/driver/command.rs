@@ -12,15 +12,33 @@ use rivven_core_types::{
 use tokio::sync::{Notify, oneshot};
 
 use super::api::{FetchPartition, Fetched, FetchedPartition, LocalLog, Produced};
-use super::protocol::FetchEntry;
-use super::session::Session;
-use super::state_report::StateReport;
+use super::fetch::protocol::FetchEntry;
+use super::fetch::session::{Session, Stand};
 use crate::core::{
     Acks, AlterResult, ClusterView, FetchPosition, FetchReply, OffsetSpec, ReplicaFetched,
 };
 use crate::error::ReplicationError;
 
 pub(super) type Answer<T> = oneshot::Sender<Result<T, ReplicationError>>;
+
+/// Which of `count` shards owns a partition.
+pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
+    // FNV-1a of the topic id, plus the index, so that a topic's partitions spread evenly.
+    let hash = partition
+        .topic
+        .as_bytes()
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        });
+    let spread = hash.wrapping_add(u64::from(partition.index.get()));
+    let count = u64::try_from(count.max(1)).unwrap_or(1);
+    usize::try_from(spread % count).unwrap_or(0)
+}
+
+/// Bytes verified at a time. A smaller range is followed by the same pause, because there may be
+/// thousands of small logs.
+pub(super) const PIECE_BYTES: usize = 4 << 20;
 
 /// A finished flush.
 #[derive(Debug)]
@@ -60,13 +78,6 @@ pub(super) struct ReplicaRead {
     /// The session to notify when one of the logs grows; `None` for a fetch without a session.
     pub(super) session: Option<Arc<Session>>,
     pub(super) reply: oneshot::Sender<Vec<ReplicaAnswer>>,
-}
-
-/// A follower's fetch position for one partition, and the number of the fetch that reported it.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Stand {
-    pub(super) entry: FetchEntry,
-    pub(super) session_epoch: u64,
 }
 
 /// A shard's response to one entry of a follower's fetch.
@@ -194,7 +205,10 @@ pub(super) enum Command {
     },
     /// A follower's state report to a standalone leader.
     AdmitFollower {
-        report: StateReport,
+        partition: PartitionId,
+        follower: BrokerId,
+        last_epoch: Option<LeaderEpoch>,
+        high_watermark: Offset,
         reply: Answer<PartitionState>,
     },
     Apply {

@@ -20,9 +20,9 @@ use rivven_core_types::{
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::command::{Command, Positions, Wanted, earlier};
-use super::protocol::{self, Answer, FetchEntry, FetchHeader, NO_SESSION};
-use super::room::Room;
+use super::command::{Command, Positions, Wanted, earlier, shard_of};
+use super::disk::free_space::Room;
+use super::fetch::protocol::{self, Answer, FetchEntry, FetchHeader, NO_SESSION};
 use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
 
@@ -57,6 +57,14 @@ pub(super) struct Signals {
 
 /// The signals of all fetch loops, by leader.
 pub(super) type SignalTable = Arc<RwLock<BTreeMap<BrokerId, Arc<Signals>>>>;
+
+/// Signals the fetch loop of `leader`, if there is one.
+pub(super) fn signal(table: &SignalTable, leader: BrokerId, notify: impl FnOnce(&Signals)) {
+    let table = table.read().unwrap_or_else(PoisonError::into_inner);
+    if let Some(signals) = table.get(&leader) {
+        notify(signals);
+    }
+}
 
 /// The names and node epochs of the brokers.
 #[derive(Debug, Default)]
@@ -381,7 +389,7 @@ impl FetchLoop {
                 }
                 Answer::Refused(_code) => FetchReply::Refused,
             };
-            let shard = super::manager::shard_of(partition, self.shards.len());
+            let shard = shard_of(partition, self.shards.len());
             if let Some(replies) = by_shard.get_mut(shard) {
                 replies.push((partition, asked, reply));
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rivven_core_types::{LeaderEpoch, NodeEpoch, Offset, PartitionId, RpcResponse, TopicId};
 
-use super::protocol::{
+use super::fetch::protocol::{
     Answer, AnswerEntry, FetchEntry, FetchHeader, decode_answer, decode_fetch, encode_answer,
     encode_fetch,
 };

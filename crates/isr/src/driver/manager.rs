@@ -11,26 +11,33 @@ use rivven_core_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+use super::api::defaults::{NoController, TokioExecutor};
+use super::api::events::{self, ReplicaEvents};
 use super::api::{
     Fetch, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
 };
-use super::command::{Command, ShardUpdate};
-use super::events::{self, ReplicaEvents};
-use super::fetcher::{BrokerTable, SignalTable};
-use super::flusher::{FlushWork, Flusher};
-use super::inner::{Inner, tick};
-use super::network::Network;
-use super::room::Room;
-use super::seed::{NoController, TokioExecutor};
-use super::session::Sessions;
-use super::shard::{Mailbox, Shard, ShardParts, StatusTable, rounds, signal};
-use super::throttle::Throttles;
-use super::watchdog::{Flushes, Watchdog};
-use super::{alter, flusher, scrubber, serve, state_report};
+use super::command::{Command, ShardUpdate, shard_of};
+use super::disk::flusher::{self, FlushWork, Flusher};
+use super::disk::free_space::Room;
+use super::disk::watchdog::{Flushes, Watchdog};
+use super::fetch::session::Sessions;
+use super::fetch::throttle::Throttles;
+use super::fetcher::{BrokerTable, SignalTable, signal};
+use super::shard::{Mailbox, Shard, ShardParts, StatusTable, rounds};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
+use inner::{Inner, tick};
+use network::Network;
+
+mod alter_partition;
+pub(super) mod inner;
+mod long_poll;
+pub(super) mod network;
+pub(super) mod records;
+mod scrubber;
+pub(super) mod state_report;
 
 /// Capacity of the flusher's queue. Further flushes wait in their shard.
 const FLUSH_QUEUE: usize = 1024;
@@ -61,21 +68,6 @@ const UNPACED_BYTES: usize = 4 << 20;
 #[derive(Debug, Clone)]
 pub struct ReplicationManager {
     pub(super) inner: Arc<Inner>,
-}
-
-/// Which of `count` shards owns a partition.
-pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
-    // FNV-1a of the topic id, plus the index, so that a topic's partitions spread evenly.
-    let hash = partition
-        .topic
-        .as_bytes()
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        });
-    let spread = hash.wrapping_add(u64::from(partition.index.get()));
-    let count = u64::try_from(count.max(1)).unwrap_or(1);
-    usize::try_from(spread % count).unwrap_or(0)
 }
 
 impl ReplicationManager {
@@ -185,7 +177,7 @@ impl ReplicationManager {
         ports.disk.spawn("isr-flusher", Box::pin(flusher));
         let room = Arc::new(Room::new(config.disk_reserve_bytes));
         let runtime = tokio::runtime::Handle::current();
-        let alters = alter::run(alter_rx, Arc::clone(&ports.controller), weak());
+        let alters = alter_partition::run(alter_rx, Arc::clone(&ports.controller), weak());
         drop(runtime.spawn(alters));
         let inner = Arc::new(Inner {
             node_id,
@@ -432,7 +424,7 @@ impl ReplicationManager {
     /// order. A partition error or a redirect to a follower ends the wait. A partition whose high
     /// watermark is still below the requested offset keeps waiting.
     pub async fn fetch(&self, fetch: Fetch) -> Vec<FetchedPartition> {
-        serve::consumer_fetch(&self.inner, fetch).await
+        long_poll::consumer_fetch(&self.inner, fetch).await
     }
 
     /// Looks up an offset. Returns `None` if no record has such a timestamp.
@@ -511,7 +503,7 @@ impl ReplicationManager {
         if request.kind == RpcKind::REPLICA_STATE && self.inner.is_standalone {
             return state_report::handle(self, peer, &request);
         }
-        serve::handle_rpc(&self.inner, peer, request)
+        long_poll::handle_rpc(&self.inner, peer, request)
     }
 
     /// Extends the controller session to `until`, on this manager's clock. It never shortens the

@@ -13,14 +13,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 
 use super::api::Produced;
+use super::api::events::EventQueue;
 use super::command::{Answer, Command};
-use super::events::EventQueue;
-use super::fetcher::SignalTable;
-use super::flusher::{FlushJob, FlushWork};
-use super::published::Published;
-use super::session::{Session, tell};
-use super::throttle::Throttles;
-use super::watchdog::{Flushes, Progress};
+use super::disk::flusher::{FlushJob, FlushWork};
+use super::disk::watchdog::{Flushes, Progress};
+use super::fetch::session::{Session, tell};
+use super::fetch::throttle::Throttles;
+use super::fetcher::{SignalTable, signal};
 use crate::config::ReplicationConfig;
 use crate::core::{
     AckId, ClusterView, CompactStatus, FetchPosition, Flushed, Output, PartitionReplica, Settings,
@@ -29,6 +28,7 @@ use crate::error::ReplicationError;
 use follower_readers::FollowerReaders;
 use held::Held;
 use pacing::Pacer;
+use published::Published;
 use put_off::PutOff;
 use read_ahead::ReadAhead;
 use tails::Tails;
@@ -40,6 +40,7 @@ mod heal;
 mod held;
 mod keep;
 mod pacing;
+pub(super) mod published;
 mod put_off;
 mod quota;
 mod read_ahead;
@@ -266,7 +267,19 @@ impl Shard {
                 offset,
                 reply,
             } => self.local_fetch(partition, broker, offset, reply),
-            Command::AdmitFollower { report, reply } => self.admit_follower(&report, reply),
+            Command::AdmitFollower {
+                partition,
+                follower,
+                last_epoch,
+                high_watermark,
+                reply,
+            } => {
+                let record = self.drive(partition, |core, _log, _view, _now, _out| {
+                    core.admit_follower(follower, last_epoch, high_watermark)?;
+                    Ok(core.record().clone())
+                });
+                let _gone = reply.send(record.flatten());
+            }
             Command::Apply { update, reply } => {
                 let updated = self.apply(&update);
                 let _gone = reply.send(updated);
@@ -588,18 +601,6 @@ fn wake(waiters: Option<Vec<Weak<Notify>>>) {
         if let Some(waiter) = waiter.upgrade() {
             waiter.notify_one();
         }
-    }
-}
-
-/// Signals the fetch loop of `leader`, if there is one.
-pub(super) fn signal(
-    table: &SignalTable,
-    leader: BrokerId,
-    notify: impl FnOnce(&super::fetcher::Signals),
-) {
-    let table = table.read().unwrap_or_else(PoisonError::into_inner);
-    if let Some(signals) = table.get(&leader) {
-        notify(signals);
     }
 }
 

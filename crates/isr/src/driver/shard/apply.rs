@@ -8,9 +8,8 @@ use rivven_core_types::{BrokerId, LeaderEpoch, LogError, Offset, PartitionId, Pa
 use super::{Entry, OpenFailure, Shard};
 use crate::core::{Output, PartitionReplica};
 use crate::driver::api::LocalLog;
-use crate::driver::command::{ShardUpdate, ShardUpdated};
-use crate::driver::events::ReplicaEvent;
-use crate::driver::manager::shard_of;
+use crate::driver::api::events::ReplicaEvent;
+use crate::driver::command::{ShardUpdate, ShardUpdated, shard_of};
 use crate::error::ReplicationError;
 
 impl Shard {

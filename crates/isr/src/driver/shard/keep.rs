@@ -3,8 +3,7 @@
 use rivven_core_types::{LogConfig, MonoTime, PartitionId, PartitionState};
 
 use super::{Entry, Shard};
-use crate::driver::command::{ScrubDone, ScrubJob};
-use crate::driver::scrubber::PIECE_BYTES;
+use crate::driver::command::{PIECE_BYTES, ScrubDone, ScrubJob};
 
 /// Maximum partitions that one tick checks for retention.
 const RETENTION_PER_TICK: usize = 128;

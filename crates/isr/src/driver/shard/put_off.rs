@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 
 use rivven_core_types::{BrokerId, MonoTime, PartitionId};
 
-use crate::driver::session::Session;
-use crate::driver::throttle::Throttle;
+use crate::driver::fetch::session::Session;
+use crate::driver::fetch::throttle::Throttle;
 
 /// Maximum reads that one tick resumes, so that a tick's work does not grow with the backlog. The
 /// first read may use up the quota, and the others are then deferred again.

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::Shard;
 use crate::driver::command::{Command, ConsumerFetch};
-use crate::driver::session::Session;
+use crate::driver::fetch::session::Session;
 
 /// Maximum read-ahead threads per shard. Further reads block on the disk themselves.
 const MAX_THREADS: usize = 16;

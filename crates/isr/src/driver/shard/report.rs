@@ -4,7 +4,7 @@ use rivven_core_types::{Offset, PartitionId};
 
 use super::Shard;
 use crate::core::{FetchReply, ReplicaFetched};
-use crate::driver::events::{ReplicaEvent, TruncationReason};
+use crate::driver::api::events::{ReplicaEvent, TruncationReason};
 
 /// A log's offsets before a leader's response that may truncate it.
 pub(super) struct BeforeTruncation {

@@ -22,7 +22,7 @@ const MAX_ROUND: usize = 256;
 const SLOW_ROUND: Duration = Duration::from_millis(2);
 
 /// A round to run on the thread, with the channel for its result.
-pub(in crate::driver) struct Errand {
+pub(crate) struct Errand {
     shard: Box<Shard>,
     round: Vec<Command>,
     back: oneshot::Sender<Worked>,
@@ -55,14 +55,14 @@ impl Errand {
 }
 
 /// The thread's loop.
-pub(in crate::driver) async fn run_thread(mut errands: mpsc::Receiver<Errand>) {
+pub(crate) async fn run_thread(mut errands: mpsc::Receiver<Errand>) {
     while let Some(errand) = errands.recv().await {
         errand.run();
     }
 }
 
 /// Runs until the queue closes or the manager shuts down.
-pub(in crate::driver) async fn run(
+pub(crate) async fn run(
     shard: Shard,
     mut queue: mpsc::Receiver<Command>,
     thread: mpsc::Sender<Errand>,

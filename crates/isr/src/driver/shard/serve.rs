@@ -4,8 +4,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId, PartitionState,
-    TimestampedOffset,
+    BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId, TimestampedOffset,
 };
 use tokio::sync::Notify;
 
@@ -17,9 +16,8 @@ use crate::driver::api::{Fetched, FetchedPartition, Produced};
 use crate::driver::command::{
     Answer, ConsumerFetch, Positions, ReplicaAnswer, ReplicaRead, Wanted, earlier,
 };
-use crate::driver::protocol::FetchEntry;
-use crate::driver::session::{self, tell};
-use crate::driver::state_report::StateReport;
+use crate::driver::fetch::protocol::FetchEntry;
+use crate::driver::fetch::session::{self, tell};
 use crate::error::ReplicationError;
 
 impl Shard {
@@ -234,14 +232,6 @@ impl Shard {
             result,
             records,
         }
-    }
-
-    pub(super) fn admit_follower(&mut self, report: &StateReport, reply: Answer<PartitionState>) {
-        let record = self.drive(report.partition, |core, _log, _view, _now, _out| {
-            core.admit_follower(report.follower, report.last_epoch, report.high_watermark)?;
-            Ok(core.record().clone())
-        });
-        let _gone = reply.send(record.flatten());
     }
 
     pub(super) fn local_fetch(

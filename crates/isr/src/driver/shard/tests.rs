@@ -14,8 +14,8 @@ use super::{Mailbox, Shard, ShardParts};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, FetchPosition, FetchReply, ReplicaFetched};
 use crate::driver::command::{ShardUpdate, Wanted};
+use crate::driver::fetch::throttle::Throttles;
 use crate::driver::tests::support::{batch, epoch_of};
-use crate::driver::throttle::Throttles;
 use crate::mem_log::MemLogStore;
 
 mod tails;

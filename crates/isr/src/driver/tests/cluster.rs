@@ -12,9 +12,9 @@ use rivven_core_types::{
 };
 
 use crate::core::{Acks, OffsetSpec, PartitionStatus, ReplicaRole};
+use crate::driver::api::defaults::TokioExecutor;
 use crate::driver::api::{Fetch, FetchPartition, Produce, ReplicationPorts};
 use crate::driver::manager::ReplicationManager;
-use crate::driver::seed::TokioExecutor;
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
 

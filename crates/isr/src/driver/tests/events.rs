@@ -4,7 +4,7 @@ use rivven_core_types::Durability;
 
 use super::support::*;
 use crate::core::Acks;
-use crate::driver::events::{ReplicaEvent, TruncationReason};
+use crate::driver::api::events::{ReplicaEvent, TruncationReason};
 
 fn diverged(cluster: &Cluster, old_end: i64, new_end: i64, committed_records: u64) -> ReplicaEvent {
     ReplicaEvent::Truncated {

@@ -8,7 +8,7 @@ use rivven_transport::Listener;
 use tokio::task::JoinHandle;
 
 use super::support::{WAIT, at, batch, broker, until};
-use crate::driver::network;
+use crate::driver::manager::network;
 use crate::simple_log::tests::TestStore;
 use crate::{
     Acks, FollowerFetcher, Produce, ReplicaRole, ReplicationConfig, ReplicationError,

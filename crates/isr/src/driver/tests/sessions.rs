@@ -11,8 +11,8 @@ use rivven_core_types::{
 use crate::config::ReplicationConfig;
 use crate::core::{Acks, FetchPosition};
 use crate::driver::api::Produce;
+use crate::driver::fetch::protocol::{self, FetchEntry, FetchHeader};
 use crate::driver::manager::ReplicationManager;
-use crate::driver::protocol::{self, FetchEntry, FetchHeader};
 
 const PARTITIONS: u32 = 500;
 

@@ -15,12 +15,12 @@ use rivven_core_types::{
 
 use crate::config::ReplicationConfig;
 use crate::core::{Acks, PartitionStatus};
+use crate::driver::api::defaults::TokioExecutor;
 use crate::driver::api::{
     ControllerError, Fetch, FetchPartition, LocalBroker, MetadataUpdate, PartitionController,
     Produce, Produced, ReplicationPorts,
 };
 use crate::driver::manager::ReplicationManager;
-use crate::driver::seed::TokioExecutor;
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
 

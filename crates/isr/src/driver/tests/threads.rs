@@ -9,9 +9,9 @@ use rivven_core_types::{BoxFuture, Clock, IoExecutor, MonoTime, UnixMillis};
 
 use super::support::{WAIT, alone, batch, broker, config, update};
 use crate::core::Acks;
+use crate::driver::api::defaults::{NoController, NoPeers, TokioExecutor};
 use crate::driver::api::{Produce, ReplicationPorts};
 use crate::driver::manager::ReplicationManager;
-use crate::driver::seed::{NoController, NoPeers, TokioExecutor};
 use crate::mem_log::MemLogStore;
 
 /// An operating-system thread per loop, as in production.

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use super::throttle::{fetch, now, session, stand, write};
 use super::*;
 use crate::core::Acks;
-use crate::driver::session::Sessions;
+use crate::driver::fetch::session::Sessions;
 
 fn leader() -> (Shard, PartitionId) {
     let mut shard = shard(&MemLogStore::default());

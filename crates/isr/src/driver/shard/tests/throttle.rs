@@ -6,11 +6,11 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::core::Acks;
-use crate::driver::command::{FlushDone, ReplicaAnswer, ReplicaRead, Stand};
-use crate::driver::protocol::{FetchEntry, FetchHeader};
-use crate::driver::session::{Session, Sessions};
+use crate::driver::command::{FlushDone, ReplicaAnswer, ReplicaRead};
+use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
+use crate::driver::fetch::session::{Session, Sessions, Stand};
+use crate::driver::fetch::throttle::Throttle;
 use crate::driver::shard::put_off::PutOff;
-use crate::driver::throttle::Throttle;
 
 const RATE: u64 = 1_024;
 /// So much overdrawn that nothing is granted while a test runs.

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use rivven_core_types::{BatchBuilder, LeaderEpoch, Offset, PartitionId, split_batches};
 use tokio::time::Instant;
 
-use super::api::{Fetch, FetchPartition, Produce};
-use super::manager::ReplicationManager;
+use super::ReplicationManager;
 use crate::core::{Acks, PartitionStatus, ReplicaRole};
+use crate::driver::api::{Fetch, FetchPartition, Produce};
 use crate::error::ReplicationError;
 
 /// Deadline of [`ReplicationManager::append`].
@@ -162,7 +162,7 @@ impl ReplicationManager {
     }
 
     /// The status, including the effect of every call that has returned.
-    pub(super) async fn current_status(&self, partition: PartitionId) -> Option<PartitionStatus> {
+    pub(crate) async fn current_status(&self, partition: PartitionId) -> Option<PartitionStatus> {
         // A shard publishes after it responds, but before it takes the next command.
         let _any_response = self.epoch_end(partition, LeaderEpoch::new(0), None).await;
         self.status(partition)

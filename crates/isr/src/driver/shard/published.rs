@@ -9,7 +9,7 @@ use crate::core::CompactStatus;
 
 /// The status table. Its frequent queries do no work for idle partitions.
 #[derive(Debug, Default)]
-pub(super) struct Published {
+pub(crate) struct Published {
     statuses: PartitionMap<CompactStatus>,
     /// The failed logs, each with whether corruption is the cause.
     failed: BTreeMap<PartitionId, bool>,
@@ -19,7 +19,7 @@ pub(super) struct Published {
 
 impl Published {
     /// Sets a partition's status, or removes it with `None`.
-    pub(super) fn set(&mut self, partition: PartitionId, status: Option<CompactStatus>) {
+    pub(crate) fn set(&mut self, partition: PartitionId, status: Option<CompactStatus>) {
         let _before = match status.as_ref().and_then(CompactStatus::failure) {
             Some(is_damaged) => self.failed.insert(partition, is_damaged),
             None => self.failed.remove(&partition),
@@ -33,16 +33,16 @@ impl Published {
             before.as_ref().map(CompactStatus::high_watermark) != high_watermark;
     }
 
-    pub(super) const fn statuses(&self) -> &PartitionMap<CompactStatus> {
+    pub(crate) const fn statuses(&self) -> &PartitionMap<CompactStatus> {
         &self.statuses
     }
 
-    pub(super) fn failed(&self) -> Vec<(PartitionId, bool)> {
+    pub(crate) fn failed(&self) -> Vec<(PartitionId, bool)> {
         self.failed.clone().into_iter().collect()
     }
 
     /// The high watermarks above 0; `None` if none has changed since the last call.
-    pub(super) fn take_high_watermarks(&self) -> Option<Vec<(PartitionId, Offset)>> {
+    pub(crate) fn take_high_watermarks(&self) -> Option<Vec<(PartitionId, Offset)>> {
         self.has_moved.swap(false, Ordering::Relaxed).then(|| {
             let all = self.statuses.iter().map(|(id, s)| (id, s.high_watermark()));
             all.filter(|(_, known)| *known > Offset::ZERO).collect()

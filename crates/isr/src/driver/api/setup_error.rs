@@ -50,7 +50,7 @@ pub enum SetupError {
 }
 
 impl SetupError {
-    pub(super) fn invalid(text: impl Into<String>) -> Self {
+    pub(crate) fn invalid(text: impl Into<String>) -> Self {
         Self::Invalid(text.into())
     }
 }

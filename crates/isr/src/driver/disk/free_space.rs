@@ -21,7 +21,7 @@ const LOWEST: u8 = 2;
 
 /// The free-space level of the log disk at the last check.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(crate) struct Room {
     reserve_bytes: u64,
     level: AtomicU8,
     /// Whether a check is in progress.
@@ -29,7 +29,7 @@ pub(super) struct Room {
 }
 
 impl Room {
-    pub(super) const fn new(reserve_bytes: u64) -> Self {
+    pub(crate) const fn new(reserve_bytes: u64) -> Self {
         Self {
             reserve_bytes,
             level: AtomicU8::new(ENOUGH),
@@ -38,18 +38,18 @@ impl Room {
     }
 
     /// Whether leaders may accept records.
-    pub(super) fn is_for_writes(&self) -> bool {
+    pub(crate) fn is_for_writes(&self) -> bool {
         self.level.load(Ordering::Relaxed) < LOW
     }
 
     /// Whether followers may fetch records.
-    pub(super) fn is_for_copies(&self) -> bool {
+    pub(crate) fn is_for_copies(&self) -> bool {
         self.level.load(Ordering::Relaxed) < LOWEST
     }
 
     /// Starts a check. Returns `None` while another is in progress, so that checks do not pile up
     /// on a stalled disk.
-    pub(super) fn begin_look(self: &Arc<Self>) -> Option<Look> {
+    pub(crate) fn begin_look(self: &Arc<Self>) -> Option<Look> {
         let is_free = !self.is_asked.swap(true, Ordering::AcqRel);
         is_free.then(|| Look(Arc::clone(self)))
     }
@@ -110,11 +110,11 @@ impl Room {
 }
 
 /// One free-space check.
-pub(super) struct Look(Arc<Room>);
+pub(crate) struct Look(Arc<Room>);
 
 impl Look {
     /// Runs the check. Blocks.
-    pub(super) fn ask(self, logs: &dyn LogStore) {
+    pub(crate) fn ask(self, logs: &dyn LogStore) {
         self.0.take(logs.room());
     }
 }

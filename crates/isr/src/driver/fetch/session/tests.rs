@@ -6,7 +6,7 @@ use rivven_core_types::{BrokerId, LeaderEpoch, MonoTime, NodeEpoch, Offset, Part
 
 use super::{MAX_SESSION_PARTITIONS, Session, SessionError, Sessions, Table, watch};
 use crate::core::FetchPosition;
-use crate::driver::protocol::{FetchEntry, FetchHeader};
+use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
 
 const BROKER: BrokerId = BrokerId::new(2);
 

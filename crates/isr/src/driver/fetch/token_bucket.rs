@@ -12,7 +12,7 @@ const BURST: Duration = Duration::from_millis(100);
 /// A token bucket of bytes. Batches are never split, so the balance may go negative. The deficit is
 /// repaid before anything else is granted, so the long-term rate holds for any batch size.
 #[derive(Debug)]
-pub(super) struct TokenBucket {
+pub(crate) struct TokenBucket {
     bytes_per_second: u64,
     /// In billionths of a byte, which keeps the arithmetic exact.
     balance: i128,
@@ -21,7 +21,7 @@ pub(super) struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a bucket with the given rate, which must not be zero.
-    pub(super) fn new(bytes_per_second: u64) -> Self {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second: bytes_per_second.max(1),
             balance: 0,
@@ -41,20 +41,20 @@ impl TokenBucket {
     }
 
     /// How many bytes may be requested now.
-    pub(super) fn available(&mut self, now: MonoTime) -> usize {
+    pub(crate) fn available(&mut self, now: MonoTime) -> usize {
         self.earn(now);
         usize::try_from(self.balance.max(0) / NANOS_PER_SECOND).unwrap_or(usize::MAX)
     }
 
     /// Charges transferred bytes.
-    pub(super) fn spend(&mut self, now: MonoTime, bytes: usize) {
+    pub(crate) fn spend(&mut self, now: MonoTime, bytes: usize) {
         self.earn(now);
         let spent = i128::try_from(bytes).unwrap_or(i128::MAX / NANOS_PER_SECOND);
         self.balance = self.balance.saturating_sub(spent * NANOS_PER_SECOND);
     }
 
     /// When the bucket next grants bytes; `None` if it does now.
-    pub(super) fn not_before(&mut self, now: MonoTime) -> Option<MonoTime> {
+    pub(crate) fn not_before(&mut self, now: MonoTime) -> Option<MonoTime> {
         if self.available(now) > 0 {
             return None;
         }

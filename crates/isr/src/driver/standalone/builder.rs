@@ -4,17 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rivven_core_types::{
-    Address, Bind, BoxFuture, BrokerId, Endpoint, IoExecutor, LogStore, MonoTime, NodeName,
-    SharedIoExecutor, SystemClock,
+    Address, Bind, BrokerId, Endpoint, LogStore, MonoTime, NodeName, SharedIoExecutor, SystemClock,
 };
 
-use super::api::{LocalLog, PartitionController, ReplicationPorts};
-use super::manager::ReplicationManager;
-use super::network::{self, Network};
-use super::seed::{NoController, TokioExecutor};
-use super::setup_error::SetupError;
 use super::static_controller::{ControllerClient, StaticController};
 use crate::config::ReplicationConfig;
+use crate::driver::api::defaults::{NoController, ThreadExecutor, TokioExecutor};
+use crate::driver::api::setup_error::SetupError;
+use crate::driver::api::{LocalLog, PartitionController, ReplicationPorts};
+use crate::driver::manager::ReplicationManager;
+use crate::driver::manager::network::{self, Network};
 use crate::error::ReplicationError;
 use crate::simple_log::{SimpleLogAdapter, SimpleLogStore};
 
@@ -237,22 +236,6 @@ async fn recover_and_join(
             manager.inner.applied.store(true, Ordering::Release);
             manager.controller_contact(MonoTime::from_origin(std::time::Duration::MAX));
             Ok(())
-        }
-    }
-}
-
-/// Runs each task on an operating-system thread of its own, where it may block.
-struct ThreadExecutor;
-
-impl IoExecutor for ThreadExecutor {
-    fn spawn(&self, name: &str, task: BoxFuture<'static, ()>) {
-        let run = move || match tokio::runtime::Builder::new_current_thread().build() {
-            Ok(runtime) => runtime.block_on(task),
-            Err(error) => tracing::error!(%error, "cannot build the runtime of an I/O thread"),
-        };
-        // A task that cannot run is dropped, which its owner sees as a closed queue.
-        if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(run) {
-            tracing::error!(name, %error, "cannot start an I/O thread");
         }
     }
 }

@@ -18,26 +18,26 @@ use rivven_core_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::api::{LocalBroker, MetadataUpdate};
-use super::command::Command;
-use super::manager::ReplicationManager;
+use super::ReplicationManager;
 use super::network;
+use crate::driver::api::{LocalBroker, MetadataUpdate};
+use crate::driver::command::Command;
 use crate::error::ReplicationError;
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct StateReport {
-    pub(super) partition: PartitionId,
+pub(crate) struct StateReport {
+    pub(crate) partition: PartitionId,
     /// The broker that the follower expects at the other end.
-    pub(super) leader: BrokerId,
-    pub(super) follower: BrokerId,
-    pub(super) boot_id: u64,
-    pub(super) node_epoch: NodeEpoch,
-    pub(super) last_epoch: Option<LeaderEpoch>,
-    pub(super) high_watermark: Offset,
+    pub(crate) leader: BrokerId,
+    pub(crate) follower: BrokerId,
+    pub(crate) boot_id: u64,
+    pub(crate) node_epoch: NodeEpoch,
+    pub(crate) last_epoch: Option<LeaderEpoch>,
+    pub(crate) high_watermark: Offset,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum StateResponse {
+pub(crate) enum StateResponse {
     Accepted(PartitionState),
     /// An earlier process of the follower used this node epoch; the follower must exceed it.
     EpochTaken(NodeEpoch),
@@ -53,24 +53,24 @@ struct Peer {
 
 /// The metadata that a standalone manager keeps in place of a controller.
 #[derive(Debug, Default)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     peers: BTreeMap<BrokerId, Peer>,
     boot_id: Option<u64>,
-    pub(super) node_epoch: NodeEpoch,
+    pub(crate) node_epoch: NodeEpoch,
     /// For each followed partition, the number of the latest `FollowerFetcher::run` call.
-    pub(super) runs: BTreeMap<PartitionId, u64>,
+    pub(crate) runs: BTreeMap<PartitionId, u64>,
     /// Whether the shards lack a change. It stays set if the call that applies it is cancelled.
-    pub(super) is_dirty: bool,
+    pub(crate) is_dirty: bool,
 }
 
 impl Peers {
     /// A random number that identifies this manager among its restarts.
-    pub(super) fn boot_id(&mut self) -> u64 {
+    pub(crate) fn boot_id(&mut self) -> u64 {
         *self.boot_id.get_or_insert_with(|| OsEntropy.next_u64())
     }
 
     /// Adds a peer. Ids and names must match one to one, or one node could count as two replicas.
-    pub(super) fn add(&mut self, broker: BrokerId, name: &NodeName) -> Result<(), String> {
+    pub(crate) fn add(&mut self, broker: BrokerId, name: &NodeName) -> Result<(), String> {
         let conflicts = |(id, peer): &(&BrokerId, &Peer)| (**id == broker) != (peer.name == *name);
         if let Some((id, peer)) = self.peers.iter().find(conflicts) {
             let known = &peer.name;
@@ -95,7 +95,7 @@ impl Peers {
     }
 
     /// Passes the peers, and `record` if there is one, to the shards and fetch loops.
-    pub(super) async fn apply(
+    pub(crate) async fn apply(
         &mut self,
         manager: &ReplicationManager,
         record: Option<PartitionState>,
@@ -123,7 +123,7 @@ impl Peers {
 }
 
 /// The leader's side.
-pub(super) fn handle(manager: &ReplicationManager, peer: &PeerIdentity, rpc: &RpcRequest) -> Reply {
+pub(crate) fn handle(manager: &ReplicationManager, peer: &PeerIdentity, rpc: &RpcRequest) -> Reply {
     let report = match network::decode(&rpc.body) {
         Ok(report) => report,
         Err(error) => return Reply::Now(Err(error)),
@@ -162,7 +162,13 @@ async fn accept(
         let applied = peers.apply(manager, None).await;
         applied.map_err(|error| error.to_string())?;
     }
-    let admit = |reply| Command::AdmitFollower { report, reply };
+    let admit = |reply| Command::AdmitFollower {
+        partition: report.partition,
+        follower,
+        last_epoch: report.last_epoch,
+        high_watermark: report.high_watermark,
+        reply,
+    };
     let record = manager.ask(report.partition, admit).await;
     record
         .map(StateResponse::Accepted)

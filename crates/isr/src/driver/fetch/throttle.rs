@@ -10,20 +10,20 @@ use crate::config::ReplicationConfig;
 
 /// A quota. Without a rate it is unlimited.
 #[derive(Debug)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     side: &'static str,
     bucket: Option<Mutex<TokenBucket>>,
 }
 
 /// Both quotas of a node.
 #[derive(Debug)]
-pub(super) struct Throttles {
-    pub(super) leader: Throttle,
-    pub(super) follower: Throttle,
+pub(crate) struct Throttles {
+    pub(crate) leader: Throttle,
+    pub(crate) follower: Throttle,
 }
 
 impl Throttles {
-    pub(super) fn new(config: &ReplicationConfig) -> Self {
+    pub(crate) fn new(config: &ReplicationConfig) -> Self {
         let of = |side, rate: Option<u64>| Throttle {
             side,
             bucket: rate.map(|rate| Mutex::new(TokenBucket::new(rate))),
@@ -42,27 +42,27 @@ impl Throttle {
     }
 
     /// Whether a rate is configured.
-    pub(super) const fn is_set(&self) -> bool {
+    pub(crate) const fn is_set(&self) -> bool {
         self.bucket.is_some()
     }
 
     /// How many bytes may be requested now.
-    pub(super) fn available(&self, now: MonoTime) -> usize {
+    pub(crate) fn available(&self, now: MonoTime) -> usize {
         self.bucket().map_or(usize::MAX, |mut b| b.available(now))
     }
 
     /// When the quota next allows a transfer; `None` if it does now.
-    pub(super) fn not_before(&self, now: MonoTime) -> Option<MonoTime> {
+    pub(crate) fn not_before(&self, now: MonoTime) -> Option<MonoTime> {
         self.bucket()?.not_before(now)
     }
 
     /// Counts a throttled replica in the metrics.
-    pub(super) fn count_wait(&self) {
+    pub(crate) fn count_wait(&self) {
         metrics::counter!("rivven_isr_throttle_waits_total", "side" => self.side).increment(1);
     }
 
     /// Charges transferred bytes to the quota.
-    pub(super) fn spend(&self, now: MonoTime, bytes: usize) {
+    pub(crate) fn spend(&self, now: MonoTime, bytes: usize) {
         if bytes > 0
             && let Some(mut bucket) = self.bucket()
         {

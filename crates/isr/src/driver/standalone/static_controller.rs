@@ -16,9 +16,9 @@ use rivven_core_types::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::network::{self, Network};
-use super::setup_error::SetupError;
 use crate::checksummed;
+use crate::driver::api::setup_error::SetupError;
+use crate::driver::manager::network::{self, Network};
 use state::{Broker, LogEnd, State};
 
 mod client;

@@ -9,7 +9,7 @@ use rivven_core_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::driver::setup_error::SetupError;
+use crate::driver::api::setup_error::SetupError;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {

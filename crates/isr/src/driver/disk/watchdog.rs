@@ -16,24 +16,24 @@ const LONGEST_STEP: Duration = Duration::from_secs(1);
 
 /// A counter that increases while work makes progress.
 #[derive(Debug, Default)]
-pub(super) struct Progress(AtomicU64);
+pub(crate) struct Progress(AtomicU64);
 
 impl Progress {
-    pub(super) fn step(&self) {
+    pub(crate) fn step(&self) {
         let _before = self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// The flushes of all shards.
 #[derive(Debug, Default)]
-pub(super) struct Flushes {
+pub(crate) struct Flushes {
     ended: Progress,
     /// The number of flushes in flight that a write is waiting for.
     awaited: AtomicUsize,
 }
 
 impl Flushes {
-    pub(super) fn begin(self: &Arc<Self>, is_awaited: bool) -> UnderWay {
+    pub(crate) fn begin(self: &Arc<Self>, is_awaited: bool) -> UnderWay {
         let awaited = usize::from(is_awaited);
         let _before = self.awaited.fetch_add(awaited, Ordering::Relaxed);
         UnderWay(Arc::clone(self), awaited)
@@ -42,7 +42,7 @@ impl Flushes {
 
 /// Marks a flush as in flight until it is dropped.
 #[derive(Debug)]
-pub(super) struct UnderWay(Arc<Flushes>, usize);
+pub(crate) struct UnderWay(Arc<Flushes>, usize);
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
@@ -53,7 +53,7 @@ impl Drop for UnderWay {
 
 /// Compares the progress counters with their values at the last check.
 #[derive(Debug)]
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     limit: Duration,
     flushes: Arc<Flushes>,
     seen: Mutex<Seen>,
@@ -69,7 +69,7 @@ struct Seen {
 }
 
 impl Watchdog {
-    pub(super) fn new(limit: Duration, flushes: Arc<Flushes>) -> Self {
+    pub(crate) fn new(limit: Duration, flushes: Arc<Flushes>) -> Self {
         Self {
             limit,
             flushes,
@@ -79,7 +79,7 @@ impl Watchdog {
 
     /// Whether awaited flushes, or any shard, have made no progress for the limit. A shard always
     /// has work, because it receives ticks.
-    pub(super) fn look<'a>(
+    pub(crate) fn look<'a>(
         &'a self,
         now: MonoTime,
         shards: impl ExactSizeIterator<Item = &'a Progress>,

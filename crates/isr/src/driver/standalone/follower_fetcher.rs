@@ -7,13 +7,12 @@ use rivven_core_types::{
     BrokerId, NodeEpoch, NodeName, PartitionEpoch, PartitionId, PartitionState, RpcKind,
 };
 
-use super::fetcher::is_warning_due;
-use super::manager::ReplicationManager;
-use super::network;
-use super::setup_error::SetupError;
-use super::shard::signal;
-use super::state_report::{StateReport, StateResponse};
 use crate::core::{PartitionStatus, ReplicaRole};
+use crate::driver::api::setup_error::SetupError;
+use crate::driver::fetcher::{is_warning_due, signal};
+use crate::driver::manager::ReplicationManager;
+use crate::driver::manager::network;
+use crate::driver::manager::state_report::{StateReport, StateResponse};
 
 /// Makes a standalone manager follow one partition of another standalone manager.
 ///

@@ -1,17 +1,13 @@
-//! The standalone API: a manager without a controller, its default interfaces, and the partition
-//! handle.
+//! The standalone API: a manager without a controller, and the partition handle.
 
 use std::sync::PoisonError;
 
-use rivven_core_types::{
-    AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId, IoExecutor, NodeName,
-    Offset, PartitionId, PeerRpc, RpcError, RpcRequest, RpcResponse,
-};
+use rivven_core_types::{BrokerId, Offset, PartitionId};
 
-use super::api::{ControllerError, Fetched, PartitionController};
-use super::command::Command;
-use super::manager::{ReplicationManager, shard_of};
 use crate::core::PartitionStatus;
+use crate::driver::api::Fetched;
+use crate::driver::command::{Command, shard_of};
+use crate::driver::manager::ReplicationManager;
 use crate::error::ReplicationError;
 
 impl ReplicationManager {
@@ -77,69 +73,11 @@ impl ReplicationManager {
     }
 }
 
-/// Runs tasks on the tokio runtime in which it was created. It suits shards, and logs that never
-/// block (in-memory or simulated). Tasks that wait for a real disk need their own threads.
-#[derive(Debug, Clone)]
-pub struct TokioExecutor {
-    handle: tokio::runtime::Handle,
-}
-
-impl TokioExecutor {
-    /// An executor on the current runtime.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime context.
-    pub fn current() -> Self {
-        Self {
-            handle: tokio::runtime::Handle::current(),
-        }
-    }
-}
-
-impl IoExecutor for TokioExecutor {
-    fn spawn(&self, _name: &str, task: BoxFuture<'static, ()>) {
-        // The task is detached, and ends when its queue closes.
-        drop(self.handle.spawn(task));
-    }
-}
-
-/// A network without peers: every call fails.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct NoPeers;
-
-impl PeerRpc for NoPeers {
-    fn call(
-        &self,
-        peer: &NodeName,
-        _request: RpcRequest,
-    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
-        let peer = peer.clone();
-        Box::pin(async move { Err(RpcError::UnknownPeer { peer }) })
-    }
-}
-
-/// Stands in for a missing controller: every proposal fails and stays pending.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct NoController;
-
-impl PartitionController for NoController {
-    fn alter_partitions(
-        &self,
-        _proposals: Vec<AlterPartitionProposal>,
-    ) -> BoxFuture<'static, Result<Vec<AlterPartitionOutcome>, ControllerError>> {
-        Box::pin(async {
-            Err(ControllerError {
-                reason: "this manager runs without a cluster".to_owned(),
-            })
-        })
-    }
-}
-
 /// A handle to one partition of a [`ReplicationManager`].
 #[derive(Debug, Clone)]
 pub struct PartitionReplication {
-    pub(super) manager: ReplicationManager,
-    pub(super) partition: PartitionId,
+    pub(crate) manager: ReplicationManager,
+    pub(crate) partition: PartitionId,
 }
 
 impl PartitionReplication {

@@ -78,14 +78,14 @@ pub struct ReplicaEvents {
 
 /// The events of one shard.
 #[derive(Debug, Default)]
-pub(super) struct EventQueue(Mutex<ReplicaEvents>);
+pub(crate) struct EventQueue(Mutex<ReplicaEvents>);
 
 impl EventQueue {
     fn lock(&self) -> MutexGuard<'_, ReplicaEvents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, event: ReplicaEvent) {
+    pub(crate) fn push(&self, event: ReplicaEvent) {
         match &event {
             ReplicaEvent::Truncated {
                 reason,
@@ -107,7 +107,7 @@ impl EventQueue {
     }
 
     /// Moves the queued events to `all`.
-    pub(super) fn drain_into(&self, all: &mut ReplicaEvents) {
+    pub(crate) fn drain_into(&self, all: &mut ReplicaEvents) {
         let waiting = std::mem::take(&mut *self.lock());
         all.events.extend(waiting.events);
         all.dropped += waiting.dropped;
@@ -120,7 +120,7 @@ fn offline_counter(is_corrupt: bool) -> metrics::Counter {
 }
 
 /// Creates the counters at 0, so that an alert on their increase sees the first event.
-pub(super) fn register_counters() {
+pub(crate) fn register_counters() {
     for reason in TruncationReason::ALL {
         metrics::counter!(TRUNCATIONS, "reason" => reason.as_str()).increment(0);
     }

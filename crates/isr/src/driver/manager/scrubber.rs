@@ -7,12 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::command::{Command, ScrubDone, ScrubJob};
 use super::inner::Inner;
+use crate::driver::command::{Command, PIECE_BYTES, ScrubDone, ScrubJob};
 
-/// Bytes verified at a time. A smaller range is followed by the same pause, because there may be
-/// thousands of small logs.
-pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// Pause when there is nothing to verify.
 const IDLE: Duration = Duration::from_secs(10);
 /// Minimum pause between two ranges.

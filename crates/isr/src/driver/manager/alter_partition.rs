@@ -7,9 +7,8 @@ use std::time::Duration;
 use rivven_core_types::{AlterPartitionProposal, PartitionId};
 use tokio::sync::mpsc;
 
-use super::api::PartitionController;
-use super::command::Command;
-use super::manager::shard_of;
+use crate::driver::api::PartitionController;
+use crate::driver::command::{Command, shard_of};
 
 /// Maximum proposals in one request.
 const MAX_GROUP: usize = 1_000;

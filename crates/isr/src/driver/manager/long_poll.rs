@@ -12,13 +12,14 @@ use rivven_core_types::{
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::api::{Fetch, FetchPartition, Fetched, FetchedPartition};
-use super::command::{Command, ConsumerFetch, ReplicaAnswer, ReplicaRead, Stand};
 use super::inner::Inner;
-use super::manager::shard_of;
-use super::protocol::{self, Answer, AnswerEntry, FetchEntry, FetchHeader, NO_SESSION};
-use super::session::{Session, SessionError};
 use crate::core::ReplicaFetched;
+use crate::driver::api::{Fetch, FetchPartition, Fetched, FetchedPartition};
+use crate::driver::command::{Command, ConsumerFetch, ReplicaAnswer, ReplicaRead, shard_of};
+use crate::driver::fetch::protocol::{
+    self, Answer, AnswerEntry, FetchEntry, FetchHeader, NO_SESSION,
+};
+use crate::driver::fetch::session::{Session, SessionError, Stand};
 use crate::error::ReplicationError;
 
 /// The maximum time that any fetch is held.

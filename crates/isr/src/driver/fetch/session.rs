@@ -17,30 +17,36 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap};
 use tokio::sync::Notify;
 
-use super::command::Stand;
 use super::protocol::{FetchEntry, FetchHeader};
 
 /// Maximum partitions in one session.
-pub(super) const MAX_SESSION_PARTITIONS: usize = 200_000;
+pub(crate) const MAX_SESSION_PARTITIONS: usize = 200_000;
 /// The capacity to which the ready queue shrinks after a burst.
 const KEPT_ROOM: usize = 64;
+
+/// A follower's fetch position for one partition, and the number of the fetch that reported it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stand {
+    pub(crate) entry: FetchEntry,
+    pub(crate) session_epoch: u64,
+}
 
 /// A follower's session with this leader. Each broker has at most one, and a new session replaces
 /// the old.
 #[derive(Debug)]
-pub(super) struct Session {
-    pub(super) broker: BrokerId,
-    pub(super) node_epoch: NodeEpoch,
-    pub(super) id: u64,
+pub(crate) struct Session {
+    pub(crate) broker: BrokerId,
+    pub(crate) node_epoch: NodeEpoch,
+    pub(crate) id: u64,
     /// The sequence number of the newest fetch. Older fetches that are still waiting are
     /// superseded.
     newest: Mutex<Option<u64>>,
     polled_at_nanos: AtomicU64,
     ready: Mutex<Ready>,
     /// Woken when a partition becomes ready, or a newer fetch arrives.
-    pub(super) wake: Notify,
+    pub(crate) wake: Notify,
     /// Locked by the fetch that is being served.
-    pub(super) table: tokio::sync::Mutex<Table>,
+    pub(crate) table: tokio::sync::Mutex<Table>,
 }
 
 /// The partitions that have something to send.
@@ -69,7 +75,7 @@ impl Ready {
 
 /// The follower's reported positions.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(crate) struct Table {
     slots: PartitionMap<Slot>,
     /// The last fetch that got a response. `unheard` lists the partitions in that response.
     last_answered: u64,
@@ -98,7 +104,7 @@ enum SlotState {
 
 /// Why a fetch in a session is rejected. Nothing changed, and the follower opens a new session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum SessionError {
+pub(crate) enum SessionError {
     #[error("the fetch session is not known, or has been replaced")]
     Unknown,
     #[error("a newer fetch of the session has arrived")]
@@ -109,12 +115,12 @@ pub(super) enum SessionError {
 
 /// The sessions of all followers.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<BTreeMap<BrokerId, Arc<Session>>>);
+pub(crate) struct Sessions(Mutex<BTreeMap<BrokerId, Arc<Session>>>);
 
 impl Sessions {
     /// Returns the fetch's session, and opens it if the sequence number is 0. Fails for a session
     /// that is unknown or older than the current one; the follower must then start a new session.
-    pub(super) fn of(
+    pub(crate) fn of(
         &self,
         broker: BrokerId,
         header: &FetchHeader,
@@ -163,7 +169,7 @@ impl Session {
 
     /// Records a fetch's arrival and supersedes older fetches. Fails if this fetch is itself
     /// superseded.
-    pub(super) fn arrive(&self, sequence: u64, now: MonoTime) -> Result<(), SessionError> {
+    pub(crate) fn arrive(&self, sequence: u64, now: MonoTime) -> Result<(), SessionError> {
         let mut newest = self.newest();
         if newest.is_some_and(|newest| sequence <= newest) {
             return Err(SessionError::Overtaken);
@@ -176,7 +182,7 @@ impl Session {
     }
 
     /// Whether a newer fetch has arrived.
-    pub(super) fn is_overtaken(&self, sequence: u64) -> bool {
+    pub(crate) fn is_overtaken(&self, sequence: u64) -> bool {
         self.newest().is_some_and(|newest| sequence < newest)
     }
 
@@ -186,13 +192,13 @@ impl Session {
     }
 
     /// When the follower last fetched. All its reported positions were current at that time.
-    pub(super) fn polled_at(&self) -> MonoTime {
+    pub(crate) fn polled_at(&self) -> MonoTime {
         let nanos = self.polled_at_nanos.load(Ordering::Relaxed);
         MonoTime::from_origin(std::time::Duration::from_nanos(nanos))
     }
 
     /// Sets whether the follower is paused. When it resumes, the withheld partitions become ready.
-    pub(super) fn set_paused(&self, is_paused: bool) {
+    pub(crate) fn set_paused(&self, is_paused: bool) {
         let mut ready = self.ready();
         ready.is_paused = is_paused;
         if !is_paused {
@@ -203,12 +209,12 @@ impl Session {
     }
 
     /// Whether the follower accepts no records.
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.ready().is_paused
     }
 
     /// Marks a partition as ready because its log grew or its role changed, and wakes the fetch.
-    pub(super) fn push(&self, partition: PartitionId) {
+    pub(crate) fn push(&self, partition: PartitionId) {
         if self.queue(partition) {
             self.wake.notify_one();
         }
@@ -217,7 +223,7 @@ impl Session {
     /// Queues a partition for the next fetch, and returns whether it is ready. For a paused
     /// follower it is deferred instead, because each append would otherwise cause all waiting
     /// partitions to be read again.
-    pub(super) fn queue(&self, partition: PartitionId) -> bool {
+    pub(crate) fn queue(&self, partition: PartitionId) -> bool {
         let mut ready = self.ready();
         let is_ready = !ready.is_paused || ready.asked.contains(&partition);
         if is_ready {
@@ -230,7 +236,7 @@ impl Session {
 
     /// Queues a partition whose records did not all fit into the response, for the next fetch that
     /// accepts records.
-    pub(super) fn queue_rest(&self, partition: PartitionId) {
+    pub(crate) fn queue_rest(&self, partition: PartitionId) {
         let mut ready = self.ready();
         if ready.is_paused {
             let _new = ready.held_back.insert(partition);
@@ -240,28 +246,28 @@ impl Session {
     }
 
     /// Makes the follower send its position again.
-    pub(super) fn ask(&self, partition: PartitionId) {
+    pub(crate) fn ask(&self, partition: PartitionId) {
         self.answer_next(partition);
         self.push(partition);
     }
 
     /// Includes the partition in the next response, even if nothing has changed.
-    pub(super) fn answer_next(&self, partition: PartitionId) {
+    pub(crate) fn answer_next(&self, partition: PartitionId) {
         let _new = self.ready().asked.insert(partition);
     }
 
     /// Returns and clears the mark that `answer_next` set.
-    pub(super) fn take_asked(&self, partition: PartitionId) -> bool {
+    pub(crate) fn take_asked(&self, partition: PartitionId) -> bool {
         self.ready().asked.remove(&partition)
     }
 
     /// Defers a partition whose high watermark has changed.
-    pub(super) fn push_quiet(&self, partition: PartitionId) {
+    pub(crate) fn push_quiet(&self, partition: PartitionId) {
         let _new = self.ready().quiet.insert(partition);
     }
 
     /// The number of ready partitions.
-    pub(super) fn ready_count(&self) -> usize {
+    pub(crate) fn ready_count(&self) -> usize {
         self.ready().queue.len()
     }
 
@@ -293,7 +299,7 @@ impl Session {
 
 impl Table {
     /// Records the positions in a fetch. Returns its partitions in request order.
-    pub(super) fn take(
+    pub(crate) fn take(
         &mut self,
         session: &Session,
         header: &FetchHeader,
@@ -337,7 +343,7 @@ impl Table {
 
     /// The partitions to read now: first the ready ones that are still waiting, then those in the
     /// current fetch.
-    pub(super) fn take_due(
+    pub(crate) fn take_due(
         &mut self,
         session: &Session,
         named: &mut Vec<PartitionId>,
@@ -353,7 +359,7 @@ impl Table {
     }
 
     /// The deferred partitions, of which only the high watermark changed.
-    pub(super) fn quiet(&mut self, session: &Session, limit: usize) -> Vec<Stand> {
+    pub(crate) fn quiet(&mut self, session: &Session, limit: usize) -> Vec<Stand> {
         self.waiting(session.take_quiet(limit))
     }
 
@@ -366,22 +372,22 @@ impl Table {
     }
 
     /// Whether a response should include the deferred high watermarks.
-    pub(super) fn is_quiet_due(&self, now: MonoTime) -> bool {
+    pub(crate) fn is_quiet_due(&self, now: MonoTime) -> bool {
         now >= self.next_quiet
     }
 
     /// Records that they were included, and when they are next due.
-    pub(super) const fn told_quiet(&mut self, next: MonoTime) {
+    pub(crate) const fn told_quiet(&mut self, next: MonoTime) {
         self.next_quiet = next;
     }
 
     /// Records that the selected partitions have been read.
-    pub(super) fn has_read(&mut self) {
+    pub(crate) fn has_read(&mut self) {
         self.reading = Vec::new();
     }
 
     /// Records that a partition is in the upcoming response.
-    pub(super) fn note_answer(&mut self, partition: PartitionId, refused: bool) {
+    pub(crate) fn note_answer(&mut self, partition: PartitionId, refused: bool) {
         if let Some(slot) = self.slots.get_mut(&partition) {
             slot.state = if refused {
                 SlotState::Refused
@@ -393,13 +399,13 @@ impl Table {
     }
 
     /// Records that the response to a fetch is complete.
-    pub(super) const fn finish(&mut self, sequence: u64) {
+    pub(crate) const fn finish(&mut self, sequence: u64) {
         self.last_answered = sequence;
     }
 }
 
 /// Notifies every session that watches a log, and removes closed sessions.
-pub(super) fn tell(watchers: &mut Vec<Weak<Session>>, tell: impl Fn(&Session)) {
+pub(crate) fn tell(watchers: &mut Vec<Weak<Session>>, tell: impl Fn(&Session)) {
     watchers.retain(|watcher| match watcher.upgrade() {
         Some(session) => {
             tell(&session);
@@ -411,7 +417,7 @@ pub(super) fn tell(watchers: &mut Vec<Weak<Session>>, tell: impl Fn(&Session)) {
 
 /// Makes a session watch a log, replacing an older session of the same broker. A late fetch of the
 /// older session changes nothing.
-pub(super) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
+pub(crate) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
     let this = Arc::downgrade(session);
     let key = (session.node_epoch, session.id);
     let stays = |watcher: &Weak<Session>| {

@@ -14,29 +14,29 @@ use crate::core::FetchPosition;
 /// The version of all messages in this module.
 const VERSION: u8 = 2;
 /// The session id of a fetch without a session, which only reports progress.
-pub(super) const NO_SESSION: u64 = 0;
+pub(crate) const NO_SESSION: u64 = 0;
 
 /// The `meta` part of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FetchHeader {
+pub(crate) struct FetchHeader {
     /// The follower's node epoch.
-    pub(super) node_epoch: NodeEpoch,
+    pub(crate) node_epoch: NodeEpoch,
     /// The fetch session's id (KIP-227). The follower chooses it, increasing within a node epoch.
-    pub(super) session_id: u64,
+    pub(crate) session_id: u64,
     /// The fetch's sequence number in its session; 0 opens the session. A partition that a fetch
     /// omits keeps its last reported position.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// The sequence number of the last fetch whose response arrived. Later responses were lost.
-    pub(super) answered: u64,
+    pub(crate) answered: u64,
     /// Increases with every fetch in this node epoch. The leader ignores a position once it has a
     /// later one.
-    pub(super) session_epoch: u64,
+    pub(crate) session_epoch: u64,
     /// How long the leader may hold the fetch, in milliseconds.
-    pub(super) max_wait_ms: u32,
+    pub(crate) max_wait_ms: u32,
     /// Maximum record bytes; 0 in a fetch that only reports progress.
-    pub(super) max_bytes: u32,
+    pub(crate) max_bytes: u32,
     /// Maximum record bytes per partition.
-    pub(super) partition_max_bytes: u32,
+    pub(crate) partition_max_bytes: u32,
 }
 
 /// One partition of a fetch.
@@ -50,14 +50,14 @@ pub(crate) struct FetchEntry {
 
 /// One partition of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AnswerEntry {
-    pub(super) partition: PartitionId,
-    pub(super) answer: Answer,
+pub(crate) struct AnswerEntry {
+    pub(crate) partition: PartitionId,
+    pub(crate) answer: Answer,
 }
 
 /// The leader's response for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     /// The logs match. The next `bytes` bytes of the body are this partition's records.
     Data {
         high_watermark: Offset,
@@ -79,7 +79,7 @@ struct AnswerHeader {
 }
 
 /// Encodes a request as its `meta` part and its body.
-pub(super) fn encode_fetch(
+pub(crate) fn encode_fetch(
     header: &FetchHeader,
     entries: &[FetchEntry],
 ) -> Result<(Bytes, Bytes), WireError> {
@@ -90,7 +90,7 @@ pub(super) fn encode_fetch(
 }
 
 /// Decodes a request.
-pub(super) fn decode_fetch(
+pub(crate) fn decode_fetch(
     meta: &[u8],
     body: &[u8],
 ) -> Result<(FetchHeader, Vec<FetchEntry>), RpcError> {
@@ -112,7 +112,7 @@ pub(super) fn decode_fetch(
 }
 
 /// Encodes a response. `records` holds the bytes of the data entries, in their order.
-pub(super) fn encode_answer(
+pub(crate) fn encode_answer(
     entries: &[AnswerEntry],
     records: &[Bytes],
 ) -> Result<RpcResponse, RpcError> {
@@ -135,7 +135,7 @@ pub(super) fn encode_answer(
 
 /// Decodes a response into its entries, each with its records. Declared lengths are checked against
 /// the body.
-pub(super) fn decode_answer(response: &RpcResponse) -> Result<Vec<(AnswerEntry, Bytes)>, RpcError> {
+pub(crate) fn decode_answer(response: &RpcResponse) -> Result<Vec<(AnswerEntry, Bytes)>, RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
     let short = || RpcError::Malformed("the answer is shorter than it says".to_owned());
     let header: AnswerHeader =

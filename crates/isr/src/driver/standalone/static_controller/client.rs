@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use super::state::{LogEnd, State};
 use super::{Action, NAME, Request, Response, StaticController, TIMEOUT};
 use crate::core::ReplicaRole;
+use crate::driver::api::setup_error::SetupError;
 use crate::driver::api::{
     ControllerError, LocalBroker, LocalLog, MetadataUpdate, PartitionController,
 };
 use crate::driver::fetcher::is_warning_due;
-use crate::driver::inner::Inner;
 use crate::driver::manager::ReplicationManager;
-use crate::driver::network::{self, Network};
-use crate::driver::setup_error::SetupError;
+use crate::driver::manager::inner::Inner;
+use crate::driver::manager::network::{self, Network};
 
 /// How long the controller session lasts after a successful request was sent.
 const SESSION: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 type Identity = (BrokerId, NodeName, Address);
 
 #[derive(Clone)]
-pub(in crate::driver) struct ControllerClient {
+pub(crate) struct ControllerClient {
     broker: BrokerId,
     name: NodeName,
     address: Address,
@@ -57,11 +57,11 @@ impl ControllerClient {
         }
     }
 
-    pub(in crate::driver) fn local(identity: Identity, controller: StaticController) -> Self {
+    pub(crate) fn local(identity: Identity, controller: StaticController) -> Self {
         Self::new(identity, Route::Local(controller))
     }
 
-    pub(in crate::driver) fn remote(
+    pub(crate) fn remote(
         identity: Identity,
         network: &Arc<Network>,
         address: &str,
@@ -93,7 +93,7 @@ impl ControllerClient {
     }
 
     /// Registers the broker, applies the controller's state, and starts polling for changes.
-    pub(in crate::driver) async fn join(
+    pub(crate) async fn join(
         self,
         manager: &ReplicationManager,
         logs: &[LocalLog],

@@ -9,18 +9,18 @@ use rivven_core_types::BrokerId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use super::api::ReplicationPorts;
-use super::command::Command;
-use super::fetcher::{BrokerTable, FetchLoop, SignalTable, Signals};
-use super::flusher::FlushWork;
 use super::network::Network;
-use super::published::Published;
-use super::room::Room;
-use super::session::Sessions;
-use super::shard::{Mailbox, StatusTable};
 use super::state_report::Peers;
-use super::watchdog::Watchdog;
 use crate::config::ReplicationConfig;
+use crate::driver::api::ReplicationPorts;
+use crate::driver::command::Command;
+use crate::driver::disk::flusher::FlushWork;
+use crate::driver::disk::free_space::Room;
+use crate::driver::disk::watchdog::Watchdog;
+use crate::driver::fetch::session::Sessions;
+use crate::driver::fetcher::{BrokerTable, FetchLoop, SignalTable, Signals};
+use crate::driver::shard::published::Published;
+use crate::driver::shard::{Mailbox, StatusTable};
 
 /// How often shards check their deadlines.
 const TICK: Duration = Duration::from_millis(10);
@@ -28,37 +28,37 @@ const TICK: Duration = Duration::from_millis(10);
 const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
 
 /// The state that all clones of a manager share.
-pub(super) struct Inner {
-    pub(super) node_id: BrokerId,
+pub(crate) struct Inner {
+    pub(crate) node_id: BrokerId,
     /// Whether the manager has no controller, so that the application assigns roles and may report
     /// follower progress.
-    pub(super) is_standalone: bool,
-    pub(super) config: ReplicationConfig,
-    pub(super) ports: ReplicationPorts,
+    pub(crate) is_standalone: bool,
+    pub(crate) config: ReplicationConfig,
+    pub(crate) ports: ReplicationPorts,
     /// Has no endpoint in a manager from `with_ports`, whose caller owns the network.
-    pub(super) network: Arc<Network>,
+    pub(crate) network: Arc<Network>,
     /// Used only by a standalone manager.
-    pub(super) peers: tokio::sync::Mutex<Peers>,
-    pub(super) shards: Vec<mpsc::Sender<Command>>,
-    pub(super) mailboxes: Vec<Arc<Mailbox>>,
-    pub(super) flusher: mpsc::Sender<FlushWork>,
-    pub(super) statuses: StatusTable,
-    pub(super) signals: SignalTable,
-    pub(super) brokers: Arc<RwLock<Arc<BrokerTable>>>,
-    pub(super) session_epochs: Arc<AtomicU64>,
+    pub(crate) peers: tokio::sync::Mutex<Peers>,
+    pub(crate) shards: Vec<mpsc::Sender<Command>>,
+    pub(crate) mailboxes: Vec<Arc<Mailbox>>,
+    pub(crate) flusher: mpsc::Sender<FlushWork>,
+    pub(crate) statuses: StatusTable,
+    pub(crate) signals: SignalTable,
+    pub(crate) brokers: Arc<RwLock<Arc<BrokerTable>>>,
+    pub(crate) session_epochs: Arc<AtomicU64>,
     /// The fetch sessions of this broker's followers.
-    pub(super) sessions: Sessions,
-    pub(super) contact_until: Arc<AtomicU64>,
-    pub(super) room: Arc<Room>,
-    pub(super) watchdog: Watchdog,
-    pub(super) runtime: tokio::runtime::Handle,
-    pub(super) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
+    pub(crate) sessions: Sessions,
+    pub(crate) contact_until: Arc<AtomicU64>,
+    pub(crate) room: Arc<Room>,
+    pub(crate) watchdog: Watchdog,
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
     /// Serializes metadata changes.
-    pub(super) applying: tokio::sync::Mutex<()>,
+    pub(crate) applying: tokio::sync::Mutex<()>,
     /// Whether the logs are open. Until then, the published high watermarks are less complete than
     /// the saved checkpoint.
-    pub(super) applied: AtomicBool,
-    pub(super) closed: AtomicBool,
+    pub(crate) applied: AtomicBool,
+    pub(crate) closed: AtomicBool,
 }
 
 impl std::fmt::Debug for Inner {
@@ -78,12 +78,12 @@ impl Drop for Inner {
 
 impl Inner {
     /// The statuses that the shards have published.
-    pub(super) fn published(&self) -> RwLockReadGuard<'_, Published> {
+    pub(crate) fn published(&self) -> RwLockReadGuard<'_, Published> {
         self.statuses.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The checkpoint to save; `None` while saving would replace a more complete one.
-    pub(super) fn checkpoint(&self, done: Option<oneshot::Sender<()>>) -> Option<FlushWork> {
+    pub(crate) fn checkpoint(&self, done: Option<oneshot::Sender<()>>) -> Option<FlushWork> {
         if !self.applied.load(Ordering::Acquire) {
             return None;
         }
@@ -95,7 +95,7 @@ impl Inner {
     }
 
     /// Stops the fetch loops of all leaders except those in `keep`.
-    pub(super) fn stop_fetchers(&self, keep: &BTreeSet<BrokerId>) {
+    pub(crate) fn stop_fetchers(&self, keep: &BTreeSet<BrokerId>) {
         let mut fetchers = self.fetchers.lock().unwrap_or_else(PoisonError::into_inner);
         let mut signals = self.signals.write().unwrap_or_else(PoisonError::into_inner);
         signals.retain(|leader, _| keep.contains(leader));
@@ -132,7 +132,7 @@ impl Inner {
         self.ports.disk.spawn("isr-removal", Box::pin(work));
     }
 
-    pub(super) fn start_fetcher(&self, leader: BrokerId) {
+    pub(crate) fn start_fetcher(&self, leader: BrokerId) {
         let mut fetchers = self.fetchers.lock().unwrap_or_else(PoisonError::into_inner);
         if fetchers.contains_key(&leader) {
             return;
@@ -159,7 +159,7 @@ impl Inner {
 }
 
 /// Sends ticks to the shards and saves checkpoints until the manager stops.
-pub(super) async fn tick(manager: std::sync::Weak<Inner>) {
+pub(crate) async fn tick(manager: std::sync::Weak<Inner>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut next_checkpoint, mut next_look) = (None, None);

@@ -10,8 +10,8 @@ use rivven_core_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::command::{Command, FlushDone};
 use super::watchdog::UnderWay;
+use crate::driver::command::{Command, FlushDone};
 
 /// Maximum jobs taken from the queue at once.
 const MAX_GROUP: usize = 1024;
@@ -21,12 +21,12 @@ const MANY: usize = 16;
 
 /// A flush to run.
 #[derive(Debug)]
-pub(super) struct FlushJob {
-    pub(super) shard: usize,
-    pub(super) partition: PartitionId,
-    pub(super) instance: u64,
-    pub(super) ticket: FlushTicket,
-    pub(super) _under_way: UnderWay,
+pub(crate) struct FlushJob {
+    pub(crate) shard: usize,
+    pub(crate) partition: PartitionId,
+    pub(crate) instance: u64,
+    pub(crate) ticket: FlushTicket,
+    pub(crate) _under_way: UnderWay,
 }
 
 impl FlushJob {
@@ -43,7 +43,7 @@ impl FlushJob {
 
 /// Work for the flusher.
 #[derive(Debug)]
-pub(super) enum FlushWork {
+pub(crate) enum FlushWork {
     Flush(FlushJob),
     /// Save the high watermarks if any has changed, and sync the files of logs that have journal
     /// entries.
@@ -59,13 +59,13 @@ pub(super) enum FlushWork {
 
 /// The log store, and the shards that wait for its flushes.
 #[derive(Clone)]
-pub(super) struct Flusher {
-    pub(super) logs: Arc<dyn LogStore>,
+pub(crate) struct Flusher {
+    pub(crate) logs: Arc<dyn LogStore>,
     /// Runs background work.
-    pub(super) disk: SharedIoExecutor,
-    pub(super) shards: Vec<mpsc::WeakSender<Command>>,
+    pub(crate) disk: SharedIoExecutor,
+    pub(crate) shards: Vec<mpsc::WeakSender<Command>>,
     /// Whether the second thread is running. There is never a third.
-    pub(super) has_help: Arc<AtomicBool>,
+    pub(crate) has_help: Arc<AtomicBool>,
 }
 
 /// Runs until its queue closes.
@@ -73,7 +73,7 @@ pub(super) struct Flusher {
 /// There are two levels of group commit. Everything appended to a log during one flush goes into
 /// its next flush. If the store has a journal, one journal write makes all waiting logs with small
 /// appends durable.
-pub(super) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) {
+pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) {
     let logs = &*flusher.logs;
     let mut group = Vec::new();
     let mut jobs = Vec::new();

@@ -12,10 +12,10 @@ use rivven_core_types::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::ReplicationManager;
 use super::inner::Inner;
-use super::manager::ReplicationManager;
-use super::seed::NoPeers;
-use super::setup_error::SetupError;
+use crate::driver::api::defaults::NoPeers;
+use crate::driver::api::setup_error::SetupError;
 
 /// Version of the `REPLICA_STATE` and `REPLICA_CONTROL` messages.
 const VERSION: u8 = 1;
@@ -25,7 +25,7 @@ const MAX_MESSAGE_BYTES: usize = MAX_RPC_FRAME_BYTES - 2 * MAX_RPC_META_BYTES;
 
 /// An endpoint that can be supplied after the manager has started.
 #[derive(Default)]
-pub(super) struct Network(OnceLock<Attached>);
+pub(crate) struct Network(OnceLock<Attached>);
 
 struct Attached {
     endpoint: Arc<dyn Endpoint>,
@@ -34,11 +34,11 @@ struct Attached {
 }
 
 impl Network {
-    pub(super) fn endpoint(&self) -> Option<&Arc<dyn Endpoint>> {
+    pub(crate) fn endpoint(&self) -> Option<&Arc<dyn Endpoint>> {
         self.0.get().map(|attached| &attached.endpoint)
     }
 
-    pub(super) fn set(
+    pub(crate) fn set(
         &self,
         endpoint: Arc<dyn Endpoint>,
         is_owned: bool,
@@ -47,7 +47,7 @@ impl Network {
         set.map_err(|_| SetupError::invalid("the manager already has a network"))
     }
 
-    pub(super) async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         if let Some(attached) = self.0.get().filter(|attached| attached.is_owned) {
             attached.endpoint.shutdown().await;
         }
@@ -119,14 +119,14 @@ impl ReplicationManager {
         self.inner.network.endpoint().map(|e| e.local_addr())
     }
 
-    pub(super) fn serve_own_endpoint(&self) {
+    pub(crate) fn serve_own_endpoint(&self) {
         if let Some(attached) = self.inner.network.0.get().filter(|a| a.is_owned) {
             let handler = WeakHandler(Arc::downgrade(&self.inner));
             attached.endpoint.serve(Arc::new(handler));
         }
     }
 
-    pub(super) fn require_standalone(&self, what: &str) -> Result<(), SetupError> {
+    pub(crate) fn require_standalone(&self, what: &str) -> Result<(), SetupError> {
         if self.inner.is_standalone {
             return Ok(());
         }
@@ -136,20 +136,20 @@ impl ReplicationManager {
     }
 }
 
-pub(super) fn default_name(broker: BrokerId) -> Result<NodeName, SetupError> {
+pub(crate) fn default_name(broker: BrokerId) -> Result<NodeName, SetupError> {
     parse_name(&format!("broker-{broker}"))
 }
 
-pub(super) fn parse_name(name: &str) -> Result<NodeName, SetupError> {
+pub(crate) fn parse_name(name: &str) -> Result<NodeName, SetupError> {
     NodeName::new(name).map_err(|error| SetupError::invalid(format!("node name {name:?}: {error}")))
 }
 
-pub(super) fn parse_address(address: &str) -> Result<Address, SetupError> {
+pub(crate) fn parse_address(address: &str) -> Result<Address, SetupError> {
     let parsed = address.parse();
     parsed.map_err(|error| SetupError::invalid(format!("address {address:?}: {error}")))
 }
 
-pub(super) async fn bind(
+pub(crate) async fn bind(
     listener: &dyn Bind,
     name: NodeName,
 ) -> Result<Arc<dyn Endpoint>, SetupError> {
@@ -162,7 +162,7 @@ pub(super) async fn bind(
 }
 
 /// Sends a message in the RPC body, and decodes the body of the response.
-pub(super) async fn call<T: DeserializeOwned>(
+pub(crate) async fn call<T: DeserializeOwned>(
     network: &Network,
     peer: &NodeName,
     kind: RpcKind,
@@ -178,7 +178,7 @@ pub(super) async fn call<T: DeserializeOwned>(
     decode(&network.call(peer, request).await?.body)
 }
 
-pub(super) fn encode(message: &impl Serialize) -> Result<RpcResponse, RpcError> {
+pub(crate) fn encode(message: &impl Serialize) -> Result<RpcResponse, RpcError> {
     let body = wire::encode(VERSION, message, MAX_MESSAGE_BYTES);
     Ok(RpcResponse {
         meta: Bytes::new(),
@@ -186,7 +186,7 @@ pub(super) fn encode(message: &impl Serialize) -> Result<RpcResponse, RpcError> 
     })
 }
 
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
     let message = wire::decode(VERSION, body, MAX_MESSAGE_BYTES);
     message.map_err(|error| RpcError::Malformed(error.to_string()))
 }
