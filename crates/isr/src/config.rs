@@ -116,7 +116,7 @@ impl ReplicationConfig {
     /// # Errors
     /// [`ReplicationError::InvalidConfig`] names the first field that is out of range.
     pub fn validate(&self) -> Result<(), ReplicationError> {
-        let rate_is_sound = |rate: Option<u64>| rate.is_none_or(|rate| rate >= 1024);
+        let is_valid_rate = |rate: Option<u64>| rate.is_none_or(|rate| rate >= 1024);
         let checks: [(&'static str, bool, &'static str); 22] = [
             ("min_isr", self.min_isr >= 1, "must be at least 1"),
             (
@@ -214,12 +214,12 @@ impl ReplicationConfig {
             ),
             (
                 "leader_throttled_bytes_per_second",
-                rate_is_sound(self.leader_throttled_bytes_per_second),
+                is_valid_rate(self.leader_throttled_bytes_per_second),
                 "must be at least 1024",
             ),
             (
                 "follower_throttled_bytes_per_second",
-                rate_is_sound(self.follower_throttled_bytes_per_second),
+                is_valid_rate(self.follower_throttled_bytes_per_second),
                 "must be at least 1024",
             ),
         ];

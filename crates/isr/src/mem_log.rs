@@ -23,7 +23,7 @@ struct Data {
     /// Set by [`ReplicaLog::reset_to`], after which the first batch may start below the log start.
     after_reset: bool,
     poisoned: Option<String>,
-    damaged: Option<String>,
+    corruption: Option<String>,
     keeping: LogConfig,
     /// Whether a read simulates a page cache miss.
     cold: bool,
@@ -61,7 +61,7 @@ impl MemLog {
     pub fn crash(&self, keep: Offset) {
         let mut data = self.lock();
         let keep = keep.max(data.durable).min(data.end);
-        let end = data.cut_batches(keep);
+        let end = data.truncate_batches(keep);
         // Epoch assignments are durable, so those up to the new log end survive.
         data.epochs.retain(|(_, start)| *start <= end);
         data.durable = end;
@@ -83,7 +83,7 @@ impl MemLog {
 
     /// Makes every later operation report corruption.
     pub fn damage(&self, what: &str) {
-        self.lock().damaged = Some(what.to_owned());
+        self.lock().corruption = Some(what.to_owned());
     }
 
     /// Makes every later operation fail with an I/O error.
@@ -104,7 +104,7 @@ impl MemLog {
 
 impl Data {
     fn check(&self) -> Result<(), LogError> {
-        if let Some(what) = &self.damaged {
+        if let Some(what) = &self.corruption {
             return Err(LogError::Corrupt {
                 at: self.start,
                 what: what.clone(),
@@ -132,7 +132,7 @@ impl Data {
         (batch.header().end_offset()? > offset).then_some(*base)
     }
 
-    fn cut_batches(&mut self, end: Offset) -> Offset {
+    fn truncate_batches(&mut self, end: Offset) -> Offset {
         if end < self.end {
             let cut = self.base_of(end).unwrap_or(end).max(self.start);
             drop(self.batches.split_off(&cut));
@@ -299,7 +299,7 @@ impl ReplicaLog for MemLog {
                 end: data.end,
             });
         }
-        let cut = data.cut_batches(end);
+        let cut = data.truncate_batches(end);
         data.epochs.retain(|(_, start)| *start < end);
         data.durable = data.durable.min(cut);
         data.generation += 1;

@@ -75,21 +75,21 @@ impl PartitionReplica {
         if read.offset >= limit && !end_known {
             return Err(ReplicationError::OffsetNotAvailable);
         }
-        let mut answer = ConsumerRead {
+        let mut response = ConsumerRead {
             high_watermark: self.high_watermark,
             log_start: log.log_start(),
             preferred_read_replica: self.preferred_read_replica(read, view),
             bytes: bytes::Bytes::new(),
             has_more: false,
         };
-        if answer.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
+        if response.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
             let slice = log
                 .read(read.offset, limit, read.max_bytes)
                 .map_err(|error| self.on_log_error(&error, out))?;
-            answer.has_more = slice.next < limit;
-            answer.bytes = slice.bytes;
+            response.has_more = slice.next < limit;
+            response.bytes = slice.bytes;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Checks that this follower may serve the read, and otherwise sends the consumer back to the

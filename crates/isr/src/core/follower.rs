@@ -143,7 +143,7 @@ impl PartitionReplica {
         }
         // Batches that were appended before a failure also need a flush.
         if end > before {
-            out.push(self.flush_wish());
+            out.push(self.flush_request());
         }
         appended?;
         if !unknown.is_empty() {
@@ -185,7 +185,7 @@ impl PartitionReplica {
             // have been committed, so they and their producer state must be dropped.
             None => {
                 log.reset_to(leader_end.min(log_end))?;
-                return self.after_cut(log);
+                return self.after_truncation(log);
             }
         };
         let target = if planted("isr.truncate-to-high-watermark") {
@@ -202,7 +202,7 @@ impl PartitionReplica {
             // records.
             let _end = log.truncate_to(target)?;
         }
-        self.after_cut(log)
+        self.after_truncation(log)
     }
 
     fn on_out_of_range(
@@ -217,14 +217,14 @@ impl PartitionReplica {
         if leader_start > log.log_end() || empty {
             // KAFKA-9491: the high watermark must move with the log start.
             log.reset_to(leader_start)?;
-            return self.after_cut(log);
+            return self.after_truncation(log);
         }
         // Truncating by offset alone would lose data. A later fetch resolves this by epoch.
         self.back_off(now);
         Ok(())
     }
 
-    fn after_cut(&mut self, log: &dyn ReplicaLog) -> Result<(), LogError> {
+    fn after_truncation(&mut self, log: &dyn ReplicaLog) -> Result<(), LogError> {
         if planted("isr.remembers-producers-of-a-cut-log") {
             self.high_watermark = self.high_watermark.min(log.log_end());
             return Ok(());

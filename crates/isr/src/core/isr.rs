@@ -332,12 +332,12 @@ impl PartitionReplica {
         &mut self,
         now: MonoTime,
         proposal: &AlterPartitionProposal,
-        answer: Option<AlterResult>,
+        response: Option<AlterResult>,
         view: &ClusterView,
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) {
-        if let Some(Ok(record)) = answer {
+        if let Some(Ok(record)) = response {
             self.apply(now, &Arc::new(record), view, log, out);
             return;
         }
@@ -348,7 +348,7 @@ impl PartitionReplica {
         let Some(pending) = leader.pending.as_mut().filter(|p| p.proposal == *proposal) else {
             return;
         };
-        match answer {
+        match response {
             Some(Ok(_)) => {}
             Some(Err(AlterPartitionError::IneligibleReplica))
                 if planted("isr.refused-proposal-is-forgotten") =>

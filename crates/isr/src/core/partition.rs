@@ -165,7 +165,7 @@ impl PartitionReplica {
         Ok(Self {
             me,
             settings,
-            state: Arc::new(blank_record(partition)),
+            state: Arc::new(empty_record(partition)),
             role: Role::Idle,
             high_watermark,
             producers,
@@ -199,7 +199,7 @@ impl PartitionReplica {
         let same_epoch = record.leader_epoch == self.state.leader_epoch;
         // With consecutive epochs no other replica has led in between, so the waiting writes are
         // still in the log.
-        let goes_on =
+        let continues =
             self.state.leader_epoch.next() == Some(record.leader_epoch) && !was_standalone;
         let lazy = self.state.durability == Durability::Replicated;
         let before = std::mem::replace(&mut self.state, Arc::clone(record));
@@ -236,7 +236,7 @@ impl PartitionReplica {
                     self.leave_role(out);
                 }
             }
-            (Role::Leader(leader), _) if leads && goes_on => {
+            (Role::Leader(leader), _) if leads && continues => {
                 let waiting = take(&mut leader.waiting);
                 self.become_leader(now, waiting, view, log, out);
             }
@@ -381,7 +381,7 @@ impl PartitionReplica {
     }
 
     /// The flush request for newly appended records, which depends on the durability mode.
-    pub(crate) fn flush_wish(&self) -> Output {
+    pub(crate) fn flush_request(&self) -> Output {
         match self.state.durability {
             Durability::Fsync => Output::Flush,
             Durability::Replicated => Output::FlushLater,
@@ -433,10 +433,10 @@ impl PartitionReplica {
     /// started, since the last one. Reopening the log then reads only what follows the checkpoint.
     pub fn checkpoint(&self, least_bytes: u64, log: &mut dyn ReplicaLog) {
         // After a log failure, the producer table may include records that the log lacks.
-        let is_sound = !self.is_offline();
+        let is_online = !self.is_offline();
         let is_due =
             log.bytes_since_checkpoint() >= least_bytes || log.has_rolled_since_checkpoint();
-        if is_sound && is_due {
+        if is_online && is_due {
             log.checkpoint(self.high_watermark, &self.producers.encode());
         }
     }
@@ -535,7 +535,7 @@ impl PartitionReplica {
     }
 }
 
-pub(super) fn blank_record(id: PartitionId) -> PartitionState {
+pub(super) fn empty_record(id: PartitionId) -> PartitionState {
     PartitionState {
         id,
         replicas: Vec::new(),

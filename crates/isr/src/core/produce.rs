@@ -29,9 +29,9 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) {
         while !writes.is_empty() {
-            let (row, rest) = writes.split_at(row_length(writes));
+            let (group, rest) = writes.split_at(group_length(writes));
             writes = rest;
-            if let Some(error) = self.append_row(now, row, log, out) {
+            if let Some(error) = self.append_group(now, group, log, out) {
                 // A producer's later write must not overtake one that has to be retried.
                 out.extend(writes.iter().map(|write| Output::Ack {
                     id: write.id,
@@ -45,7 +45,7 @@ impl PartitionReplica {
 
     /// Appends writes from distinct producers with one call to the log. Returns the error if the
     /// log did not store all of them.
-    fn append_row(
+    fn append_group(
         &mut self,
         now: MonoTime,
         writes: &[ProduceIn<'_>],
@@ -75,7 +75,7 @@ impl PartitionReplica {
             let appended = log.append_batches_as_leader(self.state.leader_epoch, &batches);
             failure = appended.err();
             out.push(Output::Appended);
-            out.push(self.flush_wish());
+            out.push(self.flush_request());
         }
         let stored = log.log_end();
         for one in admitted {
@@ -100,7 +100,7 @@ impl PartitionReplica {
             self.await_ack(write.acks, waiting, log, out);
         }
         if let Some(error) = &failure {
-            let _told = self.on_log_error(error, out);
+            let _reported = self.on_log_error(error, out);
         }
         failure
     }
@@ -194,7 +194,7 @@ impl PartitionReplica {
 
 /// How many writes can be validated before any is appended. The group ends before a producer's
 /// second write, whose sequence check depends on the first.
-fn row_length(writes: &[ProduceIn<'_>]) -> usize {
+fn group_length(writes: &[ProduceIn<'_>]) -> usize {
     let mut producers: Vec<ProducerId> = Vec::new();
     let repeats = |write: &ProduceIn<'_>| {
         let Some((id, ..)) = write.batch.header().producer() else {

@@ -26,9 +26,9 @@ const SILENCE: Duration = Duration::from_secs(24 * 3_600);
 
 /// The first byte of an encoded table says whether any producer was evicted. The second value is
 /// read but no longer written; it lacks the greatest evicted id.
-const FORGOT_NOBODY: u8 = 0;
-const FORGOT_SOMEBODY: u8 = 1;
-const FORGOT_UP_TO: u8 = 2;
+const EVICTED_NONE: u8 = 0;
+const EVICTED_UNKNOWN: u8 = 1;
+const EVICTED_UP_TO: u8 = 2;
 
 /// How a batch relates to its producer's earlier batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,13 +45,13 @@ pub(crate) enum SequenceCheck {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct RecentBatch {
     first: i32,
     last: i32,
     base: Offset,
 }
 
-impl Seen {
+impl RecentBatch {
     /// The offset after the batch's last record. Offsets and sequence numbers advance together.
     fn end(&self) -> Offset {
         let delta = (self.last.wrapping_sub(self.first) & i32::MAX).unsigned_abs();
@@ -65,11 +65,11 @@ impl Seen {
 struct Producer {
     epoch: ProducerEpoch,
     /// Never empty; newest last.
-    batches: Vec<Seen>,
+    batches: Vec<RecentBatch>,
 }
 
 impl Producer {
-    fn newest(&self) -> Option<&Seen> {
+    fn newest(&self) -> Option<&RecentBatch> {
         self.batches.last()
     }
 }
@@ -79,11 +79,11 @@ impl Producer {
 pub(crate) struct ProducerTable {
     max: usize,
     /// `None` until the first idempotent write, since many partitions never get one.
-    known: Option<Box<Known>>,
+    known: Option<Box<Entries>>,
 }
 
 #[derive(Debug, Clone)]
-struct Known {
+struct Entries {
     producers: SortedDeque<ProducerId, Producer>,
     /// The end offset of each producer's newest batch, to find the least recently active producer.
     by_age: SortedDeque<Offset, ProducerId>,
@@ -94,14 +94,14 @@ struct Known {
     looked: Option<(MonoTime, Offset)>,
 }
 
-static NOBODY: Known = Known {
+static EMPTY: Entries = Entries {
     producers: SortedDeque::new(),
     by_age: SortedDeque::new(),
     forgot: None,
     looked: None,
 };
 
-impl Known {
+impl Entries {
     /// Evicts the least recently active producers until at most `max` remain.
     fn keep_within(&mut self, max: usize) {
         while self.producers.len() > max {
@@ -128,8 +128,8 @@ impl ProducerTable {
         Self { max, known: None }
     }
 
-    fn known(&self) -> &Known {
-        self.known.as_deref().unwrap_or(&NOBODY)
+    fn known(&self) -> &Entries {
+        self.known.as_deref().unwrap_or(&EMPTY)
     }
 
     /// Builds the table from the log's checkpoint and the headers of the batches after it.
@@ -151,9 +151,9 @@ impl ProducerTable {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self.known().forgot {
-            None => out.push(FORGOT_NOBODY),
+            None => out.push(EVICTED_NONE),
             Some(forgot) => {
-                out.push(FORGOT_UP_TO);
+                out.push(EVICTED_UP_TO);
                 out.extend_from_slice(&forgot.get().to_be_bytes());
             }
         }
@@ -161,11 +161,11 @@ impl ProducerTable {
             out.extend_from_slice(&id.get().to_be_bytes());
             out.extend_from_slice(&producer.epoch.get().to_be_bytes());
             out.push(u8::try_from(producer.batches.len()).unwrap_or(u8::MAX));
-            for seen in &producer.batches {
-                out.extend_from_slice(&seen.first.to_be_bytes());
-                out.extend_from_slice(&seen.last.to_be_bytes());
-                out.extend_from_slice(&seen.base.get().to_be_bytes());
-                out.extend_from_slice(&seen.end().get().to_be_bytes());
+            for recent in &producer.batches {
+                out.extend_from_slice(&recent.first.to_be_bytes());
+                out.extend_from_slice(&recent.last.to_be_bytes());
+                out.extend_from_slice(&recent.base.get().to_be_bytes());
+                out.extend_from_slice(&recent.end().get().to_be_bytes());
             }
         }
         out
@@ -173,12 +173,12 @@ impl ProducerTable {
 
     /// Returns `None` if the bytes are not a valid table.
     fn decode(max: usize, mut bytes: &[u8]) -> Option<Self> {
-        let mut table = NOBODY.clone();
+        let mut table = EMPTY.clone();
         let [forgot] = take(&mut bytes)?;
         table.forgot = match forgot {
-            FORGOT_NOBODY => None,
-            FORGOT_SOMEBODY => Some(ProducerId::new(i64::MAX)),
-            FORGOT_UP_TO => Some(ProducerId::new(i64::from_be_bytes(take(&mut bytes)?))),
+            EVICTED_NONE => None,
+            EVICTED_UNKNOWN => Some(ProducerId::new(i64::MAX)),
+            EVICTED_UP_TO => Some(ProducerId::new(i64::from_be_bytes(take(&mut bytes)?))),
             _ => return None,
         };
         let mut by_age = Vec::new();
@@ -188,7 +188,7 @@ impl ProducerTable {
             let [count] = take(&mut bytes)?;
             let mut batches = Vec::with_capacity(usize::from(count));
             for _ in 0..count {
-                batches.push(Seen {
+                batches.push(RecentBatch {
                     first: i32::from_be_bytes(take(&mut bytes)?),
                     last: i32::from_be_bytes(take(&mut bytes)?),
                     base: Offset::new(i64::from_be_bytes(take(&mut bytes)?)).ok()?,
@@ -263,14 +263,14 @@ impl ProducerTable {
             return fresh_if(0);
         }
         let last = advance(first, header.last_offset_delta);
-        let seen = producer
+        let recent = producer
             .batches
             .iter()
-            .find(|seen| (seen.first, seen.last) == (first, last));
-        if let Some(seen) = seen {
+            .find(|recent| (recent.first, recent.last) == (first, last));
+        if let Some(recent) = recent {
             return Ok(SequenceCheck::Duplicate {
-                base: seen.base,
-                end: seen.end(),
+                base: recent.base,
+                end: recent.end(),
             });
         }
         fresh_if(
@@ -285,7 +285,7 @@ impl ProducerTable {
         let Some((id, epoch, first)) = header.producer() else {
             return;
         };
-        let known = self.known.get_or_insert_with(|| Box::new(NOBODY.clone()));
+        let known = self.known.get_or_insert_with(|| Box::new(EMPTY.clone()));
         let producer = known.producers.get_or_insert_with(id, || Producer {
             epoch,
             batches: Vec::new(),
@@ -302,9 +302,9 @@ impl ProducerTable {
         }
         producer.batches.reserve_exact(1);
         let last = advance(first, header.last_offset_delta);
-        let seen = Seen { first, last, base };
-        producer.batches.push(seen);
-        known.by_age.insert(seen.end(), id);
+        let recent = RecentBatch { first, last, base };
+        producer.batches.push(recent);
+        known.by_age.insert(recent.end(), id);
         known.keep_within(self.max);
     }
 
@@ -436,17 +436,17 @@ mod tests {
     fn who_has_been_silent_for_a_day_is_forgotten_and_nobody_else() {
         const HOUR: Duration = Duration::from_secs(3_600);
         let mut table = ProducerTable::new(10);
-        let look = |table: &mut ProducerTable, hour: u32, end| {
+        let check = |table: &mut ProducerTable, hour: u32, end| {
             table.forget_silent(MonoTime::from_origin(HOUR * hour), at(end));
         };
         write(&mut table, &batch(1, 0, 0, 1), 0);
         write(&mut table, &batch(2, 0, 0, 1), 1);
-        look(&mut table, 1_000, 2);
+        check(&mut table, 1_000, 2);
         write(&mut table, &batch(2, 0, 1, 1), 2);
         write(&mut table, &batch(3, 0, 0, 1), 3);
-        look(&mut table, 1_023, 4);
+        check(&mut table, 1_023, 4);
         assert_eq!(table.len(), 3);
-        look(&mut table, 1_024, 4);
+        check(&mut table, 1_024, 4);
         assert_eq!(table.len(), 2);
         // An evicted producer may continue. A producer with a higher id must start at 0.
         assert!(table.check(batch(1, 0, 1, 1).header(), true).is_ok());
@@ -456,10 +456,10 @@ mod tests {
         assert_eq!(kept.len(), 2);
         // As it was written before.
         let mut old = table.encode();
-        old.splice(..9, [FORGOT_SOMEBODY]);
+        old.splice(..9, [EVICTED_UNKNOWN]);
         let old = ProducerTable::decode(10, &old).unwrap();
         assert!(old.len() == 2 && old.check(batch(4, 0, 1, 1).header(), true).is_ok());
-        look(&mut table, 1_048, 4);
+        check(&mut table, 1_048, 4);
         assert_eq!(table.len(), 0);
     }
 

@@ -79,8 +79,9 @@ impl Remote {
         durability: Durability,
     ) -> bool {
         let newest = self.progress.map(|p| (p.node_epoch, p.session_epoch));
-        let overtaken = newest.is_some_and(|n| (progress.node_epoch, progress.session_epoch) <= n);
-        if overtaken && !planted("isr.takes-overtaken-progress") {
+        let is_superseded =
+            newest.is_some_and(|n| (progress.node_epoch, progress.session_epoch) <= n);
+        if is_superseded && !planted("isr.takes-overtaken-progress") {
             return false;
         }
         self.progress = Some(progress);

@@ -8,7 +8,7 @@ use rivven_core_types::{
     BrokerId, LeaderEpoch, MonoTime, PartitionEpoch, PartitionState, ReplicaLog,
 };
 
-use super::partition::{PartitionReplica, Role, blank_record};
+use super::partition::{PartitionReplica, Role, empty_record};
 use super::remote::{Remote, Remotes};
 use super::types::{ClusterView, Output};
 
@@ -42,7 +42,7 @@ impl PartitionReplica {
             leader_epoch,
             partition_epoch: PartitionEpoch::new(0),
             min_isr,
-            ..blank_record(self.state.id)
+            ..empty_record(self.state.id)
         };
         self.apply(now, &Arc::new(record), view, log, out);
         self.standalone = true;
@@ -53,11 +53,11 @@ impl PartitionReplica {
     /// the maximum replication factor is reached.
     #[doc(hidden)]
     pub fn add_standalone_replica(&mut self, broker: BrokerId) -> bool {
-        let has_room = self.standalone && self.state.replicas.len() < MAX_REPLICATION_FACTOR;
+        let has_capacity = self.standalone && self.state.replicas.len() < MAX_REPLICATION_FACTOR;
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        if !has_room || self.state.is_replica(broker) {
+        if !has_capacity || self.state.is_replica(broker) {
             return false;
         }
         let known = leader
@@ -110,8 +110,7 @@ impl PartitionReplica {
             }
         } else if !leads || log.last_epoch() > Some(self.state.leader_epoch) {
             // Continuing from here could make the logs diverge undetectably.
-            let reason =
-                "it holds records written before the partition had a record in the cluster";
+            let reason = "its log has records from before the cluster created the partition";
             self.go_offline(reason.to_owned(), out);
         }
         !self.is_offline()

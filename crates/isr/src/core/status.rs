@@ -6,7 +6,7 @@ use rivven_core_types::{
     BrokerId, LeaderEpoch, Offset, PartitionEpoch, PartitionId, PartitionState, ReplicaLog,
 };
 
-use super::partition::{PartitionReplica, Role, blank_record};
+use super::partition::{PartitionReplica, Role, empty_record};
 
 /// This node's role for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl CompactStatus {
     pub fn failed(partition: PartitionId, reason: &str, corrupt: bool) -> Self {
         let reason = reason.into();
         Self {
-            record: Arc::new(blank_record(partition)),
+            record: Arc::new(empty_record(partition)),
             role: CompactRole::Offline { reason, corrupt },
             high_watermark: Offset::ZERO,
             log_start: Offset::ZERO,

@@ -13,13 +13,13 @@ use tokio::sync::{Notify, oneshot};
 
 use super::api::{FetchPartition, Fetched, FetchedPartition, LocalLog, Produced};
 use super::fetch::protocol::FetchEntry;
-use super::fetch::session::{Session, Stand};
+use super::fetch::session::{ReportedPosition, Session};
 use crate::core::{
     Acks, AlterResult, ClusterView, FetchPosition, FetchReply, OffsetSpec, ReplicaFetched,
 };
 use crate::error::ReplicationError;
 
-pub(super) type Answer<T> = oneshot::Sender<Result<T, ReplicationError>>;
+pub(super) type Responder<T> = oneshot::Sender<Result<T, ReplicationError>>;
 
 /// Which of `count` shards owns a partition.
 pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
@@ -38,7 +38,7 @@ pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
 
 /// Bytes verified at a time. A smaller range is followed by the same pause, because there may be
 /// thousands of small logs.
-pub(super) const PIECE_BYTES: usize = 4 << 20;
+pub(super) const SCRUB_RANGE_BYTES: usize = 4 << 20;
 
 /// A finished flush.
 #[derive(Debug)]
@@ -72,17 +72,17 @@ pub(super) struct ScrubDone {
 pub(super) struct ReplicaRead {
     pub(super) broker: BrokerId,
     pub(super) node_epoch: NodeEpoch,
-    pub(super) entries: Vec<Stand>,
+    pub(super) entries: Vec<ReportedPosition>,
     pub(super) max_bytes: usize,
     pub(super) partition_max_bytes: usize,
     /// The session to notify when one of the logs grows; `None` for a fetch without a session.
     pub(super) session: Option<Arc<Session>>,
-    pub(super) reply: oneshot::Sender<Vec<ReplicaAnswer>>,
+    pub(super) reply: oneshot::Sender<Vec<ReplicaResponse>>,
 }
 
 /// A shard's response to one entry of a follower's fetch.
 #[derive(Debug)]
-pub(super) struct ReplicaAnswer {
+pub(super) struct ReplicaResponse {
     pub(super) entry: FetchEntry,
     /// The result, with its record bytes moved to `records`.
     pub(super) result: Result<ReplicaFetched, ReplicationError>,
@@ -90,7 +90,7 @@ pub(super) struct ReplicaAnswer {
     pub(super) records: Vec<Bytes>,
 }
 
-impl ReplicaAnswer {
+impl ReplicaResponse {
     pub(super) fn record_bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
     }
@@ -117,9 +117,9 @@ pub(super) struct Positions {
     /// When the first backoff after a rejected fetch ends.
     pub(super) retry_at: Option<MonoTime>,
     /// When the quota next allows throttled partitions to fetch.
-    pub(super) held_until: Option<MonoTime>,
+    pub(super) throttled_until: Option<MonoTime>,
     /// Whether more positions changed than the limit allows.
-    pub(super) is_cut_short: bool,
+    pub(super) has_more: bool,
 }
 
 /// The earlier of two times, if there is one.
@@ -136,7 +136,7 @@ pub(super) enum Wanted {
     /// was abandoned.
     Session(Vec<PartitionId>),
     /// The positions that changed since they were last sent, in a fetch or in a progress report.
-    Moved,
+    Changed,
 }
 
 /// One shard's part of a metadata change.
@@ -164,7 +164,7 @@ pub(super) enum Command {
         batch: RecordBatch,
         acks: Acks,
         deadline: MonoTime,
-        reply: Answer<Produced>,
+        reply: Responder<Produced>,
     },
     /// `waiter` is dropped when the partition's earlier writes have been appended or refused.
     AwaitAppend {
@@ -176,19 +176,19 @@ pub(super) enum Command {
         partition: PartitionId,
         spec: OffsetSpec,
         epoch: Option<LeaderEpoch>,
-        reply: Answer<Option<TimestampedOffset>>,
+        reply: Responder<Option<TimestampedOffset>>,
     },
     EpochEnd {
         partition: PartitionId,
         asked: LeaderEpoch,
         epoch: Option<LeaderEpoch>,
-        reply: Answer<Option<EpochEnd>>,
+        reply: Responder<Option<EpochEnd>>,
     },
     DeleteRecords {
         partition: PartitionId,
         before: Option<Offset>,
         deadline: MonoTime,
-        reply: Answer<Produced>,
+        reply: Responder<Produced>,
     },
     /// Requests the next log range to verify, if there is one.
     NextScrub {
@@ -201,7 +201,7 @@ pub(super) enum Command {
         partition: PartitionId,
         broker: BrokerId,
         offset: Offset,
-        reply: Answer<Fetched>,
+        reply: Responder<Fetched>,
     },
     /// A follower's state report to a standalone leader.
     AdmitFollower {
@@ -209,7 +209,7 @@ pub(super) enum Command {
         follower: BrokerId,
         last_epoch: Option<LeaderEpoch>,
         high_watermark: Offset,
-        reply: Answer<PartitionState>,
+        reply: Responder<PartitionState>,
     },
     Apply {
         update: ShardUpdate,
@@ -221,7 +221,7 @@ pub(super) enum Command {
         reply: oneshot::Sender<BTreeSet<BrokerId>>,
     },
     OpenLogs {
-        reply: Answer<Vec<LocalLog>>,
+        reply: Responder<Vec<LocalLog>>,
     },
     Positions {
         leader: BrokerId,
@@ -236,7 +236,7 @@ pub(super) enum Command {
         /// Each partition's response, with the position that was sent if the fetch had no session.
         replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
     },
-    AlterAnswered(Vec<(AlterPartitionProposal, Option<AlterResult>)>),
+    AlterResults(Vec<(AlterPartitionProposal, Option<AlterResult>)>),
     Flushed(Vec<FlushDone>),
     Tick,
     Shutdown {

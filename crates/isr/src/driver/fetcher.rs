@@ -21,8 +21,8 @@ use rivven_core_types::{
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::command::{Command, Positions, Wanted, earlier, shard_of};
-use super::disk::free_space::Room;
-use super::fetch::protocol::{self, Answer, FetchEntry, FetchHeader, NO_SESSION};
+use super::disk::free_space::FreeSpace;
+use super::fetch::protocol::{self, FetchEntry, FetchHeader, NO_SESSION, Outcome};
 use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
 
@@ -83,7 +83,7 @@ pub(super) struct FetchLoop {
     pub(super) brokers: Arc<RwLock<Arc<BrokerTable>>>,
     pub(super) session_epochs: Arc<AtomicU64>,
     pub(super) signals: Arc<Signals>,
-    pub(super) room: Arc<Room>,
+    pub(super) free_space: Arc<FreeSpace>,
 }
 
 /// A fetch in flight, with the positions that it sent.
@@ -101,7 +101,7 @@ struct SessionState {
     /// The sequence number of the next fetch.
     next: u64,
     /// The sequence number of the last fetch whose response arrived.
-    answered: u64,
+    last_received: u64,
     /// The partitions of an abandoned fetch, which must be sent again.
     again: Vec<PartitionId>,
 }
@@ -161,10 +161,12 @@ impl FetchLoop {
     async fn round(&self, session: &mut SessionState, max_bytes: usize) -> RoundEnd {
         // Read the node epoch before the positions, so that no position is sent under a later
         // epoch.
-        let Some(life) = self.table().local_epoch else {
+        let Some(node_epoch) = self.table().local_epoch else {
             return RoundEnd::Failed("this broker is not registered".to_owned());
         };
-        let is_open = session.open.is_some_and(|(_, opened_in)| opened_in == life);
+        let is_open = session
+            .open
+            .is_some_and(|(_, opened_in)| opened_in == node_epoch);
         let is_poll = session.again.len() <= MAX_REPEATED_IN_POLL;
         let wanted = if is_open {
             Wanted::Session(std::mem::take(&mut session.again))
@@ -175,26 +177,26 @@ impl FetchLoop {
             return RoundEnd::Stopped;
         };
         let retry = positions.retry_at.map(|at| self.until(at));
-        let held = positions.held_until.map(|at| self.until(at));
+        let throttled = positions.throttled_until.map(|at| self.until(at));
         if !is_open {
             if positions.entries.is_empty() {
-                let first = retry.into_iter().chain(held).min();
+                let first = retry.into_iter().chain(throttled).min();
                 self.wait_for_change(first).await;
                 return RoundEnd::Again;
             }
             *session = SessionState {
-                open: Some((self.next_epoch(), life)),
+                open: Some((self.next_epoch(), node_epoch)),
                 ..SessionState::default()
             };
         }
         // Ask the leader to end the poll by the time the quota allows more. Abandoning it then
         // could discard data in transit for in-sync replicas.
         let max_wait = self.config.fetch_max_wait * u32::from(is_poll);
-        let wait = held.map_or(max_wait, |held| held.min(max_wait));
+        let wait = throttled.map_or(max_wait, |throttled| throttled.min(max_wait));
         let sequence = session.next;
         session.next += 1;
         let fetch = Some((&*session, sequence));
-        let mut poll = match self.send(life, positions.entries, fetch, max_bytes, wait) {
+        let mut poll = match self.send(node_epoch, positions.entries, fetch, max_bytes, wait) {
             Ok(poll) => poll,
             Err(reason) => return RoundEnd::Failed(reason),
         };
@@ -206,23 +208,23 @@ impl FetchLoop {
             // progress reports end the round, and only one report is in flight at a time.
             tokio::select! {
                 biased;
-                answer = &mut poll.call => {
-                    let end = self.take(None, answer).await;
-                    session.answered = sequence;
+                response = &mut poll.call => {
+                    let end = self.handle_response(None, response).await;
+                    session.last_received = sequence;
                     return end;
                 }
-                answer = pending_call(&mut report) => {
+                response = pending_call(&mut report) => {
                     let entries = report.take().map(|r| r.entries).unwrap_or_default();
-                    match self.take(Some(&entries), answer).await {
+                    match self.handle_response(Some(&entries), response).await {
                         RoundEnd::Again => {}
                         end @ (RoundEnd::Failed(_) | RoundEnd::Stopped) => return end,
                     }
                 }
                 () = self.signals.progress.notified(), if report.is_none() => {
-                    let Some(positions) = self.positions(&Wanted::Moved).await else {
+                    let Some(positions) = self.positions(&Wanted::Changed).await else {
                         return RoundEnd::Stopped;
                     };
-                    if positions.is_cut_short {
+                    if positions.has_more {
                         // No other signal covers the remaining partitions. They are sent after this
                         // report's response.
                         self.signals.progress.notify_one();
@@ -230,7 +232,7 @@ impl FetchLoop {
                     if positions.entries.is_empty() {
                         continue;
                     }
-                    match self.send(life, positions.entries, None, 0, Duration::ZERO) {
+                    match self.send(node_epoch, positions.entries, None, 0, Duration::ZERO) {
                         Ok(call) => report = Some(call),
                         Err(reason) => return RoundEnd::Failed(reason),
                     }
@@ -264,7 +266,7 @@ impl FetchLoop {
     async fn positions(&self, wanted: &Wanted) -> Option<Positions> {
         let mut all = Positions::default();
         for shard in &self.shards {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             let limit = self.config.fetch_max_partitions - all.entries.len();
             let command = Command::Positions {
                 leader: self.leader,
@@ -273,11 +275,11 @@ impl FetchLoop {
                 reply,
             };
             shard.send(command).await.ok()?;
-            let positions = answer.await.ok()?;
+            let positions = response.await.ok()?;
             all.entries.extend(positions.entries);
-            all.is_cut_short |= positions.is_cut_short;
+            all.has_more |= positions.has_more;
             all.retry_at = earlier(all.retry_at, positions.retry_at);
-            all.held_until = earlier(all.held_until, positions.held_until);
+            all.throttled_until = earlier(all.throttled_until, positions.throttled_until);
         }
         Some(all)
     }
@@ -292,10 +294,10 @@ impl FetchLoop {
     }
 
     /// Sends a fetch with the given session and sequence number, or a progress report without a
-    /// session. The positions were read in the node epoch `life`.
+    /// session. The positions were read in the node epoch `node_epoch`.
     fn send(
         &self,
-        life: NodeEpoch,
+        node_epoch: NodeEpoch,
         entries: Vec<FetchEntry>,
         session: Option<(&SessionState, u64)>,
         max_bytes: usize,
@@ -305,25 +307,25 @@ impl FetchLoop {
         let Some((name, _)) = table.brokers.get(&self.leader) else {
             return Err("the leader is not registered".to_owned());
         };
-        if table.local_epoch != Some(life) {
-            return Err("this broker has registered anew".to_owned());
+        if table.local_epoch != Some(node_epoch) {
+            return Err("this broker has registered again".to_owned());
         }
         let opened = session.and_then(|(state, sequence)| Some((state, sequence, state.open?)));
-        let (session_id, sequence, answered, max_bytes) = match opened {
+        let (session_id, sequence, last_received, max_bytes) = match opened {
             Some((state, sequence, (id, _))) => {
                 // With a full disk the follower still fetches, without records, to learn the
                 // leader's log start.
-                let has_room = self.room.is_for_copies();
-                let max_bytes = if has_room { max_bytes } else { 0 };
-                (id, sequence, state.answered, max_bytes)
+                let has_space = self.free_space.allows_fetches();
+                let max_bytes = if has_space { max_bytes } else { 0 };
+                (id, sequence, state.last_received, max_bytes)
             }
             None => (NO_SESSION, 0, 0, 0),
         };
         let header = FetchHeader {
-            node_epoch: life,
+            node_epoch,
             session_id,
             sequence,
-            answered,
+            last_received,
             session_epoch: self.next_epoch(),
             max_wait_ms: u32::try_from(max_wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX),
             max_bytes: u32::try_from(max_bytes).unwrap_or(u32::MAX),
@@ -347,32 +349,32 @@ impl FetchLoop {
     /// Passes a response to the shards. They append the records before they return the next fetch
     /// positions, because both go through the same queues. `report` holds the sent positions if the
     /// fetch had no session.
-    async fn take(
+    async fn handle_response(
         &self,
         report: Option<&[FetchEntry]>,
-        answer: Result<RpcResponse, RpcError>,
+        response: Result<RpcResponse, RpcError>,
     ) -> RoundEnd {
-        let answers = match answer.and_then(|response| protocol::decode_answer(&response)) {
-            Ok(answers) => answers,
+        let responses = match response.and_then(|r| protocol::decode_response(&r)) {
+            Ok(responses) => responses,
             Err(error) => return RoundEnd::Failed(error.to_string()),
         };
-        let said: Option<BTreeMap<_, _>> =
+        let sent: Option<BTreeMap<_, _>> =
             report.map(|entries| entries.iter().map(|e| (e.partition, e.position)).collect());
         let mut by_shard: Vec<Vec<_>> = self.shards.iter().map(|_| Vec::new()).collect();
-        for (answer, bytes) in answers {
-            let partition = answer.partition;
-            let asked = match &said {
+        for (entry, bytes) in responses {
+            let partition = entry.partition;
+            let position = match &sent {
                 None => None,
-                Some(said) => match said.get(&partition) {
+                Some(sent) => match sent.get(&partition) {
                     Some(position) => Some(*position),
                     None => {
-                        let text = "the answer names a partition not asked for";
+                        let text = "the response has a partition that was not requested";
                         return RoundEnd::Failed(text.to_owned());
                     }
                 },
             };
-            let reply = match answer.answer {
-                Answer::Data {
+            let reply = match entry.outcome {
+                Outcome::Data {
                     high_watermark,
                     log_start,
                     bytes: _,
@@ -381,17 +383,17 @@ impl FetchLoop {
                     log_start,
                     bytes,
                 }),
-                Answer::Diverging { epoch, end } => {
+                Outcome::Diverging { epoch, end } => {
                     FetchReply::Fetched(ReplicaFetched::Diverging { epoch, end })
                 }
-                Answer::OutOfRange { log_start, log_end } => {
+                Outcome::OutOfRange { log_start, log_end } => {
                     FetchReply::OutOfRange { log_start, log_end }
                 }
-                Answer::Refused(_code) => FetchReply::Refused,
+                Outcome::Refused(_code) => FetchReply::Refused,
             };
             let shard = shard_of(partition, self.shards.len());
             if let Some(replies) = by_shard.get_mut(shard) {
-                replies.push((partition, asked, reply));
+                replies.push((partition, position, reply));
             }
         }
         for (shard, replies) in self.shards.iter().zip(by_shard) {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use rivven_core_types::{LeaderEpoch, NodeEpoch, Offset, PartitionId, RpcResponse, TopicId};
 
 use super::fetch::protocol::{
-    Answer, AnswerEntry, FetchEntry, FetchHeader, decode_answer, decode_fetch, encode_answer,
-    encode_fetch,
+    FetchEntry, FetchHeader, Outcome, ResponseEntry, decode_fetch, decode_response, encode_fetch,
+    encode_response,
 };
 use crate::core::FetchPosition;
 
@@ -18,7 +18,7 @@ pub fn decodes(body_at: u8, bytes: &[u8]) -> bool {
         meta: Bytes::copy_from_slice(meta),
         body: Bytes::copy_from_slice(body),
     };
-    decode_fetch(meta, body).is_ok() || decode_answer(&response).is_ok()
+    decode_fetch(meta, body).is_ok() || decode_response(&response).is_ok()
 }
 
 /// A valid fetch request and a valid response, each with the position where its body starts.
@@ -30,7 +30,7 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         node_epoch: NodeEpoch::default(),
         session_id: 5,
         sequence: 2,
-        answered: 1,
+        last_received: 1,
         session_epoch: 40,
         max_wait_ms: 500,
         max_bytes: 1 << 20,
@@ -48,20 +48,20 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         high_watermark: end,
     };
     let answers = [
-        Answer::Data {
+        Outcome::Data {
             high_watermark: end,
             log_start,
             bytes: 7,
         },
-        Answer::Diverging { epoch, end },
-        Answer::OutOfRange {
+        Outcome::Diverging { epoch, end },
+        Outcome::OutOfRange {
             log_start,
             log_end: end,
         },
-        Answer::Refused(6),
+        Outcome::Refused(6),
     ];
-    let answers = answers.map(|answer| AnswerEntry { partition, answer });
-    let answer = encode_answer(&answers, &[Bytes::from_static(b"records")]);
+    let answers = answers.map(|outcome| ResponseEntry { partition, outcome });
+    let answer = encode_response(&answers, &[Bytes::from_static(b"records")]);
     let fetch = encode_fetch(&header, &[entry, entry]);
     let both = [fetch.ok(), answer.ok().map(|a| (a.meta, a.body))];
     let join = |(meta, body): (Bytes, Bytes)| {

@@ -18,7 +18,7 @@ use super::api::{
 };
 use super::command::{Command, ShardUpdate, shard_of};
 use super::disk::flusher::{self, FlushWork, Flusher};
-use super::disk::free_space::Room;
+use super::disk::free_space::FreeSpace;
 use super::disk::watchdog::{Flushes, Watchdog};
 use super::fetch::session::Sessions;
 use super::fetch::throttle::Throttles;
@@ -156,9 +156,9 @@ impl ReplicationManager {
                 queue: tx.downgrade(),
             });
             // A shard hands its thread one round at a time.
-            let (thread, errands) = mpsc::channel(1);
+            let (thread, blocking_rounds) = mpsc::channel(1);
             let name = format!("isr-shard-{index}");
-            let thread_loop = rounds::run_thread(errands);
+            let thread_loop = rounds::run_thread(blocking_rounds);
             ports.disk.spawn(&name, Box::pin(thread_loop));
             let shard_loop = rounds::run(shard, rx, thread);
             ports.shards.spawn(&name, Box::pin(shard_loop));
@@ -171,11 +171,11 @@ impl ReplicationManager {
             logs: Arc::clone(&ports.logs),
             disk: Arc::clone(&ports.disk),
             shards: weak(),
-            has_help: Arc::default(),
+            has_second_thread: Arc::default(),
         };
         let flusher = flusher::run(flush_rx, flusher);
         ports.disk.spawn("isr-flusher", Box::pin(flusher));
-        let room = Arc::new(Room::new(config.disk_reserve_bytes));
+        let free_space = Arc::new(FreeSpace::new(config.disk_reserve_bytes));
         let runtime = tokio::runtime::Handle::current();
         let alters = alter_partition::run(alter_rx, Arc::clone(&ports.controller), weak());
         drop(runtime.spawn(alters));
@@ -196,7 +196,7 @@ impl ReplicationManager {
             session_epochs: Arc::new(AtomicU64::new(1)),
             sessions: Sessions::default(),
             contact_until,
-            room,
+            free_space,
             runtime,
             fetchers: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
@@ -228,9 +228,9 @@ impl ReplicationManager {
     pub async fn open_local_logs(&self) -> Result<Vec<LocalLog>, ReplicationError> {
         let mut logs = Vec::new();
         for shard in &self.inner.shards {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             send(shard, Command::OpenLogs { reply }).await?;
-            logs.extend(answer.await.map_err(|_| ReplicationError::Shutdown)??);
+            logs.extend(response.await.map_err(|_| ReplicationError::Shutdown)??);
         }
         logs.sort_by_key(|log| log.partition);
         Ok(logs)
@@ -276,14 +276,14 @@ impl ReplicationManager {
         }
         let mut followed = BTreeSet::new();
         let mut touched = self.remove(update.removed).await?;
-        let mut answers = Vec::with_capacity(count);
+        let mut responses = Vec::with_capacity(count);
         for (shard, update) in inner.shards.iter().zip(parts) {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             send(shard, Command::Apply { update, reply }).await?;
-            answers.push(answer);
+            responses.push(response);
         }
-        for answer in answers {
-            let updated = answer.await.map_err(|_| ReplicationError::Shutdown)?;
+        for response in responses {
+            let updated = response.await.map_err(|_| ReplicationError::Shutdown)?;
             followed.extend(updated.followed);
             touched.extend(updated.touched);
         }
@@ -315,9 +315,9 @@ impl ReplicationManager {
             let is_owned = |partition: &PartitionId| shard_of(*partition, shards.len()) == index;
             let owned: Vec<_> = partitions.iter().copied().filter(is_owned).collect();
             for partitions in owned.chunks(REMOVALS_PER_ROUND).map(<[_]>::to_vec) {
-                let (reply, answer) = oneshot::channel();
+                let (reply, response) = oneshot::channel();
                 send(shard, Command::Remove { partitions, reply }).await?;
-                leaders.extend(answer.await.map_err(|_| ReplicationError::Shutdown)?);
+                leaders.extend(response.await.map_err(|_| ReplicationError::Shutdown)?);
             }
         }
         Ok(leaders)
@@ -387,7 +387,7 @@ impl ReplicationManager {
             acks,
             timeout,
         } = produce;
-        if !self.inner.room.is_for_writes() {
+        if !self.inner.free_space.allows_writes() {
             return Err(ReplicationError::DiskFull);
         }
         let index = shard_of(partition, self.inner.shards.len());
@@ -405,7 +405,7 @@ impl ReplicationManager {
             });
         }
         let deadline = self.inner.ports.clock.now() + timeout;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let command = Command::Produce {
             partition,
             batch,
@@ -417,7 +417,7 @@ impl ReplicationManager {
             let _before = mailbox.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(error);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Reads committed batches, waiting up to `max_wait` for `min_bytes`. Results are in request
@@ -482,7 +482,7 @@ impl ReplicationManager {
         timeout: Duration,
     ) -> Result<Offset, ReplicationError> {
         let deadline = self.inner.ports.clock.now() + timeout;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let command = Command::DeleteRecords {
             partition,
             before,
@@ -490,7 +490,7 @@ impl ReplicationManager {
             reply,
         };
         self.try_send(partition, command)?;
-        match tokio::time::timeout(timeout.saturating_add(SHARD_GRACE), answer).await {
+        match tokio::time::timeout(timeout.saturating_add(SHARD_GRACE), response).await {
             Ok(Ok(result)) => result.map(|deleted| deleted.log_start),
             Ok(Err(_closed)) => Err(ReplicationError::Shutdown),
             Err(_elapsed) => Err(ReplicationError::RequestTimedOut { waited: timeout }),
@@ -540,7 +540,7 @@ impl ReplicationManager {
     /// Whether the disk has free space for writes. If not, they fail with
     /// [`ReplicationError::DiskFull`].
     pub fn takes_records(&self) -> bool {
-        self.inner.room.is_for_writes()
+        self.inner.free_space.allows_writes()
     }
 
     /// Whether the disk has made no progress for [`ReplicationConfig::disk_stall_timeout`]. Call it
@@ -548,7 +548,7 @@ impl ReplicationManager {
     pub fn is_disk_stalled(&self) -> bool {
         let inner = &self.inner;
         let shards = inner.mailboxes.iter().map(|mailbox| &mailbox.progress);
-        inner.watchdog.look(inner.ports.clock.now(), shards)
+        inner.watchdog.check(inner.ports.clock.now(), shards)
     }
 
     /// The failed logs, each with whether corruption rather than a disk failure is the cause.
@@ -577,10 +577,10 @@ impl ReplicationManager {
         }
         inner.stop_fetchers(&BTreeSet::new());
         for shard in &inner.shards {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             if send(shard, Command::Shutdown { reply }).await.is_ok() {
                 // An error means that the shard has already stopped.
-                let _ended = answer.await;
+                let _ended = response.await;
             }
         }
         inner.network.shutdown().await;
@@ -605,9 +605,9 @@ impl ReplicationManager {
         partition: PartitionId,
         command: impl FnOnce(oneshot::Sender<Result<T, ReplicationError>>) -> Command,
     ) -> Result<T, ReplicationError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.try_send(partition, command(reply))?;
-        match tokio::time::timeout(SHARD_GRACE, answer).await {
+        match tokio::time::timeout(SHARD_GRACE, response).await {
             Ok(Ok(result)) => result,
             Ok(Err(_closed)) => Err(ReplicationError::Shutdown),
             Err(_elapsed) => Err(ReplicationError::RequestTimedOut {

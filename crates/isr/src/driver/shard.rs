@@ -14,10 +14,10 @@ use tokio::sync::{Notify, mpsc};
 
 use super::api::Produced;
 use super::api::events::EventQueue;
-use super::command::{Answer, Command};
+use super::command::{Command, Responder};
 use super::disk::flusher::{FlushJob, FlushWork};
 use super::disk::watchdog::{Flushes, Progress};
-use super::fetch::session::{Session, tell};
+use super::fetch::session::{Session, notify};
 use super::fetch::throttle::Throttles;
 use super::fetcher::{SignalTable, signal};
 use crate::config::ReplicationConfig;
@@ -117,7 +117,7 @@ struct Entry {
 
 /// The partitions whose position may have changed since it was sent to their leader.
 #[derive(Debug, Default)]
-struct Moved {
+struct Changed {
     for_session: PartitionMap<()>,
     /// Without syncs there are no progress reports, so all partitions accumulate here.
     for_report: PartitionMap<()>,
@@ -153,7 +153,7 @@ pub(super) struct Shard {
     /// The partition that was last verified, and whether the scrubber continues with it.
     scrubbed: Option<(PartitionId, bool)>,
     view: Arc<ClusterView>,
-    acks: BTreeMap<AckId, Answer<Produced>>,
+    acks: BTreeMap<AckId, Responder<Produced>>,
     next_ack: AckId,
     /// Writes that arrived in this round and are not appended yet.
     writes: Vec<QueuedWrite>,
@@ -162,7 +162,7 @@ pub(super) struct Shard {
     next_instance: u64,
     outputs: Vec<Output>,
     /// For each leader, the followed partitions whose position may have changed.
-    moved: BTreeMap<BrokerId, Moved>,
+    moved: BTreeMap<BrokerId, Changed>,
     /// The leaders followed after the last metadata update. It may include former leaders.
     leaders: BTreeSet<BrokerId>,
     /// Partitions whose published status may be stale.
@@ -301,11 +301,11 @@ impl Shard {
                 let _gone = reply.send(positions);
             }
             Command::Fetched { leader, replies } => self.fetched(leader, replies),
-            Command::AlterAnswered(answers) => {
-                for (proposal, answer) in answers {
+            Command::AlterResults(responses) => {
+                for (proposal, response) in responses {
                     let partition = proposal.partition;
                     let _unknown = self.drive(partition, |core, log, view, now, out| {
-                        core.alter_answered(now, &proposal, answer, view, log, out);
+                        core.alter_answered(now, &proposal, response, view, log, out);
                     });
                 }
             }
@@ -390,23 +390,23 @@ impl Shard {
                         );
                     }
                 }
-                Output::Appended => tell(&mut entry.watchers, |s| s.push(partition)),
+                Output::Appended => notify(&mut entry.watchers, |s| s.push(partition)),
                 Output::HighWatermark => {
                     self.tails
                         .drop_below(partition, entry.core.high_watermark());
                     wake(self.consumers.remove(&partition));
-                    tell(&mut entry.watchers, |s| {
+                    notify(&mut entry.watchers, |s| {
                         if self.readers.are_at(partition, s.broker, now) {
                             s.push(partition);
                         } else {
-                            s.push_quiet(partition);
+                            s.defer(partition);
                         }
                     });
                 }
-                Output::Restate => tell(&mut entry.watchers, |s| s.ask(partition)),
+                Output::Restate => notify(&mut entry.watchers, |s| s.request_position(partition)),
                 Output::RoleChanged => {
                     self.tails.drop_below(partition, Offset::MAX);
-                    tell(&mut entry.watchers, |s| s.push(partition));
+                    notify(&mut entry.watchers, |s| s.push(partition));
                     wake(self.consumers.remove(&partition));
                 }
                 Output::Progress => {
@@ -458,7 +458,7 @@ impl Shard {
             core.flushed(now, flushed, view, log, out);
             let behind = log.durable_end() < log.log_end();
             if behind && !core.is_offline() {
-                out.push(core.flush_wish());
+                out.push(core.flush_request());
             }
         });
     }
@@ -533,7 +533,7 @@ impl Shard {
                     partition,
                     instance: entry.instance,
                     ticket,
-                    _under_way: self.parts.flushes.begin(entry.core.is_flush_awaited()),
+                    _in_flight: self.parts.flushes.begin(entry.core.is_flush_awaited()),
                 });
             }
         }

@@ -61,14 +61,14 @@ impl Controller {
     }
 
     /// A new life of a broker: a new node epoch; who lost records leaves every set (KIP-966, part 1).
-    pub(super) fn register(&mut self, broker: BrokerId, is_lossy: bool) {
+    pub(super) fn register(&mut self, broker: BrokerId, has_lost_records: bool) {
         self.fence(broker);
         let before = self.record.clone();
         self.next_epoch += 1;
         let node_epoch = NodeEpoch::new(self.next_epoch);
         self.view.node_epochs.insert(broker, node_epoch);
         self.view.ineligible.remove(&broker);
-        if is_lossy {
+        if has_lost_records {
             self.record.isr.retain(|b| *b != broker);
             self.record.elr.retain(|b| *b != broker);
         }
@@ -100,11 +100,11 @@ impl Controller {
                 self.record.isr = vec![leader];
                 self.record.elr.retain(|b| *b != leader);
             }
-            self.reign(leader);
+            self.leadership(leader);
         }
     }
 
-    fn reign(&mut self, leader: BrokerId) {
+    fn leadership(&mut self, leader: BrokerId) {
         self.record.leader = Some(leader);
         self.record.leader_epoch = self.record.leader_epoch.next().unwrap();
         self.elections += 1;
@@ -114,7 +114,7 @@ impl Controller {
     pub(super) fn move_leader(&mut self, to: BrokerId) {
         let leads = self.record.leader;
         if self.record.isr.contains(&to) && leads.is_some_and(|leader| leader != to) {
-            self.reign(to);
+            self.leadership(to);
             self.changed();
         }
     }

@@ -185,16 +185,16 @@ impl State {
             }
             _ => false,
         };
-        let has_news = leader.log.log_end() > position.fetch_offset
+        let has_update = leader.log.log_end() > position.fetch_offset
             || leader.high_watermark().min(position.fetch_offset) != follower.high_watermark();
-        let under_way = self.messages.iter().any(|message| match message {
+        let in_flight = self.messages.iter().any(|message| match message {
             Message::Fetch(asked, sent) => {
                 (*asked, sent.broker, sent.node_epoch, sent.position)
                     == (to, me, follower.node_epoch(), position)
             }
             Message::Alter(..) => false,
         });
-        (!under_way && (!knows || has_news)).then_some(to)
+        (!in_flight && (!knows || has_update)).then_some(to)
     }
 
     /// Numbers the fetches of each follower anew: only their order counts, and states that differ in

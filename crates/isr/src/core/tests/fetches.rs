@@ -152,9 +152,9 @@ fn only_another_assigned_replica_may_fetch_by_call() {
 fn an_empty_log_that_was_standalone_twice_follows_the_first_leader() {
     let [mut a, ..] = trio(Fsync, 2);
     let mut b = Node::new(2);
-    b.stand_alone();
+    b.lead_standalone();
     let mut b = b.crash(at(0));
-    b.stand_alone();
+    b.lead_standalone();
     b.apply(&record(Fsync));
     for _ in 0..3 {
         sync(&mut a, &mut b);

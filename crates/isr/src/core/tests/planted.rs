@@ -45,7 +45,7 @@ fn scenarios_find_the_planted_bugs_that_another_rule_covers() {
         ),
         (
             "isr.takes-overtaken-progress",
-            rules::kip_903_an_earlier_life_of_a_replica_neither_joins_nor_counts,
+            rules::kip_903_an_earlier_node_epoch_of_a_replica_neither_joins_nor_counts,
         ),
     ];
     for (name, scenario) in scenarios {

@@ -10,7 +10,7 @@ use crate::error::ReplicationError;
 #[test]
 fn a_partition_of_the_cluster_is_not_made_standalone() {
     let [_a, mut b, _c] = trio(Fsync, 0);
-    b.stand_alone();
+    b.lead_standalone();
     assert_eq!(*b.core.record(), record(Fsync));
 }
 
@@ -18,7 +18,7 @@ fn a_partition_of_the_cluster_is_not_made_standalone() {
 fn a_standalone_log_follows_only_if_it_is_empty() {
     for (writes, role) in [(0, ReplicaRole::Follower), (1, ReplicaRole::Offline)] {
         let mut b = Node::new(2);
-        b.stand_alone();
+        b.lead_standalone();
         for _ in 0..writes {
             let _id = b.produce(&plain("x"), Acks::Leader);
         }
@@ -51,9 +51,9 @@ fn a_standalone_leader_changes_its_in_sync_set_itself() {
 fn a_log_that_was_standalone_twice_leads_an_earlier_epoch_only_if_it_is_empty() {
     for (writes, role) in [(0, ReplicaRole::Leader), (1, ReplicaRole::Offline)] {
         let mut a = Node::new(1);
-        a.stand_alone();
+        a.lead_standalone();
         let mut a = a.crash(at(0));
-        a.stand_alone();
+        a.lead_standalone();
         for _ in 0..writes {
             let _id = a.produce(&plain("x"), Acks::Leader);
         }

@@ -274,7 +274,7 @@ fn kip_841_a_fenced_replica_is_not_proposed_and_does_not_hold_the_high_watermark
 }
 
 #[test]
-pub(super) fn kip_903_an_earlier_life_of_a_replica_neither_joins_nor_counts() {
+pub(super) fn kip_903_an_earlier_node_epoch_of_a_replica_neither_joins_nor_counts() {
     let ([mut a, mut b, mut c], small) = joining();
     let old = c.fetch();
     a.view.node_epochs.insert(broker(3), NodeEpoch::new(20));

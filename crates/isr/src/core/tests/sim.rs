@@ -69,7 +69,7 @@ pub(super) struct Sim {
     echoes: Vec<Message>,
     controller: Controller,
     /// Crashed in a way that lost records, and not yet registered as such.
-    lossy: BTreeSet<BrokerId>,
+    lost_records: BTreeSet<BrokerId>,
     /// Every byte that was ever below a high watermark.
     committed: Vec<u8>,
     /// Where each record begins in them, and where the last one ends.
@@ -126,7 +126,7 @@ impl Sim {
             messages: Vec::new(),
             echoes: Vec::new(),
             controller: Controller::new(record(durability), view()),
-            lossy: BTreeSet::new(),
+            lost_records: BTreeSet::new(),
             committed: Vec::new(),
             positions: vec![0],
             committed_end: Offset::ZERO,
@@ -373,10 +373,11 @@ impl Sim {
                 .iter()
                 .chain(&self.controller.record.elr);
             let tolerated = self.controller.record.effective_min_isr() - 1;
-            if self.lossy.len() >= tolerated || holders.filter(|b| **b != id(i)).count() == 0 {
+            if self.lost_records.len() >= tolerated || holders.filter(|b| **b != id(i)).count() == 0
+            {
                 return;
             }
-            self.lossy.insert(id(i));
+            self.lost_records.insert(id(i));
         }
         let Slot::Up(node) = &self.nodes[i] else {
             return;
@@ -435,8 +436,8 @@ impl Sim {
         };
         let node = Node::over(i32::try_from(i).unwrap() + 1, log.clone());
         self.nodes[i] = Slot::Up(patient(self.seed, node));
-        let is_lossy = self.lossy.remove(&id(i));
-        self.controller.register(id(i), is_lossy);
+        let has_lost_records = self.lost_records.remove(&id(i));
+        self.controller.register(id(i), has_lost_records);
         self.metadata(i);
     }
 

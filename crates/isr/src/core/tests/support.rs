@@ -141,7 +141,7 @@ impl Node {
         );
     }
 
-    pub(super) fn stand_alone(&mut self) {
+    pub(super) fn lead_standalone(&mut self) {
         self.core
             .apply_standalone(self.now, 1, &self.view, &mut self.log, &mut self.out);
     }

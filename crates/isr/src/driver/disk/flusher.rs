@@ -10,14 +10,14 @@ use rivven_core_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::watchdog::UnderWay;
+use super::watchdog::FlushGuard;
 use crate::driver::command::{Command, FlushDone};
 
 /// Maximum jobs taken from the queue at once.
 const MAX_GROUP: usize = 1024;
 /// If at least this many logs need individual syncs, a second thread starts a write-back and then
 /// syncs them.
-const MANY: usize = 16;
+const SECOND_THREAD_JOBS: usize = 16;
 
 /// A flush to run.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct FlushJob {
     pub(crate) partition: PartitionId,
     pub(crate) instance: u64,
     pub(crate) ticket: FlushTicket,
-    pub(crate) _under_way: UnderWay,
+    pub(crate) _in_flight: FlushGuard,
 }
 
 impl FlushJob {
@@ -65,7 +65,7 @@ pub(crate) struct Flusher {
     pub(crate) disk: SharedIoExecutor,
     pub(crate) shards: Vec<mpsc::WeakSender<Command>>,
     /// Whether the second thread is running. There is never a third.
-    pub(crate) has_help: Arc<AtomicBool>,
+    pub(crate) has_second_thread: Arc<AtomicBool>,
 }
 
 /// Runs until its queue closes.
@@ -89,8 +89,8 @@ pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
                     flusher.flush(&mut jobs).await;
                     unsaved = high_watermarks
                         .or(unsaved)
-                        .filter(|them| !checkpoint(logs, them));
-                    tend_journal(&flusher.logs, &flusher.disk, true);
+                        .filter(|offsets| !checkpoint(logs, offsets));
+                    maintain_journal(&flusher.logs, &flusher.disk, true);
                     if let Some(done) = done {
                         // The caller may have stopped waiting.
                         let _gone = done.send(());
@@ -99,7 +99,7 @@ pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
                 FlushWork::MarkStopped { done } => {
                     flusher.flush(&mut jobs).await;
                     if let Err(error) = logs.mark_stopped() {
-                        tracing::warn!(%error, "the clean stop was not noted");
+                        tracing::warn!(%error, "cannot record the clean shutdown");
                     }
                     let _gone = done.send(());
                 }
@@ -116,9 +116,9 @@ impl Flusher {
             return;
         }
         self.flush_together(jobs).await;
-        tend_journal(&self.logs, &self.disk, false);
+        maintain_journal(&self.logs, &self.disk, false);
         let jobs = std::mem::take(jobs);
-        if jobs.len() < MANY || self.has_help.swap(true, Ordering::AcqRel) {
+        if jobs.len() < SECOND_THREAD_JOBS || self.has_second_thread.swap(true, Ordering::AcqRel) {
             self.flush_each(jobs).await;
             return;
         }
@@ -127,7 +127,7 @@ impl Flusher {
         let work = async move {
             flusher.logs.write_back();
             flusher.flush_each(jobs).await;
-            flusher.has_help.store(false, Ordering::Release);
+            flusher.has_second_thread.store(false, Ordering::Release);
         };
         self.disk.spawn("isr-flusher-2", Box::pin(work));
     }
@@ -135,7 +135,7 @@ impl Flusher {
     async fn flush_each(&self, jobs: Vec<FlushJob>) {
         for job in jobs {
             let (shard, done) = (job.shard, job.done(|work| work.run()));
-            self.answer(shard, vec![done]).await;
+            self.send_results(shard, vec![done]).await;
         }
     }
 
@@ -154,22 +154,22 @@ impl Flusher {
             of_shard.push(job.done(|_| Ok(())));
         }
         for (shard, done) in done {
-            self.answer(shard, done).await;
+            self.send_results(shard, done).await;
         }
     }
 
-    async fn answer(&self, shard: usize, done: Vec<FlushDone>) {
+    async fn send_results(&self, shard: usize, done: Vec<FlushDone>) {
         let shard = self.shards.get(shard);
         if let Some(shard) = shard.and_then(mpsc::WeakSender::upgrade)
             && shard.send(Command::Flushed(done)).await.is_err()
         {
-            tracing::debug!("a flush ended after its shard");
+            tracing::debug!("a flush finished after its shard had stopped");
         }
     }
 }
 
 /// Runs the store's journal maintenance in the background.
-fn tend_journal(logs: &Arc<dyn LogStore>, disk: &SharedIoExecutor, early: bool) {
+fn maintain_journal(logs: &Arc<dyn LogStore>, disk: &SharedIoExecutor, early: bool) {
     let Some(job) = logs.journal_job(early) else {
         return;
     };

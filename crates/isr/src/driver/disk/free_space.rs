@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use rivven_core_types::{DiskRoom, LogError, LogStore};
 
 /// The reserve is at most the disk size divided by this.
-const LEAST_PART: u64 = 20;
+const RESERVE_DIVISOR: u64 = 20;
 
 const ENOUGH: u8 = 0;
 /// Less than the reserve is free.
@@ -21,53 +21,53 @@ const LOWEST: u8 = 2;
 
 /// The free-space level of the log disk at the last check.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     reserve_bytes: u64,
     level: AtomicU8,
     /// Whether a check is in progress.
-    is_asked: AtomicBool,
+    is_checking: AtomicBool,
 }
 
-impl Room {
+impl FreeSpace {
     pub(crate) const fn new(reserve_bytes: u64) -> Self {
         Self {
             reserve_bytes,
             level: AtomicU8::new(ENOUGH),
-            is_asked: AtomicBool::new(false),
+            is_checking: AtomicBool::new(false),
         }
     }
 
     /// Whether leaders may accept records.
-    pub(crate) fn is_for_writes(&self) -> bool {
+    pub(crate) fn allows_writes(&self) -> bool {
         self.level.load(Ordering::Relaxed) < LOW
     }
 
     /// Whether followers may fetch records.
-    pub(crate) fn is_for_copies(&self) -> bool {
+    pub(crate) fn allows_fetches(&self) -> bool {
         self.level.load(Ordering::Relaxed) < LOWEST
     }
 
     /// Starts a check. Returns `None` while another is in progress, so that checks do not pile up
     /// on a stalled disk.
-    pub(crate) fn begin_look(self: &Arc<Self>) -> Option<Look> {
-        let is_free = !self.is_asked.swap(true, Ordering::AcqRel);
-        is_free.then(|| Look(Arc::clone(self)))
+    pub(crate) fn begin_check(self: &Arc<Self>) -> Option<SpaceCheck> {
+        let is_free = !self.is_checking.swap(true, Ordering::AcqRel);
+        is_free.then(|| SpaceCheck(Arc::clone(self)))
     }
 
-    fn take(&self, room: Result<Option<DiskRoom>, LogError>) {
-        let room = match room {
-            Ok(Some(room)) => room,
+    fn update(&self, space: Result<Option<DiskRoom>, LogError>) {
+        let space = match space {
+            Ok(Some(space)) => space,
             Ok(None) => return,
             Err(error) => {
-                tracing::warn!(%error, "the disk does not say how much room it has");
+                tracing::warn!(%error, "cannot read the free space of the log disk");
                 return;
             }
         };
         // The rounding of very large values does not matter in a metric.
         #[allow(clippy::cast_precision_loss, reason = "a metric")]
-        metrics::gauge!("rivven_disk_free_bytes").set(room.free as f64);
+        metrics::gauge!("rivven_disk_free_bytes").set(space.free as f64);
         let before = self.level.load(Ordering::Relaxed);
-        let level = self.level_of(room, before);
+        let level = self.level_of(space, before);
         self.level.store(level, Ordering::Relaxed);
         metrics::gauge!("rivven_disk_low").set(f64::from(level));
         if level > before {
@@ -77,19 +77,19 @@ impl Room {
                 "records or copies"
             };
             tracing::error!(
-                free_bytes = room.free,
+                free_bytes = space.free,
                 "the disk is almost full: no more {what} are taken"
             );
         } else if level < before && level == ENOUGH {
             tracing::info!(
-                free_bytes = room.free,
-                "the disk has room for records again"
+                free_bytes = space.free,
+                "the disk has free space for records again"
             );
         }
     }
 
-    fn level_of(&self, room: DiskRoom, before: u8) -> u8 {
-        let reserve = self.reserve_bytes.min(room.total / LEAST_PART);
+    fn level_of(&self, space: DiskRoom, before: u8) -> u8 {
+        let reserve = self.reserve_bytes.min(space.total / RESERVE_DIVISOR);
         // Leaving a level needs a margin. A follower that resumes has a large backlog to fetch, and
         // writes wait for it once it rejoins the ISR.
         let with_margin = |bytes: u64, level| {
@@ -99,9 +99,9 @@ impl Room {
                 bytes
             }
         };
-        if room.free < with_margin(reserve / 2, LOWEST) {
+        if space.free < with_margin(reserve / 2, LOWEST) {
             LOWEST
-        } else if room.free < with_margin(reserve, LOW) {
+        } else if space.free < with_margin(reserve, LOW) {
             LOW
         } else {
             ENOUGH
@@ -110,19 +110,19 @@ impl Room {
 }
 
 /// One free-space check.
-pub(crate) struct Look(Arc<Room>);
+pub(crate) struct SpaceCheck(Arc<FreeSpace>);
 
-impl Look {
+impl SpaceCheck {
     /// Runs the check. Blocks.
-    pub(crate) fn ask(self, logs: &dyn LogStore) {
-        self.0.take(logs.room());
+    pub(crate) fn run(self, logs: &dyn LogStore) {
+        self.0.update(logs.room());
     }
 }
 
 /// Also ends a check that never ran because no thread could be started.
-impl Drop for Look {
+impl Drop for SpaceCheck {
     fn drop(&mut self) {
-        self.0.is_asked.store(false, Ordering::Release);
+        self.0.is_checking.store(false, Ordering::Release);
     }
 }
 
@@ -132,17 +132,17 @@ mod tests {
 
     #[test]
     fn writes_end_before_copies_and_both_begin_again_with_a_margin() {
-        let room = Room::new(1000);
+        let space = FreeSpace::new(1000);
         let level = |free, before| {
             let total = 1_000_000;
-            room.level_of(DiskRoom { free, total }, before)
+            space.level_of(DiskRoom { free, total }, before)
         };
         assert_eq!([level(1000, ENOUGH), level(999, ENOUGH)], [ENOUGH, LOW]);
         assert_eq!([level(500, LOW), level(499, LOW)], [LOW, LOWEST]);
         assert_eq!([level(750, LOWEST), level(749, LOWEST)], [LOW, LOWEST]);
         assert_eq!([level(1250, LOW), level(1249, LOW)], [ENOUGH, LOW]);
         // On a small disk the reserve is a twentieth of its size.
-        let small = |free| room.level_of(DiskRoom { free, total: 2000 }, ENOUGH);
+        let small = |free| space.level_of(DiskRoom { free, total: 2000 }, ENOUGH);
         assert_eq!([small(100), small(99), small(49)], [ENOUGH, LOW, LOWEST]);
     }
 }

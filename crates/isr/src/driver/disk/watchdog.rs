@@ -12,7 +12,7 @@ use rivven_core_types::MonoTime;
 
 /// Maximum time counted between two checks, so that a paused process is not mistaken for a stalled
 /// disk.
-const LONGEST_STEP: Duration = Duration::from_secs(1);
+const MAX_STEP: Duration = Duration::from_secs(1);
 
 /// A counter that increases while work makes progress.
 #[derive(Debug, Default)]
@@ -33,18 +33,18 @@ pub(crate) struct Flushes {
 }
 
 impl Flushes {
-    pub(crate) fn begin(self: &Arc<Self>, is_awaited: bool) -> UnderWay {
+    pub(crate) fn begin(self: &Arc<Self>, is_awaited: bool) -> FlushGuard {
         let awaited = usize::from(is_awaited);
         let _before = self.awaited.fetch_add(awaited, Ordering::Relaxed);
-        UnderWay(Arc::clone(self), awaited)
+        FlushGuard(Arc::clone(self), awaited)
     }
 }
 
 /// Marks a flush as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct UnderWay(Arc<Flushes>, usize);
+pub(crate) struct FlushGuard(Arc<Flushes>, usize);
 
-impl Drop for UnderWay {
+impl Drop for FlushGuard {
     fn drop(&mut self) {
         self.0.ended.step();
         let _before = self.0.awaited.fetch_sub(self.1, Ordering::Relaxed);
@@ -56,11 +56,11 @@ impl Drop for UnderWay {
 pub(crate) struct Watchdog {
     limit: Duration,
     flushes: Arc<Flushes>,
-    seen: Mutex<Seen>,
+    last: Mutex<LastCheck>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct LastCheck {
     at: Option<MonoTime>,
     /// For the flushes and then for each shard: the progress counter, and how long it has been
     /// unchanged.
@@ -73,40 +73,43 @@ impl Watchdog {
         Self {
             limit,
             flushes,
-            seen: Mutex::default(),
+            last: Mutex::default(),
         }
     }
 
     /// Whether awaited flushes, or any shard, have made no progress for the limit. A shard always
     /// has work, because it receives ticks.
-    pub(crate) fn look<'a>(
+    pub(crate) fn check<'a>(
         &'a self,
         now: MonoTime,
         shards: impl ExactSizeIterator<Item = &'a Progress>,
     ) -> bool {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = seen.at.replace(now).unwrap_or(now);
-        let step = now.since(before).min(LONGEST_STEP);
-        seen.watched.resize(1 + shards.len(), (0, Duration::ZERO));
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = last.at.replace(now).unwrap_or(now);
+        let step = now.since(before).min(MAX_STEP);
+        last.watched.resize(1 + shards.len(), (0, Duration::ZERO));
         let is_awaited = self.flushes.awaited.load(Ordering::Relaxed) > 0;
         let flushes = std::iter::once((&self.flushes.ended, is_awaited));
         let all = flushes.chain(shards.map(|shard| (shard, true)));
-        for ((progress, has_work), (count, still)) in all.zip(&mut seen.watched) {
+        for ((progress, has_work), (count, unchanged_for)) in all.zip(&mut last.watched) {
             let was = std::mem::replace(count, progress.0.load(Ordering::Relaxed));
-            *still = if has_work && was == *count {
-                *still + step
+            *unchanged_for = if has_work && was == *count {
+                *unchanged_for + step
             } else {
                 Duration::ZERO
             };
         }
-        let is_stalled = seen.watched.iter().any(|(_, still)| *still >= self.limit);
+        let is_stalled = last
+            .watched
+            .iter()
+            .any(|(_, unchanged_for)| *unchanged_for >= self.limit);
         metrics::gauge!("rivven_disk_stalled").set(f64::from(u8::from(is_stalled)));
         match (
-            std::mem::replace(&mut seen.is_stalled, is_stalled),
+            std::mem::replace(&mut last.is_stalled, is_stalled),
             is_stalled,
         ) {
             (false, true) => tracing::error!(waited = ?self.limit, "the disk of the logs hangs"),
-            (true, false) => tracing::info!("the disk of the logs answers again"),
+            (true, false) => tracing::info!("the log disk is making progress again"),
             _ => {}
         }
         is_stalled
@@ -122,12 +125,12 @@ mod tests {
     fn finds_a_stall(meanwhile: impl Fn(&Arc<Flushes>, &Progress), flushes: &Arc<Flushes>) -> bool {
         let watchdog = Watchdog::new(Duration::from_secs(3), Arc::clone(flushes));
         let shard = Progress::default();
-        let look = |second| {
+        let check = |second| {
             meanwhile(flushes, &shard);
             let now = MonoTime::from_origin(Duration::from_secs(second));
-            watchdog.look(now, [&shard].into_iter())
+            watchdog.check(now, [&shard].into_iter())
         };
-        (0..5).map(look).collect::<Vec<_>>()[4]
+        (0..5).map(check).collect::<Vec<_>>()[4]
     }
 
     #[test]
@@ -153,12 +156,12 @@ mod tests {
     fn a_process_that_stood_still_has_not_waited_for_its_disk() {
         let watchdog = Watchdog::new(Duration::from_secs(3), Arc::default());
         let shard = Progress::default();
-        let look = |second| {
+        let check = |second| {
             let now = MonoTime::from_origin(Duration::from_secs(second));
-            watchdog.look(now, [&shard].into_iter())
+            watchdog.check(now, [&shard].into_iter())
         };
-        assert_eq!([0, 600, 601, 602].map(look), [false, false, false, true]);
+        assert_eq!([0, 600, 601, 602].map(check), [false, false, false, true]);
         shard.step();
-        assert!(!look(603));
+        assert!(!check(603));
     }
 }

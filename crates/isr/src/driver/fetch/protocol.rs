@@ -27,7 +27,7 @@ pub(crate) struct FetchHeader {
     /// omits keeps its last reported position.
     pub(crate) sequence: u64,
     /// The sequence number of the last fetch whose response arrived. Later responses were lost.
-    pub(crate) answered: u64,
+    pub(crate) last_received: u64,
     /// Increases with every fetch in this node epoch. The leader ignores a position once it has a
     /// later one.
     pub(crate) session_epoch: u64,
@@ -50,14 +50,14 @@ pub(crate) struct FetchEntry {
 
 /// One partition of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AnswerEntry {
+pub(crate) struct ResponseEntry {
     pub(crate) partition: PartitionId,
-    pub(crate) answer: Answer,
+    pub(crate) outcome: Outcome,
 }
 
 /// The leader's response for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum Outcome {
     /// The logs match. The next `bytes` bytes of the body are this partition's records.
     Data {
         high_watermark: Offset,
@@ -73,7 +73,7 @@ pub(crate) enum Answer {
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct AnswerHeader {
+struct ResponseHeader {
     /// Length in bytes of the table that precedes the records.
     table_bytes: u32,
 }
@@ -105,20 +105,20 @@ pub(crate) fn decode_fetch(
         )));
     }
     if header.session_id == NO_SESSION && header.max_bytes > 0 {
-        let text = "a fetch outside of any session asks for records".to_owned();
+        let text = "a fetch outside of any session requests records".to_owned();
         return Err(RpcError::Malformed(text));
     }
     Ok((header, entries))
 }
 
 /// Encodes a response. `records` holds the bytes of the data entries, in their order.
-pub(crate) fn encode_answer(
-    entries: &[AnswerEntry],
+pub(crate) fn encode_response(
+    entries: &[ResponseEntry],
     records: &[Bytes],
 ) -> Result<RpcResponse, RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
     let table = wire::encode(VERSION, &entries, MAX_BULK_FRAME_BYTES).map_err(malformed)?;
-    let header = AnswerHeader {
+    let header = ResponseHeader {
         table_bytes: u32::try_from(table.len()).unwrap_or(u32::MAX),
     };
     let total = table.len() + records.iter().map(Bytes::len).sum::<usize>();
@@ -135,29 +135,32 @@ pub(crate) fn encode_answer(
 
 /// Decodes a response into its entries, each with its records. Declared lengths are checked against
 /// the body.
-pub(crate) fn decode_answer(response: &RpcResponse) -> Result<Vec<(AnswerEntry, Bytes)>, RpcError> {
+pub(crate) fn decode_response(
+    response: &RpcResponse,
+) -> Result<Vec<(ResponseEntry, Bytes)>, RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
-    let short = || RpcError::Malformed("the answer is shorter than it says".to_owned());
-    let header: AnswerHeader =
+    let short =
+        || RpcError::Malformed("the response is shorter than its declared length".to_owned());
+    let header: ResponseHeader =
         wire::decode(VERSION, &response.meta, MAX_RPC_META_BYTES).map_err(malformed)?;
     let table_bytes = usize::try_from(header.table_bytes).unwrap_or(usize::MAX);
     let table = response.body.get(..table_bytes).ok_or_else(short)?;
-    let entries: Vec<AnswerEntry> =
+    let entries: Vec<ResponseEntry> =
         wire::decode(VERSION, table, MAX_BULK_FRAME_BYTES).map_err(malformed)?;
     let mut rest = response.body.slice(table_bytes..);
-    let mut answers = Vec::with_capacity(entries.len());
+    let mut responses = Vec::with_capacity(entries.len());
     for entry in entries {
-        let length = match &entry.answer {
-            Answer::Data { bytes, .. } => usize::try_from(*bytes).unwrap_or(usize::MAX),
-            Answer::Diverging { .. } | Answer::OutOfRange { .. } | Answer::Refused(_) => 0,
+        let length = match &entry.outcome {
+            Outcome::Data { bytes, .. } => usize::try_from(*bytes).unwrap_or(usize::MAX),
+            Outcome::Diverging { .. } | Outcome::OutOfRange { .. } | Outcome::Refused(_) => 0,
         };
         if length > rest.len() {
             return Err(short());
         }
-        answers.push((entry, rest.split_to(length)));
+        responses.push((entry, rest.split_to(length)));
     }
     if rest.is_empty() {
-        Ok(answers)
+        Ok(responses)
     } else {
         Err(RpcError::Malformed(format!(
             "{} bytes left over after the records",
@@ -171,10 +174,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn data(bytes: u32) -> AnswerEntry {
-        AnswerEntry {
+    fn data(bytes: u32) -> ResponseEntry {
+        ResponseEntry {
             partition: PartitionId::new(rivven_core_types::TopicId::from_bytes([1; 16]), 0),
-            answer: Answer::Data {
+            outcome: Outcome::Data {
                 high_watermark: Offset::ZERO,
                 log_start: Offset::ZERO,
                 bytes,
@@ -185,15 +188,15 @@ mod tests {
     #[test]
     fn an_answer_that_lies_about_its_lengths_is_refused() {
         let records = Bytes::from_static(b"abc");
-        let good = encode_answer(&[data(3)], std::slice::from_ref(&records)).unwrap();
+        let good = encode_response(&[data(3)], std::slice::from_ref(&records)).unwrap();
         assert_eq!(
-            decode_answer(&good).unwrap(),
+            decode_response(&good).unwrap(),
             vec![(data(3), records.clone())]
         );
-        let long = encode_answer(&[data(4)], std::slice::from_ref(&records)).unwrap();
-        assert!(decode_answer(&long).is_err());
-        let short = encode_answer(&[data(2)], &[records]).unwrap();
-        assert!(decode_answer(&short).is_err());
+        let long = encode_response(&[data(4)], std::slice::from_ref(&records)).unwrap();
+        assert!(decode_response(&long).is_err());
+        let short = encode_response(&[data(2)], &[records]).unwrap();
+        assert!(decode_response(&short).is_err());
     }
 
     proptest! {
@@ -204,7 +207,7 @@ mod tests {
         ) {
             let _request = decode_fetch(&meta, &body);
             let response = RpcResponse { meta: meta.into(), body: body.into() };
-            let _answer = decode_answer(&response);
+            let _answer = decode_response(&response);
         }
     }
 }

@@ -22,11 +22,11 @@ use super::protocol::{FetchEntry, FetchHeader};
 /// Maximum partitions in one session.
 pub(crate) const MAX_SESSION_PARTITIONS: usize = 200_000;
 /// The capacity to which the ready queue shrinks after a burst.
-const KEPT_ROOM: usize = 64;
+const IDLE_CAPACITY: usize = 64;
 
 /// A follower's fetch position for one partition, and the number of the fetch that reported it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stand {
+pub(crate) struct ReportedPosition {
     pub(crate) entry: FetchEntry,
     pub(crate) session_epoch: u64,
 }
@@ -55,14 +55,14 @@ struct Ready {
     queue: VecDeque<PartitionId>,
     queued: BTreeSet<PartitionId>,
     /// Partitions of which only the high watermark changed. They are deferred to a later response.
-    quiet: BTreeSet<PartitionId>,
+    deferred: BTreeSet<PartitionId>,
     /// Partitions to include in the response even if unchanged, so that the follower sends their
     /// positions again.
-    asked: BTreeSet<PartitionId>,
+    forced: BTreeSet<PartitionId>,
     /// The follower accepts no records because its disk is almost full.
     is_paused: bool,
     /// Partitions with records for a paused follower.
-    held_back: BTreeSet<PartitionId>,
+    withheld: BTreeSet<PartitionId>,
 }
 
 impl Ready {
@@ -77,18 +77,18 @@ impl Ready {
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     slots: PartitionMap<Slot>,
-    /// The last fetch that got a response. `unheard` lists the partitions in that response.
-    last_answered: u64,
-    unheard: Vec<PartitionId>,
+    /// The last fetch that got a response. `unconfirmed` lists the partitions in that response.
+    last_responded: u64,
+    unconfirmed: Vec<PartitionId>,
     /// The partitions being read. If the fetch is cancelled, they become ready again.
     reading: Vec<PartitionId>,
     /// When deferred high watermarks are next added to a response.
-    next_quiet: MonoTime,
+    next_deferred: MonoTime,
 }
 
 #[derive(Debug)]
 struct Slot {
-    stand: Stand,
+    reported: ReportedPosition,
     state: SlotState,
 }
 
@@ -97,7 +97,7 @@ enum SlotState {
     /// Read when it becomes ready.
     Waiting,
     /// Included in a response; the follower will send its position again.
-    Answered,
+    Sent,
     /// Rejected; removed once the follower has received the response.
     Refused,
 }
@@ -108,7 +108,7 @@ pub(crate) enum SessionError {
     #[error("the fetch session is not known, or has been replaced")]
     Unknown,
     #[error("a newer fetch of the session has arrived")]
-    Overtaken,
+    Superseded,
     #[error("the fetch session would have more than {MAX_SESSION_PARTITIONS} partitions")]
     TooLarge,
 }
@@ -172,7 +172,7 @@ impl Session {
     pub(crate) fn arrive(&self, sequence: u64, now: MonoTime) -> Result<(), SessionError> {
         let mut newest = self.newest();
         if newest.is_some_and(|newest| sequence <= newest) {
-            return Err(SessionError::Overtaken);
+            return Err(SessionError::Superseded);
         }
         *newest = Some(sequence);
         drop(newest);
@@ -182,7 +182,7 @@ impl Session {
     }
 
     /// Whether a newer fetch has arrived.
-    pub(crate) fn is_overtaken(&self, sequence: u64) -> bool {
+    pub(crate) fn is_superseded(&self, sequence: u64) -> bool {
         self.newest().is_some_and(|newest| sequence < newest)
     }
 
@@ -202,7 +202,7 @@ impl Session {
         let mut ready = self.ready();
         ready.is_paused = is_paused;
         if !is_paused {
-            for partition in std::mem::take(&mut ready.held_back) {
+            for partition in std::mem::take(&mut ready.withheld) {
                 ready.queue(partition);
             }
         }
@@ -225,45 +225,45 @@ impl Session {
     /// partitions to be read again.
     pub(crate) fn queue(&self, partition: PartitionId) -> bool {
         let mut ready = self.ready();
-        let is_ready = !ready.is_paused || ready.asked.contains(&partition);
+        let is_ready = !ready.is_paused || ready.forced.contains(&partition);
         if is_ready {
             ready.queue(partition);
         } else {
-            let _new = ready.quiet.insert(partition);
+            let _new = ready.deferred.insert(partition);
         }
         is_ready
     }
 
     /// Queues a partition whose records did not all fit into the response, for the next fetch that
     /// accepts records.
-    pub(crate) fn queue_rest(&self, partition: PartitionId) {
+    pub(crate) fn queue_remainder(&self, partition: PartitionId) {
         let mut ready = self.ready();
         if ready.is_paused {
-            let _new = ready.held_back.insert(partition);
+            let _new = ready.withheld.insert(partition);
         } else {
             ready.queue(partition);
         }
     }
 
     /// Makes the follower send its position again.
-    pub(crate) fn ask(&self, partition: PartitionId) {
-        self.answer_next(partition);
+    pub(crate) fn request_position(&self, partition: PartitionId) {
+        self.include_next(partition);
         self.push(partition);
     }
 
     /// Includes the partition in the next response, even if nothing has changed.
-    pub(crate) fn answer_next(&self, partition: PartitionId) {
-        let _new = self.ready().asked.insert(partition);
+    pub(crate) fn include_next(&self, partition: PartitionId) {
+        let _new = self.ready().forced.insert(partition);
     }
 
-    /// Returns and clears the mark that `answer_next` set.
-    pub(crate) fn take_asked(&self, partition: PartitionId) -> bool {
-        self.ready().asked.remove(&partition)
+    /// Returns and clears the mark that `include_next` set.
+    pub(crate) fn take_forced(&self, partition: PartitionId) -> bool {
+        self.ready().forced.remove(&partition)
     }
 
     /// Defers a partition whose high watermark has changed.
-    pub(crate) fn push_quiet(&self, partition: PartitionId) {
-        let _new = self.ready().quiet.insert(partition);
+    pub(crate) fn defer(&self, partition: PartitionId) {
+        let _new = self.ready().deferred.insert(partition);
     }
 
     /// The number of ready partitions.
@@ -280,16 +280,16 @@ impl Session {
             let _was = ready.queued.remove(partition);
         }
         if count == 0 {
-            ready.queue.shrink_to(KEPT_ROOM);
+            ready.queue.shrink_to(IDLE_CAPACITY);
         }
         taken
     }
 
-    fn take_quiet(&self, limit: usize) -> Vec<PartitionId> {
+    fn take_deferred(&self, limit: usize) -> Vec<PartitionId> {
         let mut ready = self.ready();
         let mut taken = Vec::new();
         while taken.len() < limit
-            && let Some(partition) = ready.quiet.pop_first()
+            && let Some(partition) = ready.deferred.pop_first()
         {
             taken.push(partition);
         }
@@ -308,12 +308,12 @@ impl Table {
         for partition in std::mem::take(&mut self.reading) {
             let _ready = session.queue(partition);
         }
-        let heard = header.answered >= self.last_answered;
-        for partition in std::mem::take(&mut self.unheard) {
+        let is_received = header.last_received >= self.last_responded;
+        for partition in std::mem::take(&mut self.unconfirmed) {
             let Some(slot) = self.slots.get_mut(&partition) else {
                 continue;
             };
-            if !heard {
+            if !is_received {
                 slot.state = SlotState::Waiting;
                 let _ready = session.queue(partition);
             } else if slot.state == SlotState::Refused {
@@ -330,13 +330,13 @@ impl Table {
         }
         let mut named = Vec::with_capacity(entries.len());
         for entry in entries {
-            let stand = Stand {
+            let reported = ReportedPosition {
                 entry,
                 session_epoch: header.session_epoch,
             };
             let state = SlotState::Waiting;
             named.push(entry.partition);
-            let _before = self.slots.insert(entry.partition, Slot { stand, state });
+            let _before = self.slots.insert(entry.partition, Slot { reported, state });
         }
         Ok(named)
     }
@@ -348,7 +348,7 @@ impl Table {
         session: &Session,
         named: &mut Vec<PartitionId>,
         limit: usize,
-    ) -> Vec<Stand> {
+    ) -> Vec<ReportedPosition> {
         let mut order = session.take_ready(limit);
         if !named.is_empty() {
             let first: BTreeSet<PartitionId> = order.iter().copied().collect();
@@ -359,26 +359,26 @@ impl Table {
     }
 
     /// The deferred partitions, of which only the high watermark changed.
-    pub(crate) fn quiet(&mut self, session: &Session, limit: usize) -> Vec<Stand> {
-        self.waiting(session.take_quiet(limit))
+    pub(crate) fn deferred(&mut self, session: &Session, limit: usize) -> Vec<ReportedPosition> {
+        self.waiting(session.take_deferred(limit))
     }
 
-    fn waiting(&mut self, partitions: Vec<PartitionId>) -> Vec<Stand> {
+    fn waiting(&mut self, partitions: Vec<PartitionId>) -> Vec<ReportedPosition> {
         let slots = partitions.iter().filter_map(|p| self.slots.get(p));
         let waiting = slots.filter(|slot| slot.state == SlotState::Waiting);
-        let stands = waiting.map(|slot| slot.stand).collect();
+        let positions = waiting.map(|slot| slot.reported).collect();
         self.reading.extend(partitions);
-        stands
+        positions
     }
 
     /// Whether a response should include the deferred high watermarks.
-    pub(crate) fn is_quiet_due(&self, now: MonoTime) -> bool {
-        now >= self.next_quiet
+    pub(crate) fn is_deferred_due(&self, now: MonoTime) -> bool {
+        now >= self.next_deferred
     }
 
     /// Records that they were included, and when they are next due.
-    pub(crate) const fn told_quiet(&mut self, next: MonoTime) {
-        self.next_quiet = next;
+    pub(crate) const fn deferred_sent(&mut self, next: MonoTime) {
+        self.next_deferred = next;
     }
 
     /// Records that the selected partitions have been read.
@@ -387,28 +387,28 @@ impl Table {
     }
 
     /// Records that a partition is in the upcoming response.
-    pub(crate) fn note_answer(&mut self, partition: PartitionId, refused: bool) {
+    pub(crate) fn mark_sent(&mut self, partition: PartitionId, refused: bool) {
         if let Some(slot) = self.slots.get_mut(&partition) {
             slot.state = if refused {
                 SlotState::Refused
             } else {
-                SlotState::Answered
+                SlotState::Sent
             };
-            self.unheard.push(partition);
+            self.unconfirmed.push(partition);
         }
     }
 
     /// Records that the response to a fetch is complete.
     pub(crate) const fn finish(&mut self, sequence: u64) {
-        self.last_answered = sequence;
+        self.last_responded = sequence;
     }
 }
 
 /// Notifies every session that watches a log, and removes closed sessions.
-pub(crate) fn tell(watchers: &mut Vec<Weak<Session>>, tell: impl Fn(&Session)) {
+pub(crate) fn notify(watchers: &mut Vec<Weak<Session>>, action: impl Fn(&Session)) {
     watchers.retain(|watcher| match watcher.upgrade() {
         Some(session) => {
-            tell(&session);
+            action(&session);
             true
         }
         None => false,

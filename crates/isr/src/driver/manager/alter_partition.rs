@@ -30,7 +30,7 @@ pub(super) async fn run(
         let outcomes = match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(outcomes)) => outcomes,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "in-sync-set proposals were not answered");
+                tracing::debug!(%error, "the controller did not respond to ISR proposals");
                 Vec::new()
             }
             Err(_elapsed) => Vec::new(),
@@ -41,16 +41,16 @@ pub(super) async fn run(
             .collect();
         let mut by_shard: Vec<Vec<_>> = shards.iter().map(|_| Vec::new()).collect();
         for (partition, proposal) in proposals {
-            let answer = results.remove(&partition);
-            if let Some(answers) = by_shard.get_mut(shard_of(partition, shards.len())) {
-                answers.push((proposal, answer));
+            let response = results.remove(&partition);
+            if let Some(responses) = by_shard.get_mut(shard_of(partition, shards.len())) {
+                responses.push((proposal, response));
             }
         }
-        for (shard, answers) in shards.iter().zip(by_shard) {
-            let Some(shard) = shard.upgrade().filter(|_| !answers.is_empty()) else {
+        for (shard, responses) in shards.iter().zip(by_shard) {
+            let Some(shard) = shard.upgrade().filter(|_| !responses.is_empty()) else {
                 continue;
             };
-            if shard.send(Command::AlterAnswered(answers)).await.is_err() {
+            if shard.send(Command::AlterResults(responses)).await.is_err() {
                 return;
             }
         }

@@ -15,7 +15,7 @@ use crate::config::ReplicationConfig;
 use crate::driver::api::ReplicationPorts;
 use crate::driver::command::Command;
 use crate::driver::disk::flusher::FlushWork;
-use crate::driver::disk::free_space::Room;
+use crate::driver::disk::free_space::FreeSpace;
 use crate::driver::disk::watchdog::Watchdog;
 use crate::driver::fetch::session::Sessions;
 use crate::driver::fetcher::{BrokerTable, FetchLoop, SignalTable, Signals};
@@ -25,7 +25,7 @@ use crate::driver::shard::{Mailbox, StatusTable};
 /// How often shards check their deadlines.
 const TICK: Duration = Duration::from_millis(10);
 /// How often free disk space is checked. Less than the reserve can be written in this time.
-const LOOK_FOR_ROOM: Duration = Duration::from_secs(1);
+const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that all clones of a manager share.
 pub(crate) struct Inner {
@@ -49,7 +49,7 @@ pub(crate) struct Inner {
     /// The fetch sessions of this broker's followers.
     pub(crate) sessions: Sessions,
     pub(crate) contact_until: Arc<AtomicU64>,
-    pub(crate) room: Arc<Room>,
+    pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) watchdog: Watchdog,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
@@ -110,10 +110,10 @@ impl Inner {
 
     /// Checks free space in a task of its own, because the flusher is slowest exactly when the disk
     /// fills fastest.
-    fn look_for_room(&self) {
-        if let Some(look) = self.room.begin_look() {
+    fn check_free_space(&self) {
+        if let Some(check) = self.free_space.begin_check() {
             let logs = Arc::clone(&self.ports.logs);
-            let work = async move { look.ask(&*logs) };
+            let work = async move { check.run(&*logs) };
             self.ports.disk.spawn("isr-room", Box::pin(work));
         }
     }
@@ -152,7 +152,7 @@ impl Inner {
             brokers: Arc::clone(&self.brokers),
             session_epochs: Arc::clone(&self.session_epochs),
             signals,
-            room: Arc::clone(&self.room),
+            free_space: Arc::clone(&self.free_space),
         };
         let _previous = fetchers.insert(leader, self.runtime.spawn(fetcher.run()));
     }
@@ -162,7 +162,7 @@ impl Inner {
 pub(crate) async fn tick(manager: std::sync::Weak<Inner>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut next_checkpoint, mut next_look) = (None, None);
+    let (mut next_checkpoint, mut next_space_check) = (None, None);
     let mut first = 0;
     loop {
         let _at = interval.tick().await;
@@ -181,9 +181,9 @@ pub(crate) async fn tick(manager: std::sync::Weak<Inner>) {
             let _full = shard.try_send(Command::Tick);
         }
         let now = inner.ports.clock.now();
-        if next_look.is_none_or(|due| now >= due) {
-            next_look = Some(now + LOOK_FOR_ROOM);
-            inner.look_for_room();
+        if next_space_check.is_none_or(|due| now >= due) {
+            next_space_check = Some(now + FREE_SPACE_INTERVAL);
+            inner.check_free_space();
             inner.delete_removed_logs();
         }
         let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
@@ -191,10 +191,10 @@ pub(crate) async fn tick(manager: std::sync::Weak<Inner>) {
             next_checkpoint = Some(now + inner.config.checkpoint_interval);
             // Reserve the queue slot first, so that a full queue does not lose the changed high
             // watermarks.
-            if let Ok(room) = inner.flusher.try_reserve()
+            if let Ok(permit) = inner.flusher.try_reserve()
                 && let Some(work) = inner.checkpoint(None)
             {
-                room.send(work);
+                permit.send(work);
             }
         }
     }

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::inner::Inner;
 use crate::core::ReplicaFetched;
 use crate::driver::api::{Fetch, FetchPartition, Fetched, FetchedPartition};
-use crate::driver::command::{Command, ConsumerFetch, ReplicaAnswer, ReplicaRead, shard_of};
+use crate::driver::command::{Command, ConsumerFetch, ReplicaRead, ReplicaResponse, shard_of};
 use crate::driver::fetch::protocol::{
-    self, Answer, AnswerEntry, FetchEntry, FetchHeader, NO_SESSION,
+    self, FetchEntry, FetchHeader, NO_SESSION, Outcome, ResponseEntry,
 };
-use crate::driver::fetch::session::{Session, SessionError, Stand};
+use crate::driver::fetch::session::{ReportedPosition, Session, SessionError};
 use crate::error::ReplicationError;
 
 /// The maximum time that any fetch is held.
@@ -82,41 +82,41 @@ async fn replica_fetch(
     let mut unread = 0;
     loop {
         let mut table = session.table.lock().await;
-        if session.is_overtaken(sequence) {
+        if session.is_superseded(sequence) {
             // The wake-up was meant for the newer fetch, so pass it on.
             session.wake.notify_one();
-            return Err(refused(SessionError::Overtaken));
+            return Err(refused(SessionError::Superseded));
         }
         if let Some(entries) = entries.take() {
             named = table.take(&session, &header, entries).map_err(refused)?;
         }
-        let over = Instant::now() >= deadline;
+        let is_expired = Instant::now() >= deadline;
         if unread == 0 {
             unread = session.ready_count();
         }
-        let stands = table.take_due(&session, &mut named, limit);
+        let positions = table.take_due(&session, &mut named, limit);
         unread = unread.saturating_sub(limit);
         let max_bytes = bytes_limit(header.max_bytes, inner.config.fetch_max_bytes);
-        let answers = read_replicas(&inner, &session, &header, stands, max_bytes).await?;
-        let (mut answer, quiet) = news(answers, &NewsOf::Session(&session));
-        for partition in quiet {
-            session.push_quiet(partition);
+        let responses = read_replicas(&inner, &session, &header, positions, max_bytes).await?;
+        let (mut response, deferred) = select_entries(responses, &HighWatermarks::Defer(&session));
+        for partition in deferred {
+            session.defer(partition);
         }
         let now = inner.ports.clock.now();
-        if over || !answer.table.is_empty() && table.is_quiet_due(now) {
-            table.told_quiet(now + inner.config.fetch_max_wait);
-            let stands = table.quiet(&session, limit);
-            let answers = read_replicas(&inner, &session, &header, stands, 0).await?;
-            answer.extend(news(answers, &NewsOf::HighWatermark).0);
+        if is_expired || !response.table.is_empty() && table.is_deferred_due(now) {
+            table.deferred_sent(now + inner.config.fetch_max_wait);
+            let positions = table.deferred(&session, limit);
+            let responses = read_replicas(&inner, &session, &header, positions, 0).await?;
+            response.extend(select_entries(responses, &HighWatermarks::Include).0);
         }
         table.has_read();
-        if over || !answer.table.is_empty() {
-            for entry in &answer.table {
-                let refused = matches!(entry.answer, Answer::Refused(_));
-                table.note_answer(entry.partition, refused);
+        if is_expired || !response.table.is_empty() {
+            for entry in &response.table {
+                let refused = matches!(entry.outcome, Outcome::Refused(_));
+                table.mark_sent(entry.partition, refused);
             }
             table.finish(sequence);
-            return protocol::encode_answer(&answer.table, &answer.records);
+            return protocol::encode_response(&response.table, &response.records);
         }
         drop(table);
         if unread > 0 {
@@ -137,28 +137,28 @@ async fn report(
     entries: Vec<FetchEntry>,
 ) -> Result<RpcResponse, RpcError> {
     let session_epoch = header.session_epoch;
-    let stand = |entry| Stand {
+    let reported = |entry| ReportedPosition {
         entry,
         session_epoch,
     };
-    let stands = entries.into_iter().map(stand).collect();
+    let positions = entries.into_iter().map(reported).collect();
     let who = (broker, header.node_epoch);
-    let answers = read_by_shard(inner, who, None, stands, [0, 0]).await?;
-    let (answer, _) = news(answers, &NewsOf::HighWatermark);
-    protocol::encode_answer(&answer.table, &answer.records)
+    let responses = read_by_shard(inner, who, None, positions, [0, 0]).await?;
+    let (response, _) = select_entries(responses, &HighWatermarks::Include);
+    protocol::encode_response(&response.table, &response.records)
 }
 
 async fn read_replicas(
     inner: &Arc<Inner>,
     session: &Arc<Session>,
     header: &FetchHeader,
-    stands: Vec<Stand>,
+    positions: Vec<ReportedPosition>,
     max_bytes: usize,
-) -> Result<Vec<ReplicaAnswer>, RpcError> {
+) -> Result<Vec<ReplicaResponse>, RpcError> {
     let per_partition = bytes_limit(header.partition_max_bytes, inner.config.fetch_max_bytes);
     let who = (session.broker, header.node_epoch);
     let limits = [max_bytes, per_partition.min(max_bytes)];
-    read_by_shard(inner, who, Some(session), stands, limits).await
+    read_by_shard(inner, who, Some(session), positions, limits).await
 }
 
 /// Reads from the shards, within the total and per-partition byte limits.
@@ -166,20 +166,23 @@ async fn read_by_shard(
     inner: &Arc<Inner>,
     (broker, node_epoch): (BrokerId, NodeEpoch),
     session: Option<&Arc<Session>>,
-    stands: Vec<Stand>,
+    positions: Vec<ReportedPosition>,
     [max_bytes, partition_max_bytes]: [usize; 2],
-) -> Result<Vec<ReplicaAnswer>, RpcError> {
+) -> Result<Vec<ReplicaResponse>, RpcError> {
     let mut left = max_bytes;
-    let mut answers = Vec::with_capacity(stands.len());
-    let groups = group(stands.into_iter().enumerate(), inner.shards.len(), |s| {
+    let mut responses = Vec::with_capacity(positions.len());
+    let groups = group(positions.into_iter().enumerate(), inner.shards.len(), |s| {
         s.entry.partition
     });
-    for (shard, stands) in groups {
-        let (reply, answer) = oneshot::channel();
+    for (shard, positions) in groups {
+        let (reply, response) = oneshot::channel();
         let command = Command::ReplicaRead(ReplicaRead {
             broker,
             node_epoch,
-            entries: stands.into_iter().map(|(_, stand)| stand).collect(),
+            entries: positions
+                .into_iter()
+                .map(|(_, reported)| reported)
+                .collect(),
             max_bytes: left,
             partition_max_bytes,
             session: session.cloned(),
@@ -187,22 +190,22 @@ async fn read_by_shard(
         });
         let shard = inner.shards.get(shard).ok_or(RpcError::Shutdown)?;
         shard.send(command).await.map_err(|_| RpcError::Shutdown)?;
-        for answer in answer.await.map_err(|_| RpcError::Shutdown)? {
-            left = left.saturating_sub(answer.record_bytes());
-            answers.push(answer);
+        for response in response.await.map_err(|_| RpcError::Shutdown)? {
+            left = left.saturating_sub(response.record_bytes());
+            responses.push(response);
         }
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// A response being assembled.
 #[derive(Default)]
-struct Told {
-    table: Vec<AnswerEntry>,
+struct PendingResponse {
+    table: Vec<ResponseEntry>,
     records: Vec<Bytes>,
 }
 
-impl Told {
+impl PendingResponse {
     fn extend(&mut self, more: Self) {
         self.table.extend(more.table);
         self.records.extend(more.records);
@@ -210,26 +213,29 @@ impl Told {
 }
 
 /// Whether a changed high watermark alone is included in a response.
-enum NewsOf<'a> {
+enum HighWatermarks<'a> {
     /// It is deferred, because no write waits for the follower to learn it, unless the leader wants
     /// the follower's position.
-    Session(&'a Session),
-    HighWatermark,
+    Defer(&'a Session),
+    Include,
 }
 
 /// Selects the entries to send: those with records, a new log start or an error. Also returns the
 /// deferred partitions, of which only the high watermark changed.
-fn news(answers: Vec<ReplicaAnswer>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>) {
-    let mut told = Told::default();
-    let mut quiet = Vec::new();
-    for answer in answers {
-        let (entry, length) = (answer.entry, answer.record_bytes());
+fn select_entries(
+    responses: Vec<ReplicaResponse>,
+    high_watermarks: &HighWatermarks<'_>,
+) -> (PendingResponse, Vec<PartitionId>) {
+    let mut pending = PendingResponse::default();
+    let mut deferred = Vec::new();
+    for response in responses {
+        let (entry, length) = (response.entry, response.record_bytes());
         let partition = entry.partition;
-        let asked = match of {
-            NewsOf::Session(session) => session.take_asked(partition),
-            NewsOf::HighWatermark => false,
+        let is_forced = match high_watermarks {
+            HighWatermarks::Defer(session) => session.take_forced(partition),
+            HighWatermarks::Include => false,
         };
-        let answer = match answer.result {
+        let outcome = match response.result {
             Ok(ReplicaFetched::Data {
                 high_watermark,
                 log_start,
@@ -240,32 +246,32 @@ fn news(answers: Vec<ReplicaAnswer>, of: &NewsOf<'_>) -> (Told, Vec<PartitionId>
                 let theirs = high_watermark
                     .min(position.fetch_offset)
                     .max(position.log_start);
-                if length == 0 && log_start <= position.log_start && !asked {
+                if length == 0 && log_start <= position.log_start && !is_forced {
                     if theirs == entry.high_watermark {
                         continue;
                     }
-                    if matches!(of, NewsOf::Session(_)) {
-                        quiet.push(partition);
+                    if matches!(high_watermarks, HighWatermarks::Defer(_)) {
+                        deferred.push(partition);
                         continue;
                     }
                 }
                 let length = u32::try_from(length).unwrap_or(u32::MAX);
-                told.records.extend(answer.records);
-                Answer::Data {
+                pending.records.extend(response.records);
+                Outcome::Data {
                     high_watermark,
                     log_start,
                     bytes: length,
                 }
             }
-            Ok(ReplicaFetched::Diverging { epoch, end }) => Answer::Diverging { epoch, end },
+            Ok(ReplicaFetched::Diverging { epoch, end }) => Outcome::Diverging { epoch, end },
             Err(ReplicationError::OffsetOutOfRange {
                 log_start, log_end, ..
-            }) => Answer::OutOfRange { log_start, log_end },
-            Err(error) => Answer::Refused(error.kafka_code()),
+            }) => Outcome::OutOfRange { log_start, log_end },
+            Err(error) => Outcome::Refused(error.kafka_code()),
         };
-        told.table.push(AnswerEntry { partition, answer });
+        pending.table.push(ResponseEntry { partition, outcome });
     }
-    (told, quiet)
+    (pending, deferred)
 }
 
 /// Groups items by shard. Shards are ordered by their first appearance in the request.
@@ -297,18 +303,21 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
     );
     loop {
         let mut left = fetch.max_bytes;
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for (shard, partitions) in &groups {
             let read = read_shard(inner, *shard, partitions, left, &rack_brokers, &wake);
-            for (index, answer) in read.await {
-                if let Ok(fetched) = &answer.result {
+            for (index, response) in read.await {
+                if let Ok(fetched) = &response.result {
                     left = left.saturating_sub(fetched.bytes.len());
                 }
-                let _previous = answers.insert(index, answer);
+                let _previous = responses.insert(index, response);
             }
         }
-        let complete = answers.len() == wanted.len();
-        let waits = complete && answers.values().all(|answer| may_wait(&answer.result));
+        let complete = responses.len() == wanted.len();
+        let waits = complete
+            && responses
+                .values()
+                .all(|response| may_wait(&response.result));
         // A response is limited to `max_bytes`, so waiting for more is pointless.
         let least = fetch.min_bytes.min(fetch.max_bytes.max(1));
         let enough = fetch.max_bytes.saturating_sub(left) >= least;
@@ -318,7 +327,7 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
                 .iter()
                 .enumerate()
                 .map(|(index, wanted)| {
-                    answers.remove(&index).unwrap_or(FetchedPartition {
+                    responses.remove(&index).unwrap_or(FetchedPartition {
                         partition: wanted.partition,
                         result: Err(ReplicationError::Shutdown),
                     })
@@ -327,7 +336,7 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
         }
         // Free the records before waiting: they may be large, and thousands of consumers may be
         // waiting.
-        drop(answers);
+        drop(responses);
         if left < fetch.max_bytes {
             // Without this pause, each new record would cause all available records to be read
             // again.
@@ -356,7 +365,7 @@ async fn read_shard(
     rack_brokers: &Arc<[BrokerId]>,
     wake: &Arc<Notify>,
 ) -> Vec<(usize, FetchedPartition)> {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     let command = Command::Read(ConsumerFetch {
         partitions: partitions.to_vec(),
         max_bytes,
@@ -371,5 +380,5 @@ async fn read_shard(
     if shard.send(command).await.is_err() {
         return Vec::new();
     }
-    answer.await.unwrap_or_default()
+    response.await.unwrap_or_default()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::inner::Inner;
-use crate::driver::command::{Command, PIECE_BYTES, ScrubDone, ScrubJob};
+use crate::driver::command::{Command, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob};
 
 /// Pause when there is nothing to verify.
 const IDLE: Duration = Duration::from_secs(10);
@@ -51,13 +51,13 @@ pub(super) async fn run(manager: Weak<Inner>) {
 /// Verifies one range, and returns the pause that should follow; `None` if there was nothing to
 /// verify.
 async fn verify_one(inner: &Inner, shard: &tokio::sync::mpsc::Sender<Command>) -> Option<Duration> {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     shard.send(Command::NextScrub { reply }).await.ok()?;
     let ScrubJob {
         partition,
         instance,
         ticket,
-    } = answer.await.ok()??;
+    } = response.await.ok()??;
     let (done, outcome) = oneshot::channel();
     let (job, generation) = (ticket.job, ticket.generation);
     let work = async move {
@@ -74,6 +74,6 @@ async fn verify_one(inner: &Inner, shard: &tokio::sync::mpsc::Sender<Command>) -
         outcome,
     };
     shard.send(Command::Scrubbed(scrubbed)).await.ok()?;
-    let millis = PIECE_BYTES as u64 * 1000 / inner.config.scrub_bytes_per_second;
+    let millis = SCRUB_RANGE_BYTES as u64 * 1000 / inner.config.scrub_bytes_per_second;
     Some(Duration::from_millis(millis))
 }

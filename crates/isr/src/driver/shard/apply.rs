@@ -230,7 +230,8 @@ impl Shard {
             return;
         }
         if !entry.reported {
-            let reason = "its log was cut, and the broker has registered without saying so";
+            let reason =
+                "its torn tail was truncated, and the broker registered without reporting the loss";
             let _opened = self.drive(partition, |core, _log, _view, _now, out| {
                 core.go_offline(reason.to_owned(), out);
             });
@@ -239,7 +240,9 @@ impl Shard {
         match self.parts.logs.acknowledge_cut(partition) {
             Ok(()) => entry.cut_bytes = 0,
             // The marker stays, so the next start registers the loss again, which is safe.
-            Err(error) => tracing::warn!(%partition, %error, "a cut could not be acknowledged"),
+            Err(error) => {
+                tracing::warn!(%partition, %error, "cannot acknowledge the truncation of a torn tail")
+            }
         }
     }
 

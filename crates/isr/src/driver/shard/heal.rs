@@ -68,7 +68,7 @@ impl Shard {
                 tracing::warn!(%partition, "a damaged replica was removed; it is fetched again from the leader");
             }
             Err(error) => {
-                tracing::error!(%partition, %error, "a damaged replica cannot be removed");
+                tracing::error!(%partition, %error, "cannot remove a corrupt replica");
                 let failure = OpenFailure {
                     reason: error.to_string(),
                     corrupt: false,

@@ -3,7 +3,7 @@
 use rivven_core_types::{LogConfig, MonoTime, PartitionId, PartitionState};
 
 use super::{Entry, Shard};
-use crate::driver::command::{PIECE_BYTES, ScrubDone, ScrubJob};
+use crate::driver::command::{SCRUB_RANGE_BYTES, ScrubDone, ScrubJob};
 
 /// Maximum partitions that one tick checks for retention.
 const RETENTION_PER_TICK: usize = 128;
@@ -70,16 +70,16 @@ impl Shard {
             Some(ScrubJob {
                 partition,
                 instance: entry.instance,
-                ticket: entry.log.begin_scrub(PIECE_BYTES)?,
+                ticket: entry.log.begin_scrub(SCRUB_RANGE_BYTES)?,
             })
         };
-        let (last, goes_on) = self.scrubbed.unzip();
-        let same = last.filter(|_| goes_on == Some(true));
+        let (last, continues) = self.scrubbed.unzip();
+        let same = last.filter(|_| continues == Some(true));
         let job = same
             .and_then(|same| begin((same, self.partitions.get_mut(&same)?)))
             .or_else(|| self.partitions.iter_mut_after(last).find_map(begin))
             .or_else(|| self.partitions.iter_mut().find_map(begin))?;
-        self.scrubbed = Some((job.partition, job.ticket.bytes >= PIECE_BYTES as u64));
+        self.scrubbed = Some((job.partition, job.ticket.bytes >= SCRUB_RANGE_BYTES as u64));
         Some(job)
     }
 

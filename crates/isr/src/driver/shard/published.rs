@@ -14,14 +14,14 @@ pub(crate) struct Published {
     /// The failed logs, each with whether corruption is the cause.
     failed: BTreeMap<PartitionId, bool>,
     /// Whether a high watermark was changed or removed since the last checkpoint.
-    has_moved: AtomicBool,
+    has_changed: AtomicBool,
 }
 
 impl Published {
     /// Sets a partition's status, or removes it with `None`.
     pub(crate) fn set(&mut self, partition: PartitionId, status: Option<CompactStatus>) {
         let _before = match status.as_ref().and_then(CompactStatus::failure) {
-            Some(is_damaged) => self.failed.insert(partition, is_damaged),
+            Some(is_corrupt) => self.failed.insert(partition, is_corrupt),
             None => self.failed.remove(&partition),
         };
         let high_watermark = status.as_ref().map(CompactStatus::high_watermark);
@@ -29,7 +29,7 @@ impl Published {
             Some(status) => self.statuses.insert(partition, status),
             None => self.statuses.remove(&partition),
         };
-        *self.has_moved.get_mut() |=
+        *self.has_changed.get_mut() |=
             before.as_ref().map(CompactStatus::high_watermark) != high_watermark;
     }
 
@@ -43,7 +43,7 @@ impl Published {
 
     /// The high watermarks above 0; `None` if none has changed since the last call.
     pub(crate) fn take_high_watermarks(&self) -> Option<Vec<(PartitionId, Offset)>> {
-        self.has_moved.swap(false, Ordering::Relaxed).then(|| {
+        self.has_changed.swap(false, Ordering::Relaxed).then(|| {
             let all = self.statuses.iter().map(|(id, s)| (id, s.high_watermark()));
             all.filter(|(_, known)| *known > Offset::ZERO).collect()
         })

@@ -42,12 +42,12 @@ impl Shard {
     }
 
     /// Charges the records fetched for a replica outside the ISR to the follower's quota.
-    pub(super) fn count_fetched(&self, partition: PartitionId, answer: &FetchReply) {
+    pub(super) fn count_fetched(&self, partition: PartitionId, response: &FetchReply) {
         if let FetchReply::Fetched(ReplicaFetched::Data {
             high_watermark,
             bytes,
             ..
-        }) = answer
+        }) = response
             && let Some(entry) = self.partitions.get(&partition)
             && entry.core.lacks_committed(*high_watermark, &*entry.log)
         {

@@ -22,42 +22,42 @@ const MAX_ROUND: usize = 256;
 const SLOW_ROUND: Duration = Duration::from_millis(2);
 
 /// A round to run on the thread, with the channel for its result.
-pub(crate) struct Errand {
+pub(crate) struct BlockingRound {
     shard: Box<Shard>,
     round: Vec<Command>,
-    back: oneshot::Sender<Worked>,
+    back: oneshot::Sender<FinishedRound>,
 }
 
 /// A shard after a round, and whether it continues.
-struct Worked {
+struct FinishedRound {
     shard: Box<Shard>,
     round: Vec<Command>,
-    goes_on: bool,
+    continues: bool,
     took: Duration,
 }
 
-impl Errand {
+impl BlockingRound {
     fn run(self) {
         let Self {
             mut shard,
             mut round,
             back,
         } = self;
-        let (goes_on, took) = shard.timed_work(&mut round);
+        let (continues, took) = shard.timed_work(&mut round);
         // The receiver is gone only if the whole node has stopped.
-        let _gone = back.send(Worked {
+        let _gone = back.send(FinishedRound {
             shard,
             round,
-            goes_on,
+            continues,
             took,
         });
     }
 }
 
 /// The thread's loop.
-pub(crate) async fn run_thread(mut errands: mpsc::Receiver<Errand>) {
-    while let Some(errand) = errands.recv().await {
-        errand.run();
+pub(crate) async fn run_thread(mut blocking_rounds: mpsc::Receiver<BlockingRound>) {
+    while let Some(blocking) = blocking_rounds.recv().await {
+        blocking.run();
     }
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn run_thread(mut errands: mpsc::Receiver<Errand>) {
 pub(crate) async fn run(
     shard: Shard,
     mut queue: mpsc::Receiver<Command>,
-    thread: mpsc::Sender<Errand>,
+    thread: mpsc::Sender<BlockingRound>,
 ) {
     run_rounds(shard, &mut queue, thread).await;
     // Dropping the receiver is not enough: a command that is being sent at this moment would stay in the channel,
@@ -77,28 +77,28 @@ pub(crate) async fn run(
 async fn run_rounds(
     shard: Shard,
     queue: &mut mpsc::Receiver<Command>,
-    thread: mpsc::Sender<Errand>,
+    thread: mpsc::Sender<BlockingRound>,
 ) {
     let mut shard = Box::new(shard);
     let mut round = Vec::with_capacity(MAX_ROUND);
     let mut was_slow = false;
     while queue.recv_many(&mut round, MAX_ROUND).await > 0 {
-        let (goes_on, took) = if was_slow || shard.may_wait(&round) {
-            let (back, worked) = oneshot::channel();
-            let errand = Errand { shard, round, back };
+        let (continues, took) = if was_slow || shard.may_wait(&round) {
+            let (back, finished) = oneshot::channel();
+            let blocking = BlockingRound { shard, round, back };
             // If the thread is unavailable, run the round here.
-            if let Err(SendError(errand)) = thread.send(errand).await {
-                errand.run();
+            if let Err(SendError(blocking)) = thread.send(blocking).await {
+                blocking.run();
             }
-            let Ok(worked) = worked.await else {
+            let Ok(finished) = finished.await else {
                 return;
             };
-            (shard, round) = (worked.shard, worked.round);
-            (worked.goes_on, worked.took)
+            (shard, round) = (finished.shard, finished.round);
+            (finished.continues, finished.took)
         } else {
             shard.timed_work(&mut round)
         };
-        if !goes_on {
+        if !continues {
             return;
         }
         was_slow = took > SLOW_ROUND;
@@ -129,7 +129,7 @@ impl Shard {
             | Command::LocalFetch { .. }
             | Command::AdmitFollower { .. }
             | Command::Positions { .. }
-            | Command::AlterAnswered(_)
+            | Command::AlterResults(_)
             | Command::Flushed(_) => false,
         })
     }
@@ -168,8 +168,8 @@ impl Shard {
     /// Runs [`Shard::work`] and measures its duration.
     fn timed_work(&mut self, round: &mut Vec<Command>) -> (bool, Duration) {
         let began = self.now();
-        let goes_on = self.work(round);
-        (goes_on, self.now().since(began))
+        let continues = self.work(round);
+        (continues, self.now().since(began))
     }
 
     /// Executes one round of commands. Returns `false` once the shard has shut down.

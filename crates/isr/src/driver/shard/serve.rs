@@ -14,10 +14,10 @@ use crate::core::{
 };
 use crate::driver::api::{Fetched, FetchedPartition, Produced};
 use crate::driver::command::{
-    Answer, ConsumerFetch, Positions, ReplicaAnswer, ReplicaRead, Wanted, earlier,
+    ConsumerFetch, Positions, ReplicaRead, ReplicaResponse, Responder, Wanted, earlier,
 };
 use crate::driver::fetch::protocol::FetchEntry;
-use crate::driver::fetch::session::{self, tell};
+use crate::driver::fetch::session::{self, notify};
 use crate::error::ReplicationError;
 
 impl Shard {
@@ -25,7 +25,7 @@ impl Shard {
         let Some(fetch) = self.unless_cold(fetch) else {
             return;
         };
-        let mut answers = Vec::with_capacity(fetch.partitions.len());
+        let mut responses = Vec::with_capacity(fetch.partitions.len());
         let mut left = fetch.max_bytes;
         let contact = self.contact();
         for (index, wanted) in fetch.partitions {
@@ -58,9 +58,9 @@ impl Shard {
                 park(waiters, &fetch.wake, max_waiting);
             }
             let partition = wanted.partition;
-            answers.push((index, FetchedPartition { partition, result }));
+            responses.push((index, FetchedPartition { partition, result }));
         }
-        let _gone = fetch.reply.send(answers);
+        let _gone = fetch.reply.send(responses);
     }
 
     /// Counts the bytes that a follower serves. When a consumer is redirected to a follower, that
@@ -73,7 +73,7 @@ impl Shard {
         };
         if let Some(broker) = fetched.preferred_read_replica {
             self.readers.send_to(partition, broker, now);
-            tell(&mut entry.watchers, |session| {
+            notify(&mut entry.watchers, |session| {
                 if session.broker == broker {
                     session.push(partition);
                 }
@@ -89,7 +89,7 @@ impl Shard {
         partition: PartitionId,
         spec: OffsetSpec,
         epoch: Option<LeaderEpoch>,
-        reply: Answer<Option<TimestampedOffset>>,
+        reply: Responder<Option<TimestampedOffset>>,
     ) {
         let contact = self.contact();
         let found = self.drive(partition, |core, log, _view, _now, out| {
@@ -103,7 +103,7 @@ impl Shard {
         partition: PartitionId,
         asked: LeaderEpoch,
         epoch: Option<LeaderEpoch>,
-        reply: Answer<Option<EpochEnd>>,
+        reply: Responder<Option<EpochEnd>>,
     ) {
         let found = self.drive(partition, |core, log, _view, _now, _out| {
             core.epoch_end(asked, epoch, log)
@@ -116,7 +116,7 @@ impl Shard {
         partition: PartitionId,
         before: Option<Offset>,
         deadline: MonoTime,
-        reply: Answer<Produced>,
+        reply: Responder<Produced>,
     ) {
         let id = self.next_ack;
         self.next_ack += 1;
@@ -137,16 +137,16 @@ impl Shard {
     }
 
     pub(super) fn replica_read(&mut self, read: ReplicaRead) {
-        let mut answers = Vec::with_capacity(read.entries.len());
+        let mut responses = Vec::with_capacity(read.entries.len());
         let mut left = read.max_bytes;
         let now = self.now();
         let is_paused = read.session.as_ref().is_some_and(|s| s.is_paused());
-        for stand in read.entries {
-            let entry = stand.entry;
+        for reported in read.entries {
+            let entry = reported.entry;
             let mut fetch = ReplicaFetch {
                 broker: read.broker,
                 node_epoch: read.node_epoch,
-                session_epoch: stand.session_epoch,
+                session_epoch: reported.session_epoch,
                 position: entry.position,
                 max_bytes: read.partition_max_bytes.min(left),
             };
@@ -167,11 +167,11 @@ impl Shard {
                 // Read no records from the log, but still record the follower's progress.
                 fetch.max_bytes = 0;
             }
-            let answer = self.answer_replica(entry, &fetch, kept);
+            let response = self.answer_replica(entry, &fetch, kept);
             let mut more = false;
             let mut reached = entry.high_watermark;
-            if let Ok(ReplicaFetched::Data { high_watermark, .. }) = &answer.result {
-                let bytes = answer.record_bytes();
+            if let Ok(ReplicaFetched::Data { high_watermark, .. }) = &response.result {
+                let bytes = response.record_bytes();
                 reached = entry.position.fetch_offset.min(*high_watermark);
                 left = left.saturating_sub(bytes);
                 more = bytes == 0 && !is_cold;
@@ -186,7 +186,7 @@ impl Shard {
                 if reached > entry.high_watermark
                     && self.readers.are_at(entry.partition, read.broker, now)
                 {
-                    session.answer_next(entry.partition);
+                    session.include_next(entry.partition);
                 }
                 if more && entry.position.fetch_offset < partition.log.log_end() {
                     if throttled {
@@ -195,19 +195,19 @@ impl Shard {
                         }
                     } else {
                         // The response is full, so the records go into the next one.
-                        session.queue_rest(entry.partition);
+                        session.queue_remainder(entry.partition);
                     }
                 }
             }
-            if is_paused && answer.result.is_ok() {
+            if is_paused && response.result.is_ok() {
                 let _gone = self.drive(entry.partition, |core, log, view, now, out| {
                     core.follower_is_paused(now, read.broker, view, log, out);
                 });
             }
             self.release(entry.partition, read.broker, now);
-            answers.push(answer);
+            responses.push(response);
         }
-        let _gone = read.reply.send(answers);
+        let _gone = read.reply.send(responses);
     }
 
     /// Passes a fetch to the core. If the logs match and the core reads nothing, the response
@@ -217,7 +217,7 @@ impl Shard {
         entry: FetchEntry,
         fetch: &ReplicaFetch,
         kept: Vec<Bytes>,
-    ) -> ReplicaAnswer {
+    ) -> ReplicaResponse {
         let result = self.drive(entry.partition, |core, log, view, now, out| {
             core.replica_fetch(now, fetch, view, log, out)
         });
@@ -227,7 +227,7 @@ impl Shard {
             Ok(ReplicaFetched::Data { bytes, .. }) => vec![std::mem::take(bytes)],
             Ok(ReplicaFetched::Diverging { .. }) | Err(_) => Vec::new(),
         };
-        ReplicaAnswer {
+        ReplicaResponse {
             entry,
             result,
             records,
@@ -239,7 +239,7 @@ impl Shard {
         partition: PartitionId,
         broker: BrokerId,
         offset: Offset,
-        reply: Answer<Fetched>,
+        reply: Responder<Fetched>,
     ) {
         let max_bytes = self.parts.config.fetch_partition_max_bytes;
         let entry = self.partitions.get_mut(&partition);
@@ -250,10 +250,10 @@ impl Shard {
         });
         if is_standalone_replica {
             // An in-process follower never registers, so its node epoch is constant.
-            let lives = &mut Arc::make_mut(&mut self.view).node_epochs;
-            lives.entry(broker).or_insert(NodeEpoch::new(0));
+            let node_epochs = &mut Arc::make_mut(&mut self.view).node_epochs;
+            node_epochs.entry(broker).or_insert(NodeEpoch::new(0));
         }
-        let answer = self.drive(partition, |core, log, view, now, out| {
+        let response = self.drive(partition, |core, log, view, now, out| {
             // The caller guarantees that the replica's log matches, so use the leader's own epochs.
             let position = FetchPosition {
                 fetch_offset: offset,
@@ -289,7 +289,7 @@ impl Shard {
         });
         let now = self.now();
         self.release(partition, broker, now);
-        let _gone = reply.send(answer.and_then(|answer| answer));
+        let _gone = reply.send(response.and_then(|response| response));
     }
 
     /// The fetch positions of the replicas that follow `leader`, except those in backoff.
@@ -323,12 +323,12 @@ impl Shard {
                     }
                 }
             }
-            Wanted::Moved => {}
+            Wanted::Changed => {}
         }
-        let report = matches!(wanted, Wanted::Moved);
+        let report = matches!(wanted, Wanted::Changed);
         let throttle = &self.parts.throttles.follower;
         // A progress report requests no records, so it is never throttled.
-        let held_until = if report {
+        let throttled_until = if report {
             None
         } else {
             throttle.not_before(now)
@@ -336,7 +336,7 @@ impl Shard {
         let later = if report {
             &mut moved.for_report
         } else {
-            if held_until.is_none() {
+            if throttled_until.is_none() {
                 for partition in std::mem::take(&mut moved.held) {
                     moved.for_session.insert(partition, ());
                 }
@@ -350,7 +350,7 @@ impl Shard {
             if entry.core.follows() != Some(leader) {
                 continue;
             }
-            if held_until.is_some() && entry.core.catches_up(&*entry.log) {
+            if throttled_until.is_some() && entry.core.catches_up(&*entry.log) {
                 if moved.held.insert(partition) {
                     throttle.count_wait();
                 }
@@ -374,7 +374,7 @@ impl Shard {
                 continue;
             }
             if positions.entries.len() >= limit {
-                positions.is_cut_short = true;
+                positions.has_more = true;
                 later.insert(partition, ());
                 continue;
             }
@@ -388,7 +388,7 @@ impl Shard {
                 high_watermark: entry.core.high_watermark(),
             });
         }
-        positions.held_until = held_until.filter(|_| !moved.held.is_empty());
+        positions.throttled_until = throttled_until.filter(|_| !moved.held.is_empty());
         let _none = self.moved.insert(leader, moved);
         positions
     }
@@ -399,7 +399,7 @@ impl Shard {
         leader: BrokerId,
         replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
     ) {
-        for (partition, asked, answer) in replies {
+        for (partition, asked, response) in replies {
             let is_session = asked.is_none();
             let told = self
                 .partitions
@@ -418,11 +418,11 @@ impl Shard {
             let Some(asked) = told else {
                 continue;
             };
-            self.count_fetched(partition, &answer);
-            let may_ask = is_session && is_without_records(&answer);
-            let before = self.before_truncation(partition, &answer);
+            self.count_fetched(partition, &response);
+            let may_ask = is_session && is_without_records(&response);
+            let before = self.before_truncation(partition, &response);
             let _unknown = self.drive(partition, |core, log, _view, now, out| {
-                core.fetched(now, &asked, answer, log, out);
+                core.fetched(now, &asked, response, log, out);
             });
             if let Some(before) = before {
                 self.report_truncation(partition, &before);
@@ -435,8 +435,8 @@ impl Shard {
 }
 
 /// Whether a response has no records, so that it may only be a request for the follower's position.
-fn is_without_records(answer: &FetchReply) -> bool {
-    matches!(answer, FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty())
+fn is_without_records(response: &FetchReply) -> bool {
+    matches!(response, FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty())
 }
 
 /// Registers a long poll. Beyond the limit the poll is not woken, and responds when its wait

@@ -22,23 +22,23 @@ const MAX_AGE: Duration = Duration::from_millis(50);
 pub(super) struct Tails {
     /// Each partition's batches in offset order, with gaps where the cache was full. No queue is
     /// empty.
-    tails: BTreeMap<PartitionId, VecDeque<Kept>>,
+    tails: BTreeMap<PartitionId, VecDeque<CachedBatch>>,
     bytes: usize,
     next_expiry: MonoTime,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct CachedBatch {
     base: Offset,
     end: Offset,
     since: MonoTime,
     /// The header with offset and epoch filled in, and the rest of the batch.
-    pieces: [Bytes; 2],
+    chunks: [Bytes; 2],
 }
 
-impl Kept {
+impl CachedBatch {
     const fn len(&self) -> usize {
-        self.pieces[0].len() + self.pieces[1].len()
+        self.chunks[0].len() + self.chunks[1].len()
     }
 }
 
@@ -59,12 +59,15 @@ impl Tails {
                 return;
             };
             let (head, rest) = batch.stamped(base, epoch);
-            self.tails.entry(partition).or_default().push_back(Kept {
-                base,
-                end,
-                since: now,
-                pieces: [Bytes::from_owner(head), rest],
-            });
+            self.tails
+                .entry(partition)
+                .or_default()
+                .push_back(CachedBatch {
+                    base,
+                    end,
+                    since: now,
+                    chunks: [Bytes::from_owner(head), rest],
+                });
             (self.bytes, base) = (bytes, end);
         }
     }
@@ -77,26 +80,26 @@ impl Tails {
         mut from: Offset,
         max_bytes: usize,
     ) -> Vec<Bytes> {
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         let Some(tail) = self.tails.get(&partition).filter(|_| max_bytes > 0) else {
-            return pieces;
+            return chunks;
         };
         let mut bytes = 0;
-        for kept in tail.range(tail.partition_point(|kept| kept.base < from)..) {
-            bytes += kept.len();
-            if kept.base != from || bytes > max_bytes && !pieces.is_empty() {
+        for cached in tail.range(tail.partition_point(|cached| cached.base < from)..) {
+            bytes += cached.len();
+            if cached.base != from || bytes > max_bytes && !chunks.is_empty() {
                 break;
             }
-            pieces.extend_from_slice(&kept.pieces);
-            from = kept.end;
+            chunks.extend_from_slice(&cached.chunks);
+            from = cached.end;
         }
-        pieces
+        chunks
     }
 
     /// Evicts the batches below `end`.
     pub(super) fn drop_below(&mut self, partition: PartitionId, end: Offset) {
         if let Some(tail) = self.tails.get_mut(&partition) {
-            self.bytes -= drop_first(tail, |kept| kept.end <= end);
+            self.bytes -= drop_first(tail, |cached| cached.end <= end);
             if tail.is_empty() {
                 self.tails.remove(&partition);
             }
@@ -110,16 +113,19 @@ impl Tails {
         }
         self.next_expiry = now + MAX_AGE;
         self.tails.retain(|_, tail| {
-            self.bytes -= drop_first(tail, |kept| kept.since + MAX_AGE <= now);
+            self.bytes -= drop_first(tail, |cached| cached.since + MAX_AGE <= now);
             !tail.is_empty()
         });
     }
 }
 
 /// Removes the leading batches that match, and returns their size in bytes.
-fn drop_first(tail: &mut VecDeque<Kept>, goes: impl Fn(&Kept) -> bool) -> usize {
-    let gone = tail.drain(..tail.partition_point(goes));
-    gone.map(|kept| kept.len()).sum()
+fn drop_first(
+    tail: &mut VecDeque<CachedBatch>,
+    is_evicted: impl Fn(&CachedBatch) -> bool,
+) -> usize {
+    let evicted = tail.drain(..tail.partition_point(is_evicted));
+    evicted.map(|cached| cached.len()).sum()
 }
 
 #[cfg(test)]

@@ -207,8 +207,8 @@ fn a_report_that_is_too_long_is_continued() {
     }
     let mut reported = Vec::new();
     for more in [true, false, false] {
-        let part = shard.positions(FIRST, &Wanted::Moved, 2);
-        assert_eq!(part.is_cut_short, more);
+        let part = shard.positions(FIRST, &Wanted::Changed, 2);
+        assert_eq!(part.has_more, more);
         reported.extend(part.entries.iter().map(|e| e.partition));
     }
     assert_eq!(reported, [partition(0), partition(1), partition(2)]);
@@ -221,8 +221,8 @@ fn a_partition_that_backs_off_is_reported_later() {
     lead(&mut shard, p, FIRST, 0);
     let _poll = named(&mut shard, FIRST, &Wanted::All);
     shard.fetched(FIRST, vec![(p, None, FetchReply::Refused)]);
-    let now = shard.positions(FIRST, &Wanted::Moved, ALL);
+    let now = shard.positions(FIRST, &Wanted::Changed, ALL);
     assert!(now.entries.is_empty() && now.retry_at.is_some());
-    assert!(!now.is_cut_short, "nothing would come of asking again");
+    assert!(!now.has_more, "nothing would come of asking again");
     assert!(shard.moved[&FIRST].for_report.contains_key(&p));
 }

@@ -8,7 +8,7 @@ use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId, RecordBatch}
 use super::Shard;
 use crate::core::{AckId, Acks, ProduceIn};
 use crate::driver::api::Produced;
-use crate::driver::command::Answer;
+use crate::driver::command::Responder;
 use crate::error::ReplicationError;
 
 /// A write that has arrived and is not appended yet.
@@ -34,7 +34,7 @@ impl Shard {
         batch: RecordBatch,
         acks: Acks,
         deadline: MonoTime,
-        reply: Answer<Produced>,
+        reply: Responder<Produced>,
     ) {
         let queued_bytes = &self.parts.mailbox.queued_bytes;
         let _before = queued_bytes.fetch_sub(batch.bytes().len(), Ordering::Relaxed);

@@ -7,7 +7,7 @@ use crate::core::{Acks, PartitionStatus, ReplicaRole};
 use crate::error::ReplicationError;
 
 /// Three replicas with records, of which the third has damage that the newest one leads it to.
-async fn with_a_damaged_third() -> Cluster {
+async fn with_a_corrupt_third() -> Cluster {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     for _ in 0..3 {
         let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
@@ -20,7 +20,7 @@ async fn with_a_damaged_third() -> Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn a_damaged_replica_is_fetched_again_once_nobody_counts_on_it() {
-    let cluster = with_a_damaged_third().await;
+    let cluster = with_a_corrupt_third().await;
     cluster
         .until("offline", 3, |s| {
             s.role == ReplicaRole::Offline && s.corrupt
@@ -33,7 +33,7 @@ async fn a_damaged_replica_is_fetched_again_once_nobody_counts_on_it() {
     cluster
         .until("shrunk", 1, |s| !s.isr.contains(&broker(3)))
         .await;
-    cluster.register_anew(3).await;
+    cluster.register_again(3).await;
     cluster
         .until("back in sync", 1, |s| s.isr.contains(&broker(3)))
         .await;
@@ -72,7 +72,7 @@ async fn a_damaged_replica_is_not_emptied_while_it_may_still_join_the_in_sync_se
     assert_eq!(cluster.node(3).failed_logs(), [(cluster.partition, true)]);
     assert!(!cluster.contents(3).is_empty(), "an empty log is electable");
     cluster.net.0.lock().unwrap().cut.clear();
-    cluster.register_anew(3).await;
+    cluster.register_again(3).await;
     cluster.until("in sync again", 1, third).await;
     assert_eq!(cluster.contents(3), cluster.contents(1));
 }
@@ -81,7 +81,7 @@ async fn a_damaged_replica_is_not_emptied_while_it_may_still_join_the_in_sync_se
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_is_found_damaged_as_it_is_opened_is_made_anew_at_once_if_nobody_counts_on_it()
  {
-    let mut cluster = with_a_damaged_third().await;
+    let mut cluster = with_a_corrupt_third().await;
     cluster
         .until("shrunk", 1, |s| !s.isr.contains(&broker(3)))
         .await;

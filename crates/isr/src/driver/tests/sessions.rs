@@ -103,7 +103,7 @@ async fn partitions_that_are_added_one_by_one_are_not_named_in_every_fetch() {
 async fn lost_answers_lose_nothing_and_only_time() {
     let (cluster, ids) = with_many().await;
     for lost in 1..6 {
-        cluster.net.0.lock().unwrap().lose_answers = lost;
+        cluster.net.0.lock().unwrap().lose_responses = lost;
         for id in ids.iter().step_by(50) {
             write(&cluster, *id).await;
         }
@@ -190,7 +190,7 @@ async fn poll(
         node_epoch: epoch_of(broker(2)),
         session_id: 1,
         sequence,
-        answered: sequence.saturating_sub(1),
+        last_received: sequence.saturating_sub(1),
         session_epoch: sequence + 1,
         max_wait_ms: u32::try_from(max_wait.as_millis()).unwrap(),
         max_bytes: 1 << 20,
@@ -226,7 +226,7 @@ async fn poll(
         Reply::Now(answer) => answer,
         Reply::Later(answer) => answer.await,
     };
-    let answers = protocol::decode_answer(&answer.unwrap()).unwrap();
+    let answers = protocol::decode_response(&answer.unwrap()).unwrap();
     answers.iter().map(|(a, _)| a.partition).collect()
 }
 

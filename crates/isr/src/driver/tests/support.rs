@@ -49,9 +49,9 @@ pub(super) struct World {
     /// Nobody reaches the controller.
     pub(super) no_controller: bool,
     /// So many more answers are lost on their way, though the leader has given them.
-    pub(super) lose_answers: u32,
+    pub(super) lose_responses: u32,
     /// How often each broker has registered anew.
-    pub(super) lives: BTreeMap<BrokerId, i64>,
+    pub(super) node_epochs: BTreeMap<BrokerId, i64>,
     /// Bytes per second, and latency, of the responses to a follower. Without an entry they take no time.
     pub(super) links: BTreeMap<BrokerId, (u32, Duration)>,
 }
@@ -123,8 +123,8 @@ impl PeerRpc for Side {
             }
             // A cut drops answers on their way as well.
             let mut world = side.net.0.lock().unwrap();
-            if world.lose_answers > 0 {
-                world.lose_answers -= 1;
+            if world.lose_responses > 0 {
+                world.lose_responses -= 1;
                 return Err(RpcError::ConnectionLost { peer });
             }
             let cut = world
@@ -166,8 +166,8 @@ impl PartitionController for Side {
 
 impl World {
     pub(super) fn epoch_of(&self, id: BrokerId) -> NodeEpoch {
-        let lives = self.lives.get(&id).copied().unwrap_or_default();
-        NodeEpoch::new(epoch_of(id).get() + 1_000 * lives)
+        let node_epochs = self.node_epochs.get(&id).copied().unwrap_or_default();
+        NodeEpoch::new(epoch_of(id).get() + 1_000 * node_epochs)
     }
 
     pub(super) fn alter(
@@ -294,10 +294,10 @@ impl Cluster {
     }
 
     /// The controller registers a broker once more, and all hear of it.
-    pub(super) async fn register_anew(&self, id: i32) {
+    pub(super) async fn register_again(&self, id: i32) {
         {
             let mut world = self.net.0.lock().unwrap();
-            *world.lives.entry(broker(id)).or_default() += 1;
+            *world.node_epochs.entry(broker(id)).or_default() += 1;
             let record = world.records.get_mut(&self.partition).unwrap();
             if record.isr.contains(&broker(id)) {
                 record.isr.retain(|b| *b != broker(id));

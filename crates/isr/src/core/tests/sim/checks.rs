@@ -38,7 +38,7 @@ impl Sim {
             let committed =
                 &self.committed[self.positions[usize::try_from(start.get()).unwrap()]..];
             let holder = self.controller.counts_on(broker);
-            if holder && !self.lossy.contains(&broker) {
+            if holder && !self.lost_records.contains(&broker) {
                 let kept = match self.durability {
                     Durability::Fsync => log.durable_end(),
                     Durability::Replicated => log.log_end(),

@@ -10,12 +10,12 @@ use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
 
 const BROKER: BrokerId = BrokerId::new(2);
 
-fn header(node_epoch: i64, session_id: u64, sequence: u64, answered: u64) -> FetchHeader {
+fn header(node_epoch: i64, session_id: u64, sequence: u64, last_received: u64) -> FetchHeader {
     FetchHeader {
         node_epoch: NodeEpoch::new(node_epoch),
         session_id,
         sequence,
-        answered,
+        last_received,
         session_epoch: 100 + sequence,
         max_wait_ms: 500,
         max_bytes: 1 << 20,
@@ -50,18 +50,18 @@ fn session(sessions: &Sessions) -> Arc<Session> {
 fn fetch(
     session: &Session,
     table: &mut Table,
-    (sequence, answered): (u64, u64),
+    (sequence, last_received): (u64, u64),
     names: Vec<FetchEntry>,
-    answers: &[u32],
+    responses: &[u32],
 ) -> Vec<u32> {
     session.arrive(sequence, MonoTime::default()).unwrap();
-    let header = header(7, 1, sequence, answered);
+    let header = header(7, 1, sequence, last_received);
     let mut named = table.take(session, &header, names).unwrap();
     let read = table.take_due(session, &mut named, 100);
     let read = read.iter().map(|s| s.entry.partition.index.get()).collect();
     table.has_read();
-    for index in answers {
-        table.note_answer(partition(*index), false);
+    for index in responses {
+        table.mark_sent(partition(*index), false);
     }
     table.finish(sequence);
     read
@@ -134,9 +134,9 @@ fn what_was_refused_is_forgotten_once_the_follower_has_heard_it() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let _first = fetch(&session, &mut table, (0, 0), vec![entry(0, 0)], &[]);
-    table.note_answer(partition(0), true);
+    table.mark_sent(partition(0), true);
     assert_eq!(table.slots.len(), 1);
-    let _heard = fetch(&session, &mut table, (1, 0), vec![], &[]);
+    let _received = fetch(&session, &mut table, (1, 0), vec![], &[]);
     assert!(table.slots.is_empty());
 }
 
@@ -145,10 +145,10 @@ fn a_moved_high_watermark_alone_waits_for_an_occasion() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let _first = fetch(&session, &mut table, (0, 0), vec![entry(0, 0)], &[]);
-    session.push_quiet(partition(0));
+    session.defer(partition(0));
     assert_eq!(fetch(&session, &mut table, (1, 0), vec![], &[]), [0u32; 0]);
-    assert_eq!(table.quiet(&session, 100).len(), 1);
-    assert!(table.quiet(&session, 100).is_empty());
+    assert_eq!(table.deferred(&session, 100).len(), 1);
+    assert!(table.deferred(&session, 100).is_empty());
 }
 
 #[test]
@@ -158,13 +158,13 @@ fn what_a_follower_cannot_take_is_not_looked_at_until_it_can() {
     let all = (0..3).map(|i| entry(i, 0)).collect();
     let _first = fetch(&session, &mut table, (0, 0), all, &[]);
     session.set_paused(true);
-    session.queue_rest(partition(0));
+    session.queue_remainder(partition(0));
     session.push(partition(1));
-    session.ask(partition(2));
+    session.request_position(partition(2));
     assert_eq!(fetch(&session, &mut table, (1, 0), vec![], &[]), [2]);
-    let quiet = table.quiet(&session, 100);
-    assert_eq!(quiet.len(), 1, "it hears that something has changed");
-    session.queue_rest(partition(1));
+    let deferred = table.deferred(&session, 100);
+    assert_eq!(deferred.len(), 1, "it hears that something has changed");
+    session.queue_remainder(partition(1));
     assert_eq!(fetch(&session, &mut table, (2, 0), vec![], &[]), [0u32; 0]);
     session.set_paused(false);
     assert_eq!(fetch(&session, &mut table, (3, 0), vec![], &[]), [0, 1]);
@@ -174,13 +174,13 @@ fn what_a_follower_cannot_take_is_not_looked_at_until_it_can() {
 fn a_newer_fetch_overtakes_and_an_older_one_is_refused() {
     let session = session(&Sessions::default());
     session.arrive(3, MonoTime::default()).unwrap();
-    assert!(!session.is_overtaken(3));
+    assert!(!session.is_superseded(3));
     session.arrive(5, MonoTime::default()).unwrap();
-    assert!(session.is_overtaken(3));
+    assert!(session.is_superseded(3));
     for old in [3, 5] {
         assert_eq!(
             session.arrive(old, MonoTime::default()),
-            Err(SessionError::Overtaken)
+            Err(SessionError::Superseded)
         );
     }
 }
@@ -201,7 +201,7 @@ fn a_session_is_opened_by_its_first_fetch_and_replaced_by_a_later_one_only() {
     let next = sessions.of(BROKER, &header(8, 1, 0, 0)).unwrap();
     assert!(!Arc::ptr_eq(&first, &next));
     assert!(
-        first.is_overtaken(1_000_000),
+        first.is_superseded(1_000_000),
         "whoever waits in it gives way"
     );
     let gone = sessions.of(BROKER, &header(7, 4, 10, 0));

@@ -3,7 +3,7 @@
 use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId};
 use tokio::sync::oneshot;
 
-use super::throttle::{fetch, now, session, stand, write};
+use super::throttle::{fetch, now, reported, session, write};
 use super::*;
 use crate::core::Acks;
 use crate::driver::fetch::session::Sessions;
@@ -20,7 +20,7 @@ fn is_kept(shard: &Shard, p: PartitionId) -> bool {
 
 fn assert_sends_its_log(shard: &mut Shard, p: PartitionId) {
     let session = session(&Sessions::default(), FIRST, 1);
-    let sent = fetch(shard, FIRST, stand(p, 0, 0, 1), Some(&session));
+    let sent = fetch(shard, FIRST, reported(p, 0, 0, 1), Some(&session));
     let log = &shard.partitions.get(&p).unwrap().log;
     let stored = log.read(Offset::ZERO, log.log_end(), 1 << 20).unwrap();
     assert_eq!(sent.records.concat(), stored.bytes);
@@ -34,7 +34,7 @@ fn a_write_is_kept_for_the_followers_until_it_is_committed() {
     assert_sends_its_log(&mut shard, p);
     for follower in [FIRST, SECOND] {
         assert!(is_kept(&shard, p));
-        fetch(&mut shard, follower, stand(p, 2, 2, 2), None);
+        fetch(&mut shard, follower, reported(p, 2, 2, 2), None);
     }
     assert!(!is_kept(&shard, p));
     assert_sends_its_log(&mut shard, p);
@@ -68,11 +68,11 @@ fn a_follower_whose_log_differs_is_sent_nothing_of_what_is_kept_at_its_offset() 
     write(&mut shard, p);
     write(&mut shard, p);
     let session = session(&Sessions::default(), FIRST, 1);
-    let mut stands = stand(p, 1, 1, 1);
-    let fenced = fetch(&mut shard, FIRST, stands, Some(&session));
+    let mut positions = reported(p, 1, 1, 1);
+    let fenced = fetch(&mut shard, FIRST, positions, Some(&session));
     assert!(fenced.result.is_err() && fenced.records.is_empty());
-    stands.entry.position.leader_epoch = LeaderEpoch::new(2);
-    let told = fetch(&mut shard, FIRST, stands, Some(&session));
+    positions.entry.position.leader_epoch = LeaderEpoch::new(2);
+    let told = fetch(&mut shard, FIRST, positions, Some(&session));
     assert!(matches!(told.result, Ok(ReplicaFetched::Diverging { .. })));
     assert!(told.records.is_empty());
 }

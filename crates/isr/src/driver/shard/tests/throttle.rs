@@ -6,9 +6,9 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::core::Acks;
-use crate::driver::command::{FlushDone, ReplicaAnswer, ReplicaRead};
+use crate::driver::command::{FlushDone, ReplicaRead, ReplicaResponse};
 use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
-use crate::driver::fetch::session::{Session, Sessions, Stand};
+use crate::driver::fetch::session::{ReportedPosition, Session, Sessions};
 use crate::driver::fetch::throttle::Throttle;
 use crate::driver::shard::put_off::PutOff;
 
@@ -42,7 +42,7 @@ pub(super) fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Ses
         node_epoch: epoch_of(broker),
         session_id: id,
         sequence: 0,
-        answered: 0,
+        last_received: 0,
         session_epoch: id,
         max_wait_ms: 0,
         max_bytes: 0,
@@ -52,14 +52,14 @@ pub(super) fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Ses
 }
 
 /// Where a follower that has synced up to `durable_end` stands.
-pub(super) fn stand(
+pub(super) fn reported(
     partition: PartitionId,
     end: i64,
     durable_end: i64,
     session_epoch: u64,
-) -> Stand {
+) -> ReportedPosition {
     let offset = |offset| Offset::new(offset).unwrap();
-    Stand {
+    ReportedPosition {
         entry: FetchEntry {
             partition,
             position: FetchPosition {
@@ -79,15 +79,15 @@ pub(super) fn stand(
 pub(super) fn fetch(
     shard: &mut Shard,
     broker: BrokerId,
-    stand: Stand,
+    reported: ReportedPosition,
     session: Option<&Arc<Session>>,
-) -> ReplicaAnswer {
+) -> ReplicaResponse {
     let (reply, mut answer) = oneshot::channel();
     let most = if session.is_some() { 1 << 20 } else { 0 };
     shard.replica_read(ReplicaRead {
         broker,
         node_epoch: epoch_of(broker),
-        entries: vec![stand],
+        entries: vec![reported],
         max_bytes: most,
         partition_max_bytes: most,
         session: session.cloned(),
@@ -96,7 +96,7 @@ pub(super) fn fetch(
     answer.try_recv().unwrap().pop().unwrap()
 }
 
-fn bytes_of(answer: &ReplicaAnswer) -> usize {
+fn bytes_of(answer: &ReplicaResponse) -> usize {
     match &answer.result {
         Ok(ReplicaFetched::Data { .. }) => answer.record_bytes(),
         other => panic!("{other:?}"),
@@ -135,9 +135,9 @@ fn a_fetch_that_makes_the_high_watermark_wait_for_the_replica_is_not_put_off() {
     write(&mut shard, p);
     // The controller cannot be reached: the proposal to add it stays open, and it counts.
     let joiner = session(&sessions, SECOND, 1);
-    let _judged_before = fetch(&mut shard, SECOND, stand(p, 0, 0, 1), Some(&joiner));
+    let _judged_before = fetch(&mut shard, SECOND, reported(p, 0, 0, 1), Some(&joiner));
     assert_eq!(joiner.ready_count(), 1, "the write waits for it");
-    let again = fetch(&mut shard, SECOND, stand(p, 0, 0, 1), Some(&joiner));
+    let again = fetch(&mut shard, SECOND, reported(p, 0, 0, 1), Some(&joiner));
     assert!(bytes_of(&again) > 0);
 }
 
@@ -145,15 +145,15 @@ fn a_fetch_that_makes_the_high_watermark_wait_for_the_replica_is_not_put_off() {
 fn a_report_that_makes_the_high_watermark_wait_for_a_replica_ends_its_wait() {
     let (mut shard, p, sessions) = leads_overdrawn();
     write(&mut shard, p);
-    let _in_sync = fetch(&mut shard, FIRST, stand(p, 1, 1, 1), None);
+    let _in_sync = fetch(&mut shard, FIRST, reported(p, 1, 1, 1), None);
     write(&mut shard, p);
     // It has the first record, and has not synced it: the high watermark is past it.
     let joiner = session(&sessions, SECOND, 1);
-    let held = fetch(&mut shard, SECOND, stand(p, 1, 0, 1), Some(&joiner));
+    let held = fetch(&mut shard, SECOND, reported(p, 1, 0, 1), Some(&joiner));
     assert_eq!((bytes_of(&held), joiner.ready_count()), (0, 0));
-    let _synced = fetch(&mut shard, SECOND, stand(p, 1, 1, 2), None);
+    let _synced = fetch(&mut shard, SECOND, reported(p, 1, 1, 2), None);
     assert_eq!(joiner.ready_count(), 1, "the second write waits for it now");
-    let again = fetch(&mut shard, SECOND, stand(p, 1, 1, 2), Some(&joiner));
+    let again = fetch(&mut shard, SECOND, reported(p, 1, 1, 2), Some(&joiner));
     assert!(bytes_of(&again) > 0);
 }
 
@@ -187,13 +187,13 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
     let positions = shard.positions(FIRST, &Wanted::Session(Vec::new()), ALL);
     let next: Vec<_> = positions.entries.iter().map(|e| e.partition).collect();
     assert_eq!(next, [reached]);
-    assert!(positions.held_until > Some(now()) && positions.retry_at.is_none());
+    assert!(positions.throttled_until > Some(now()) && positions.retry_at.is_none());
     assert_eq!(Vec::from_iter(shard.moved[&FIRST].held.clone()), [behind]);
     // Metadata adds it to the set: it is waited for.
     lead_with(&mut shard, behind, FIRST, 1, &[FIRST, ME]);
     let joined = shard.positions(FIRST, &Wanted::Session(Vec::new()), ALL);
     assert_eq!(joined.entries.len(), 1);
-    assert!(joined.held_until.is_none() && shard.moved[&FIRST].held.is_empty());
+    assert!(joined.throttled_until.is_none() && shard.moved[&FIRST].held.is_empty());
 }
 
 #[test]
@@ -203,8 +203,8 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
     lead_with(&mut shard, p, FIRST, 0, &[FIRST]);
     let _first = named(&mut shard, FIRST, &Wanted::All);
     shard.fetched(FIRST, vec![(p, None, answer(0, 9))]);
-    assert_eq!(named(&mut shard, FIRST, &Wanted::Moved).len(), 1);
-    assert_eq!(named(&mut shard, FIRST, &Wanted::Moved), []);
+    assert_eq!(named(&mut shard, FIRST, &Wanted::Changed).len(), 1);
+    assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
     let asked = FetchReply::Fetched(ReplicaFetched::Data {
         high_watermark: Offset::new(9).unwrap(),
         log_start: Offset::ZERO,
@@ -223,11 +223,11 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
         [],
         "records would cost the quota"
     );
-    let reported = named(&mut shard, FIRST, &Wanted::Moved);
+    let reported = named(&mut shard, FIRST, &Wanted::Changed);
     assert_eq!(reported, [(p, position)]);
     // The answer to the report asks for nothing.
     shard.fetched(FIRST, vec![(p, Some(position), asked)]);
-    assert_eq!(named(&mut shard, FIRST, &Wanted::Moved), []);
+    assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
 }
 
 fn granting() -> Throttle {
