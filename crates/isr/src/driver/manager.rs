@@ -1,8 +1,9 @@
-//! The replication manager, the driver's public entry point.
+//! The replication manager, the driver's public entry point. The submodules hold its shared state,
+//! its network, its request handlers and its background tasks.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rivven_core_types::{
@@ -12,23 +13,18 @@ use rivven_core_types::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::api::defaults::{NoController, TokioExecutor};
-use super::api::events::{self, ReplicaEvents};
+use super::api::events::ReplicaEvents;
 use super::api::{
     Fetch, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
 };
 use super::command::{Command, ShardUpdate, shard_of};
-use super::disk::flusher::{self, FlushWork, Flusher};
-use super::disk::free_space::FreeSpace;
-use super::disk::watchdog::{Flushes, Watchdog};
-use super::fetch::session::Sessions;
-use super::fetch::throttle::Throttles;
-use super::fetcher::{BrokerTable, SignalTable, signal};
-use super::shard::{Mailbox, Shard, ShardParts, StatusTable, rounds};
+use super::disk::flusher::FlushWork;
+use super::fetcher::{BrokerTable, signal};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
-use inner::{Inner, tick};
+use inner::Inner;
 use network::Network;
 
 mod alter_partition;
@@ -39,13 +35,8 @@ pub(super) mod records;
 mod scrubber;
 pub(super) mod state_report;
 
-/// Capacity of the flusher's queue. Further flushes wait in their shard.
-const FLUSH_QUEUE: usize = 1024;
-/// Capacity of the queue of ISR proposals. Further proposals are retried later.
-const ALTER_QUEUE: usize = 4096;
 /// How long a call waits beyond its own timeout for an unresponsive shard.
 const SHARD_GRACE: Duration = Duration::from_secs(5);
-
 /// Maximum partitions that a shard removes before it serves other requests. Each costs a few syncs.
 const REMOVALS_PER_ROUND: usize = 16;
 /// Callers get no backpressure while a shard has at most this many bytes to append.
@@ -91,7 +82,8 @@ impl ReplicationManager {
             shards: executor.clone(),
             disk: executor,
         };
-        let manager = Self::start(node_id, config, ports, network, true);
+        let inner = Inner::start(node_id, config, ports, network, true);
+        let manager = Self { inner };
         // No controller can elect another leader, so the session never expires.
         manager.controller_contact(MonoTime::from_origin(Duration::MAX));
         manager
@@ -108,103 +100,7 @@ impl ReplicationManager {
         config: ReplicationConfig,
         ports: ReplicationPorts,
     ) -> Self {
-        Self::start(node_id, config, ports, Arc::default(), false)
-    }
-
-    pub(super) fn start(
-        node_id: BrokerId,
-        config: ReplicationConfig,
-        ports: ReplicationPorts,
-        network: Arc<Network>,
-        is_standalone: bool,
-    ) -> Self {
-        let config = if let Err(error) = config.validate() {
-            tracing::error!(%error, "invalid replication config; the defaults are used");
-            ReplicationConfig::default()
-        } else {
-            config
-        };
-        events::register_counters();
-        let (flush_tx, flush_rx) = mpsc::channel(FLUSH_QUEUE);
-        let (alter_tx, alter_rx) = mpsc::channel(ALTER_QUEUE);
-        let statuses = StatusTable::default();
-        let signals = SignalTable::default();
-        let contact_until = Arc::new(AtomicU64::new(0));
-        let throttles = Arc::new(Throttles::new(&config));
-        let flushes = Arc::new(Flushes::default());
-        let mut shards = Vec::new();
-        let mut mailboxes = Vec::new();
-        for index in 0..config.shards {
-            let (tx, rx) = mpsc::channel(config.shard_queue);
-            let mailbox = Arc::new(Mailbox::default());
-            let shard = Shard::new(ShardParts {
-                index,
-                count: config.shards,
-                me: node_id,
-                config: config.clone(),
-                logs: Arc::clone(&ports.logs),
-                clock: Arc::clone(&ports.clock),
-                mailbox: Arc::clone(&mailbox),
-                flusher: flush_tx.clone(),
-                flushes: Arc::clone(&flushes),
-                alters: alter_tx.clone(),
-                statuses: Arc::clone(&statuses),
-                signals: Arc::clone(&signals),
-                contact_until: Arc::clone(&contact_until),
-                throttles: Arc::clone(&throttles),
-                disk: Arc::clone(&ports.disk),
-                queue: tx.downgrade(),
-            });
-            // A shard hands its thread one round at a time.
-            let (thread, blocking_rounds) = mpsc::channel(1);
-            let name = format!("isr-shard-{index}");
-            let thread_loop = rounds::run_thread(blocking_rounds);
-            ports.disk.spawn(&name, Box::pin(thread_loop));
-            let shard_loop = rounds::run(shard, rx, thread);
-            ports.shards.spawn(&name, Box::pin(shard_loop));
-            shards.push(tx);
-            mailboxes.push(mailbox);
-        }
-        // Weak senders let the loops end when the manager is dropped.
-        let weak = || shards.iter().map(mpsc::Sender::downgrade).collect();
-        let flusher = Flusher {
-            logs: Arc::clone(&ports.logs),
-            disk: Arc::clone(&ports.disk),
-            shards: weak(),
-            has_second_thread: Arc::default(),
-        };
-        let flusher = flusher::run(flush_rx, flusher);
-        ports.disk.spawn("isr-flusher", Box::pin(flusher));
-        let free_space = Arc::new(FreeSpace::new(config.disk_reserve_bytes));
-        let runtime = tokio::runtime::Handle::current();
-        let alters = alter_partition::run(alter_rx, Arc::clone(&ports.controller), weak());
-        drop(runtime.spawn(alters));
-        let inner = Arc::new(Inner {
-            node_id,
-            is_standalone,
-            watchdog: Watchdog::new(config.disk_stall_timeout, flushes),
-            config,
-            ports,
-            network,
-            peers: tokio::sync::Mutex::default(),
-            shards,
-            mailboxes,
-            flusher: flush_tx,
-            statuses,
-            signals,
-            brokers: Arc::default(),
-            session_epochs: Arc::new(AtomicU64::new(1)),
-            sessions: Sessions::default(),
-            contact_until,
-            free_space,
-            runtime,
-            fetchers: Mutex::default(),
-            applying: tokio::sync::Mutex::default(),
-            applied: AtomicBool::new(false),
-            closed: AtomicBool::new(false),
-        });
-        drop(inner.runtime.spawn(tick(Arc::downgrade(&inner))));
-        drop(inner.runtime.spawn(scrubber::run(Arc::downgrade(&inner))));
+        let inner = Inner::start(node_id, config, ports, Arc::default(), false);
         Self { inner }
     }
 

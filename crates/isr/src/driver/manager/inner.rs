@@ -1,4 +1,4 @@
-//! The state that all clones of a manager share.
+//! The state that all clones of a manager share, and the start of its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,17 +11,24 @@ use tokio::task::JoinHandle;
 
 use super::network::Network;
 use super::state_report::Peers;
+use super::{alter_partition, scrubber};
 use crate::config::ReplicationConfig;
-use crate::driver::api::ReplicationPorts;
+use crate::driver::api::{ReplicationPorts, events};
 use crate::driver::command::Command;
-use crate::driver::disk::flusher::FlushWork;
+use crate::driver::disk::flusher::{self, FlushWork, Flusher};
 use crate::driver::disk::free_space::FreeSpace;
-use crate::driver::disk::watchdog::Watchdog;
+use crate::driver::disk::watchdog::{Flushes, Watchdog};
 use crate::driver::fetch::session::Sessions;
+use crate::driver::fetch::throttle::Throttles;
 use crate::driver::fetcher::{BrokerTable, FetchLoop, SignalTable, Signals};
-use crate::driver::shard::published::Published;
-use crate::driver::shard::{Mailbox, StatusTable};
+use crate::driver::shard::context::{Mailbox, ShardContext};
+use crate::driver::shard::published::{Published, StatusTable};
+use crate::driver::shard::{Shard, rounds};
 
+/// Capacity of the flusher's queue. Further flushes wait in their shard.
+const FLUSH_QUEUE: usize = 1024;
+/// Capacity of the queue of ISR proposals. Further proposals are retried later.
+const ALTER_QUEUE: usize = 4096;
 /// How often shards check their deadlines.
 const TICK: Duration = Duration::from_millis(10);
 /// How often free disk space is checked. Less than the reserve can be written in this time.
@@ -77,6 +84,104 @@ impl Drop for Inner {
 }
 
 impl Inner {
+    /// Starts the shards and the background tasks.
+    pub(crate) fn start(
+        node_id: BrokerId,
+        config: ReplicationConfig,
+        ports: ReplicationPorts,
+        network: Arc<Network>,
+        is_standalone: bool,
+    ) -> Arc<Self> {
+        let config = if let Err(error) = config.validate() {
+            tracing::error!(%error, "invalid replication config; the defaults are used");
+            ReplicationConfig::default()
+        } else {
+            config
+        };
+        events::register_counters();
+        let (flush_tx, flush_rx) = mpsc::channel(FLUSH_QUEUE);
+        let (alter_tx, alter_rx) = mpsc::channel(ALTER_QUEUE);
+        let statuses = StatusTable::default();
+        let signals = SignalTable::default();
+        let contact_until = Arc::new(AtomicU64::new(0));
+        let throttles = Arc::new(Throttles::new(&config));
+        let flushes = Arc::new(Flushes::default());
+        let mut shards = Vec::new();
+        let mut mailboxes = Vec::new();
+        for index in 0..config.shards {
+            let (tx, rx) = mpsc::channel(config.shard_queue);
+            let mailbox = Arc::new(Mailbox::default());
+            let shard = Shard::new(ShardContext {
+                index,
+                count: config.shards,
+                me: node_id,
+                config: config.clone(),
+                logs: Arc::clone(&ports.logs),
+                clock: Arc::clone(&ports.clock),
+                mailbox: Arc::clone(&mailbox),
+                flusher: flush_tx.clone(),
+                flushes: Arc::clone(&flushes),
+                alters: alter_tx.clone(),
+                statuses: Arc::clone(&statuses),
+                signals: Arc::clone(&signals),
+                contact_until: Arc::clone(&contact_until),
+                throttles: Arc::clone(&throttles),
+                disk: Arc::clone(&ports.disk),
+                queue: tx.downgrade(),
+            });
+            // A shard hands its thread one round at a time.
+            let (thread, blocking_rounds) = mpsc::channel(1);
+            let name = format!("isr-shard-{index}");
+            let thread_loop = rounds::run_thread(blocking_rounds);
+            ports.disk.spawn(&name, Box::pin(thread_loop));
+            let shard_loop = rounds::run(shard, rx, thread);
+            ports.shards.spawn(&name, Box::pin(shard_loop));
+            shards.push(tx);
+            mailboxes.push(mailbox);
+        }
+        // Weak senders let the loops end when the manager is dropped.
+        let weak = || shards.iter().map(mpsc::Sender::downgrade).collect();
+        let flusher = Flusher {
+            logs: Arc::clone(&ports.logs),
+            disk: Arc::clone(&ports.disk),
+            shards: weak(),
+            has_second_thread: Arc::default(),
+        };
+        let flusher = flusher::run(flush_rx, flusher);
+        ports.disk.spawn("isr-flusher", Box::pin(flusher));
+        let free_space = Arc::new(FreeSpace::new(config.disk_reserve_bytes));
+        let runtime = tokio::runtime::Handle::current();
+        let alters = alter_partition::run(alter_rx, Arc::clone(&ports.controller), weak());
+        drop(runtime.spawn(alters));
+        let inner = Arc::new(Self {
+            node_id,
+            is_standalone,
+            watchdog: Watchdog::new(config.disk_stall_timeout, flushes),
+            config,
+            ports,
+            network,
+            peers: tokio::sync::Mutex::default(),
+            shards,
+            mailboxes,
+            flusher: flush_tx,
+            statuses,
+            signals,
+            brokers: Arc::default(),
+            session_epochs: Arc::new(AtomicU64::new(1)),
+            sessions: Sessions::default(),
+            contact_until,
+            free_space,
+            runtime,
+            fetchers: Mutex::default(),
+            applying: tokio::sync::Mutex::default(),
+            applied: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+        });
+        drop(inner.runtime.spawn(tick(Arc::downgrade(&inner))));
+        drop(inner.runtime.spawn(scrubber::run(Arc::downgrade(&inner))));
+        inner
+    }
+
     /// The statuses that the shards have published.
     pub(crate) fn published(&self) -> RwLockReadGuard<'_, Published> {
         self.statuses.read().unwrap_or_else(PoisonError::into_inner)
@@ -159,7 +264,7 @@ impl Inner {
 }
 
 /// Sends ticks to the shards and saves checkpoints until the manager stops.
-pub(crate) async fn tick(manager: std::sync::Weak<Inner>) {
+async fn tick(manager: std::sync::Weak<Inner>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut next_checkpoint, mut next_space_check) = (None, None);

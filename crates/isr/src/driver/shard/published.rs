@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
 
 use rivven_core_types::{Offset, PartitionId, PartitionMap};
 
 use crate::core::CompactStatus;
+
+/// The published statuses, by partition.
+pub(crate) type StatusTable = Arc<RwLock<Published>>;
 
 /// The status table. Its frequent queries do no work for idle partitions.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! What a shard does when things reach it in an unlucky order.
+//! Fixtures for tests that call one shard directly, on a stopped clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use rivven_core_types::{
 };
 use tokio::sync::mpsc;
 
-use super::{Mailbox, Shard, ShardParts};
+use super::context::{Mailbox, ShardContext};
+use super::{Shard, fetch_response, metadata};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, FetchPosition, FetchReply, ReplicaFetched};
 use crate::driver::command::{ShardUpdate, Wanted};
@@ -18,6 +19,7 @@ use crate::driver::fetch::throttle::Throttles;
 use crate::driver::tests::support::{batch, epoch_of};
 use crate::mem_log::MemLogStore;
 
+mod positions;
 mod tails;
 mod throttle;
 
@@ -55,7 +57,7 @@ fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
     // Nothing here waits for a flush or an answer of the controller.
     let (flusher, _) = mpsc::channel(1);
     let (alters, _) = mpsc::channel(1);
-    Shard::new(ShardParts {
+    Shard::new(ShardContext {
         index: 0,
         count: 1,
         me: ME,
@@ -110,11 +112,14 @@ fn lead_with(
         node_epochs: all.iter().map(|b| (*b, epoch_of(*b))).collect(),
         ..ClusterView::default()
     };
-    let _updated = shard.apply(&ShardUpdate {
-        view: Arc::new(view),
-        changed: vec![Arc::new(record)],
-        log_configs: Arc::new(BTreeMap::new()),
-    });
+    let _updated = metadata::apply(
+        &mut shard.replicas,
+        &ShardUpdate {
+            view: Arc::new(view),
+            changed: vec![Arc::new(record)],
+            log_configs: Arc::new(BTreeMap::new()),
+        },
+    );
 }
 
 /// What the fetcher of `leader` names in its next poll.
@@ -123,7 +128,7 @@ fn named(
     leader: BrokerId,
     wanted: &Wanted,
 ) -> Vec<(PartitionId, FetchPosition)> {
-    let positions = shard.positions(leader, wanted, ALL);
+    let positions = shard.replicas.fetch_positions(leader, wanted, ALL);
     let entries = positions.entries.into_iter();
     entries.map(|e| (e.partition, e.position)).collect()
 }
@@ -140,89 +145,11 @@ fn records(base: i64, epoch: i32) -> FetchReply {
 
 fn log_end(shard: &Shard, partition: PartitionId) -> i64 {
     shard
-        .partitions
-        .get(&partition)
+        .replicas
+        .logs()
+        .get(partition)
         .unwrap()
         .log
         .log_end()
         .get()
-}
-
-#[test]
-fn an_answer_counts_though_the_poll_of_the_leader_before_is_given_up_after_it_was_asked_for() {
-    let mut shard = shard(&MemLogStore::default());
-    let p = partition(0);
-    lead(&mut shard, p, FIRST, 0);
-    assert_eq!(named(&mut shard, FIRST, &Wanted::All).len(), 1);
-    lead(&mut shard, p, SECOND, 1);
-    // The new leader's fetcher is the first to ask; then the old one's gives its poll up.
-    assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
-    let given_up = Wanted::Session(vec![p]);
-    assert_eq!(named(&mut shard, FIRST, &given_up), vec![]);
-    shard.fetched(SECOND, vec![(p, None, records(0, 1))]);
-    assert_eq!(log_end(&shard, p), 1);
-    let next = named(&mut shard, SECOND, &Wanted::Session(Vec::new()));
-    assert_eq!(next.len(), 1, "the leader waits until it hears of it");
-}
-
-#[test]
-fn an_answer_of_the_leader_before_changes_nothing() {
-    let cuts = [
-        FetchReply::OutOfRange {
-            log_start: Offset::new(7).unwrap(),
-            log_end: Offset::new(9).unwrap(),
-        },
-        FetchReply::Fetched(ReplicaFetched::Diverging {
-            epoch: LeaderEpoch::new(-1),
-            end: Offset::ZERO,
-        }),
-    ];
-    for late in cuts {
-        let mut shard = shard(&MemLogStore::default());
-        let p = partition(0);
-        lead(&mut shard, p, FIRST, 0);
-        let _first = named(&mut shard, FIRST, &Wanted::All);
-        shard.fetched(FIRST, vec![(p, None, records(0, 0))]);
-        let _again = named(&mut shard, FIRST, &Wanted::Session(Vec::new()));
-        // Its next answer is on the way when another takes over and has heard where this log stands:
-        // it counts that for its high watermark.
-        lead(&mut shard, p, SECOND, 1);
-        assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
-        shard.fetched(FIRST, vec![(p, None, late)]);
-        assert_eq!(log_end(&shard, p), 1, "no word of a deposed leader counts");
-        shard.fetched(SECOND, vec![(p, None, records(1, 1))]);
-        assert_eq!(
-            log_end(&shard, p),
-            2,
-            "and the answer that was waited for does"
-        );
-    }
-}
-
-#[test]
-fn a_report_that_is_too_long_is_continued() {
-    let mut shard = shard(&MemLogStore::default());
-    for index in 0..3 {
-        lead(&mut shard, partition(index), FIRST, 0);
-    }
-    let mut reported = Vec::new();
-    for more in [true, false, false] {
-        let part = shard.positions(FIRST, &Wanted::Changed, 2);
-        assert_eq!(part.has_more, more);
-        reported.extend(part.entries.iter().map(|e| e.partition));
-    }
-    assert_eq!(reported, [partition(0), partition(1), partition(2)]);
-}
-
-#[test]
-fn a_partition_that_backs_off_is_reported_later() {
-    let mut shard = shard(&MemLogStore::default());
-    let p = partition(0);
-    lead(&mut shard, p, FIRST, 0);
-    let _poll = named(&mut shard, FIRST, &Wanted::All);
-    shard.fetched(FIRST, vec![(p, None, FetchReply::Refused)]);
-    let now = shard.positions(FIRST, &Wanted::Changed, ALL);
-    assert!(now.entries.is_empty() && now.retry_at.is_some());
-    assert!(!now.has_more, "nothing would come of asking again");
-    assert!(shard.moved[&FIRST].for_report.contains_key(&p));
 }

@@ -13,6 +13,7 @@ use crate::driver::api::defaults::{NoController, ThreadExecutor, TokioExecutor};
 use crate::driver::api::setup_error::SetupError;
 use crate::driver::api::{LocalLog, PartitionController, ReplicationPorts};
 use crate::driver::manager::ReplicationManager;
+use crate::driver::manager::inner::Inner;
 use crate::driver::manager::network::{self, Network};
 use crate::error::ReplicationError;
 use crate::simple_log::{SimpleLogAdapter, SimpleLogStore};
@@ -175,8 +176,8 @@ impl ReplicationManagerBuilder {
             disk: Arc::new(ThreadExecutor),
         };
         let is_standalone = client.is_none();
-        let manager =
-            ReplicationManager::start(self.node_id, self.config, ports, network, is_standalone);
+        let inner = Inner::start(self.node_id, self.config, ports, network, is_standalone);
+        let manager = ReplicationManager { inner };
         if let Err(error) = recover_and_join(&manager, client).await {
             manager.shutdown().await;
             return Err(error);

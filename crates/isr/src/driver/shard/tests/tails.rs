@@ -15,13 +15,13 @@ fn leader() -> (Shard, PartitionId) {
 }
 
 fn is_kept(shard: &Shard, p: PartitionId) -> bool {
-    !shard.tails.read(p, Offset::ZERO, 1).is_empty()
+    !shard.replicas.tails().read(p, Offset::ZERO, 1).is_empty()
 }
 
 fn assert_sends_its_log(shard: &mut Shard, p: PartitionId) {
     let session = session(&Sessions::default(), FIRST, 1);
     let sent = fetch(shard, FIRST, reported(p, 0, 0, 1), Some(&session));
-    let log = &shard.partitions.get(&p).unwrap().log;
+    let log = &shard.replicas.logs().get(p).unwrap().log;
     let stored = log.read(Offset::ZERO, log.log_end(), 1 << 20).unwrap();
     assert_eq!(sent.records.concat(), stored.bytes);
 }
@@ -46,9 +46,16 @@ fn a_duplicate_among_writes_that_come_together_is_not_sent() {
     let twice = BatchBuilder::new(0).producer(ProducerId::new(1), ProducerEpoch::new(0), 0);
     let twice = twice.record(0, None, None).build().unwrap();
     for batch in [twice.clone(), twice, batch("x")] {
-        shard.queue_write(p, batch, Acks::All, now(), oneshot::channel().0);
+        shard.writes.queue(
+            &mut shard.replicas,
+            p,
+            batch,
+            Acks::All,
+            now(),
+            oneshot::channel().0,
+        );
     }
-    shard.write_queued();
+    shard.writes.append_queued(&mut shard.replicas);
     assert_eq!(log_end(&shard, p), 2);
     assert_sends_its_log(&mut shard, p);
 }

@@ -10,7 +10,8 @@ use crate::driver::command::{FlushDone, ReplicaRead, ReplicaResponse};
 use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
 use crate::driver::fetch::session::{ReportedPosition, Session, Sessions};
 use crate::driver::fetch::throttle::Throttle;
-use crate::driver::shard::put_off::PutOff;
+use crate::driver::shard::read::deferred::DeferredReads;
+use crate::driver::shard::read::follower;
 
 const RATE: u64 = 1_024;
 /// So much overdrawn that nothing is granted while a test runs.
@@ -31,7 +32,7 @@ fn config() -> ReplicationConfig {
 /// A shard whose quotas are overdrawn.
 fn overdrawn() -> Shard {
     let shard = shard_with(&MemLogStore::default(), &config());
-    let throttles = &shard.parts.throttles;
+    let throttles = &shard.replicas.context().throttles;
     throttles.leader.spend(now(), TOO_MUCH);
     throttles.follower.spend(now(), TOO_MUCH);
     shard
@@ -84,15 +85,20 @@ pub(super) fn fetch(
 ) -> ReplicaResponse {
     let (reply, mut answer) = oneshot::channel();
     let most = if session.is_some() { 1 << 20 } else { 0 };
-    shard.replica_read(ReplicaRead {
-        broker,
-        node_epoch: epoch_of(broker),
-        entries: vec![reported],
-        max_bytes: most,
-        partition_max_bytes: most,
-        session: session.cloned(),
-        reply,
-    });
+    follower::fetch(
+        &mut shard.replicas,
+        &mut shard.deferred_reads,
+        &mut shard.read_ahead,
+        ReplicaRead {
+            broker,
+            node_epoch: epoch_of(broker),
+            entries: vec![reported],
+            max_bytes: most,
+            partition_max_bytes: most,
+            session: session.cloned(),
+            reply,
+        },
+    );
     answer.try_recv().unwrap().pop().unwrap()
 }
 
@@ -107,12 +113,19 @@ fn bytes_of(answer: &ReplicaResponse) -> usize {
 pub(super) fn write(shard: &mut Shard, partition: PartitionId) {
     let (reply, _waits) = oneshot::channel();
     let deadline = now() + Duration::from_secs(60);
-    shard.queue_write(partition, batch("x"), Acks::All, deadline, reply);
-    shard.write_queued();
-    let entry = shard.partitions.get_mut(&partition).unwrap();
-    let instance = entry.instance;
+    shard.writes.queue(
+        &mut shard.replicas,
+        partition,
+        batch("x"),
+        Acks::All,
+        deadline,
+        reply,
+    );
+    shard.writes.append_queued(&mut shard.replicas);
+    let entry = shard.replicas.logs_mut().get_mut(partition).unwrap();
+    let instance = entry.instance();
     let ticket = entry.log.begin_flush().unwrap();
-    shard.flushed(FlushDone {
+    shard.replicas.flushed(FlushDone {
         partition,
         instance,
         end: ticket.end,
@@ -130,7 +143,7 @@ fn leads_overdrawn() -> (Shard, PartitionId, Sessions) {
 }
 
 #[test]
-fn a_fetch_that_makes_the_high_watermark_wait_for_the_replica_is_not_put_off() {
+fn a_fetch_that_makes_the_high_watermark_wait_for_the_replica_is_not_deferred() {
     let (mut shard, p, sessions) = leads_overdrawn();
     write(&mut shard, p);
     // The controller cannot be reached: the proposal to add it stays open, and it counts.
@@ -183,17 +196,23 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
     assert_eq!(first.len(), 2, "where it stands nobody knows yet");
     let answers = [(reached, 1), (behind, 9)];
     let answers = answers.map(|(p, high_watermark)| (p, None, answer(0, high_watermark)));
-    shard.fetched(FIRST, answers.into());
-    let positions = shard.positions(FIRST, &Wanted::Session(Vec::new()), ALL);
+    fetch_response::apply(&mut shard.replicas, FIRST, answers.into());
+    let positions = shard
+        .replicas
+        .fetch_positions(FIRST, &Wanted::Session(Vec::new()), ALL);
     let next: Vec<_> = positions.entries.iter().map(|e| e.partition).collect();
     assert_eq!(next, [reached]);
     assert!(positions.throttled_until > Some(now()) && positions.retry_at.is_none());
-    assert_eq!(Vec::from_iter(shard.moved[&FIRST].held.clone()), [behind]);
+    assert_eq!(shard.replicas.positions().throttled(FIRST), [behind]);
     // Metadata adds it to the set: it is waited for.
     lead_with(&mut shard, behind, FIRST, 1, &[FIRST, ME]);
-    let joined = shard.positions(FIRST, &Wanted::Session(Vec::new()), ALL);
+    let joined = shard
+        .replicas
+        .fetch_positions(FIRST, &Wanted::Session(Vec::new()), ALL);
     assert_eq!(joined.entries.len(), 1);
-    assert!(joined.throttled_until.is_none() && shard.moved[&FIRST].held.is_empty());
+    assert!(
+        joined.throttled_until.is_none() && shard.replicas.positions().throttled(FIRST).is_empty()
+    );
 }
 
 #[test]
@@ -202,7 +221,7 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
     let p = partition(0);
     lead_with(&mut shard, p, FIRST, 0, &[FIRST]);
     let _first = named(&mut shard, FIRST, &Wanted::All);
-    shard.fetched(FIRST, vec![(p, None, answer(0, 9))]);
+    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, answer(0, 9))]);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed).len(), 1);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
     let asked = FetchReply::Fetched(ReplicaFetched::Data {
@@ -212,12 +231,12 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
     });
     // It was named before the quota was overdrawn.
     let position = {
-        let entry = shard.partitions.get_mut(&p).unwrap();
+        let entry = shard.replicas.logs_mut().get_mut(p).unwrap();
         let position = entry.core.fetch_position(&*entry.log);
-        entry.session_told = Some(position);
+        entry.sent.set_in_session(position);
         position
     };
-    shard.fetched(FIRST, vec![(p, None, asked.clone())]);
+    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, asked.clone())]);
     assert_eq!(
         named(&mut shard, FIRST, &Wanted::Session(Vec::new())),
         [],
@@ -226,7 +245,7 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
     let reported = named(&mut shard, FIRST, &Wanted::Changed);
     assert_eq!(reported, [(p, position)]);
     // The answer to the report asks for nothing.
-    shard.fetched(FIRST, vec![(p, Some(position), asked)]);
+    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, Some(position), asked)]);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
 }
 
@@ -236,34 +255,34 @@ fn granting() -> Throttle {
 
 #[test]
 fn a_session_takes_the_place_of_the_one_it_replaces() {
-    let mut put_off = PutOff::default();
+    let mut deferred = DeferredReads::default();
     let sessions = Sessions::default();
     let before = session(&sessions, SECOND, 1);
-    assert!(put_off.push(partition(0), &before));
+    assert!(deferred.push(partition(0), &before));
     let after = session(&sessions, SECOND, 2);
     drop(before);
-    assert!(!put_off.push(partition(0), &after), "it waits already");
-    put_off.resume(&granting(), now());
+    assert!(!deferred.push(partition(0), &after), "it waits already");
+    deferred.resume(&granting(), now());
     assert_eq!(after.ready_count(), 1);
 }
 
 #[test]
 fn a_tick_resumes_a_bounded_number_in_turn() {
-    let mut put_off = PutOff::default();
+    let mut deferred = DeferredReads::default();
     let sessions = Sessions::default();
     let (first, second) = (session(&sessions, FIRST, 1), session(&sessions, SECOND, 1));
     for index in 0..64 {
-        assert!(put_off.push(partition(index), &first));
+        assert!(deferred.push(partition(index), &first));
     }
-    assert!(put_off.push(partition(0), &second));
-    put_off.resume(&granting(), now());
+    assert!(deferred.push(partition(0), &second));
+    deferred.resume(&granting(), now());
     assert_eq!((first.ready_count(), second.ready_count()), (64, 0));
-    put_off.resume(&granting(), now());
+    deferred.resume(&granting(), now());
     assert_eq!((first.ready_count(), second.ready_count()), (64, 1));
     // A quota without anything to grant resumes nothing.
-    assert!(put_off.push(partition(1), &second));
+    assert!(deferred.push(partition(1), &second));
     let spent = granting();
     spent.spend(now(), TOO_MUCH);
-    put_off.resume(&spent, now());
+    deferred.resume(&spent, now());
     assert_eq!(second.ready_count(), 1);
 }

@@ -3,7 +3,7 @@
 //! For each follower a shard tracks the *backlog*: the bytes that it has appended, over all its
 //! partitions, and that the follower has not confirmed. A write is appended while the backlog is
 //! below the follower's *window*, which is what the follower confirms in a tenth of the lag time.
-//! Other writes wait in [`super::held`].
+//! Other writes wait in `produce::held`.
 //!
 //! The leader does not wait for a *slow* follower: one that has stopped, or that is much slower
 //! than the followers needed for `min.insync.replicas`. A slow follower falls behind and leaves the
@@ -103,7 +103,7 @@ fn scale(bytes: u64, from: Duration, to: Duration) -> u64 {
 
 /// The flows of one shard.
 #[derive(Debug)]
-pub(super) struct Pacer {
+pub(crate) struct Pacer {
     /// How long a full window should take to replicate.
     target: Duration,
     /// A follower that confirms nothing for this long counts as stopped.
@@ -114,7 +114,7 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    pub(super) fn new(lag_max_time: Duration) -> Self {
+    pub(crate) fn new(lag_max_time: Duration) -> Self {
         Self {
             target: lag_max_time / 10,
             max_silence: lag_max_time / 2,
@@ -125,7 +125,7 @@ impl Pacer {
 
     /// The bytes that a partition may append now, with `windows` windows of backlog allowed. A batch may exceed the
     /// result unless that is 0.
-    pub(super) fn credit(&self, now: MonoTime, core: &PartitionReplica, windows: u64) -> u64 {
+    pub(crate) fn credit(&self, now: MonoTime, core: &PartitionReplica, windows: u64) -> u64 {
         let credit_of = |(broker, _)| {
             let Some(flow) = self.flows.get(&broker) else {
                 return MIN_WINDOW;
@@ -154,7 +154,7 @@ impl Pacer {
     }
 
     /// Records that a leader has appended `bytes`, up to `end`.
-    pub(super) fn appended(
+    pub(crate) fn appended(
         &mut self,
         now: MonoTime,
         core: &PartitionReplica,
@@ -184,7 +184,7 @@ impl Pacer {
     /// Removes the appends that a partition's followers have confirmed. Also drops those of
     /// followers that left the ISR, and those of an ended leadership. Reports to `core` which
     /// followers keep up.
-    pub(super) fn observe(&mut self, now: MonoTime, core: &mut PartitionReplica) {
+    pub(crate) fn observe(&mut self, now: MonoTime, core: &mut PartitionReplica) {
         let partition = core.record().id;
         let Some(followers) = self.unconfirmed.get_mut(&partition) else {
             return;
@@ -218,7 +218,7 @@ impl Pacer {
     }
 
     /// Forgets the measurements of idle flows: the link may have changed by the next write.
-    pub(super) fn expire(&mut self, now: MonoTime) {
+    pub(crate) fn expire(&mut self, now: MonoTime) {
         let is_active =
             |flow: &Flow| flow.backlog > 0 || now.since(flow.progress_at) <= 2 * self.target;
         self.flows.retain(|_, flow| is_active(flow));

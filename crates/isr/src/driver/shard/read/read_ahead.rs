@@ -7,16 +7,16 @@ use std::sync::{Arc, Weak};
 use rivven_core_types::{BrokerId, Offset, PartitionId, ReadAheadJob};
 use tokio::sync::Semaphore;
 
-use super::Shard;
 use crate::driver::command::{Command, ConsumerFetch};
 use crate::driver::fetch::session::Session;
+use crate::driver::shard::replicas::Replicas;
 
 /// Maximum read-ahead threads per shard. Further reads block on the disk themselves.
 const MAX_THREADS: usize = 16;
 
 /// A shard's read-ahead state.
 #[derive(Debug)]
-pub(super) struct ReadAhead {
+pub(crate) struct ReadAhead {
     threads: Arc<Semaphore>,
     followers: BTreeMap<(PartitionId, BrokerId), FollowerRead>,
 }
@@ -54,15 +54,17 @@ impl Default for ReadAhead {
 
 impl ReadAhead {
     /// Removes finished reads whose follower has not fetched again.
-    pub(super) fn sweep(&mut self) {
+    pub(crate) fn sweep(&mut self) {
         self.followers.retain(|_, read| read.job.strong_count() > 0);
     }
-}
 
-impl Shard {
     /// Returns a consumer's fetch if it can be served now. Otherwise starts a read-ahead, which
     /// queues the fetch again.
-    pub(super) fn unless_cold(&mut self, mut fetch: ConsumerFetch) -> Option<ConsumerFetch> {
+    pub(crate) fn for_consumer(
+        &self,
+        replicas: &Replicas,
+        mut fetch: ConsumerFetch,
+    ) -> Option<ConsumerFetch> {
         if fetch.is_read_ahead {
             return Some(fetch);
         }
@@ -70,20 +72,20 @@ impl Shard {
         let mut jobs = Vec::new();
         for (_, wanted) in &fetch.partitions {
             let max_bytes = wanted.max_bytes.min(left);
-            if let Some(entry) = self.partitions.get(&wanted.partition)
-                && let Some(job) = entry.log.read_ahead(wanted.offset, max_bytes)
+            if let Some(replica) = replicas.logs().get(wanted.partition)
+                && let Some(job) = replica.log.read_ahead(wanted.offset, max_bytes)
             {
                 jobs.push(job);
                 left -= max_bytes;
             }
         }
-        let queue = self.parts.queue.clone();
-        if jobs.is_empty() || self.parts.queue.upgrade().is_none() {
+        let queue = replicas.context().queue.clone();
+        if jobs.is_empty() || queue.upgrade().is_none() {
             return Some(fetch);
         }
         fetch.is_read_ahead = true;
         let mut fetch = Some(fetch);
-        self.read_with(jobs, || {
+        self.start(replicas, jobs, || {
             let fetch = fetch.take();
             async move {
                 if let Some(fetch) = fetch
@@ -99,27 +101,29 @@ impl Shard {
 
     /// Whether a follower's read must wait for a read-ahead. The partition becomes ready when that
     /// finishes.
-    pub(super) fn is_cold_for(
+    pub(crate) fn for_follower(
         &mut self,
+        replicas: &Replicas,
         session: &Arc<Session>,
         partition: PartitionId,
         offset: Offset,
         max_bytes: usize,
     ) -> bool {
         let key = (partition, session.broker);
-        if let Some(read) = self.read_ahead.followers.get(&key)
+        if let Some(read) = self.followers.get(&key)
             && (read.offset, read.session_id) == (offset, session.id)
         {
-            let is_under_way = read.job.strong_count() > 0;
-            if !is_under_way {
+            let is_running = read.job.strong_count() > 0;
+            if !is_running {
                 // Read now, even if the bytes were evicted again. Otherwise this could repeat
                 // forever.
-                let _read = self.read_ahead.followers.remove(&key);
+                let _read = self.followers.remove(&key);
             }
-            return is_under_way;
+            return is_running;
         }
-        let entry = self.partitions.get(&partition);
-        let Some(job) = entry.and_then(|entry| entry.log.read_ahead(offset, max_bytes)) else {
+        let replica = replicas.logs().get(partition);
+        let Some(job) = replica.and_then(|replica| replica.log.read_ahead(offset, max_bytes))
+        else {
             return false;
         };
         let ready = Arc::new(Ready {
@@ -131,20 +135,25 @@ impl Shard {
             session_id: session.id,
             job: Arc::downgrade(&ready),
         };
-        let begun = self.read_with(vec![job], || async move { drop(ready) });
-        if begun {
-            let _before = self.read_ahead.followers.insert(key, read);
+        let is_started = self.start(replicas, vec![job], || async move { drop(ready) });
+        if is_started {
+            let _before = self.followers.insert(key, read);
         }
-        begun
+        is_started
     }
 
     /// Runs the jobs on a thread, followed by the future from `then`. Returns `false` at the thread
     /// limit.
-    fn read_with<F>(&self, jobs: Vec<ReadAheadJob>, then: impl FnOnce() -> F) -> bool
+    fn start<F>(
+        &self,
+        replicas: &Replicas,
+        jobs: Vec<ReadAheadJob>,
+        then: impl FnOnce() -> F,
+    ) -> bool
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let threads = Arc::clone(&self.read_ahead.threads);
+        let threads = Arc::clone(&self.threads);
         let Ok(thread) = threads.try_acquire_owned() else {
             return false;
         };
@@ -157,7 +166,7 @@ impl Shard {
             drop(thread);
             then.await;
         };
-        self.parts.disk.spawn("isr-read", Box::pin(work));
+        replicas.context().disk.spawn("isr-read", Box::pin(work));
         true
     }
 }

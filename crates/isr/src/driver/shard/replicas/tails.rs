@@ -19,7 +19,7 @@ const MAX_BYTES: usize = 16 << 20;
 const MAX_AGE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
-pub(super) struct Tails {
+pub(crate) struct Tails {
     /// Each partition's batches in offset order, with gaps where the cache was full. No queue is
     /// empty.
     tails: BTreeMap<PartitionId, VecDeque<CachedBatch>>,
@@ -44,7 +44,7 @@ impl CachedBatch {
 
 impl Tails {
     /// Caches consecutive batches that were appended at `base`, as far as capacity allows.
-    pub(super) fn keep<'a>(
+    pub(crate) fn keep<'a>(
         &mut self,
         now: MonoTime,
         partition: PartitionId,
@@ -74,7 +74,7 @@ impl Tails {
 
     /// Returns the chunks of whole batches, starting with the batch at `from`, up to `max_bytes`.
     /// The first batch is returned even if it is larger, unless `max_bytes` is 0.
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         partition: PartitionId,
         mut from: Offset,
@@ -97,7 +97,7 @@ impl Tails {
     }
 
     /// Evicts the batches below `end`.
-    pub(super) fn drop_below(&mut self, partition: PartitionId, end: Offset) {
+    pub(crate) fn drop_below(&mut self, partition: PartitionId, end: Offset) {
         if let Some(tail) = self.tails.get_mut(&partition) {
             self.bytes -= drop_first(tail, |cached| cached.end <= end);
             if tail.is_empty() {
@@ -107,7 +107,7 @@ impl Tails {
     }
 
     /// Evicts expired batches.
-    pub(super) fn expire(&mut self, now: MonoTime) {
+    pub(crate) fn expire(&mut self, now: MonoTime) {
         if now < self.next_expiry {
             return;
         }

@@ -14,16 +14,16 @@ const RESUMED_PER_TICK: usize = 64;
 
 /// The deferred reads, oldest first. A read that was served and is deferred again goes to the back.
 #[derive(Debug, Default)]
-pub(super) struct PutOff {
+pub(crate) struct DeferredReads {
     queue: VecDeque<(PartitionId, BrokerId)>,
     /// One entry per partition and broker, so the size is bounded by that of the sessions.
     waiting: BTreeMap<(PartitionId, BrokerId), Weak<Session>>,
 }
 
-impl PutOff {
+impl DeferredReads {
     /// Defers a read. A newer session takes over its predecessor's place in the queue. Returns
     /// whether no read of this broker and partition was already deferred.
-    pub(super) fn push(&mut self, partition: PartitionId, session: &Arc<Session>) -> bool {
+    pub(crate) fn push(&mut self, partition: PartitionId, session: &Arc<Session>) -> bool {
         let key = (partition, session.broker);
         let before = self.waiting.insert(key, Arc::downgrade(session));
         let new = before.is_none();
@@ -34,12 +34,12 @@ impl PutOff {
     }
 
     /// Whether this broker has a deferred read of the partition.
-    pub(super) fn has(&self, partition: PartitionId, broker: BrokerId) -> bool {
+    pub(crate) fn has(&self, partition: PartitionId, broker: BrokerId) -> bool {
         self.waiting.contains_key(&(partition, broker))
     }
 
     /// Resumes some deferred reads once the quota allows it.
-    pub(super) fn resume(&mut self, throttle: &Throttle, now: MonoTime) {
+    pub(crate) fn resume(&mut self, throttle: &Throttle, now: MonoTime) {
         if self.queue.is_empty() || throttle.available(now) == 0 {
             return;
         }
@@ -50,7 +50,7 @@ impl PutOff {
     }
 
     /// Immediately resumes the read of a replica that is no longer throttled.
-    pub(super) fn release(&mut self, partition: PartitionId, broker: BrokerId) {
+    pub(crate) fn release(&mut self, partition: PartitionId, broker: BrokerId) {
         let key = (partition, broker);
         if let Some(session) = self.waiting.remove(&key) {
             self.queue.retain(|queued| *queued != key);

@@ -13,18 +13,18 @@ const LEASE: Duration = Duration::from_secs(360);
 /// followers get high-watermark changes at once. Doing that for all followers would needlessly
 /// double their fetches (KAFKA-9731).
 #[derive(Debug, Default)]
-pub(super) struct FollowerReaders(BTreeMap<(PartitionId, BrokerId), MonoTime>);
+pub(crate) struct FollowerReaders(BTreeMap<(PartitionId, BrokerId), MonoTime>);
 
 impl FollowerReaders {
-    pub(super) fn send_to(&mut self, partition: PartitionId, broker: BrokerId, now: MonoTime) {
+    pub(crate) fn send_to(&mut self, partition: PartitionId, broker: BrokerId, now: MonoTime) {
         let _before = self.0.insert((partition, broker), now + LEASE);
     }
 
-    pub(super) fn sweep(&mut self, now: MonoTime) {
+    pub(crate) fn sweep(&mut self, now: MonoTime) {
         self.0.retain(|_, until| now < *until);
     }
 
-    pub(super) fn are_at(&self, partition: PartitionId, broker: BrokerId, now: MonoTime) -> bool {
+    pub(crate) fn are_at(&self, partition: PartitionId, broker: BrokerId, now: MonoTime) -> bool {
         self.0
             .get(&(partition, broker))
             .is_some_and(|until| now < *until)

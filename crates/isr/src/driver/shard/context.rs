@@ -1,0 +1,75 @@
+//! What a shard shares with the manager and its other tasks.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rivven_core_types::{
+    AlterPartitionProposal, BrokerId, Clock, LogStore, MonoTime, PartitionId, SharedIoExecutor,
+};
+use tokio::sync::mpsc;
+
+use super::published::StatusTable;
+use crate::config::ReplicationConfig;
+use crate::driver::api::events::EventQueue;
+use crate::driver::command::{Command, shard_of};
+use crate::driver::disk::flusher::FlushWork;
+use crate::driver::disk::watchdog::{Flushes, Progress};
+use crate::driver::fetch::throttle::Throttles;
+use crate::driver::fetcher::SignalTable;
+
+/// The state that a shard shares with the manager.
+#[derive(Debug, Default)]
+pub(crate) struct Mailbox {
+    /// Partitions requested through [`crate::ReplicationManager::get_or_create`], each with whether
+    /// this node leads it.
+    pub(crate) adopt: Mutex<BTreeMap<PartitionId, bool>>,
+    /// Record bytes in the queue.
+    pub(crate) queued_bytes: AtomicUsize,
+    /// Memory used by writes that flow control is holding back.
+    pub(crate) held_bytes: AtomicUsize,
+    /// Advances with each round, and with each partition within a round.
+    pub(crate) progress: Progress,
+    pub(crate) events: EventQueue,
+}
+
+/// A shard's dependencies.
+pub(crate) struct ShardContext {
+    pub(crate) index: usize,
+    pub(crate) count: usize,
+    pub(crate) me: BrokerId,
+    pub(crate) config: ReplicationConfig,
+    pub(crate) logs: Arc<dyn LogStore>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) flusher: mpsc::Sender<FlushWork>,
+    pub(crate) flushes: Arc<Flushes>,
+    pub(crate) alters: mpsc::Sender<AlterPartitionProposal>,
+    pub(crate) statuses: StatusTable,
+    pub(crate) signals: SignalTable,
+    /// When the controller session expires, in nanoseconds since the clock's origin.
+    pub(crate) contact_until: Arc<AtomicU64>,
+    pub(crate) throttles: Arc<Throttles>,
+    /// Runs work that blocks on the disk.
+    pub(crate) disk: SharedIoExecutor,
+    /// The shard's own command queue.
+    pub(crate) queue: mpsc::WeakSender<Command>,
+}
+
+impl ShardContext {
+    pub(super) fn now(&self) -> MonoTime {
+        self.clock.now()
+    }
+
+    /// Whether the controller session is valid.
+    pub(super) fn has_contact(&self) -> bool {
+        let until = Duration::from_nanos(self.contact_until.load(Ordering::Acquire));
+        self.now().since_origin() < until
+    }
+
+    /// Whether the partition belongs to this shard.
+    pub(super) fn owns(&self, partition: PartitionId) -> bool {
+        shard_of(partition, self.count) == self.index
+    }
+}

@@ -1,0 +1,137 @@
+//! A follower's handling of its leader's fetch responses. It charges the follower's quota (KIP-73)
+//! and reports truncations as [`ReplicaEvent`]s.
+
+use rivven_core_types::{BrokerId, Offset, PartitionId};
+
+use super::replicas::Replicas;
+use crate::core::{FetchPosition, FetchReply, ReplicaFetched};
+use crate::driver::api::events::{ReplicaEvent, TruncationReason};
+use crate::driver::fetcher::signal;
+
+/// Handles `leader`'s responses to this node's fetch.
+pub(super) fn apply(
+    replicas: &mut Replicas,
+    leader: BrokerId,
+    replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
+) {
+    for (partition, reported, reply) in replies {
+        // A response without a position is matched to the position sent to the current leader. A
+        // late response from a deposed leader must not be matched to it (KIP-320).
+        let replica = replicas.logs_mut().get_mut(partition);
+        let replica = replica.filter(|replica| replica.core.follows() == Some(leader));
+        let sent = replica.and_then(|r| reported.or_else(|| r.sent.take_in_session()));
+        let Some(sent) = sent else {
+            continue;
+        };
+        charge_quota(replicas, partition, &reply);
+        // An empty response in a session may be a request for the follower's position.
+        let may_request_position = reported.is_none()
+            && matches!(&reply, FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty());
+        let before = BeforeTruncation::capture(replicas, partition, &reply);
+        let _open = replicas.drive(partition, |core, log, _view, now, out| {
+            core.fetched(now, &sent, reply, log, out);
+        });
+        if let Some(before) = before {
+            before.report(replicas, partition);
+        }
+        if may_request_position {
+            report_if_throttled(replicas, leader, partition);
+        }
+    }
+}
+
+/// Whether a response needs more than an append to open files: a new epoch, which is stored durably
+/// before its first record, a new log start, or a truncation.
+pub(super) fn may_block(replicas: &Replicas, partition: PartitionId, reply: &FetchReply) -> bool {
+    let Some(replica) = replicas.logs().get(partition) else {
+        return false;
+    };
+    let (log, epoch) = (&replica.log, Some(replica.core.record().leader_epoch));
+    match reply {
+        FetchReply::Refused => false,
+        FetchReply::Fetched(ReplicaFetched::Data {
+            log_start, bytes, ..
+        }) => {
+            *log_start > log.log_start()
+                || !bytes.is_empty() && (log.is_resting() || log.last_epoch() != epoch)
+        }
+        FetchReply::Fetched(ReplicaFetched::Diverging { .. }) | FetchReply::OutOfRange { .. } => {
+            true
+        }
+    }
+}
+
+/// Charges the records fetched for a replica outside the ISR to the follower's quota.
+fn charge_quota(replicas: &Replicas, partition: PartitionId, reply: &FetchReply) {
+    if let FetchReply::Fetched(ReplicaFetched::Data {
+        high_watermark,
+        bytes,
+        ..
+    }) = reply
+        && let Some(replica) = replicas.logs().get(partition)
+        && replica.core.lacks_committed(*high_watermark, &*replica.log)
+    {
+        let context = replicas.context();
+        context.throttles.follower.spend(context.now(), bytes.len());
+    }
+}
+
+/// Reports the position of a replica that may be throttled. The leader may have requested it, and a
+/// progress report uses no quota.
+fn report_if_throttled(replicas: &mut Replicas, leader: BrokerId, partition: PartitionId) {
+    if replicas.context().throttles.follower.is_set()
+        && let Some(replica) = replicas.logs_mut().get_mut(partition)
+        && replica.core.catches_up(&*replica.log)
+    {
+        replica.sent.report_again();
+        signal(&replicas.context().signals, leader, |s| {
+            s.progress.notify_one()
+        });
+    }
+}
+
+/// A log's offsets before a leader's response that may truncate it.
+struct BeforeTruncation {
+    reason: TruncationReason,
+    start: Offset,
+    end: Offset,
+    high_watermark: Offset,
+}
+
+impl BeforeTruncation {
+    /// Returns `None` if the response cannot remove a record.
+    fn capture(replicas: &Replicas, partition: PartitionId, reply: &FetchReply) -> Option<Self> {
+        let reason = match reply {
+            FetchReply::Fetched(ReplicaFetched::Diverging { .. }) => TruncationReason::Diverged,
+            FetchReply::OutOfRange { .. } => TruncationReason::BehindLogStart,
+            FetchReply::Fetched(ReplicaFetched::Data { .. }) | FetchReply::Refused => return None,
+        };
+        let replica = replicas.logs().get(partition)?;
+        let (start, end) = (replica.log.log_start(), replica.log.log_end());
+        (start < end).then(|| Self {
+            reason,
+            start,
+            end,
+            high_watermark: replica.core.high_watermark(),
+        })
+    }
+
+    /// Reports a truncation, if there was one.
+    fn report(&self, replicas: &Replicas, partition: PartitionId) {
+        let Some(replica) = replicas.logs().get(partition) else {
+            return;
+        };
+        let new_end = replica.log.log_end();
+        if (replica.log.log_start(), new_end) == (self.start, self.end) {
+            return;
+        }
+        let events = &replicas.context().mailbox.events;
+        events.push(ReplicaEvent::Truncated {
+            partition,
+            reason: self.reason,
+            old_end: self.end,
+            new_end,
+            committed_records: self.high_watermark.since(new_end.max(self.start)),
+        });
+    }
+}

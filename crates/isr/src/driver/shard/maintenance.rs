@@ -1,0 +1,121 @@
+//! Log maintenance: deleting records on request (KIP-107), retention and scrubbing.
+
+use rivven_core_types::{MonoTime, Offset, PartitionId};
+
+use super::replicas::Replicas;
+use super::replicas::replica::Replica;
+use crate::core::DeleteIn;
+use crate::driver::api::Produced;
+use crate::driver::command::{Responder, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob};
+
+/// Maximum partitions that one tick checks for retention.
+const RETENTION_PER_TICK: usize = 128;
+/// Maximum partitions from which one tick deletes records. Each costs a few synced writes.
+const TRIMS_PER_TICK: usize = 2;
+
+pub(super) fn delete_records(
+    replicas: &mut Replicas,
+    partition: PartitionId,
+    before: Option<Offset>,
+    deadline: MonoTime,
+    reply: Responder<Produced>,
+) {
+    let id = replicas.acks().register(reply);
+    let input = DeleteIn {
+        id,
+        before,
+        deadline,
+    };
+    let done = replicas.drive(partition, |core, log, _view, now, out| {
+        core.delete_records(now, input, log, out);
+    });
+    if let Err(error) = done {
+        replicas.acks().complete(id, Err(error));
+    }
+}
+
+/// The periodic pass that applies retention to all logs.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    /// The partition after which the current pass continues, if one is in progress.
+    resume_after: Option<PartitionId>,
+    next_pass: MonoTime,
+}
+
+impl Retention {
+    /// Whether a tick may delete records, which syncs files.
+    pub(super) fn is_due(&self, now: MonoTime) -> bool {
+        self.resume_after.is_some() || now >= self.next_pass
+    }
+
+    /// Continues the pass, with bounded work per tick. It also closes the files of logs that have
+    /// been idle since the last pass.
+    pub(super) fn advance(&mut self, replicas: &mut Replicas, now: MonoTime) {
+        if !self.is_due(now) {
+            return;
+        }
+        if self.resume_after.is_none() {
+            self.next_pass = now + replicas.context().config.retention_interval;
+        }
+        let remaining = replicas.logs_mut().iter_mut_after(self.resume_after.take());
+        let partitions: Vec<_> = remaining.map(|(p, _)| p).take(RETENTION_PER_TICK).collect();
+        let wall = replicas.context().clock.wall();
+        let mut trimmed = 0;
+        for (index, partition) in partitions.iter().copied().enumerate() {
+            let has_deleted = replicas.drive(partition, |core, log, _view, now, out| {
+                let has_deleted = core.apply_retention(now, wall, log, out);
+                log.rest();
+                has_deleted
+            });
+            trimmed += usize::from(has_deleted == Ok(true));
+            if trimmed >= TRIMS_PER_TICK || index + 1 == RETENTION_PER_TICK {
+                self.resume_after = Some(partition);
+                return;
+            }
+        }
+    }
+}
+
+/// The scrubber's position among the logs. The partitions take turns, each continuing to the end of
+/// a segment. With one range per turn, a large log among thousands of small ones would take months.
+#[derive(Debug, Default)]
+pub(super) struct ScrubCursor {
+    /// The partition that was last verified.
+    last: Option<PartitionId>,
+    /// Whether the scrubber continues with that partition.
+    keeps_turn: bool,
+}
+
+impl ScrubCursor {
+    /// The next log range to verify.
+    pub(super) fn next_job(&mut self, replicas: &mut Replicas) -> Option<ScrubJob> {
+        let begin = |(partition, replica): (PartitionId, &mut Replica)| {
+            Some(ScrubJob {
+                partition,
+                instance: replica.instance(),
+                ticket: replica.log.begin_scrub(SCRUB_RANGE_BYTES)?,
+            })
+        };
+        let logs = replicas.logs_mut();
+        let same = self.last.filter(|_| self.keeps_turn);
+        let job = same
+            .and_then(|same| begin((same, logs.get_mut(same)?)))
+            .or_else(|| logs.iter_mut_after(self.last).find_map(begin))
+            .or_else(|| logs.iter_mut_after(None).find_map(begin))?;
+        self.last = Some(job.partition);
+        self.keeps_turn = job.ticket.bytes >= SCRUB_RANGE_BYTES as u64;
+        Some(job)
+    }
+
+    /// Passes the result of a verification to its replica.
+    pub(super) fn finish(&mut self, replicas: &mut Replicas, done: ScrubDone) {
+        // A full-size range may still have ended at the end of the log.
+        self.keeps_turn &= done.outcome.as_ref().is_ok_and(|to| to.position > 0);
+        let current = replicas.logs().get(done.partition);
+        if current.is_some_and(|replica| replica.instance() == done.instance) {
+            let _open = replicas.drive(done.partition, |core, log, _view, _now, out| {
+                core.scrubbed(done.generation, done.outcome, log, out);
+            });
+        }
+    }
+}

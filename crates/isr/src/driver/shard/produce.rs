@@ -1,0 +1,83 @@
+//! Client writes. The writes of one round are appended together, partition by partition. Those that
+//! exceed the followers' windows wait in `held`.
+
+use std::sync::atomic::Ordering;
+
+use rivven_core_types::{MonoTime, Offset, PartitionId, RecordBatch};
+
+use super::replicas::{Replicas, Write};
+use crate::core::Acks;
+use crate::driver::api::Produced;
+use crate::driver::command::Responder;
+use held::HeldWrites;
+
+mod held;
+
+/// The writes that have arrived and are not appended yet.
+#[derive(Default)]
+pub(super) struct Writes {
+    /// The writes that arrived in this round.
+    queued: Vec<Write>,
+    held: HeldWrites,
+}
+
+impl Writes {
+    pub(super) const fn held(&mut self) -> &mut HeldWrites {
+        &mut self.held
+    }
+
+    /// Queues a write. It is appended or held before the shard runs any other kind of command.
+    pub(super) fn queue(
+        &mut self,
+        replicas: &mut Replicas,
+        partition: PartitionId,
+        batch: RecordBatch,
+        acks: Acks,
+        deadline: MonoTime,
+        reply: Responder<Produced>,
+    ) {
+        let queued_bytes = &replicas.context().mailbox.queued_bytes;
+        let _before = queued_bytes.fetch_sub(batch.bytes().len(), Ordering::Relaxed);
+        self.queued.push(Write {
+            id: replicas.acks().register(reply),
+            partition,
+            batch,
+            acks,
+            deadline,
+        });
+    }
+
+    /// Appends the queued writes, and holds those that exceed the followers' windows.
+    pub(super) fn append_queued(&mut self, replicas: &mut Replicas) {
+        if self.queued.is_empty() {
+            return;
+        }
+        // The sort is stable, so each partition's writes keep their order.
+        self.queued.sort_by_key(|write| write.partition);
+        let mut writes = self.queued.drain(..);
+        while let Some(partition) = writes.as_slice().first().map(|write| write.partition) {
+            let all = writes.as_slice();
+            let group = &all[..all.partition_point(|write| write.partition == partition)];
+            let (length, admitted) = (
+                group.len(),
+                self.held.admissible(replicas, partition, group),
+            );
+            replicas.append(&group[..admitted]);
+            for write in writes.by_ref().take(length).skip(admitted) {
+                self.held.hold(replicas, write);
+            }
+        }
+    }
+
+    /// Whether appending a held write may block on the disk.
+    pub(super) fn held_may_block(&self, replicas: &Replicas) -> bool {
+        self.held.partitions().any(|p| may_block(replicas, *p))
+    }
+}
+
+/// Whether an append may block on the disk. The first batch of a log syncs its new files, and the
+/// first after an idle period opens them.
+pub(super) fn may_block(replicas: &Replicas, partition: PartitionId) -> bool {
+    let replica = replicas.logs().get(partition);
+    replica.is_some_and(|r| r.log.is_resting() || r.log.log_end() == Offset::ZERO)
+}

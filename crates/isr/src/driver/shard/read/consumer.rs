@@ -1,0 +1,81 @@
+//! Consumer requests: fetches and offset lookups.
+
+use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, TimestampedOffset};
+
+use crate::core::{OffsetSpec, ReadIn};
+use crate::driver::api::{Fetched, FetchedPartition};
+use crate::driver::command::ConsumerFetch;
+use crate::driver::shard::replicas::Replicas;
+use crate::error::ReplicationError;
+
+/// Reads each partition of a fetch, and registers the fetch to be woken by the next commit.
+pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
+    let mut responses = Vec::with_capacity(fetch.partitions.len());
+    let mut left = fetch.max_bytes;
+    let contact = replicas.context().has_contact();
+    for (index, wanted) in fetch.partitions {
+        let partition = wanted.partition;
+        let read = ReadIn {
+            offset: wanted.offset,
+            epoch: wanted.current_leader_epoch,
+            max_bytes: wanted.max_bytes.min(left),
+            rack_brokers: &fetch.rack_brokers,
+            contact,
+        };
+        let read = replicas.drive(partition, |core, log, view, _now, out| {
+            core.consumer_read(&read, view, log, out)
+        });
+        let result = read.flatten().map(|read| Fetched {
+            high_watermark: read.high_watermark,
+            log_start: read.log_start,
+            preferred_read_replica: read.preferred_read_replica,
+            bytes: read.bytes,
+            has_more: read.has_more,
+        });
+        if let Ok(fetched) = &result {
+            left = left.saturating_sub(fetched.bytes.len());
+            if !fetch.rack_brokers.is_empty() {
+                record_rack_read(replicas, partition, fetched);
+            }
+        }
+        replicas.wait_for_commit(partition, &fetch.wake);
+        responses.push((index, FetchedPartition { partition, result }));
+    }
+    let _gone = fetch.reply.send(responses);
+}
+
+/// Records a redirect to a follower, or counts the bytes that a follower has served (KIP-392).
+fn record_rack_read(replicas: &mut Replicas, partition: PartitionId, fetched: &Fetched) {
+    if let Some(follower) = fetched.preferred_read_replica {
+        replicas.redirected(partition, follower);
+    } else if let Some(replica) = replicas.logs().get(partition)
+        && replica.core.follows().is_some()
+        && !fetched.bytes.is_empty()
+    {
+        let bytes = u64::try_from(fetched.bytes.len()).unwrap_or(u64::MAX);
+        metrics::counter!("rivven_isr_follower_read_bytes_total").increment(bytes);
+    }
+}
+
+pub(crate) fn list_offset(
+    replicas: &mut Replicas,
+    partition: PartitionId,
+    spec: OffsetSpec,
+    epoch: Option<LeaderEpoch>,
+) -> Result<Option<TimestampedOffset>, ReplicationError> {
+    let contact = replicas.context().has_contact();
+    replicas.drive(partition, |core, log, _view, _now, out| {
+        core.list_offset(spec, epoch, contact, log, out)
+    })?
+}
+
+pub(crate) fn epoch_end(
+    replicas: &mut Replicas,
+    partition: PartitionId,
+    requested: LeaderEpoch,
+    epoch: Option<LeaderEpoch>,
+) -> Result<Option<EpochEnd>, ReplicationError> {
+    replicas.drive(partition, |core, log, _view, _now, _out| {
+        core.epoch_end(requested, epoch, log)
+    })?
+}

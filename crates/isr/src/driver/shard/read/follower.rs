@@ -1,0 +1,199 @@
+//! The leader's handling of follower fetches. Its quota (KIP-73) throttles the replicas that are
+//! catching up, until writes wait for them.
+
+use bytes::Bytes;
+use rivven_core_types::{BrokerId, MonoTime, Offset, PartitionId};
+
+use super::deferred::DeferredReads;
+use super::read_ahead::ReadAhead;
+use crate::core::{FetchPosition, ReplicaFetch, ReplicaFetched};
+use crate::driver::api::Fetched;
+use crate::driver::command::{ReplicaRead, ReplicaResponse};
+use crate::driver::fetch::protocol::FetchEntry;
+use crate::driver::fetch::session;
+use crate::driver::shard::replicas::Replicas;
+use crate::error::ReplicationError;
+
+/// Records the follower's positions, and reads the records that it lacks.
+pub(crate) fn fetch(
+    replicas: &mut Replicas,
+    deferred: &mut DeferredReads,
+    read_ahead: &mut ReadAhead,
+    read: ReplicaRead,
+) {
+    let mut responses = Vec::with_capacity(read.entries.len());
+    let mut left = read.max_bytes;
+    let now = replicas.context().now();
+    let is_paused = read.session.as_ref().is_some_and(|s| s.is_paused());
+    for reported in read.entries {
+        let entry = reported.entry;
+        let (partition, offset) = (entry.partition, entry.position.fetch_offset);
+        let mut max_bytes = read.partition_max_bytes.min(left);
+        let throttled = max_bytes > 0 && is_throttled(replicas, partition, read.broker, now);
+        if throttled {
+            max_bytes = max_bytes.min(replicas.context().throttles.leader.available(now));
+        }
+        let cached = replicas.tails().read(partition, offset, max_bytes);
+        let is_cold = max_bytes > 0
+            && cached.is_empty()
+            && read.session.as_ref().is_some_and(|session| {
+                read_ahead.for_follower(replicas, session, partition, offset, max_bytes)
+            });
+        if is_cold || !cached.is_empty() {
+            // Read no records from the log, but still record the follower's progress.
+            max_bytes = 0;
+        }
+        let fetch = ReplicaFetch {
+            broker: read.broker,
+            node_epoch: read.node_epoch,
+            session_epoch: reported.session_epoch,
+            position: entry.position,
+            max_bytes,
+        };
+        let response = respond(replicas, entry, &fetch, cached);
+        let mut sent_nothing = false;
+        let mut committed = entry.high_watermark;
+        if let Ok(ReplicaFetched::Data { high_watermark, .. }) = &response.result {
+            let bytes = response.record_bytes();
+            committed = offset.min(*high_watermark);
+            left = left.saturating_sub(bytes);
+            sent_nothing = bytes == 0 && !is_cold;
+            if throttled {
+                replicas.context().throttles.leader.spend(now, bytes);
+            }
+        }
+        if let Some(session) = &read.session
+            && let Some(replica) = replicas.logs_mut().get_mut(partition)
+        {
+            session::watch(&mut replica.watchers, session);
+            let has_unsent = sent_nothing && offset < replica.log.log_end();
+            if committed > entry.high_watermark
+                && replicas.readers().are_at(partition, read.broker, now)
+            {
+                session.include_next(partition);
+            }
+            if has_unsent && !throttled {
+                // The response is full, so the records go into the next one.
+                session.queue_remainder(partition);
+            } else if has_unsent && deferred.push(partition, session) {
+                replicas.context().throttles.leader.count_wait();
+            }
+        }
+        if is_paused && response.result.is_ok() {
+            let _open = replicas.drive(partition, |core, log, view, now, out| {
+                core.follower_is_paused(now, read.broker, view, log, out);
+            });
+        }
+        resume_if_awaited(replicas, deferred, partition, read.broker, now);
+        responses.push(response);
+    }
+    let _gone = read.reply.send(responses);
+}
+
+/// Passes a fetch to the core. If the logs match and the core reads nothing, the response carries
+/// the `cached` records.
+fn respond(
+    replicas: &mut Replicas,
+    entry: FetchEntry,
+    fetch: &ReplicaFetch,
+    cached: Vec<Bytes>,
+) -> ReplicaResponse {
+    let result = replicas.drive(entry.partition, |core, log, view, now, out| {
+        core.replica_fetch(now, fetch, view, log, out)
+    });
+    let mut result = result.flatten();
+    let records = match &mut result {
+        Ok(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty() => cached,
+        Ok(ReplicaFetched::Data { bytes, .. }) => vec![std::mem::take(bytes)],
+        Ok(ReplicaFetched::Diverging { .. }) | Err(_) => Vec::new(),
+    };
+    ReplicaResponse {
+        entry,
+        result,
+        records,
+    }
+}
+
+/// Handles the fetch of an in-process follower of a standalone leader.
+pub(crate) fn local_fetch(
+    replicas: &mut Replicas,
+    deferred: &mut DeferredReads,
+    partition: PartitionId,
+    broker: BrokerId,
+    offset: Offset,
+) -> Result<Fetched, ReplicationError> {
+    let max_bytes = replicas.context().config.fetch_partition_max_bytes;
+    let replica = replicas.logs_mut().get_mut(partition);
+    let is_standalone_replica = replica.is_some_and(|replica| {
+        let core = &mut replica.core;
+        core.add_standalone_replica(broker) || core.standalone && core.record().is_replica(broker)
+    });
+    if is_standalone_replica {
+        replicas.add_local_follower(broker);
+    }
+    let response = replicas.drive(partition, |core, log, view, now, out| {
+        // The caller guarantees that the replica's log matches, so use the leader's own epochs.
+        let position = FetchPosition {
+            fetch_offset: offset,
+            durable_end: offset,
+            ..core.fetch_position(log)
+        };
+        let node_epoch = core.node_epoch_of(broker, view)?;
+        let fetch = ReplicaFetch {
+            broker,
+            node_epoch,
+            session_epoch: core.next_session_epoch(broker),
+            position,
+            max_bytes,
+        };
+        match core.replica_fetch(now, &fetch, view, log, out)? {
+            ReplicaFetched::Data {
+                high_watermark,
+                log_start,
+                bytes,
+            } => Ok(Fetched {
+                high_watermark,
+                log_start,
+                preferred_read_replica: None,
+                bytes,
+                has_more: false,
+            }),
+            ReplicaFetched::Diverging { .. } => Err(ReplicationError::OffsetOutOfRange {
+                requested: offset,
+                log_start: log.log_start(),
+                log_end: log.log_end(),
+            }),
+        }
+    });
+    let now = replicas.context().now();
+    resume_if_awaited(replicas, deferred, partition, broker, now);
+    response.flatten()
+}
+
+/// Resumes a replica's deferred read if its latest position makes the high watermark wait for it,
+/// because it is proposed for the ISR or has caught up.
+fn resume_if_awaited(
+    replicas: &Replicas,
+    deferred: &mut DeferredReads,
+    partition: PartitionId,
+    broker: BrokerId,
+    now: MonoTime,
+) {
+    if deferred.has(partition, broker) && !is_throttled(replicas, partition, broker, now) {
+        deferred.release(partition, broker);
+    }
+}
+
+/// Whether the records sent to a follower count against the leader's quota.
+fn is_throttled(
+    replicas: &Replicas,
+    partition: PartitionId,
+    broker: BrokerId,
+    now: MonoTime,
+) -> bool {
+    replicas.context().throttles.leader.is_set()
+        && replicas
+            .logs()
+            .get(partition)
+            .is_some_and(|r| r.core.is_catching_up(broker, now, &*r.log))
+}

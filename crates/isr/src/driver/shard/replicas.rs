@@ -1,0 +1,465 @@
+//! A shard's replicas, and everything that reacts to the outputs of their state machines.
+//!
+//! [`Replicas::drive`] runs one step of a state machine and passes each output to the part that
+//! handles it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use rivven_core_types::{
+    BrokerId, MonoTime, NodeEpoch, Offset, PartitionId, RecordBatch, ReplicaLog,
+};
+use tokio::sync::Notify;
+
+use super::context::ShardContext;
+use crate::core::{AckId, Acks, ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
+use crate::driver::api::LocalLog;
+use crate::driver::command::{FlushDone, Positions, Wanted};
+use crate::driver::fetch::session::notify;
+use crate::driver::fetcher::signal;
+use crate::error::ReplicationError;
+use acks::PendingAcks;
+use consumers::WaitingConsumers;
+use deadlines::Deadlines;
+use flushes::FlushQueue;
+use follower_readers::FollowerReaders;
+use logs::Logs;
+use pacing::Pacer;
+use positions::FetchPositions;
+use replica::Replica;
+use tails::Tails;
+
+mod acks;
+mod consumers;
+mod deadlines;
+mod flushes;
+mod follower_readers;
+mod logs;
+mod pacing;
+mod positions;
+pub(super) mod replica;
+mod tails;
+
+/// A log with fewer new bytes than this gets no checkpoint at shutdown, since reading them is
+/// faster than writing one.
+const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
+
+/// A client's write that is not appended yet.
+pub(crate) struct Write {
+    pub(crate) id: AckId,
+    pub(crate) partition: PartitionId,
+    pub(crate) batch: RecordBatch,
+    pub(crate) acks: Acks,
+    pub(crate) deadline: MonoTime,
+}
+
+impl Write {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.batch.bytes().len() as u64
+    }
+}
+
+/// The replicas of one shard.
+pub(crate) struct Replicas {
+    context: ShardContext,
+    logs: Logs,
+    view: Arc<ClusterView>,
+    /// A reused buffer, empty between steps.
+    outputs: Vec<Output>,
+    acks: PendingAcks,
+    pacer: Pacer,
+    tails: Tails,
+    consumers: WaitingConsumers,
+    readers: FollowerReaders,
+    flushes: FlushQueue,
+    deadlines: Deadlines,
+    positions: FetchPositions,
+}
+
+impl Replicas {
+    pub(crate) fn new(context: ShardContext) -> Self {
+        Self {
+            logs: Logs::new(&context.config),
+            pacer: Pacer::new(context.config.replica_lag_max_time),
+            context,
+            view: Arc::default(),
+            outputs: Vec::new(),
+            acks: PendingAcks::default(),
+            tails: Tails::default(),
+            consumers: WaitingConsumers::default(),
+            readers: FollowerReaders::default(),
+            flushes: FlushQueue::default(),
+            deadlines: Deadlines::default(),
+            positions: FetchPositions::default(),
+        }
+    }
+
+    pub(crate) const fn context(&self) -> &ShardContext {
+        &self.context
+    }
+
+    pub(crate) const fn logs(&self) -> &Logs {
+        &self.logs
+    }
+
+    pub(crate) const fn logs_mut(&mut self) -> &mut Logs {
+        &mut self.logs
+    }
+
+    pub(crate) const fn acks(&mut self) -> &mut PendingAcks {
+        &mut self.acks
+    }
+
+    pub(crate) const fn pacer(&self) -> &Pacer {
+        &self.pacer
+    }
+
+    pub(crate) const fn tails(&self) -> &Tails {
+        &self.tails
+    }
+
+    pub(crate) const fn readers(&self) -> &FollowerReaders {
+        &self.readers
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn positions(&self) -> &FetchPositions {
+        &self.positions
+    }
+
+    /// Runs `step` on a partition's core and performs the resulting outputs.
+    pub(crate) fn drive<R>(
+        &mut self,
+        partition: PartitionId,
+        step: impl FnOnce(
+            &mut PartitionReplica,
+            &mut dyn ReplicaLog,
+            &ClusterView,
+            MonoTime,
+            &mut Vec<Output>,
+        ) -> R,
+    ) -> Result<R, ReplicationError> {
+        let now = self.context.now();
+        self.context.mailbox.progress.step();
+        let Some(Replica { core, log, .. }) = self.logs.get_mut(partition) else {
+            return Err(self.logs.not_open_error(partition));
+        };
+        let mut outputs = std::mem::take(&mut self.outputs);
+        let result = step(core, &mut **log, &self.view, now, &mut outputs);
+        self.perform(partition, now, &mut outputs);
+        self.outputs = outputs;
+        Ok(result)
+    }
+
+    fn perform(&mut self, partition: PartitionId, now: MonoTime, outputs: &mut Vec<Output>) {
+        let Some(replica) = self.logs.mark_changed(partition) else {
+            return;
+        };
+        let Replica {
+            core,
+            log,
+            watchers,
+            ..
+        } = replica;
+        self.pacer.observe(now, core);
+        for output in outputs.drain(..) {
+            match output {
+                Output::Ack { id, result } => self.acks.complete(id, result),
+                Output::Alter(proposal) => {
+                    if self.context.alters.try_send(proposal.clone()).is_err() {
+                        let ignored = &mut Vec::new();
+                        core.alter_answered(now, &proposal, None, &self.view, &mut **log, ignored);
+                    }
+                }
+                Output::Appended => notify(watchers, |s| s.push(partition)),
+                Output::HighWatermark => {
+                    self.tails.drop_below(partition, core.high_watermark());
+                    self.consumers.wake(partition);
+                    notify(watchers, |s| {
+                        if self.readers.are_at(partition, s.broker, now) {
+                            s.push(partition);
+                        } else {
+                            s.defer(partition);
+                        }
+                    });
+                }
+                Output::Restate => notify(watchers, |s| s.request_position(partition)),
+                Output::RoleChanged => {
+                    self.tails.drop_below(partition, Offset::MAX);
+                    notify(watchers, |s| s.push(partition));
+                    self.consumers.wake(partition);
+                }
+                Output::Progress => {
+                    if let Some(leader) = core.follows() {
+                        signal(&self.context.signals, leader, |s| s.progress.notify_one());
+                    }
+                }
+                Output::Flush => self.flushes.request(partition),
+                Output::FlushLater => self.flushes.request_lazily(partition),
+            }
+        }
+        if let Some(deadline) = core.next_deadline() {
+            self.deadlines.set(partition, deadline);
+        }
+        if let Some(leader) = core.follows() {
+            self.positions.mark_changed(leader, partition);
+        }
+        if let Some(event) = replica.take_offline_event(partition) {
+            self.context.mailbox.events.push(event);
+        }
+        if replica.core.is_corrupt() {
+            self.logs.mark_corrupt(partition, self.node_epoch());
+        }
+    }
+
+    /// This broker's node epoch in the shard's current metadata.
+    fn node_epoch(&self) -> Option<NodeEpoch> {
+        self.view.node_epochs.get(&self.context.me).copied()
+    }
+
+    /// Replaces the view of the cluster, and returns whether it has changed.
+    pub(crate) fn set_view(&mut self, view: &Arc<ClusterView>) -> bool {
+        std::mem::replace(&mut self.view, Arc::clone(view)) != *view
+    }
+
+    /// Adds an in-process follower to the view. It never registers, so its node epoch is constant.
+    pub(crate) fn add_local_follower(&mut self, broker: BrokerId) {
+        let node_epochs = &mut Arc::make_mut(&mut self.view).node_epochs;
+        node_epochs.entry(broker).or_insert(NodeEpoch::new(0));
+    }
+
+    /// Opens the partition's log if it is not open yet. Returns `false` if the log is offline.
+    pub(crate) fn open(&mut self, partition: PartitionId) -> bool {
+        self.logs.open(&self.context, partition).is_some()
+    }
+
+    /// Opens every stored log of this shard.
+    pub(crate) fn open_stored(&mut self) -> Result<Vec<LocalLog>, ReplicationError> {
+        self.logs.open_stored(&self.context)
+    }
+
+    /// Handles a log whose torn tail was truncated, which is safe only if the broker registered the
+    /// loss. Otherwise the replica goes offline.
+    pub(crate) fn check_torn_tail(&mut self, partition: PartitionId) {
+        if let Some(replica) = self.logs.get_mut(partition)
+            && !replica.acknowledge_loss(&*self.context.logs, partition)
+        {
+            let reason =
+                "its torn tail was truncated, and the broker registered without reporting the loss";
+            let _open = self.drive(partition, |core, _log, _view, _now, out| {
+                core.go_offline(reason.to_owned(), out);
+            });
+        }
+    }
+
+    /// Removes a replica and its log.
+    pub(crate) fn remove(&mut self, partition: PartitionId) {
+        self.retire(partition);
+        self.logs.remove(&self.context, partition);
+    }
+
+    /// Removes a replica's log if it is corrupt and [`Logs::may_rebuild`] allows it. The log then
+    /// reopens empty.
+    pub(crate) fn discard_if_corrupt(&mut self, partition: PartitionId) {
+        if self.logs.may_rebuild(partition, self.node_epoch()) {
+            self.retire(partition);
+            self.logs.discard_corrupt(&self.context, partition);
+        }
+    }
+
+    fn retire(&mut self, partition: PartitionId) {
+        if self.logs.is_open(partition) {
+            let _open = self.drive(partition, |core, _log, _view, _now, out| core.retire(out));
+        }
+        self.deadlines.remove(partition);
+    }
+
+    /// Appends writes to one partition.
+    pub(crate) fn append(&mut self, writes: &[Write]) {
+        let Some(partition) = writes.first().map(|write| write.partition) else {
+            return;
+        };
+        let contact = self.context.has_contact();
+        // Apply the followers' waiting polls first: their positions were unchanged, so they were
+        // caught up until this write.
+        let watchers = self.logs.get(partition).map(|replica| &replica.watchers);
+        let sessions = watchers.into_iter().flatten().filter_map(Weak::upgrade);
+        let polls: Vec<_> = sessions
+            .map(|s| (s.broker, s.node_epoch, s.polled_at()))
+            .collect();
+        let done = self.drive(partition, |core, log, view, now, out| {
+            for (broker, node_epoch, at) in polls {
+                core.polled(broker, node_epoch, at, log);
+            }
+            let inputs = writes.iter().map(|write| ProduceIn {
+                id: write.id,
+                batch: &write.batch,
+                acks: write.acks,
+                deadline: write.deadline,
+                contact,
+            });
+            let inputs: Vec<_> = inputs.collect();
+            let (base, size) = (log.log_end(), log.size_bytes());
+            core.produce(now, &inputs, view, log, out);
+            // If a write was rejected or was a duplicate, only the log knows the offsets of the
+            // others.
+            let records = writes.iter().map(|write| write.batch.record_count()).sum();
+            let is_whole = base.checked_add(records) == Some(log.log_end()) && !core.is_offline();
+            let is_awaited = core.high_watermark() < log.log_end();
+            let cache_at = (is_whole && is_awaited).then(|| (base, core.record().leader_epoch));
+            (now, cache_at, log.size_bytes().saturating_sub(size))
+        });
+        let (now, cache_at, bytes) = match done {
+            Ok(done) => done,
+            Err(error) => {
+                for write in writes {
+                    self.acks.complete(write.id, Err(error.clone()));
+                }
+                return;
+            }
+        };
+        if let Some(cache_at) = cache_at {
+            let batches = writes.iter().map(|write| &write.batch);
+            self.tails.keep(now, partition, cache_at, batches);
+        }
+        if bytes > 0
+            && let Some(replica) = self.logs.get(partition)
+        {
+            let end = replica.log.log_end();
+            self.pacer.appended(now, &replica.core, end, bytes);
+        }
+    }
+
+    /// Registers a consumer's long poll, to be woken when the high watermark or the role changes.
+    pub(crate) fn wait_for_commit(&mut self, partition: PartitionId, wake: &Arc<Notify>) {
+        if self.logs.is_open(partition) {
+            let max = self.context.config.max_waiting_fetches;
+            self.consumers.add(partition, wake, max);
+        }
+    }
+
+    /// Records that a consumer was redirected to a follower. That follower gets high-watermark
+    /// changes at once from then on, because the consumer waits for them.
+    pub(crate) fn redirected(&mut self, partition: PartitionId, follower: BrokerId) {
+        if let Some(replica) = self.logs.get_mut(partition) {
+            self.readers
+                .send_to(partition, follower, self.context.now());
+            notify(&mut replica.watchers, |session| {
+                if session.broker == follower {
+                    session.push(partition);
+                }
+            });
+        }
+    }
+
+    /// The fetch positions of the replicas that follow `leader`, except those in backoff.
+    pub(crate) fn fetch_positions(
+        &mut self,
+        leader: BrokerId,
+        wanted: &Wanted,
+        limit: usize,
+    ) -> Positions {
+        self.positions
+            .take(&self.context, &mut self.logs, leader, wanted, limit)
+    }
+
+    /// Updates and returns the followed leaders; see [`FetchPositions::update_leaders`].
+    pub(crate) fn update_leaders(
+        &mut self,
+        added: Option<&BTreeSet<BrokerId>>,
+    ) -> BTreeSet<BrokerId> {
+        self.positions.update_leaders(&self.logs, added)
+    }
+
+    /// Passes a finished flush to its replica, and requests the next one if the log has grown.
+    pub(crate) fn flushed(&mut self, done: FlushDone) {
+        let replica = self.logs.get_mut(done.partition);
+        if !replica.is_some_and(|replica| replica.end_flush(done.instance)) {
+            return;
+        }
+        let _open = self.drive(done.partition, |core, log, view, now, out| {
+            let flushed = Flushed {
+                end: done.end,
+                generation: done.generation,
+                result: done.result,
+            };
+            core.flushed(now, flushed, view, log, out);
+            let behind = log.durable_end() < log.log_end();
+            if behind && !core.is_offline() {
+                out.push(core.flush_request());
+            }
+        });
+    }
+
+    /// Checks every led partition for lagging followers, and removes abandoned waiters.
+    pub(crate) fn sweep(&mut self, now: MonoTime) {
+        self.readers.sweep(now);
+        self.consumers.sweep();
+        let max = self.context.config.replica_lag_max_messages;
+        let mut lagging = 0usize;
+        let mut pending = Vec::new();
+        for (partition, replica) in self.logs.iter_mut_after(None) {
+            let mut outputs = Vec::new();
+            replica
+                .core
+                .tick(now, &self.view, &*replica.log, &mut outputs);
+            if !outputs.is_empty() {
+                pending.push((partition, outputs));
+            }
+            replica.watchers.retain(|w| w.strong_count() > 0);
+            lagging += replica.core.lagging_followers(max, &*replica.log).len();
+        }
+        for (partition, mut outputs) in pending {
+            self.perform(partition, now, &mut outputs);
+        }
+        let shard = self.context.index.to_string();
+        let lagging = u32::try_from(lagging).unwrap_or(u32::MAX);
+        metrics::gauge!("rivven_isr_lagging_followers", "shard" => shard).set(f64::from(lagging));
+    }
+
+    /// Ticks the replicas whose deadline has passed, and forgets idle flows.
+    pub(crate) fn run_deadlines(&mut self, now: MonoTime) {
+        for partition in self.deadlines.take_due(now) {
+            // Driving the partition sets its next deadline.
+            let _open = self.drive(partition, |core, log, view, now, out| {
+                core.tick(now, view, log, out);
+            });
+        }
+        self.pacer.expire(now);
+    }
+
+    /// Evicts expired batches from the cache, and schedules the background flushes that are due.
+    pub(crate) fn end_tick(&mut self, now: MonoTime) {
+        self.tails.expire(now);
+        self.flushes
+            .schedule_lazy(now, self.context.config.lazy_flush_interval);
+    }
+
+    /// Starts the requested flushes and publishes the changed statuses.
+    pub(crate) fn end_round(&mut self) {
+        self.flushes.start(&self.context, &mut self.logs);
+        self.logs.publish(&self.context.statuses);
+    }
+
+    /// Fails all waiting requests and flushes every log.
+    pub(crate) fn shut_down(&mut self) {
+        for partition in self.logs.partitions() {
+            let _open = self.drive(partition, |core, log, view, now, out| {
+                core.fail_waiting(&ReplicationError::Shutdown, out);
+                if let Some(ticket) = log.begin_flush() {
+                    // Blocking is acceptable here, because the loop ends afterwards.
+                    let result = ticket.job.run();
+                    let flushed = Flushed {
+                        end: ticket.end,
+                        generation: ticket.generation,
+                        result,
+                    };
+                    core.flushed(now, flushed, view, log, out);
+                }
+                core.checkpoint(CHECKPOINT_AT_STOP_BYTES, log);
+                core.retire(out);
+            });
+        }
+        self.logs.publish(&self.context.statuses);
+    }
+}

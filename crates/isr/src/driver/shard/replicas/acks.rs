@@ -1,0 +1,34 @@
+//! The callers that wait for the result of a write or a deletion.
+
+use std::collections::BTreeMap;
+
+use crate::core::{AckId, Acked};
+use crate::driver::api::Produced;
+use crate::driver::command::Responder;
+use crate::error::ReplicationError;
+
+#[derive(Default)]
+pub(crate) struct PendingAcks {
+    replies: BTreeMap<AckId, Responder<Produced>>,
+    next_id: AckId,
+}
+
+impl PendingAcks {
+    /// Registers a caller, and returns the id under which the core reports its result.
+    pub(crate) fn register(&mut self, reply: Responder<Produced>) -> AckId {
+        let id = self.next_id;
+        self.next_id += 1;
+        let _previous = self.replies.insert(id, reply);
+        id
+    }
+
+    /// Sends a caller its result, unless it already has one.
+    pub(crate) fn complete(&mut self, id: AckId, result: Result<Acked, ReplicationError>) {
+        if let Some(reply) = self.replies.remove(&id) {
+            let _gone = reply.send(result.map(|acked| Produced {
+                base_offset: acked.base,
+                log_start: acked.log_start,
+            }));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The flushes that a shard has yet to hand to the flusher.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use rivven_core_types::{MonoTime, PartitionId};
+use tokio::sync::mpsc::error::TrySendError;
+
+use super::logs::Logs;
+use crate::driver::disk::flusher::{FlushJob, FlushWork};
+use crate::driver::shard::context::ShardContext;
+
+#[derive(Debug, Default)]
+pub(super) struct FlushQueue {
+    /// Partitions that need a flush now.
+    due: BTreeSet<PartitionId>,
+    /// Partitions that need a flush for which no write is waiting.
+    lazy: BTreeSet<PartitionId>,
+    next_lazy: MonoTime,
+    /// Started flushes that did not fit into the flusher's queue.
+    unsent: VecDeque<FlushJob>,
+}
+
+impl FlushQueue {
+    pub(super) fn request(&mut self, partition: PartitionId) {
+        let _new = self.due.insert(partition);
+    }
+
+    pub(super) fn request_lazily(&mut self, partition: PartitionId) {
+        let _new = self.lazy.insert(partition);
+    }
+
+    /// Makes the lazy flushes due, once per `interval`.
+    pub(super) fn schedule_lazy(&mut self, now: MonoTime, interval: Duration) {
+        if now >= self.next_lazy {
+            self.next_lazy = now + interval;
+            self.due.append(&mut self.lazy);
+        }
+    }
+
+    /// Starts a flush for each partition that needs one and has none in flight. It covers
+    /// everything appended in this round. A partition is checked again when its flush finishes.
+    pub(super) fn start(&mut self, context: &ShardContext, logs: &mut Logs) {
+        for partition in std::mem::take(&mut self.due) {
+            if let Some(replica) = logs.get_mut(partition)
+                && let Some(ticket) = replica.begin_flush()
+            {
+                self.unsent.push_back(FlushJob {
+                    shard: context.index,
+                    partition,
+                    instance: replica.instance(),
+                    ticket,
+                    _in_flight: context.flushes.begin(replica.core.is_flush_awaited()),
+                });
+            }
+        }
+        while let Some(job) = self.unsent.pop_front() {
+            match context.flusher.try_send(FlushWork::Flush(job)) {
+                Ok(()) => {}
+                Err(TrySendError::Full(FlushWork::Flush(job))) => {
+                    // At most one flush per partition waits here. The next round retries.
+                    self.unsent.push_front(job);
+                    break;
+                }
+                Err(TrySendError::Full(_) | TrySendError::Closed(_)) => break,
+            }
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! A shard's table of logs: the open ones, those that failed to open, and the corrupt ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
+
+use rivven_core_types::{LogError, NodeEpoch, Offset, PartitionId, PartitionMap};
+
+use super::replica::Replica;
+use crate::config::ReplicationConfig;
+use crate::core::{CompactStatus, PartitionReplica, Settings};
+use crate::driver::api::LocalLog;
+use crate::driver::api::events::ReplicaEvent;
+use crate::driver::shard::context::ShardContext;
+use crate::driver::shard::published::StatusTable;
+use crate::error::ReplicationError;
+
+/// Maximum replicas that one shard rebuilds per process start. A disk that corrupts more is not
+/// trusted: further replicas stay offline, and the broker is fenced.
+const MAX_REBUILDS: u32 = 64;
+
+/// Why a log could not be opened.
+struct OpenFailure {
+    reason: String,
+    /// Whether the cause is corruption rather than a disk failure.
+    is_corrupt: bool,
+}
+
+pub(crate) struct Logs {
+    settings: Arc<Settings>,
+    open: PartitionMap<Box<Replica>>,
+    failed: BTreeMap<PartitionId, OpenFailure>,
+    /// Open logs found to be corrupt, each with the broker's node epoch at that time.
+    corrupt: BTreeMap<PartitionId, Option<NodeEpoch>>,
+    /// How many corrupt replicas this shard has rebuilt since the process started.
+    rebuilds: u32,
+    /// Partitions whose published status may be stale.
+    changed: BTreeSet<PartitionId>,
+    /// The checkpointed high watermarks of the logs that are not open yet. Loaded on first use.
+    checkpoint: Option<BTreeMap<PartitionId, Offset>>,
+    last_instance: u64,
+}
+
+impl Logs {
+    pub(super) fn new(config: &ReplicationConfig) -> Self {
+        Self {
+            settings: Arc::new(Settings::from(config)),
+            open: PartitionMap::default(),
+            failed: BTreeMap::new(),
+            corrupt: BTreeMap::new(),
+            rebuilds: 0,
+            changed: BTreeSet::new(),
+            checkpoint: None,
+            last_instance: 0,
+        }
+    }
+
+    pub(crate) fn is_open(&self, partition: PartitionId) -> bool {
+        self.open.contains_key(&partition)
+    }
+
+    pub(crate) fn get(&self, partition: PartitionId) -> Option<&Replica> {
+        self.open.get(&partition).map(|replica| &**replica)
+    }
+
+    pub(crate) fn get_mut(&mut self, partition: PartitionId) -> Option<&mut Replica> {
+        self.open.get_mut(&partition).map(|replica| &mut **replica)
+    }
+
+    /// The partitions whose logs are open.
+    pub(crate) fn partitions(&self) -> Vec<PartitionId> {
+        self.open.keys().collect()
+    }
+
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.open.values().map(|replica| &**replica)
+    }
+
+    /// The open replicas in partition order, starting after `last`, or from the first with `None`.
+    pub(crate) fn iter_mut_after(
+        &mut self,
+        last: Option<PartitionId>,
+    ) -> impl Iterator<Item = (PartitionId, &mut Replica)> {
+        let replicas = self.open.iter_mut_after(last);
+        replicas.map(|(partition, replica)| (partition, &mut **replica))
+    }
+
+    /// The error for a request to a partition whose log is not open.
+    pub(super) fn not_open_error(&self, partition: PartitionId) -> ReplicationError {
+        match self.failed.get(&partition) {
+            Some(failure) => ReplicationError::LogUnavailable {
+                reason: failure.reason.clone(),
+            },
+            None => ReplicationError::UnknownPartition { partition },
+        }
+    }
+
+    /// Opens the partition's log if it is not open yet. A log that cannot be opened is offline.
+    pub(super) fn open(
+        &mut self,
+        context: &ShardContext,
+        partition: PartitionId,
+    ) -> Option<&mut Replica> {
+        if !self.is_open(partition) && !self.failed.contains_key(&partition) {
+            match self.load(context, partition) {
+                Ok(replica) => {
+                    let _previous = self.open.insert(partition, Box::new(replica));
+                }
+                Err(error) => {
+                    tracing::error!(%partition, %error, "a partition log is offline");
+                    let is_corrupt = matches!(error, LogError::Corrupt { .. });
+                    context.mailbox.events.push(ReplicaEvent::Offline {
+                        partition,
+                        is_corrupt,
+                        error: error.to_string(),
+                    });
+                    self.mark_failed(partition, &error, is_corrupt);
+                }
+            }
+            let _new = self.changed.insert(partition);
+        }
+        self.get_mut(partition)
+    }
+
+    fn load(
+        &mut self,
+        context: &ShardContext,
+        partition: PartitionId,
+    ) -> Result<Replica, LogError> {
+        context.mailbox.progress.step();
+        let checkpoint = self.checkpoint.get_or_insert_with(|| {
+            let loaded = context.logs.load_checkpoint().unwrap_or_else(|error| {
+                tracing::warn!(%error, "the high-watermark checkpoint cannot be read");
+                Vec::new()
+            });
+            loaded
+                .into_iter()
+                .filter(|(p, _)| context.owns(*p))
+                .collect()
+        });
+        let hint = checkpoint.remove(&partition).unwrap_or(Offset::ZERO);
+        let opened = context.logs.open(partition)?;
+        let settings = Arc::clone(&self.settings);
+        let core = PartitionReplica::open(context.me, settings, partition, hint, &*opened.log)?;
+        self.last_instance += 1;
+        Ok(Replica::new(
+            core,
+            opened.log,
+            self.last_instance,
+            opened.cut_bytes,
+        ))
+    }
+
+    fn mark_failed(&mut self, partition: PartitionId, error: &LogError, is_corrupt: bool) {
+        let reason = error.to_string();
+        let _previous = self
+            .failed
+            .insert(partition, OpenFailure { reason, is_corrupt });
+    }
+
+    /// Opens every stored log of this shard, and describes each for the broker's registration.
+    pub(super) fn open_stored(
+        &mut self,
+        context: &ShardContext,
+    ) -> Result<Vec<LocalLog>, ReplicationError> {
+        let stored = context.logs.list();
+        let stored = stored.map_err(|error| ReplicationError::from_log(&error))?;
+        let owned = stored.into_iter().filter(|p| context.owns(*p));
+        let report = |partition| match self.open(context, partition) {
+            Some(replica) => replica.report(partition),
+            None => LocalLog {
+                partition,
+                cut_bytes: 0,
+                last_epoch: None,
+                log_end: Offset::ZERO,
+                failed: self.failed.get(&partition).map(|f| f.reason.clone()),
+            },
+        };
+        Ok(owned.map(report).collect())
+    }
+
+    /// Closes and deletes a log.
+    pub(super) fn remove(&mut self, context: &ShardContext, partition: PartitionId) {
+        let was_open = self.close(partition).is_some();
+        let had_failed = self.failed.remove(&partition).is_some();
+        if (was_open || had_failed)
+            && let Err(error) = context.logs.remove(partition)
+        {
+            tracing::error!(%partition, %error, "a deleted partition's log was not removed");
+        }
+    }
+
+    fn close(&mut self, partition: PartitionId) -> Option<Box<Replica>> {
+        let _found_in = self.corrupt.remove(&partition);
+        let _new = self.changed.insert(partition);
+        self.open.remove(&partition)
+    }
+
+    /// Records that an open log is corrupt, together with the current node epoch.
+    pub(super) fn mark_corrupt(&mut self, partition: PartitionId, node_epoch: Option<NodeEpoch>) {
+        let _first = self.corrupt.entry(partition).or_insert(node_epoch);
+    }
+
+    /// Whether a replica is corrupt and none of the positions that it reported is still valid.
+    ///
+    /// Positions reported in the node epoch in which the corruption was found remain valid. The
+    /// leader may have proposed the replica for the ISR since, and would then admit an empty log.
+    /// Only a new registration invalidates that proposal (KIP-903). A log that could not be opened
+    /// has reported nothing.
+    pub(super) fn may_rebuild(
+        &self,
+        partition: PartitionId,
+        node_epoch: Option<NodeEpoch>,
+    ) -> bool {
+        if self.rebuilds >= MAX_REBUILDS {
+            false
+        } else if self.is_open(partition) {
+            let found_in = self.corrupt.get(&partition);
+            found_in.is_some_and(|found_in| *found_in < node_epoch)
+        } else {
+            self.failed.get(&partition).is_some_and(|f| f.is_corrupt)
+        }
+    }
+
+    /// Deletes a corrupt log, so that it reopens empty.
+    pub(super) fn discard_corrupt(&mut self, context: &ShardContext, partition: PartitionId) {
+        self.rebuilds += 1;
+        let _closed = self.close(partition);
+        match context.logs.remove(partition) {
+            Ok(()) => {
+                let _failure = self.failed.remove(&partition);
+                metrics::counter!("rivven_isr_healed_replicas_total").increment(1);
+                tracing::warn!(%partition, "a damaged replica was removed; it is fetched again from the leader");
+            }
+            Err(error) => {
+                tracing::error!(%partition, %error, "cannot remove a corrupt replica");
+                self.mark_failed(partition, &error, false);
+            }
+        }
+    }
+
+    /// Returns an open replica, and marks its published status as stale.
+    pub(super) fn mark_changed(&mut self, partition: PartitionId) -> Option<&mut Replica> {
+        let replica = self.open.get_mut(&partition)?;
+        let _new = self.changed.insert(partition);
+        Some(replica)
+    }
+
+    /// Replaces the stale statuses in `table`.
+    pub(super) fn publish(&mut self, table: &StatusTable) {
+        if self.changed.is_empty() {
+            return;
+        }
+        let mut table = table.write().unwrap_or_else(PoisonError::into_inner);
+        for partition in std::mem::take(&mut self.changed) {
+            let failed =
+                |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
+            let status = match self.get(partition) {
+                Some(replica) => Some(replica.core.compact_status(&*replica.log)),
+                None => self.failed.get(&partition).map(failed),
+            };
+            table.set(partition, status);
+        }
+    }
+}

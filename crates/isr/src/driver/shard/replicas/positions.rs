@@ -1,0 +1,187 @@
+//! The follower's side of fetch sessions (KIP-227): which fetch positions each leader has yet to
+//! receive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_core_types::{BrokerId, PartitionId, PartitionMap};
+
+use super::logs::Logs;
+use super::replica::Replica;
+use crate::core::FetchPosition;
+use crate::driver::command::{Positions, Wanted, earlier};
+use crate::driver::fetch::protocol::FetchEntry;
+use crate::driver::shard::context::ShardContext;
+
+/// The positions that one replica has sent to its leader.
+#[derive(Debug, Default)]
+pub(crate) struct SentPositions {
+    /// The position last sent, in a fetch or in a progress report.
+    last: Option<FetchPosition>,
+    /// The position sent in the current session, until the leader responds to it.
+    in_session: Option<FetchPosition>,
+}
+
+impl SentPositions {
+    /// Returns the position to which a response in the session refers. After any response, the
+    /// leader waits for the follower to send this partition again.
+    pub(crate) const fn take_in_session(&mut self) -> Option<FetchPosition> {
+        self.in_session.take()
+    }
+
+    /// Makes the next progress report include the position, even if it is unchanged.
+    pub(crate) const fn report_again(&mut self) {
+        self.last = None;
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn set_in_session(&mut self, position: FetchPosition) {
+        self.in_session = Some(position);
+    }
+}
+
+/// The partitions whose position may have changed since it was sent to one leader.
+#[derive(Debug, Default)]
+struct Changed {
+    for_session: PartitionMap<()>,
+    /// Without syncs there are no progress reports, so all partitions accumulate here.
+    for_report: PartitionMap<()>,
+    /// Partitions throttled by the follower quota. They join the session's fetches once the quota
+    /// allows it.
+    throttled: BTreeSet<PartitionId>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct FetchPositions {
+    changed: BTreeMap<BrokerId, Changed>,
+    /// The leaders followed after the last metadata update. It may include former leaders.
+    leaders: BTreeSet<BrokerId>,
+}
+
+impl FetchPositions {
+    pub(super) fn mark_changed(&mut self, leader: BrokerId, partition: PartitionId) {
+        let changed = self.changed.entry(leader).or_default();
+        changed.for_session.insert(partition, ());
+        changed.for_report.insert(partition, ());
+    }
+
+    /// Updates and returns the followed leaders. If a metadata update only added partitions, `added`
+    /// has their leaders. That avoids scanning all partitions, so that adding a topic costs only as
+    /// much as its own partitions.
+    pub(super) fn update_leaders(
+        &mut self,
+        logs: &Logs,
+        added: Option<&BTreeSet<BrokerId>>,
+    ) -> BTreeSet<BrokerId> {
+        match added {
+            Some(added) => self.leaders.extend(added),
+            None => self.leaders = logs.replicas().filter_map(|r| r.core.follows()).collect(),
+        }
+        self.changed
+            .retain(|leader, _| self.leaders.contains(leader));
+        self.leaders.clone()
+    }
+
+    /// Returns up to `limit` positions for the next request to `leader`, and marks them as sent.
+    pub(super) fn take(
+        &mut self,
+        context: &ShardContext,
+        logs: &mut Logs,
+        leader: BrokerId,
+        wanted: &Wanted,
+        limit: usize,
+    ) -> Positions {
+        let now = context.now();
+        let changed = self.changed.entry(leader).or_default();
+        let mut resend = |partition, replica: &mut Replica| {
+            // If the partition has a new leader, keep the position that was sent to that leader.
+            if replica.core.follows() == Some(leader) {
+                replica.sent.in_session = None;
+                changed.for_session.insert(partition, ());
+            }
+        };
+        match wanted {
+            Wanted::All => logs.iter_mut_after(None).for_each(|(p, r)| resend(p, r)),
+            Wanted::Session(abandoned) => {
+                for partition in abandoned {
+                    if let Some(replica) = logs.get_mut(*partition) {
+                        resend(*partition, replica);
+                    }
+                }
+            }
+            Wanted::Changed => {}
+        }
+        let is_report = matches!(wanted, Wanted::Changed);
+        let throttle = &context.throttles.follower;
+        // A progress report requests no records, so it is never throttled.
+        let (unsent, throttled_until) = if is_report {
+            (&mut changed.for_report, None)
+        } else {
+            (&mut changed.for_session, throttle.not_before(now))
+        };
+        if !is_report && throttled_until.is_none() {
+            for partition in std::mem::take(&mut changed.throttled) {
+                unsent.insert(partition, ());
+            }
+        }
+        let mut positions = Positions::default();
+        for partition in std::mem::take(unsent).keys() {
+            let replica = logs.get_mut(partition);
+            let Some(Replica {
+                core, log, sent, ..
+            }) = replica.filter(|r| r.core.follows() == Some(leader))
+            else {
+                continue;
+            };
+            if throttled_until.is_some() && core.catches_up(&**log) {
+                if changed.throttled.insert(partition) {
+                    throttle.count_wait();
+                }
+                continue;
+            }
+            if !is_report {
+                let _was = changed.throttled.remove(&partition);
+            }
+            if let Some(at) = core.fetch_not_before(now) {
+                positions.retry_at = earlier(positions.retry_at, Some(at));
+                unsent.insert(partition, ());
+                continue;
+            }
+            let position = core.fetch_position(&**log);
+            let last = if is_report {
+                sent.last
+            } else {
+                sent.in_session
+            };
+            if last == Some(position) {
+                continue;
+            }
+            if positions.entries.len() >= limit {
+                positions.has_more = true;
+                unsent.insert(partition, ());
+                continue;
+            }
+            sent.last = Some(position);
+            if !is_report {
+                sent.in_session = Some(position);
+            }
+            positions.entries.push(FetchEntry {
+                partition,
+                position,
+                high_watermark: core.high_watermark(),
+            });
+        }
+        positions.throttled_until = throttled_until.filter(|_| !changed.throttled.is_empty());
+        positions
+    }
+}
+
+#[cfg(test)]
+impl FetchPositions {
+    pub(crate) fn is_unreported(&self, leader: BrokerId, partition: PartitionId) -> bool {
+        self.changed[&leader].for_report.contains_key(&partition)
+    }
+
+    pub(crate) fn throttled(&self, leader: BrokerId) -> Vec<PartitionId> {
+        self.changed[&leader].throttled.iter().copied().collect()
+    }
+}

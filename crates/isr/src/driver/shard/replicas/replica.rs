@@ -1,0 +1,116 @@
+//! One open replica in a shard.
+
+use std::sync::Weak;
+
+use rivven_core_types::{FlushTicket, LogStore, PartitionId, ReplicaLog};
+
+use super::positions::SentPositions;
+use crate::core::PartitionReplica;
+use crate::driver::api::LocalLog;
+use crate::driver::api::events::ReplicaEvent;
+use crate::driver::fetch::session::Session;
+
+/// A replica's state machine and its log.
+pub(crate) struct Replica {
+    pub(crate) core: PartitionReplica,
+    pub(crate) log: Box<dyn ReplicaLog>,
+    /// The follower sessions to notify when this log changes.
+    pub(crate) watchers: Vec<Weak<Session>>,
+    pub(crate) sent: SentPositions,
+    /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
+    instance: u64,
+    is_flushing: bool,
+    /// Bytes of a torn tail that were truncated when the log was opened. Reset once the broker has
+    /// registered the loss and the store has been notified.
+    torn_bytes: u64,
+    /// Whether `torn_bytes` was reported before the broker registered.
+    is_loss_reported: bool,
+    is_offline_reported: bool,
+}
+
+impl Replica {
+    pub(super) fn new(
+        core: PartitionReplica,
+        log: Box<dyn ReplicaLog>,
+        instance: u64,
+        torn_bytes: u64,
+    ) -> Self {
+        Self {
+            core,
+            log,
+            watchers: Vec::new(),
+            sent: SentPositions::default(),
+            instance,
+            is_flushing: false,
+            torn_bytes,
+            is_loss_reported: false,
+            is_offline_reported: false,
+        }
+    }
+
+    pub(crate) const fn instance(&self) -> u64 {
+        self.instance
+    }
+
+    /// Starts a flush, unless one is in flight or the log needs none.
+    pub(super) fn begin_flush(&mut self) -> Option<FlushTicket> {
+        if self.is_flushing {
+            return None;
+        }
+        self.log.begin_flush().inspect(|_| self.is_flushing = true)
+    }
+
+    /// Ends the flush in flight. Returns `false` for a flush of an earlier opening of the log.
+    pub(super) const fn end_flush(&mut self, instance: u64) -> bool {
+        let is_current = self.instance == instance;
+        self.is_flushing &= !is_current;
+        is_current
+    }
+
+    /// Describes the log for the broker's registration.
+    pub(super) fn report(&mut self, partition: PartitionId) -> LocalLog {
+        self.is_loss_reported = true;
+        LocalLog {
+            partition,
+            cut_bytes: self.torn_bytes,
+            last_epoch: self.log.last_epoch(),
+            log_end: self.log.log_end(),
+            failed: None,
+        }
+    }
+
+    /// Lets the store clear its marker of a torn tail. Returns `false` if the loss was not reported
+    /// before the broker registered.
+    pub(super) fn acknowledge_loss(
+        &mut self,
+        store: &dyn LogStore,
+        partition: PartitionId,
+    ) -> bool {
+        if self.torn_bytes == 0 {
+            return true;
+        }
+        if self.is_loss_reported {
+            match store.acknowledge_cut(partition) {
+                Ok(()) => self.torn_bytes = 0,
+                // The marker stays, so the next start registers the loss again, which is safe.
+                Err(error) => {
+                    tracing::warn!(%partition, %error, "cannot acknowledge the truncation of a torn tail");
+                }
+            }
+        }
+        self.is_loss_reported
+    }
+
+    /// The event that reports an offline replica, once.
+    pub(super) fn take_offline_event(&mut self, partition: PartitionId) -> Option<ReplicaEvent> {
+        if !self.core.is_offline() || std::mem::replace(&mut self.is_offline_reported, true) {
+            return None;
+        }
+        let status = self.core.status(&*self.log);
+        Some(ReplicaEvent::Offline {
+            partition,
+            is_corrupt: status.corrupt,
+            error: status.offline_reason.unwrap_or_default(),
+        })
+    }
+}

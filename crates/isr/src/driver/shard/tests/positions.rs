@@ -1,0 +1,86 @@
+//! Fetch positions and responses, when they reach a follower's shard in an unlucky order.
+
+use super::*;
+
+#[test]
+fn an_answer_counts_though_the_poll_of_the_leader_before_is_given_up_after_it_was_asked_for() {
+    let mut shard = shard(&MemLogStore::default());
+    let p = partition(0);
+    lead(&mut shard, p, FIRST, 0);
+    assert_eq!(named(&mut shard, FIRST, &Wanted::All).len(), 1);
+    lead(&mut shard, p, SECOND, 1);
+    // The new leader's fetcher is the first to ask; then the old one's gives its poll up.
+    assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
+    let given_up = Wanted::Session(vec![p]);
+    assert_eq!(named(&mut shard, FIRST, &given_up), vec![]);
+    fetch_response::apply(&mut shard.replicas, SECOND, vec![(p, None, records(0, 1))]);
+    assert_eq!(log_end(&shard, p), 1);
+    let next = named(&mut shard, SECOND, &Wanted::Session(Vec::new()));
+    assert_eq!(next.len(), 1, "the leader waits until it hears of it");
+}
+
+#[test]
+fn an_answer_of_the_leader_before_changes_nothing() {
+    let cuts = [
+        FetchReply::OutOfRange {
+            log_start: Offset::new(7).unwrap(),
+            log_end: Offset::new(9).unwrap(),
+        },
+        FetchReply::Fetched(ReplicaFetched::Diverging {
+            epoch: LeaderEpoch::new(-1),
+            end: Offset::ZERO,
+        }),
+    ];
+    for late in cuts {
+        let mut shard = shard(&MemLogStore::default());
+        let p = partition(0);
+        lead(&mut shard, p, FIRST, 0);
+        let _first = named(&mut shard, FIRST, &Wanted::All);
+        fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, records(0, 0))]);
+        let _again = named(&mut shard, FIRST, &Wanted::Session(Vec::new()));
+        // Its next answer is on the way when another takes over and has heard where this log stands:
+        // it counts that for its high watermark.
+        lead(&mut shard, p, SECOND, 1);
+        assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
+        fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, late)]);
+        assert_eq!(log_end(&shard, p), 1, "no word of a deposed leader counts");
+        fetch_response::apply(&mut shard.replicas, SECOND, vec![(p, None, records(1, 1))]);
+        assert_eq!(
+            log_end(&shard, p),
+            2,
+            "and the answer that was waited for does"
+        );
+    }
+}
+
+#[test]
+fn a_report_that_is_too_long_is_continued() {
+    let mut shard = shard(&MemLogStore::default());
+    for index in 0..3 {
+        lead(&mut shard, partition(index), FIRST, 0);
+    }
+    let mut reported = Vec::new();
+    for more in [true, false, false] {
+        let part = shard.replicas.fetch_positions(FIRST, &Wanted::Changed, 2);
+        assert_eq!(part.has_more, more);
+        reported.extend(part.entries.iter().map(|e| e.partition));
+    }
+    assert_eq!(reported, [partition(0), partition(1), partition(2)]);
+}
+
+#[test]
+fn a_partition_that_backs_off_is_reported_later() {
+    let mut shard = shard(&MemLogStore::default());
+    let p = partition(0);
+    lead(&mut shard, p, FIRST, 0);
+    let _poll = named(&mut shard, FIRST, &Wanted::All);
+    fetch_response::apply(
+        &mut shard.replicas,
+        FIRST,
+        vec![(p, None, FetchReply::Refused)],
+    );
+    let now = shard.replicas.fetch_positions(FIRST, &Wanted::Changed, ALL);
+    assert!(now.entries.is_empty() && now.retry_at.is_some());
+    assert!(!now.has_more, "nothing would come of asking again");
+    assert!(shard.replicas.positions().is_unreported(FIRST, p));
+}
