@@ -1,7 +1,8 @@
 //! The driver, three managers in one process on paused time.
 
 mod cluster;
-mod damage;
+mod corruption;
+mod disk_full;
 mod events;
 mod failures;
 mod follower_reads;
@@ -9,7 +10,6 @@ mod over_tcp;
 mod pacing;
 mod read_ahead;
 mod removal;
-mod room;
 mod sessions;
 mod shutdown;
 mod standalone;
