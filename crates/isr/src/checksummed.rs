@@ -26,3 +26,20 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         _ => Err(invalid("the saved state fails its checksum".to_owned())),
     }
 }
+
+/// The fuzzer's inputs have no checksum, because nearly every mutation would fail it.
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing {
+    use super::{DeserializeOwned, Serialize, decode, encode};
+
+    /// Whether `bytes` decode, as they are or followed by their checksum.
+    pub(crate) fn decodes<T: DeserializeOwned>(bytes: &[u8]) -> bool {
+        let stored = [bytes, &crc32c::crc32c(bytes).to_be_bytes()].concat();
+        decode::<T>(bytes).is_ok() || decode::<T>(&stored).is_ok()
+    }
+
+    /// The encoding of `value` without its checksum.
+    pub(crate) fn sample(value: &impl Serialize) -> Option<Vec<u8>> {
+        Some(encode(value).ok()?.split_last_chunk::<4>()?.0.to_vec())
+    }
+}

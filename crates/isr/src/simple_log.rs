@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rivven_core_types::{LogError, LogStore, Offset, OpenedLog, PartitionId, RecordBatch};
 
-mod adapter;
+pub(crate) mod adapter;
 pub mod conformance;
 #[cfg(test)]
 pub(crate) mod tests;

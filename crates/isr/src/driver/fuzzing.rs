@@ -1,29 +1,104 @@
-//! Fuzzer entry points for the decoders of peer messages. Requires the `fuzzing` feature.
+//! Fuzzer entry points for the decoders of peer messages and stored state. Requires the `fuzzing`
+//! feature.
 
 use bytes::Bytes;
-use rivven_core_types::{LeaderEpoch, NodeEpoch, Offset, PartitionId, RpcResponse, TopicId};
+use rivven_core_types::{
+    BrokerId, Durability, LeaderEpoch, NodeEpoch, Offset, PartitionEpoch, PartitionId,
+    PartitionState, RecoveryState, RpcResponse, TopicId,
+};
 
 use super::fetch::protocol::{
     FetchEntry, FetchHeader, Outcome, ResponseEntry, decode_fetch, decode_response, encode_fetch,
     encode_response,
 };
+use super::manager::network;
+use super::manager::state_report::{StateReport, StateResponse};
+use super::standalone::static_controller;
+use crate::checksummed;
 use crate::core::FetchPosition;
+use crate::simple_log::adapter;
 
-/// Whether `bytes` decode as a fetch request or response whose body starts at `body_at`.
+const PARTITION: PartitionId = PartitionId::new(TopicId::from_bytes([7; 16]), 3);
+
+/// Whether any decoder accepts `bytes`, whose body starts at `body_at`. Only `REPLICA_FETCH` has a
+/// `meta` part before the body.
 pub fn decodes(body_at: u8, bytes: &[u8]) -> bool {
-    let Some((meta, body)) = bytes.split_at_checked(body_at.into()) else {
-        return false;
-    };
+    let parts = bytes.split_at_checked(body_at.into());
+    parts.is_some_and(|(meta, body)| run_decoders(meta, body).contains(&true))
+}
+
+/// Runs every decoder, and returns which of them accept the input.
+fn run_decoders(meta: &[u8], body: &[u8]) -> Vec<bool> {
     let response = RpcResponse {
         meta: Bytes::copy_from_slice(meta),
         body: Bytes::copy_from_slice(body),
     };
-    decode_fetch(meta, body).is_ok() || decode_response(&response).is_ok()
+    let mut accepted = vec![
+        decode_fetch(meta, body).is_ok(),
+        decode_response(&response).is_ok(),
+        network::decode::<StateReport>(body).is_ok(),
+        network::decode::<StateResponse>(body).is_ok(),
+        checksummed::fuzzing::decodes::<adapter::State>(body),
+    ];
+    accepted.extend(static_controller::fuzzing::decodes(body));
+    accepted
 }
 
-/// A valid fetch request and a valid response, each with the position where its body starts.
+/// Valid inputs of every decoder, each with the position where its body starts.
 pub fn samples() -> Vec<(u8, Vec<u8>)> {
-    let partition = PartitionId::new(TopicId::from_bytes([7; 16]), 3);
+    let mut samples = fetch_samples();
+    let bodies = standalone_samples().unwrap_or_default();
+    samples.extend(bodies.into_iter().map(|body| (0, body)));
+    samples
+}
+
+/// The messages of `REPLICA_STATE` and `REPLICA_CONTROL`, the static controller's state file and the
+/// simple-log adapter's state value.
+fn standalone_samples() -> Option<Vec<Vec<u8>>> {
+    let [leader, follower] = [1, 2].map(BrokerId::new);
+    let (epoch, node_epoch) = (LeaderEpoch::new(2), NodeEpoch::new(4));
+    let offset = Offset::new(900).ok()?;
+    let record = PartitionState {
+        id: PARTITION,
+        replicas: vec![leader, follower],
+        isr: vec![leader],
+        elr: vec![follower],
+        last_known_isr: vec![leader, follower],
+        leader: Some(leader),
+        leader_epoch: epoch,
+        partition_epoch: PartitionEpoch::new(5),
+        recovery: RecoveryState::Recovered,
+        min_isr: 2,
+        durability: Durability::Fsync,
+    };
+    let report = StateReport {
+        partition: PARTITION,
+        leader,
+        follower,
+        boot_id: 77,
+        node_epoch,
+        last_epoch: Some(epoch),
+        high_watermark: offset,
+    };
+    let state = adapter::State {
+        start: offset,
+        last_epoch: Some(epoch),
+    };
+    let mut samples = static_controller::fuzzing::samples(&record)?;
+    samples.push(checksummed::fuzzing::sample(&state)?);
+    samples.push(network::encode(&report).ok()?.body.into());
+    for response in [
+        StateResponse::Accepted(record),
+        StateResponse::EpochTaken(node_epoch),
+    ] {
+        samples.push(network::encode(&response).ok()?.body.into());
+    }
+    Some(samples)
+}
+
+/// A `REPLICA_FETCH` request and a response.
+fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
+    let partition = PARTITION;
     let (epoch, log_start) = (LeaderEpoch::new(2), Offset::ZERO);
     let end = Offset::new(900).unwrap_or_default();
     let header = FetchHeader {
@@ -47,7 +122,7 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         },
         high_watermark: end,
     };
-    let answers = [
+    let outcomes = [
         Outcome::Data {
             high_watermark: end,
             log_start,
@@ -60,12 +135,31 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
         },
         Outcome::Refused(6),
     ];
-    let answers = answers.map(|outcome| ResponseEntry { partition, outcome });
-    let answer = encode_response(&answers, &[Bytes::from_static(b"records")]);
+    let entries = outcomes.map(|outcome| ResponseEntry { partition, outcome });
+    let response = encode_response(&entries, &[Bytes::from_static(b"records")]);
     let fetch = encode_fetch(&header, &[entry, entry]);
-    let both = [fetch.ok(), answer.ok().map(|a| (a.meta, a.body))];
+    let both = [fetch.ok(), response.ok().map(|r| (r.meta, r.body))];
     let join = |(meta, body): (Bytes, Bytes)| {
         (u8::try_from(meta.len()).unwrap_or(0), [meta, body].concat())
     };
     both.map(Option::unwrap_or_default).map(join).to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_sample_decodes_and_every_decoder_has_a_sample() {
+        let mut has_sample = run_decoders(&[], &[]);
+        assert!(!has_sample.contains(&true));
+        for (body_at, bytes) in samples() {
+            assert!(decodes(body_at, &bytes), "{bytes:?}");
+            let (meta, body) = bytes.split_at(body_at.into());
+            for (has_sample, accepts) in has_sample.iter_mut().zip(run_decoders(meta, body)) {
+                *has_sample |= accepts;
+            }
+        }
+        assert_eq!(has_sample, [true; 8]);
+    }
 }

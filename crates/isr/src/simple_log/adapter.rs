@@ -25,9 +25,9 @@ const SCAN_BYTES: usize = 1 << 20;
 
 /// The content of the state value.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct State {
-    start: Offset,
-    last_epoch: Option<LeaderEpoch>,
+pub(crate) struct State {
+    pub(crate) start: Offset,
+    pub(crate) last_epoch: Option<LeaderEpoch>,
 }
 
 /// The application's log, shared with the flush job.

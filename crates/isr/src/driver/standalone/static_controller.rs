@@ -22,6 +22,8 @@ use crate::driver::manager::network::{self, Network};
 use state::{Broker, LogEnd, State};
 
 mod client;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod state;
 
 pub(super) use client::ControllerClient;
