@@ -464,7 +464,8 @@ impl ReplicationManager {
     /// Stops the manager. It fails waiting calls with [`ReplicationError::Shutdown`], flushes every
     /// log, closes its own endpoint, saves the high-watermark checkpoint, and records a clean
     /// shutdown unless a log has failed. Later calls fail, and a second shutdown does nothing. The
-    /// log store is released shortly after the last clone of the manager is dropped.
+    /// log store is released when the last clone of the manager is dropped and the background
+    /// threads have ended, so reopening it at once may find it still locked.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         let _one_at_a_time = inner.applying.lock().await;
