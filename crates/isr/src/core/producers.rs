@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_been_silent_for_a_day_is_forgotten_and_nobody_else() {
+    fn only_producers_idle_for_a_day_expire() {
         const HOUR: Duration = Duration::from_secs(3_600);
         let mut table = ProducerTable::new(10);
         let check = |table: &mut ProducerTable, hour: u32, end| {
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_keeps_that_nobody_was_forgotten() {
+    fn a_checkpoint_records_that_no_producer_was_evicted() {
         let again = ProducerTable::decode(2, &ProducerTable::new(2).encode()).unwrap();
         assert!(again.check(batch(1, 0, 5, 1).header(), true).is_err());
     }

@@ -72,7 +72,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_a_tree_does_in_little_room(
+        fn it_behaves_like_a_tree_in_little_memory(
             steps in proptest::collection::vec((0..4_u8, 0..24_u8, any::<u8>()), 0..200),
         ) {
             let (mut map, mut model) = (SortedDeque::new(), BTreeMap::new());

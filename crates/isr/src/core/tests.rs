@@ -1,4 +1,4 @@
-//! The rules of replication, each as the scenario that breaks without it.
+//! The replication rules, each tested by the scenario that fails without it.
 
 mod controller;
 mod deletion;

@@ -1,4 +1,4 @@
-//! The model controller: sessions, elections, in-sync sets.
+//! The model controller: sessions, elections and ISR changes.
 
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionProposal, BrokerId, NodeEpoch, PartitionState,
@@ -7,7 +7,7 @@ use rivven_core_types::{
 use crate::core::isr::AlterResult;
 use crate::core::types::ClusterView;
 
-/// What a controller knows of one partition with three replicas or fewer, and of their brokers.
+/// The controller's state for one partition with up to three replicas, and for their brokers.
 #[derive(Debug, Clone)]
 pub(super) struct Controller {
     pub(super) record: PartitionState,
@@ -60,7 +60,8 @@ impl Controller {
         }
     }
 
-    /// A new life of a broker: a new node epoch; who lost records leaves every set (KIP-966, part 1).
+    /// Registers a broker under a new node epoch. A broker that lost records leaves the ISR and the
+    /// ELR (KIP-966, part 1).
     pub(super) fn register(&mut self, broker: BrokerId, has_lost_records: bool) {
         self.fence(broker);
         let before = self.record.clone();
@@ -76,8 +77,8 @@ impl Controller {
         self.changed_from(&before);
     }
 
-    /// The partition epoch moves only if the record is another: who is fenced and in no set leaves no
-    /// trace in it.
+    /// The partition epoch advances only if the state has changed. Fencing a broker that is in
+    /// neither the ISR nor the ELR does not change it.
     fn changed_from(&mut self, before: &PartitionState) {
         if self.record != *before {
             self.changed();
@@ -110,7 +111,7 @@ impl Controller {
         self.elections += 1;
     }
 
-    /// Has a member of the in-sync set lead instead of another.
+    /// Moves the leadership to another ISR member.
     pub(super) fn move_leader(&mut self, to: BrokerId) {
         let leads = self.record.leader;
         if self.record.isr.contains(&to) && leads.is_some_and(|leader| leader != to) {

@@ -1,4 +1,4 @@
-//! What goes at the front of the log, and a log that goes whole.
+//! Deleting records at the start of the log, and resetting a whole log.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn kip_107_a_deletion_is_answered_once_every_in_sync_replica_has_made_it() {
         Err(ReplicationError::OffsetOutOfRange { .. })
     ));
     let id = a.delete(Some(at(3)));
-    // Twice: to learn of the new start, and to say that it is made.
+    // Two round trips: one to learn the new log start, and one to confirm it.
     for _ in 0..2 {
         sync(&mut a, &mut b);
         assert_eq!(a.acks().get(&id), None);
@@ -28,7 +28,8 @@ fn kip_107_a_deletion_is_answered_once_every_in_sync_replica_has_made_it() {
     assert_eq!(a.acks()[&id].as_ref().unwrap().log_start, at(3));
     let starts = [&a, &b, &c].map(|n| n.log.log_start());
     assert_eq!(starts, [at(3); 3]);
-    // Without an offset: everything committed. Without an answer: the deadline ends it.
+    // Without an offset, all committed records are deleted. Without a confirmation, the request
+    // times out.
     let id = a.delete(None);
     assert_eq!(a.log.log_start(), at(5));
     a.advance(Duration::from_secs(31));
@@ -67,7 +68,8 @@ fn a_follower_that_shares_no_epoch_with_its_leader_starts_again() {
     for text in ["one", "two"] {
         let _id = a.produce(&plain(text), Acks::Leader);
     }
-    // Number 3 leads epoch 1 with an empty log, writes, and loses the lead to one without its record.
+    // Broker 3 leads epoch 1 with an empty log, writes, and is replaced by a leader that lacks its
+    // record.
     let second = led_by(&first, 3, &[1, 2, 3]);
     c.apply(&second);
     let _id = c.produce(&plain("other"), Acks::Leader);
@@ -128,7 +130,7 @@ fn a_follower_whose_log_begins_beyond_the_end_of_an_unclean_leader_starts_again(
     }
 }
 
-/// What it shares with the leader cannot be told any more: the leader has deleted those epochs.
+/// The common prefix cannot be determined, because the leader has deleted those epochs.
 #[test]
 fn a_follower_forgets_producers_whose_records_the_leader_cannot_vouch_for() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
@@ -154,7 +156,8 @@ fn a_follower_forgets_producers_whose_records_the_leader_cannot_vouch_for() {
     assert_eq!(a.end(), at(4), "it is no duplicate");
 }
 
-/// What is deleted of a segment is still in its file, so that a cut at the log start does not leave a blank log.
+/// A segment's deleted records stay in its file, so a truncation at the log start does not leave an
+/// uninitialized log.
 #[test]
 fn a_follower_that_shares_nothing_takes_a_batch_in_which_its_log_starts() {
     let [mut a, mut b, mut c] = trio(Durability::Replicated, 1);
@@ -176,7 +179,7 @@ fn a_follower_that_shares_nothing_takes_a_batch_in_which_its_log_starts() {
     assert_eq!(b.end(), at(5));
 }
 
-/// It has no epoch by which anybody could tell that it began anew in another history.
+/// The log has no epoch that would show that it was reset in another history.
 #[test]
 fn an_empty_log_that_begins_above_the_leaders_joins_only_with_the_records_in_between() {
     let [mut a, _b, mut c] = trio(Durability::Replicated, 1);
@@ -192,7 +195,7 @@ fn an_empty_log_that_begins_above_the_leaders_joins_only_with_the_records_in_bet
     assert_eq!(c.log.contents(), a.log.contents());
 }
 
-/// A new leader may not have deleted yet what the old one had.
+/// A new leader may still have records that the old one had deleted.
 #[test]
 fn an_empty_log_that_may_be_elected_keeps_its_end() {
     for (isr, elr) in [(vec![1, 3], vec![]), (vec![1], vec![broker(3)])] {

@@ -1,4 +1,4 @@
-//! What a client is told of the ends of leader epochs, and who waits across one.
+//! The epoch end offsets that clients get, and writes that wait across an epoch change.
 
 use rivven_core_types::{Durability, EpochEnd, LeaderEpoch, ReplicaLog};
 
@@ -7,10 +7,10 @@ use crate::core::types::Acks;
 use crate::error::ReplicationError;
 
 #[test]
-fn kip_320_a_client_learns_where_an_epoch_ended_and_so_what_was_cut() {
+fn kip_320_a_client_learns_where_an_epoch_ended_and_so_what_was_truncated() {
     let epoch = LeaderEpoch::new;
     let [mut a, mut b, _c] = trio(Durability::Replicated, 3);
-    // Read by somebody at offset 4 of epoch 0, and lost with the leader.
+    // A consumer has read up to offset 4 of epoch 0, and those records are lost with the leader.
     let _id = a.produce(&plain("only-on-a"), Acks::Leader);
     b.apply(&led_by(&record(Durability::Replicated), 2, &[2, 3]));
     let _id = b.produce(&plain("b1"), Acks::Leader);
@@ -24,7 +24,7 @@ fn kip_320_a_client_learns_where_an_epoch_ended_and_so_what_was_cut() {
     assert_eq!(ask(&b, 0, None), end(0, 3), "the fourth record is gone");
     assert_eq!(ask(&b, 1, Some(epoch(1))), end(1, 4));
     assert_eq!(ask(&b, 7, None), Ok(None), "nobody has led it");
-    // KAFKA-6975: what a client knows of the leader is checked, in both directions.
+    // KAFKA-6975: the client's leader epoch is checked in both directions.
     assert!(matches!(
         ask(&b, 0, Some(epoch(0))),
         Err(ReplicationError::FencedLeaderEpoch { .. })
@@ -38,7 +38,7 @@ fn kip_320_a_client_learns_where_an_epoch_ended_and_so_what_was_cut() {
         ask(&a, 0, None),
         Err(ReplicationError::NotLeader { .. })
     ));
-    // A follower names no leader to a client that knows a newer one.
+    // A follower gives no leader hint to a client that has a newer epoch.
     assert!(matches!(
         ask(&a, 0, Some(epoch(2))),
         Err(ReplicationError::UnknownLeaderEpoch { .. })
@@ -65,10 +65,10 @@ fn kip_279_of_a_deleted_epoch_only_the_start_of_the_log_is_known() {
     assert_eq!(asked.end, at(4), "{asked:?}");
 }
 
-/// A replica that goes ends the epoch. The one that leads goes on leading: a client that is told otherwise
-/// writes its records a second time.
+/// Removing a replica ends the epoch, but the leader stays. A client that got a not-leader error
+/// would write its records a second time.
 #[test]
-fn a_leader_that_goes_on_in_the_next_epoch_answers_who_waits() {
+fn a_leader_that_continues_in_the_next_epoch_acknowledges_waiting_writes() {
     for durability in [Durability::Fsync, Durability::Replicated] {
         let [mut a, mut b, mut c] = trio(durability, 1);
         let written = a.produce(&plain("x"), Acks::All);
@@ -84,7 +84,7 @@ fn a_leader_that_goes_on_in_the_next_epoch_answers_who_waits() {
         }
         assert!(a.acks()[&written].is_ok(), "{:?}", a.acks());
 
-        // Two epochs on, another one may have led meanwhile.
+        // After two epoch changes, another broker may have led in between.
         let written = a.produce(&plain("y"), Acks::All);
         a.apply(&led_by(&led_by(&next, 2, &[1, 2, 3]), 1, &[1, 2, 3]));
         assert!(a.acks()[&written].is_err());

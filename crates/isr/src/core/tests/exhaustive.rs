@@ -1,8 +1,8 @@
-//! Small configurations of the real core, exhausted: every order in which writes, syncs, messages,
-//! elections, crashes and lapses of patience can follow each other, as often as [`Bounds`] allow.
+//! Exhaustive model checking of the real core in small configurations: every order of writes,
+//! syncs, messages, elections, crashes and lag timeouts, within the [`Bounds`].
 //!
-//! A message that is on its way arrives at any later time or never, and may arrive twice. Nothing else
-//! bounds the search: when it ends, there is no further state.
+//! A message in flight arrives at any later time or never, and may arrive twice. Nothing else
+//! bounds the search, so it ends only when there is no further state.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -21,13 +21,13 @@ use super::support::*;
 use crate::core::partition::Role;
 use crate::core::types::{Acks, OffsetSpec, Output, ReplicaFetch};
 
-const LOST: &str = "whoever may lead has every committed record on stable storage";
+const LOST: &str = "every electable replica has every committed record on stable storage";
 const PARTED: &str = "all logs are equal up to the high watermark";
 const EARLY: &str = "what is acknowledged is committed";
 const BACK: &str = "the end that is shown never goes back";
 const OUTLIVED: &str = "a later leader has committed what an earlier one acknowledged";
 
-/// What there is, and how often each thing may happen.
+/// The configuration, and how often each event may happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Bounds {
     replicas: i32,
@@ -35,9 +35,9 @@ struct Bounds {
     writes: u8,
     /// Sessions that the controller loses; each may come back.
     fences: u8,
-    /// Crashes that lose what was not synced. The broker registers anew at once.
+    /// Crashes that lose unsynced records. The broker registers again at once.
     crashes: u8,
-    /// Times at which a leader has waited for longer than its followers may lag.
+    /// How often a leader's lag timeout expires.
     lapses: u8,
     /// Messages that arrive a second time, later.
     copies: u8,
@@ -53,13 +53,13 @@ enum Message {
 enum Step {
     Write(usize),
     Sync(usize),
-    /// A follower asks its leader.
+    /// A follower sends a fetch.
     Fetch(usize),
-    /// The message at this place arrives, and so does its answer.
+    /// The message at this index arrives, and so does its response.
     Arrive(usize),
-    /// It arrives, and will do so once more.
+    /// The message arrives, and stays in flight to arrive again.
     ArriveTwice(usize),
-    /// A node hears of the newest metadata.
+    /// A node receives the newest metadata.
     Metadata(usize),
     Fence(usize),
     Unfence(usize),
@@ -67,8 +67,8 @@ enum Step {
     Lapse(usize),
 }
 
-/// Everything there is. Logs are shared with the states that went before, so that [`State::fork`] comes
-/// before any change.
+/// The whole model state. It shares its logs with earlier states, so call [`State::fork`] before
+/// any change.
 #[derive(Debug, Clone)]
 struct State {
     left: Bounds,
@@ -78,9 +78,9 @@ struct State {
     committed: Vec<u8>,
     committed_end: Offset,
     shown_end: Offset,
-    /// The end of what was acknowledged, and the leader epoch in which it last was.
+    /// The end of the acknowledged records, and the leader epoch of the last acknowledgement.
     acknowledged: Option<(Offset, LeaderEpoch)>,
-    /// Whether a leader of a later epoch has shown as much.
+    /// Whether a leader of a later epoch has exposed those records.
     outlived: bool,
     broken: Option<&'static str>,
     print: u64,
@@ -98,7 +98,7 @@ impl Hash for State {
     }
 }
 
-/// Hashes what is written.
+/// Hashes the text that is written to it.
 struct Print(DefaultHasher);
 
 impl Write for Print {
@@ -164,8 +164,8 @@ impl State {
         matches!(self.nodes[node].core.role, Role::Leader(_))
     }
 
-    /// The leader that a follower has a reason to ask: one that does not know where it stands, or has
-    /// something for it; unless the same question is under way.
+    /// The leader from which a follower has a reason to fetch: it lacks the follower's position or
+    /// has something new, and the same fetch is not already in flight.
     fn leader_to_ask(&self, node: usize) -> Option<usize> {
         let follower = &self.nodes[node];
         let (me, position) = (id(node), follower.core.fetch_position(&follower.log));
@@ -197,8 +197,8 @@ impl State {
         (!in_flight && (!knows || has_update)).then_some(to)
     }
 
-    /// Numbers the fetches of each follower anew: only their order counts, and states that differ in
-    /// nothing else are the same.
+    /// Renumbers each follower's fetches. Only their order matters, so states that differ in
+    /// nothing else become equal.
     fn renumber(&mut self) {
         for node in 0..self.nodes.len() {
             let me = id(node);
@@ -300,7 +300,7 @@ impl State {
             Message::Fetch(to, fetch) => {
                 let answer = self.nodes[*to].serve(fetch);
                 let from = &mut self.nodes[node_of(fetch.broker)];
-                // An answer to an earlier life reaches nobody.
+                // A response to an earlier node epoch is dropped.
                 if from.view.node_epochs[&fetch.broker] == fetch.node_epoch {
                     from.take(fetch, answer);
                 }
@@ -317,7 +317,8 @@ impl State {
         }
     }
 
-    /// Sends what the nodes ask to send, checks the rules, and forgets what can have no effect any more.
+    /// Sends the nodes' messages, checks the invariants, and drops what can no longer have an
+    /// effect.
     fn settle(&mut self) {
         let mut acknowledged = Vec::new();
         for node in 0..self.nodes.len() {
@@ -408,7 +409,7 @@ impl State {
     }
 }
 
-/// The model: the bounds, and a mistake to make in every step.
+/// The model: the bounds, and a bug to plant in every step.
 struct Small {
     bounds: Bounds,
     mistake: Option<&'static str>,
@@ -429,7 +430,7 @@ impl Model for Small {
     }
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
-        // The checker's threads are its own.
+        // The checker has its own threads, and a bug is planted per thread.
         let _planted = self.mistake.map(|name| plant(name).unwrap());
         let mut next = last.fork();
         next.take(step);
@@ -457,9 +458,9 @@ const PAIR: Bounds = Bounds {
     lapses: 0,
     copies: 0,
 };
-/// The write needs both of them.
+/// The write needs both replicas.
 const STRICT: Bounds = Bounds { min_isr: 2, ..PAIR };
-/// The in-sync set shrinks and grows again.
+/// The ISR shrinks and expands again.
 const IMPATIENT: Bounds = Bounds { lapses: 1, ..PAIR };
 const CRASHING: Bounds = Bounds { crashes: 1, ..PAIR };
 const DOUBLED: Bounds = Bounds { copies: 1, ..PAIR };

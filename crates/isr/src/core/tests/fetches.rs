@@ -1,4 +1,4 @@
-//! Followers' fetches that are old, repeated, or from a log that does not fit the leader's.
+//! Follower fetches that are stale, repeated, or from a log that diverges from the leader's.
 
 use rivven_core_types::Durability::{Fsync, Replicated};
 use rivven_core_types::{LeaderEpoch, ReplicaLog};
@@ -22,7 +22,7 @@ fn holding(id: i32, start: i64, epochs: &[i32]) -> Node {
     node
 }
 
-/// The ends of the follower's log after each round trip, at the last of which the logs are the same.
+/// The follower's log end after each round trip, until the logs are equal.
 fn ends<const N: usize>(mut leader: Node, mut follower: Node) -> [i64; N] {
     let ends = std::array::from_fn(|_| {
         sync(&mut leader, &mut follower);
@@ -45,7 +45,7 @@ fn a_follower_with_later_epochs_only_keeps_nothing() {
 }
 
 #[test]
-fn a_follower_whose_epoch_the_leader_has_deleted_is_cut_at_the_leaders_start() {
+fn a_follower_whose_epoch_the_leader_has_deleted_truncates_to_the_leaders_start() {
     let (a, b) = (holding(1, 2, &[4, 4]), holding(2, 0, &[3, 3, 3]));
     assert_eq!(ends(a, b), [2, 4]);
 }
@@ -69,7 +69,7 @@ fn records_without_an_epoch_are_not_trusted() {
 }
 
 #[test]
-fn a_log_with_an_epoch_above_the_leaders_is_neither_served_nor_cut() {
+fn a_log_with_an_epoch_above_the_leaders_is_neither_served_nor_truncated() {
     // The leader's log begins at the follower's end, or ends before it.
     for mut a in [holding(1, 2, &[0]), holding(1, 0, &[0])] {
         let mut b = holding(2, 0, &[10, 10]);
@@ -112,7 +112,7 @@ fn a_batch_that_comes_twice_is_not_remembered_twice() {
         b.take(&fetch, fifth.clone());
     }
     b.apply(&led_by(&record(Replicated), 2, &[2, 3]));
-    // It is still among the last five.
+    // The batch is still among the producer's last five.
     let retry = b.produce(&idempotent(5, 0), Acks::Leader);
     assert_eq!(b.acks()[&retry].clone().unwrap().base, at(0));
 }
@@ -147,7 +147,7 @@ fn only_another_assigned_replica_may_fetch_by_call() {
     }
 }
 
-/// Each start of a standalone partition takes an epoch, of which the controller knows nothing.
+/// Each start of a standalone partition uses an epoch that the controller does not know.
 #[test]
 fn an_empty_log_that_was_standalone_twice_follows_the_first_leader() {
     let [mut a, ..] = trio(Fsync, 2);

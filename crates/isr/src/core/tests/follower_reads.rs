@@ -7,7 +7,7 @@ use crate::core::consumer::ReadIn;
 use crate::core::types::{Acks, Output};
 use crate::error::ReplicationError;
 
-/// A follower that holds what the leader has, and knows of the first record alone that it is committed.
+/// A follower that has all the leader's records, but whose high watermark covers only the first.
 fn with_an_uncommitted_record() -> [Node; 3] {
     let [mut a, mut b, c] = trio(Durability::Fsync, 1);
     let _id = a.produce(&plain("uncommitted"), Acks::All);
@@ -37,7 +37,7 @@ fn kip_392_a_leader_names_the_follower_in_the_consumers_rack() {
     }
 }
 
-/// Such a client stays with a follower that is not in sync any more until its five minutes are over.
+/// Such a client would stay with an out-of-sync follower until its five-minute lease ends.
 #[test]
 fn kip_392_a_client_that_names_no_leader_epoch_reads_from_the_leader() {
     let [mut a, ..] = trio(Durability::Fsync, 2);
@@ -100,7 +100,7 @@ fn kip_392_a_follower_serves_its_rack_up_to_its_high_watermark_and_nothing_above
     assert!(b.read(1, &[2]).unwrap().bytes.is_empty());
     // The consumer may have read this far elsewhere.
     assert_eq!(b.read(2, &[2]), Err(ReplicationError::OffsetNotAvailable));
-    // Who has not asked for it sees no change.
+    // Nothing changes for a consumer that did not ask to read from a follower.
     assert!(is_sent_to_the_leader(b.read(0, &[])));
     assert!(is_sent_to_the_leader(b.read(0, &[3])));
     b.out.clear();
@@ -115,7 +115,8 @@ fn kip_392_a_follower_serves_its_rack_up_to_its_high_watermark_and_nothing_above
 
 #[test]
 fn kip_392_a_follower_never_calls_an_offset_out_of_range() {
-    // Its log may begin later or end sooner than the leader's: a consumer would reset its position.
+    // The follower's log may start later or end sooner than the leader's. An out-of-range error
+    // would make a consumer reset its position.
     let [_, mut b, _] = with_an_uncommitted_record();
     assert!(is_sent_to_the_leader(b.read(3, &[2])));
     let mut log = b.log.clone();
@@ -171,8 +172,8 @@ fn kip_392_a_follower_that_may_be_behind_sends_consumers_back_to_the_leader() {
     assert!(is_sent_to_the_leader(b.read(0, &[2])), "not in sync");
 }
 
-/// A newer leader may have committed more, of which a leader that is cut off knows nothing: a consumer that has read
-/// it reset its position.
+/// A partitioned leader does not know that a newer one has committed more. An out-of-range error
+/// made consumers of those records reset their position.
 #[test]
 fn a_leader_without_controller_never_says_that_there_is_no_such_offset() {
     let [mut a, ..] = trio(Durability::Fsync, 2);

@@ -1,4 +1,4 @@
-//! Writes that come in together.
+//! Writes that arrive together.
 
 use rivven_core_types::{Durability, RecordBatch, Rng};
 
@@ -6,7 +6,7 @@ use super::support::*;
 use crate::core::types::{Acks, Output};
 use crate::error::ReplicationError;
 
-/// Of a few producers, which repeat themselves and skip; and of none.
+/// Batches of a few producers, with retries and sequence gaps, and batches without a producer.
 fn any_write(rng: &mut Rng, next: &mut [i32; 3]) -> (RecordBatch, Acks) {
     let acks = [Acks::None, Acks::Leader, Acks::All][usize::try_from(rng.below(3)).unwrap()];
     let producer = usize::try_from(rng.below(4)).unwrap();
@@ -51,7 +51,7 @@ fn writes_that_come_together_are_taken_as_if_each_had_come_alone() {
 }
 
 #[test]
-fn writes_that_come_together_are_appended_once_and_told_once() {
+fn writes_that_come_together_cause_one_append_and_one_notification() {
     let [mut a, _b, _c] = trio(Durability::Replicated, 0);
     a.out.clear();
     let writes = ["x", "y", "z"].map(|text| (plain(text), Acks::All));
@@ -61,7 +61,7 @@ fn writes_that_come_together_are_appended_once_and_told_once() {
 }
 
 #[test]
-fn each_of_several_writes_hears_that_the_log_has_failed() {
+fn each_of_several_writes_gets_the_log_failure() {
     let [mut a, _b, _c] = trio(Durability::Fsync, 0);
     a.log.poison("the disk is gone");
     let writes = [(plain("x"), Acks::Leader), (idempotent(1, 0), Acks::All)];

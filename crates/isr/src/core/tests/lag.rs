@@ -1,4 +1,4 @@
-//! Who counts as behind, and when the leader looks.
+//! Which followers count as lagging, and when the leader checks.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn kip_16_a_follower_that_is_always_one_fetch_behind_stays_in_sync() {
     for _ in 0..4 {
         let _id = a.produce(&plain("x"), Acks::All);
         sync(&mut a, &mut b);
-        // The third asks as often, and never gets on.
+        // Broker 3 fetches just as often, but makes no progress.
         let _lost = a.serve(&c.fetch());
         a.advance(LAG / 3);
     }
@@ -34,7 +34,7 @@ fn the_lag_time_begins_with_the_last_fetch_that_lacked_nothing() {
     let _id = a.produce(&plain("x"), Acks::All);
     a.advance(LAG);
     assert!(a.proposals().is_empty());
-    // The leader looks four times per lag time.
+    // The leader checks four times per lag time.
     a.advance(LAG / 8);
     assert!(a.proposals().is_empty());
     a.advance(LAG / 8);
@@ -63,7 +63,7 @@ fn kip_73_a_follower_knows_that_it_catches_up_outside_the_set_and_below_the_high
     let mut c = Node::new(3);
     assert!(!c.core.lacks_committed(at(9), &c.log), "it follows nobody");
     c.apply(&small);
-    assert!(!c.core.catches_up(&c.log), "it has heard nothing yet");
+    assert!(!c.core.catches_up(&c.log), "it has received nothing yet");
     for (end, catches_up) in [(at(1), true), (at(2), false)] {
         let mut fetch = c.fetch();
         fetch.max_bytes = 1;

@@ -1,4 +1,4 @@
-//! What a client asks a leader about its offsets, and what a leader still has to do.
+//! Offset lookups, and the work that a leader has pending.
 
 use rivven_core_types::{BatchBuilder, Durability};
 
@@ -6,7 +6,7 @@ use super::support::*;
 use crate::core::types::{Acks, OffsetSpec, Output};
 use crate::error::ReplicationError;
 
-/// KIP-734: of the committed records the one with the greatest time, wherever it is.
+/// KIP-734: the committed record with the greatest timestamp, at any offset.
 #[test]
 fn kip_734_the_greatest_time_is_that_of_a_committed_record() {
     let [mut a, mut b, mut c] = trio(Durability::Replicated, 0);
@@ -50,9 +50,9 @@ fn only_a_leader_with_something_that_waits_looks_at_the_clock() {
     assert!(a.core.next_deadline().is_some(), "for the others");
 }
 
-/// What it wrote as the leader counts for its new leader only once it is on disk.
+/// The records that it wrote as the leader count for the new leader only once they are synced.
 #[test]
-fn who_follows_with_an_unflushed_tail_asks_for_its_flush() {
+fn a_new_follower_with_an_unflushed_tail_requests_a_flush() {
     let [mut a, _b, _c] = trio(Durability::Fsync, 1);
     let next = led_by(&record(Durability::Fsync), 2, &[1, 2, 3]);
     let mut flushed = Node::over(1, a.log.clone());

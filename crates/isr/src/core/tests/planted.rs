@@ -6,7 +6,7 @@ use rivven_core_types::test_util::hunt::assert_found;
 use super::rules;
 use super::sim::{SEEDS, run};
 
-/// What the faults of this simulation find. Two more are found by whole nodes (`cargo xtask sim --planted`).
+/// The bugs that this simulation finds. The whole-node simulation finds two more.
 const FINDS: [&str; 14] = [
     "isr.acks-one-record-early",
     "isr.commits-under-min-isr",
@@ -29,13 +29,13 @@ fn the_same_faults_find_every_planted_bug() {
     assert_found(&FINDS, 0..SEEDS, run);
 }
 
-/// Mistakes behind a second line of defence, and the scenario of their own that shows each.
+/// Bugs that another rule masks in the simulations, each with a scenario that exposes it.
 ///
-/// - A restarted leader: whole nodes, and this simulation, hear of their partitions only once they have
-///   registered anew, and a registration ends every reign of the broker's earlier life.
-/// - Overtaken progress: what an earlier life holds less is known to the controller, which lets nobody in
-///   by that life's epoch; and within one life and leader epoch the end of a follower never falls but
-///   where the logs part, which is answered before anything counts.
+/// - A restarted leader: a node receives its partitions only after it has registered again, and a
+///   registration ends every leadership of the broker's earlier node epoch.
+/// - Superseded progress: the controller admits no replica to the ISR under an earlier node epoch.
+///   Within one node epoch and leader epoch, a follower's log end decreases only where the logs
+///   diverge, and the leader reports divergence before it counts any progress.
 #[test]
 fn scenarios_find_the_planted_bugs_that_another_rule_covers() {
     let scenarios: [(&str, fn()); 2] = [

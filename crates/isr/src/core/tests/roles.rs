@@ -1,4 +1,4 @@
-//! Which role a record gives a replica, and when a role ends.
+//! Which role a partition state gives a replica, and when a role ends.
 
 use rivven_core_types::Durability::{Fsync, Replicated};
 use rivven_core_types::{PartitionState, RecoveryState};
@@ -46,7 +46,7 @@ fn a_standalone_leader_changes_its_in_sync_set_itself() {
     assert_eq!(a.proposals(), []);
 }
 
-/// Each start of a standalone partition takes an epoch, of which the controller knows nothing.
+/// Each start of a standalone partition uses an epoch that the controller does not know.
 #[test]
 fn a_log_that_was_standalone_twice_leads_an_earlier_epoch_only_if_it_is_empty() {
     for (writes, role) in [(0, ReplicaRole::Leader), (1, ReplicaRole::Offline)] {
@@ -72,7 +72,7 @@ fn a_record_of_an_older_leader_epoch_changes_nothing() {
 }
 
 #[test]
-fn a_follower_begins_anew_with_a_new_epoch_and_not_with_a_new_in_sync_set() {
+fn a_follower_starts_over_with_a_new_epoch_but_not_with_a_new_isr() {
     let [_a, mut b, _c] = trio(Fsync, 0);
     b.out.clear();
     let small = with_isr(&record(Fsync), &[1, 2]);

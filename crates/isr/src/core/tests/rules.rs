@@ -22,7 +22,7 @@ fn kip_101_a_restarted_replica_keeps_what_is_above_its_high_watermark() {
     assert_eq!(a.high_watermark(), at(3));
     let mut b = b.crash(Offset::ZERO);
     assert_eq!(b.high_watermark(), Offset::ZERO, "the checkpoint is stale");
-    assert_eq!(b.end(), at(3), "and is no reason to cut");
+    assert_eq!(b.end(), at(3), "and is no reason to truncate");
     b.apply(&record(Durability::Fsync));
     assert_eq!(b.end(), at(3), "nor is it one that it follows again");
     // It becomes leader before it has fetched again.
@@ -31,7 +31,7 @@ fn kip_101_a_restarted_replica_keeps_what_is_above_its_high_watermark() {
 }
 
 #[test]
-fn kip_101_different_unflushed_tails_are_cut_by_epoch_and_not_merged() {
+fn kip_101_different_unflushed_tails_are_truncated_by_epoch_and_not_merged() {
     let [mut a, mut b, _c] = trio(Durability::Replicated, 3);
     let _id = a.produce(&plain("only-on-a"), Acks::Leader);
     let next = led_by(&record(Durability::Replicated), 2, &[2, 3]);
@@ -73,7 +73,7 @@ fn kafka_10706_epochs_without_records_converge_in_three_round_trips() {
     let [mut a, mut b, _c] = trio(Durability::Replicated, 2);
     let mut current = record(Durability::Replicated);
     for _ in 0..3 {
-        // The follower leads twice in a row without a write.
+        // The follower leads two consecutive epochs without a write.
         current = led_by(&current, 2, &[1, 2, 3]);
         b.apply(&current);
     }
@@ -131,7 +131,7 @@ fn kip_497_a_proposed_shrink_does_not_move_the_high_watermark_until_it_is_commit
     assert!(!members(&proposal).contains(&broker(3)));
     assert_eq!(a.high_watermark(), at(1), "node 3 may still be elected");
     assert!(!a.acks().contains_key(&id));
-    // No answer: the very same proposal goes out again.
+    // Without a response, the same proposal is sent again.
     a.core
         .alter_answered(a.now, &proposal, None, &a.view, &mut a.log, &mut a.out);
     let sent = a.proposals().len();
@@ -157,7 +157,7 @@ fn kip_497_a_proposed_shrink_does_not_move_the_high_watermark_until_it_is_commit
 
 #[test]
 fn an_expansion_that_the_controller_applied_counts_before_its_answer_arrives() {
-    // KIP-966: between the controller's commit and the answer the joiner may be elected.
+    // KIP-966: the joining replica may be elected between the controller's commit and its response.
     let ([mut a, mut b, mut c], small) = joining();
     sync(&mut a, &mut c);
     let proposal = a.proposals().pop().expect("node 3 holds everything");
@@ -181,7 +181,7 @@ fn an_expansion_that_the_controller_applied_counts_before_its_answer_arrives() {
 
 #[test]
 fn a_refused_joiner_counts_until_the_partition_epoch_has_moved() {
-    // A copy of the proposal may be under way and be accepted once the replica is eligible again.
+    // A copy of the proposal may be in flight, and be accepted once the replica is eligible again.
     let ([mut a, mut b, mut c], small) = joining();
     sync(&mut a, &mut c);
     let proposal = a.proposals().pop().expect("node 3 holds everything");
@@ -325,8 +325,9 @@ fn kafka_15221_a_fetch_of_another_epoch_changes_nothing() {
 
 #[test]
 fn a_replica_that_is_removed_and_added_again_starts_without_progress() {
-    // KIP-966's analysis: the old log end must not count for the new replica. Seen as one change, all that tells of it is
-    // the leader epoch, which the controller raises when a replica goes.
+    // KIP-966's analysis: the old log end must not count for the new replica. If the removal and
+    // the addition arrive as one change, only the leader epoch shows them: the controller raises it
+    // when it removes a replica.
     let [mut a, _b, _c] = trio(Durability::Fsync, 2);
     a.apply(&led_by(&record(Durability::Fsync), 1, &[1, 2]));
     assert_eq!(a.proposals(), []);
@@ -369,7 +370,7 @@ fn kafka_19996_under_min_isr_a_replica_at_a_stale_high_watermark_does_not_flap_i
     }
     a.flush();
     a.advance(LAG * 3);
-    // It holds the high watermark, but lags: the log end is far off.
+    // The follower has reached the high watermark, but is far behind the log end.
     let stuck = c.fetch();
     let _answer = a.serve(&stuck);
     assert!(a.proposals().is_empty());
@@ -392,7 +393,7 @@ pub(super) fn a_log_never_leads_an_epoch_that_it_already_holds() {
 }
 
 #[test]
-fn overtaken_progress_is_served_but_not_believed() {
+fn a_superseded_fetch_is_served_but_its_progress_is_ignored() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
     let _id = a.produce(&plain("x"), Acks::All);
     a.flush();
@@ -403,7 +404,7 @@ fn overtaken_progress_is_served_but_not_believed() {
     }
     c.flush();
     let boast = c.fetch();
-    // The same life of the replica says less, later.
+    // A later fetch in the same node epoch reports a lower offset.
     let mut humble = c.fetch();
     humble.position.durable_end = at(1);
     let _answer = a.serve(&humble).unwrap();
@@ -435,7 +436,7 @@ fn a_new_leader_shows_no_end_before_it_knows_the_high_watermark() {
 
 #[test]
 fn a_record_is_acknowledged_when_the_high_watermark_passes_it_and_not_before() {
-    // Exclusive ends: the peer completed one record early.
+    // End offsets are exclusive. An earlier implementation acknowledged one record early.
     for durability in BOTH {
         let [mut a, mut b, mut c] = trio(durability, 0);
         let id = a.produce(&plain("x"), Acks::All);
@@ -564,7 +565,8 @@ fn replicas_that_are_unknown_or_ahead_are_refused_without_effect() {
 
 #[test]
 fn a_small_lag_in_records_neither_joins_nor_leaves_the_set() {
-    // KIP-16: the peer let a replica in at offset 1 below a high watermark of 100.
+    // KIP-16: an earlier implementation admitted a replica at offset 1 with a high watermark of
+    // 100.
     let ([mut a, mut b, _c], _small) = joining();
     a.now = a.now + LAG * 3;
     sync(&mut a, &mut b);
@@ -609,12 +611,12 @@ fn producers_are_known_after_a_restart_and_forgotten_with_a_truncation() {
     assert_eq!(
         a.acks()[&again].clone().unwrap().base,
         at(2),
-        "its first copy was cut off"
+        "its first copy was truncated"
     );
 }
 
 #[test]
-fn a_damaged_answer_is_fetched_again_and_a_failed_log_goes_offline() {
+fn a_corrupt_response_is_fetched_again_and_a_failed_log_goes_offline() {
     let [mut a, mut b, _c] = trio(Durability::Replicated, 0);
     let _id = a.produce(&plain("x"), Acks::All);
     let fetch = b.fetch();

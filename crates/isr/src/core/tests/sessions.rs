@@ -1,4 +1,4 @@
-//! What the leader may conclude when a follower does not name a partition (KIP-227).
+//! What the leader may conclude when a fetch omits a partition (KIP-227).
 
 use rivven_core_types::{Durability, NodeEpoch};
 
@@ -10,7 +10,7 @@ fn a_follower_is_not_behind_because_nothing_was_written_for_long() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
     let lag = settings().lag_max_time;
     let epoch = NodeEpoch::new(10);
-    // For long its sessions only say that it stands where it stood.
+    // For a long time the follower's fetches only imply that its position is unchanged.
     a.advance(lag * 3);
     let polled_at = a.now;
     for follower in [broker(2), broker(3)] {
@@ -28,7 +28,7 @@ fn a_follower_is_not_behind_because_nothing_was_written_for_long() {
 }
 
 #[test]
-fn a_poll_vouches_for_nobody_who_was_behind_or_lived_another_life() {
+fn a_poll_does_not_count_for_a_lagging_follower_or_another_node_epoch() {
     let [mut a, mut b, _c] = trio(Durability::Fsync, 1);
     let lag = settings().lag_max_time;
     let _id = a.produce(&plain("x"), Acks::All);
@@ -52,14 +52,14 @@ fn a_poll_vouches_for_nobody_who_was_behind_or_lived_another_life() {
 }
 
 #[test]
-fn a_joiner_is_asked_where_it_stands_and_not_judged_by_what_it_once_told() {
+fn a_joining_replica_must_report_its_position_again() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
     let mut smaller = record(Durability::Fsync);
     smaller.isr = vec![broker(1), broker(2)];
     smaller.partition_epoch = smaller.partition_epoch.next().unwrap();
     a.apply(&smaller);
     a.out.clear();
-    // It told that it has everything; its log may have been made anew since.
+    // The follower reported that it has every record, but its log may have been rebuilt since.
     a.advance(settings().lag_max_time);
     assert!(a.out.contains(&Output::Restate));
     assert!(a.proposals().is_empty(), "old words are no reason to join");

@@ -1,20 +1,21 @@
-//! A seeded simulation: three replicas and a model controller, over a network that delays, drops,
-//! duplicates and reorders (some copies come so late that lives, leaders and sets have changed
-//! meanwhile), with crashes that lose what was not flushed.
+//! A seeded simulation of three replicas and a model controller. The network delays, drops,
+//! duplicates and reorders messages; some copies arrive after node epochs, leaders and ISRs have
+//! changed. Crashes lose unflushed records.
 //!
 //! After every step:
-//! - what was ever below a high watermark is the same bytes for ever, and every member of the
-//!   controller's in-sync set and ELR that has not lost its disk holds it;
-//! - an acknowledged acks=all write is below it;
-//! - every replica's own high watermark covers only such bytes;
-//! - the end that the current leader shows never goes back;
-//! - a leader's high watermark never goes back within its epoch, nor beyond where a later epoch begins;
-//! - a fetch of another epoch is refused, and neither it nor the answer to one changes anything;
-//! - every replica acts on a record that the controller has made, the in-sync set included;
-//! - no log begins behind what an operator has asked to delete.
+//! - bytes that were ever below a high watermark never change, and every member of the controller's
+//!   ISR and ELR that has not lost its disk has them;
+//! - an acknowledged acks=all write is among those bytes;
+//! - every replica's own high watermark covers only those bytes;
+//! - the end that the current leader shows to consumers never decreases;
+//! - a leader's high watermark never decreases within its epoch, nor passes the start of a later
+//!   epoch;
+//! - a fetch of another epoch is refused, and neither it nor its response changes anything;
+//! - every replica acts on a partition state that the controller has committed, including the ISR;
+//! - no log starts beyond the offset up to which an operator has requested deletion.
 //!
-//! In the end the faults stop, and all replicas converge to the same bytes with a full in-sync set
-//! and no idempotent write in the log twice.
+//! At the end the faults stop. All replicas must converge to the same bytes, with a full ISR and no
+//! idempotent write in the log twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,12 +34,12 @@ use crate::mem_log::MemLog;
 
 mod checks;
 
-/// With [`STEPS`] more than 10^6 steps; `RIVVEN_ISR_SEEDS` asks for more.
+/// With [`STEPS`], this gives more than 10^6 steps. `RIVVEN_ISR_SEEDS` overrides it.
 pub(super) const SEEDS: u64 = 350;
 const STEPS: usize = 3000;
 const NODES: usize = 3;
 const MAX_MESSAGES: usize = 20;
-/// Copies of messages that the network has kept for long.
+/// Copies of messages that the network delivers much later.
 const MAX_ECHOES: usize = 40;
 
 #[derive(Clone)]
@@ -68,27 +69,29 @@ pub(super) struct Sim {
     messages: Vec<Message>,
     echoes: Vec<Message>,
     controller: Controller,
-    /// Crashed in a way that lost records, and not yet registered as such.
+    /// Brokers that lost records in a crash and have not registered that yet.
     lost_records: BTreeSet<BrokerId>,
     /// Every byte that was ever below a high watermark.
     committed: Vec<u8>,
-    /// Where each record begins in them, and where the last one ends.
+    /// The position of each record in those bytes, and the end of the last one.
     positions: Vec<usize>,
     committed_end: Offset,
-    /// The greatest log start that was asked for.
+    /// The greatest requested log start.
     deleted: Offset,
-    /// The client's last acknowledged record. With it a restarted replica would forget the client.
+    /// The client's last acknowledged record. If it were deleted, a restarted replica would forget
+    /// the client.
     last_acked: Offset,
     shown_end: Offset,
     /// The idempotent client: its next sequence, and the write that it waits for.
     sequence: i32,
     waiting: Option<(usize, u64)>,
-    /// The epoch in which it was answered last: it asks no leader of an older one (KIP-320).
+    /// The epoch of the client's last response. It never writes to the leader of an older epoch
+    /// (KIP-320).
     known_epoch: LeaderEpoch,
     acked: u64,
-    /// Every record that the controller has told anybody.
+    /// Every partition state that the controller has published.
     records: BTreeMap<PartitionEpoch, PartitionState>,
-    /// Of each epoch that was led: where it began, and its high watermark.
+    /// The start offset and the high watermark of each epoch that had a leader.
     reigns: BTreeMap<LeaderEpoch, (Offset, Offset)>,
 }
 
@@ -100,7 +103,7 @@ fn index(id: BrokerId) -> usize {
     usize::try_from(id.get() - 1).unwrap()
 }
 
-/// Half of the runs have little patience with followers, so that sets change all the time.
+/// Half of the runs have a short lag time, so that the ISR changes often.
 fn patient(seed: u64, mut node: Node) -> Box<Node> {
     if seed % 4 >= 2 {
         node.settings().lag_max_time = Duration::from_millis(500);
@@ -239,7 +242,7 @@ impl Sim {
         self.messages.push(message);
     }
 
-    /// A lost proposal, or a lost answer to one, ends as a timeout at its sender.
+    /// A lost proposal or a lost response ends as a timeout at the sender.
     fn lose(&mut self, message: Message) {
         let (Message::Alter(from, _, proposal) | Message::Altered(from, proposal, _)) = message
         else {
@@ -392,7 +395,7 @@ impl Sim {
         }
     }
 
-    /// The controller hears nothing of a broker that runs.
+    /// The controller loses the session of a running broker.
     fn lose_session(&mut self, i: usize) {
         let others = self
             .controller
@@ -441,7 +444,7 @@ impl Sim {
         self.metadata(i);
     }
 
-    /// Sends what a node asks to send, and takes note of its answers.
+    /// Sends a node's messages, and records its acknowledgements.
     fn collect(&mut self, i: usize) {
         let Some(node) = self.node(i) else { return };
         let epoch = node.view.node_epochs[&id(i)];

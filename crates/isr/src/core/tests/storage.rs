@@ -1,4 +1,4 @@
-//! What a replica asks of its log, and what it makes of the log's failures.
+//! What a replica requires of its log, and how it handles the log's failures.
 
 use rivven_core_types::Durability::{Fsync, Replicated};
 use rivven_core_types::{LeaderEpoch, LogError, ReplicaLog};
@@ -31,7 +31,7 @@ fn an_unflushed_tail_is_flushed_when_fsync_or_a_new_epoch_begins() {
 }
 
 #[test]
-fn a_follower_tells_of_its_flush_only_where_that_counts() {
+fn a_follower_reports_its_flush_only_where_that_counts() {
     for durability in [Fsync, Replicated] {
         let [mut a, mut b, _c] = trio(durability, 0);
         let _id = a.produce(&plain("x"), Acks::All);
@@ -42,7 +42,7 @@ fn a_follower_tells_of_its_flush_only_where_that_counts() {
 }
 
 #[test]
-fn a_checkpoint_takes_enough_bytes_and_a_sound_log() {
+fn a_checkpoint_needs_enough_bytes_and_an_online_log() {
     let [mut a, mut b, _c] = trio(Fsync, 1);
     let written = a.log.size_bytes();
     a.core.checkpoint(written + 1, &mut a.log);

@@ -86,7 +86,7 @@ pub(super) fn idempotent(producer: i64, sequence: i32) -> RecordBatch {
         .unwrap()
 }
 
-/// One replica. Everything that it asks for collects in `out`. A clone shares the log.
+/// One replica. Its outputs collect in `out`. A clone shares the log.
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) core: PartitionReplica,
@@ -124,7 +124,7 @@ impl Node {
         }
     }
 
-    /// Loses power: what is not durable is gone, and so is everything in memory.
+    /// Simulates a power loss: unsynced records and all state in memory are lost.
     pub(super) fn crash(self, keep: Offset) -> Self {
         self.log.crash(keep);
         let id = self.core.me.get();
@@ -151,7 +151,7 @@ impl Node {
         self.next_id
     }
 
-    /// Writes that have come in together; their ids count up to that of the last.
+    /// Submits writes that arrived together. They get consecutive ids.
     pub(super) fn produce_together(&mut self, writes: &[(RecordBatch, Acks)]) {
         let deadline = self.now + Duration::from_secs(30);
         let inputs = writes.iter().zip(self.next_id + 1..);
@@ -203,7 +203,7 @@ impl Node {
         }
     }
 
-    /// The life in which it acts.
+    /// The replica's node epoch.
     pub(super) fn node_epoch(&self) -> NodeEpoch {
         self.view.node_epochs[&self.core.me]
     }
@@ -277,7 +277,7 @@ impl Node {
         self.core.status(&self.log).role
     }
 
-    /// Whether it has asked for `output`; forgets all that it has asked for.
+    /// Whether `output` is among the outputs so far. Clears the outputs.
     pub(super) fn asked_for(&mut self, output: &Output) -> bool {
         std::mem::take(&mut self.out).contains(output)
     }
@@ -290,7 +290,7 @@ impl Node {
         self.core.high_watermark
     }
 
-    /// The answers to writes so far, by id.
+    /// The results of writes so far, by id.
     pub(super) fn acks(&self) -> BTreeMap<u64, Result<Acked, ReplicationError>> {
         let acks = self.out.iter().filter_map(|output| match output {
             Output::Ack { id, result } => Some((*id, result.clone())),
@@ -317,7 +317,7 @@ pub(super) fn sync(leader: &mut Node, follower: &mut Node) {
     follower.take(&fetch, answer);
 }
 
-/// Three replicas with everything of `writes` committed; the first leads epoch 0.
+/// Three replicas with all `writes` committed. The first leads epoch 0.
 pub(super) fn trio(durability: Durability, writes: usize) -> [Node; 3] {
     let mut nodes = [Node::new(1), Node::new(2), Node::new(3)];
     for node in &mut nodes {
@@ -335,7 +335,7 @@ pub(super) fn trio(durability: Durability, writes: usize) -> [Node; 3] {
     nodes
 }
 
-/// The record in which `leader` leads the next epoch with `isr`.
+/// The partition state in which `leader` leads the next epoch with `isr`.
 pub(super) fn led_by(record: &PartitionState, leader: i32, isr: &[i32]) -> PartitionState {
     PartitionState {
         leader: Some(broker(leader)),
@@ -354,7 +354,7 @@ pub(super) fn with_isr(base: &PartitionState, isr: &[i32]) -> PartitionState {
     }
 }
 
-/// A leader with in-sync set {1, 2} and a third replica that is about to join.
+/// A leader with the ISR {1, 2}, and a third replica that is about to join.
 pub(super) fn joining() -> ([Node; 3], PartitionState) {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 2);
     let small = with_isr(&record(Durability::Fsync), &[1, 2]);

@@ -1,4 +1,4 @@
-//! When writes are answered, and in which order.
+//! When writes are acknowledged, and in which order.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn an_unknown_producer_may_begin_anywhere_once_records_were_deleted() {
 }
 
 #[test]
-fn a_write_that_waits_for_nothing_still_hears_that_it_was_not_stored() {
+fn a_write_that_waits_for_nothing_still_gets_the_storage_error() {
     let [mut a, ..] = trio(Durability::Fsync, 0);
     a.log.poison("EIO");
     let id = a.produce(&plain("x"), Acks::None);

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_stood_still_has_not_waited_for_its_disk() {
+    fn a_paused_process_is_not_a_stalled_disk() {
         let watchdog = Watchdog::new(Duration::from_secs(3), Arc::default());
         let shard = Progress::default();
         let check = |second| {

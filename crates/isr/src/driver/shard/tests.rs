@@ -27,7 +27,7 @@ const ME: BrokerId = BrokerId::new(3);
 const FIRST: BrokerId = BrokerId::new(1);
 const SECOND: BrokerId = BrokerId::new(2);
 
-/// More than any of these tests has partitions.
+/// More partitions than any of these tests has.
 const ALL: usize = 100;
 
 struct StoppedClock;
@@ -54,7 +54,7 @@ fn shard(store: &MemLogStore) -> Shard {
 }
 
 fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
-    // Nothing here waits for a flush or an answer of the controller.
+    // No test here waits for a flush or for the controller.
     let (flusher, _) = mpsc::channel(1);
     let (alters, _) = mpsc::channel(1);
     Shard::new(ShardContext {
@@ -81,12 +81,12 @@ fn partition(index: u32) -> PartitionId {
     PartitionId::new(TopicId::from_bytes([7; 16]), index)
 }
 
-/// Metadata says who leads.
+/// Applies metadata with this leader and a full ISR.
 fn lead(shard: &mut Shard, partition: PartitionId, leader: BrokerId, epoch: i32) {
     lead_with(shard, partition, leader, epoch, &[FIRST, SECOND, ME]);
 }
 
-/// Metadata says who leads, and who is in sync.
+/// Applies metadata with this leader and ISR.
 fn lead_with(
     shard: &mut Shard,
     partition: PartitionId,
@@ -122,7 +122,7 @@ fn lead_with(
     );
 }
 
-/// What the fetcher of `leader` names in its next poll.
+/// The positions in the next fetch from `leader`.
 fn named(
     shard: &mut Shard,
     leader: BrokerId,

@@ -1,4 +1,4 @@
-//! What a cluster of three does as a whole.
+//! End-to-end behaviour of three managers.
 
 use super::support::*;
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ async fn no_acknowledged_record_is_lost_when_the_leader_dies() {
             let _done = cluster.produce(1, idempotent(i), Acks::All).await.unwrap();
         }
         let acked = cluster.contents(1);
-        // The old leader goes on alone, unheard: nothing of this may survive.
+        // The old leader is partitioned and keeps writing. None of these records may survive.
         cluster.net.0.lock().unwrap().cut.insert(broker(1));
         let short = Duration::from_millis(300);
         let lost = cluster
@@ -83,7 +83,7 @@ async fn no_acknowledged_record_is_lost_when_the_leader_dies() {
         let next = cluster.produce(2, idempotent(20), Acks::All).await.unwrap();
         assert_eq!(next.base_offset, at(20));
         assert!(cluster.contents(2).starts_with(&acked));
-        // The old leader comes back, cuts its tail by epoch and catches up.
+        // The old leader returns, truncates its log by epoch and catches up.
         cluster.net.0.lock().unwrap().cut.clear();
         cluster.apply(broker(1)).await;
         let full = |s: &PartitionStatus| s.isr.len() == 3 && s.high_watermark == at(21);
@@ -105,7 +105,8 @@ async fn under_min_isr_writes_are_refused_before_the_append_and_reads_go_on() {
         let mut world = cluster.net.0.lock().unwrap();
         world.cut.extend([broker(2), broker(3)]);
     }
-    // In flight when the set falls apart: the outcome is unknown, and the caller hears of it.
+    // This write is in flight when the ISR shrinks. The error tells the caller that its outcome is
+    // unknown.
     let pending = cluster.produce(1, batch("b"), Acks::All).await;
     assert!(matches!(
         pending,
@@ -154,13 +155,13 @@ async fn a_long_poll_is_woken_by_the_high_watermark() {
     let got = poll.await.unwrap().unwrap();
     assert!(before.elapsed() < Duration::from_millis(100));
     assert_eq!(got.bytes, cluster.contents(1));
-    // Nothing new: the poll ends with its wait.
+    // Without new records, the poll ends when its wait expires.
     let before = tokio::time::Instant::now();
     let empty = read(&cluster.node(1), partition, 1, Duration::from_millis(200))
         .await
         .unwrap();
     assert!(empty.bytes.is_empty() && before.elapsed() >= Duration::from_millis(200));
-    // A follower sends the client on.
+    // A follower refers the client to the leader.
     let wrong = read(&cluster.node(2), partition, 0, Duration::ZERO).await;
     let leader_hint = Some(broker(1));
     assert_eq!(wrong, Err(ReplicationError::NotLeader { leader_hint }));
@@ -208,7 +209,7 @@ async fn a_waiting_write_and_a_long_poll_end_when_leadership_does() {
 #[tokio::test(start_paused = true)]
 async fn without_controller_contact_only_acks_all_goes_on() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
-    // A second manager of the same node, which never hears of the controller.
+    // A second manager of the same node, which never has a controller session.
     let side = Side {
         net: cluster.net.clone(),
         me: broker(1),
@@ -424,7 +425,7 @@ async fn lazy_records_become_durable_by_themselves() {
     }
 }
 
-/// The first read returns all that a read may return: to wait for more would be for nothing.
+/// The first read already returns as much as a read may, so waiting for more is pointless.
 #[tokio::test(start_paused = true)]
 async fn a_consumer_that_is_behind_does_not_wait_for_its_least_bytes() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
@@ -449,7 +450,7 @@ async fn a_consumer_that_is_behind_does_not_wait_for_its_least_bytes() {
     let read = node.fetch(fetch(0)).await.remove(0).result.unwrap();
     assert!(read.has_more && read.bytes.len() < 100);
     assert!(started.elapsed() < Duration::from_millis(5));
-    // Nor for more than an answer may hold.
+    // Nor does a fetch wait for more than a response may hold.
     let read = node.fetch(fetch_at_most(2, 10)).await.remove(0);
     assert!(!read.result.unwrap().bytes.is_empty());
     assert!(started.elapsed() < Duration::from_millis(5));
@@ -461,8 +462,8 @@ async fn a_consumer_that_is_behind_does_not_wait_for_its_least_bytes() {
     );
 }
 
-/// A node that was stopped while it started wrote down the high watermarks that it knew by then, and the others began
-/// again at the start of their logs.
+/// Regression: a node that was stopped during start-up saved only the high watermarks that it had
+/// loaded, and the other partitions restarted from their log start.
 #[tokio::test(start_paused = true)]
 async fn a_stop_before_the_logs_are_open_leaves_the_checkpoint_alone() {
     let mut cluster = Cluster::start(Durability::Fsync, 2).await;
@@ -483,7 +484,7 @@ async fn high_watermarks_are_saved_when_one_has_moved_and_only_then() {
     // sleep-ok: the clock is paused.
     let two_rounds = || tokio::time::sleep(config().checkpoint_interval * 2);
     for end in 1..=2 {
-        // The second can be saved only later, when nothing moves any more.
+        // The second high watermark can be saved only later, when none changes any more.
         store.refuse_checkpoints(end == 2);
         cluster.produce(1, batch("x"), Acks::All).await.unwrap();
         two_rounds().await;

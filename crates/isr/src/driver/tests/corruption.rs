@@ -1,4 +1,4 @@
-//! Replicas whose stored bytes are wrong.
+//! Replicas whose stored bytes are corrupt.
 
 use rivven_core_types::Durability;
 
@@ -6,7 +6,7 @@ use super::support::*;
 use crate::core::{Acks, PartitionStatus, ReplicaRole};
 use crate::error::ReplicationError;
 
-/// Three replicas with records, of which the third has damage that the newest one leads it to.
+/// Three replicas with records. The third has corruption, which it finds through the newest record.
 async fn with_a_corrupt_third() -> Cluster {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     for _ in 0..3 {
@@ -19,7 +19,7 @@ async fn with_a_corrupt_third() -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_replica_is_fetched_again_once_nobody_counts_on_it() {
+async fn a_corrupt_replica_is_rebuilt_once_it_has_left_the_isr() {
     let cluster = with_a_corrupt_third().await;
     cluster
         .until("offline", 3, |s| {
@@ -27,7 +27,7 @@ async fn a_damaged_replica_is_fetched_again_once_nobody_counts_on_it() {
         })
         .await;
     assert_eq!(cluster.node(3).failed_logs(), [(cluster.partition, true)]);
-    // While it counts as in sync it is left alone.
+    // While the replica is in the ISR, it is not rebuilt.
     cluster.apply(broker(3)).await;
     assert_eq!(cluster.node(3).failed_logs().len(), 1);
     cluster
@@ -41,10 +41,10 @@ async fn a_damaged_replica_is_fetched_again_once_nobody_counts_on_it() {
     assert_eq!(cluster.contents(3), cluster.contents(1));
 }
 
-/// The leader has seen it whole and proposes it for the in-sync set; the damage is found while that is
-/// under way.
+/// The leader has seen the replica caught up and proposes it for the ISR. The corruption is found
+/// while the proposal is in flight.
 #[tokio::test(start_paused = true)]
-async fn a_damaged_replica_is_not_emptied_while_it_may_still_join_the_in_sync_set() {
+async fn a_corrupt_replica_is_not_emptied_while_it_may_still_join_the_isr() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     let third = |s: &PartitionStatus| s.isr.contains(&broker(3));
     let _new = cluster.net.0.lock().unwrap().cut.insert(broker(3));
@@ -65,7 +65,7 @@ async fn a_damaged_replica_is_not_emptied_while_it_may_still_join_the_in_sync_se
     let _done = cluster.produce(1, batch("y"), Acks::Leader).await.unwrap();
     cluster.until("found", 3, |s| s.corrupt).await;
     let _new = cluster.net.0.lock().unwrap().cut.insert(broker(3));
-    // Metadata in which nobody counts on it arrives late, and the proposal later still.
+    // Metadata without the replica in the ISR arrives late, and the proposal later still.
     cluster.apply(broker(3)).await;
     cluster.net.0.lock().unwrap().no_controller = false;
     cluster.until("in sync", 1, third).await;
@@ -77,10 +77,10 @@ async fn a_damaged_replica_is_not_emptied_while_it_may_still_join_the_in_sync_se
     assert_eq!(cluster.contents(3), cluster.contents(1));
 }
 
-/// Once its log is open nothing about the partition changes any more: no second chance comes.
+/// The partition state does not change after the log is opened, so there is no later chance to
+/// rebuild it.
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_is_found_damaged_as_it_is_opened_is_made_anew_at_once_if_nobody_counts_on_it()
- {
+async fn a_replica_outside_the_isr_that_opens_corrupt_is_rebuilt_at_once() {
     let mut cluster = with_a_corrupt_third().await;
     cluster
         .until("shrunk", 1, |s| !s.isr.contains(&broker(3)))
@@ -95,7 +95,7 @@ async fn a_replica_that_is_found_damaged_as_it_is_opened_is_made_anew_at_once_if
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_damaged_replica_is_left_alone() {
+async fn a_corrupt_last_replica_is_left_alone() {
     let cluster = Cluster::start(Durability::Fsync, 1).await;
     let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
     let log = cluster.stores[&broker(1)].log(cluster.partition).unwrap();

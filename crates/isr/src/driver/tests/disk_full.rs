@@ -8,7 +8,7 @@ use super::support::*;
 use crate::core::Acks;
 use crate::error::ReplicationError;
 
-/// A disk of 1 GB: records are refused below 50 MB, copies below 25.
+/// A disk of 1 GB. Writes are refused below 50 MB of free space, and replication stops below 25 MB.
 fn room(free_megabytes: u64) -> DiskRoom {
     DiskRoom {
         free: free_megabytes * 1_000_000,
@@ -47,7 +47,8 @@ async fn a_follower_takes_copies_into_the_reserve_but_not_to_its_end() {
     cluster.until("copied", 3, |s| s.log_end == at(1)).await;
     cluster.stores[&broker(3)].set_room(room(24));
     tokio::time::sleep(Duration::from_millis(1_100)).await;
-    // The other two go on at once: nobody waits for the lag time of one that says that it takes nothing.
+    // The other two continue at once. The leader does not wait out the lag time for a paused
+    // follower.
     let started = tokio::time::Instant::now();
     let _done = cluster.produce(1, batch("b"), Acks::All).await.unwrap();
     assert!(started.elapsed() < config().replica_lag_max_time / 2);
@@ -56,7 +57,7 @@ async fn a_follower_takes_copies_into_the_reserve_but_not_to_its_end() {
         at(1)
     );
     assert_eq!(cluster.record().isr, [broker(1), broker(2)]);
-    // It hears what it may delete all the same.
+    // The paused follower still learns the new log start.
     let node = cluster.node(1);
     let deleted = node.delete_records(cluster.partition, Some(at(1)), WAIT);
     let _start = deleted.await.unwrap();

@@ -10,7 +10,7 @@ use super::support::*;
 use crate::{FollowerFetcher, ReplicationManager};
 
 thread_local! {
-    /// Of this test: other threads run others.
+    /// Only this test's output, since other threads run other tests.
     static WARNINGS: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -32,7 +32,7 @@ async fn a_follower_backs_off_and_warns_at_the_fifth_failure_in_a_row_and_seldom
     let world = || cluster.net.0.lock().unwrap();
     world().cut.insert(broker(2));
     let (before, began) = (world().fetches, tokio::time::Instant::now());
-    // The first to fail is the poll that was under way.
+    // The first failure is that of the poll in flight.
     for (failures, warnings) in [(4, 0), (5, 1), (104, 1), (105, 2)] {
         until("it tries again", || {
             world().fetches - before + 1 >= failures

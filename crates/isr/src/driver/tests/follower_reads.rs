@@ -8,7 +8,7 @@ use rivven_core_types::Durability;
 use crate::core::Acks;
 use crate::error::ReplicationError;
 
-/// Far below what a follower's poll may be held.
+/// Much shorter than a follower's long poll.
 const AT_ONCE: Duration = Duration::from_millis(50);
 
 #[tokio::test(start_paused = true)]
@@ -18,7 +18,7 @@ async fn a_consumer_at_a_follower_is_woken_as_soon_as_its_record_is_committed() 
         let (leader, follower) = (cluster.node(1), cluster.node(2));
         let (partition, rack) = (cluster.partition, [broker(2)]);
         let _done = cluster.produce(1, batch("0"), Acks::All).await.unwrap();
-        // Sent there at the end of the log, it finds that end at the follower.
+        // A consumer that is redirected at the end of the log finds the same end at the follower.
         let sent = read_near(&leader, partition, 1, WAIT, &rack).await.unwrap();
         assert_eq!(sent.preferred_read_replica, Some(broker(2)));
         let before = tokio::time::Instant::now();
@@ -48,7 +48,7 @@ async fn a_follower_that_is_behind_the_consumer_waits_and_does_not_refuse_at_onc
     let (partition, rack) = (cluster.partition, [broker(2)]);
     let follower = cluster.node(2);
     cluster.net.0.lock().unwrap().cut.insert(broker(3));
-    // Held by the third replica, the record stays uncommitted.
+    // The record stays uncommitted, because the third replica lacks it.
     let done = cluster.produce(1, batch("0"), Acks::Leader).await.unwrap();
     assert_eq!(done.base_offset, at(0));
     cluster.until("copied", 2, |s| s.log_end == at(1)).await;
@@ -62,7 +62,7 @@ async fn a_follower_that_is_behind_the_consumer_waits_and_does_not_refuse_at_onc
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_follower_with_readers_hears_of_every_high_watermark_at_once() {
+async fn only_a_follower_with_readers_gets_every_high_watermark_at_once() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     let _done = cluster.produce(1, batch("0"), Acks::All).await.unwrap();
     let fetches = || cluster.net.0.lock().unwrap().fetches;
@@ -76,7 +76,7 @@ async fn only_a_follower_with_readers_hears_of_every_high_watermark_at_once() {
         }
         costs.push(fetches() - before);
     }
-    // One answer more for each write, to one of the two.
+    // One more response per write, to one of the two followers.
     assert!(
         costs[1] > costs[0] && costs[1] <= costs[0] + 55,
         "{costs:?}"

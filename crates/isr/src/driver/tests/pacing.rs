@@ -47,7 +47,7 @@ async fn cluster(partitions: u32, rates: [u32; 2]) -> (Cluster, Vec<PartitionId>
     (cluster, records.iter().map(|record| record.id).collect())
 }
 
-/// Pipelines writes as a connection of the Kafka port does.
+/// Pipelines writes as a Kafka client connection does.
 fn connection(
     cluster: &Cluster,
     writes: Vec<(PartitionId, RecordBatch)>,

@@ -66,7 +66,7 @@ fn fetch_bytes(cluster: &Cluster) -> usize {
 #[tokio::test(start_paused = true)]
 async fn a_fetch_costs_what_has_changed_and_not_what_there_is() {
     let (cluster, ids) = with_many().await;
-    // The last high watermarks are told with the next polls.
+    // The last high watermarks go out with the next polls.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let before = fetch_bytes(&cluster);
     for _ in 0..20 {
@@ -100,7 +100,7 @@ async fn partitions_that_are_added_one_by_one_are_not_named_in_every_fetch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_answers_lose_nothing_and_only_time() {
+async fn lost_responses_only_cost_time() {
     let (cluster, ids) = with_many().await;
     for lost in 1..6 {
         cluster.net.0.lock().unwrap().lose_responses = lost;
@@ -123,7 +123,7 @@ async fn lost_answers_lose_nothing_and_only_time() {
 async fn metadata_that_breaks_polls_off_loses_nothing() {
     let (cluster, ids) = with_many().await;
     for round in 0..20 {
-        // A new epoch of one partition ends the polls of the moment.
+        // A new epoch of one partition ends the current polls.
         cluster.fail_over_to_itself().await;
         write(&cluster, ids[round * 3]).await;
     }
@@ -154,17 +154,17 @@ async fn hand_over(cluster: &Cluster, partition: PartitionId, to: i32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_that_goes_to_and_fro_between_two_leaders_never_stands_still() {
+async fn a_partition_that_alternates_between_two_leaders_keeps_replicating() {
     let (cluster, ids) = with_many().await;
     let moving = ids[0];
     let mut slowest = Duration::ZERO;
     for round in 0..60 {
         let to = 2 - round % 2;
         if round == 20 {
-            // The second leader, too, leads others from here on.
+            // From here on, the second leader also leads other partitions.
             hand_over(&cluster, ids[1], 2).await;
         }
-        // The followers' polls of the moment name it.
+        // The followers' current polls include the partition.
         write_to(&cluster, 3 - to, moving).await;
         hand_over(&cluster, moving, to).await;
         let begun = tokio::time::Instant::now();
@@ -175,11 +175,11 @@ async fn a_partition_that_goes_to_and_fro_between_two_leaders_never_stands_still
             write_to(&cluster, if round % 3 == 0 { 2 } else { 1 }, other).await;
         }
     }
-    // A follower that stood still would be put out of the in-sync set after the lag time of 2 s.
+    // A follower that stopped fetching would leave the ISR after the lag time of 2 s.
     assert!(slowest < Duration::from_secs(1), "{slowest:?}");
 }
 
-/// A fetch of broker 2, by hand: the partitions that are answered.
+/// Sends a hand-built fetch as broker 2, and returns the partitions in the response.
 async fn poll(
     node: &ReplicationManager,
     sequence: u64,
@@ -231,7 +231,7 @@ async fn poll(
 }
 
 #[tokio::test(start_paused = true)]
-async fn news_behind_partitions_without_any_do_not_wait_for_another_wake() {
+async fn records_behind_idle_partitions_need_no_further_wake_up() {
     let mut cluster = Cluster::start(Durability::Fsync, 1).await;
     let base = cluster.record();
     let ids = [1, 2, 3].map(|index| PartitionId::new(base.id.topic, index));
@@ -269,7 +269,8 @@ async fn news_behind_partitions_without_any_do_not_wait_for_another_wake() {
     }
     assert_eq!(poll(&node, 1, &[], WAIT).await, [first]);
     assert_eq!(poll(&node, 2, &[], WAIT).await, [second]);
-    // The first two have been answered: until the follower names them they have no news.
+    // The first two were in a response, so they are not read again until the follower includes
+    // them.
     for partition in [first, second, third] {
         write(partition).await;
     }

@@ -1,4 +1,4 @@
-//! What only a manager without a cluster may be asked.
+//! Calls that only a standalone manager accepts.
 
 use rivven_core_types::limits::MAX_REPLICATION_FACTOR;
 use rivven_core_types::{Durability, PartitionId, PartitionState, TopicId};
@@ -81,7 +81,7 @@ async fn records_of_a_standalone_partition_are_not_mixed_with_those_of_another_l
     assert_eq!(handle.status().unwrap().role, ReplicaRole::Offline);
 }
 
-/// Either would have records acknowledged of which there is one copy.
+/// Either call would acknowledge records that have only one copy.
 #[tokio::test(start_paused = true)]
 async fn in_a_cluster_a_caller_speaks_neither_for_followers_nor_for_the_controller() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;

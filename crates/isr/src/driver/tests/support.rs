@@ -1,4 +1,4 @@
-//! Three managers in one process, over a network that can be cut.
+//! Three managers in one process, over a network that can be partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -44,13 +44,13 @@ pub(super) struct World {
     pub(super) cut: BTreeSet<BrokerId>,
     pub(super) records: BTreeMap<PartitionId, PartitionState>,
     pub(super) fetches: u64,
-    /// Bytes of the fetches' tables of partitions.
+    /// Total bytes of the partition tables in fetches.
     pub(super) fetch_bytes: usize,
-    /// Nobody reaches the controller.
+    /// The controller is unreachable.
     pub(super) no_controller: bool,
-    /// So many more answers are lost on their way, though the leader has given them.
+    /// How many further responses the network drops after the leader has sent them.
     pub(super) lose_responses: u32,
-    /// How often each broker has registered anew.
+    /// How often each broker has registered again.
     pub(super) node_epochs: BTreeMap<BrokerId, i64>,
     /// Bytes per second, and latency, of the responses to a follower. Without an entry they take no time.
     pub(super) links: BTreeMap<BrokerId, (u32, Duration)>,
@@ -121,7 +121,7 @@ impl PeerRpc for Side {
                 // sleep-ok: the transfer time, on the paused clock.
                 tokio::time::sleep(latency + Duration::from_secs(1) * bytes / rate).await;
             }
-            // A cut drops answers on their way as well.
+            // A network partition also drops responses in flight.
             let mut world = side.net.0.lock().unwrap();
             if world.lose_responses > 0 {
                 world.lose_responses -= 1;
@@ -293,7 +293,7 @@ impl Cluster {
         self.node(id.get()).apply(update).await.unwrap();
     }
 
-    /// The controller registers a broker once more, and all hear of it.
+    /// Registers a broker again, and applies the metadata on every node.
     pub(super) async fn register_again(&self, id: i32) {
         {
             let mut world = self.net.0.lock().unwrap();
@@ -309,7 +309,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts a node off and lets another lead with what is left of the in-sync set.
+    /// Isolates a node, and makes another the leader with the remaining ISR.
     pub(super) async fn fail_over(&self, dead: i32, to: i32) {
         {
             let mut world = self.net.0.lock().unwrap();
@@ -326,7 +326,7 @@ impl Cluster {
         }
     }
 
-    /// The leader is elected again: a new leader epoch for everybody.
+    /// Re-elects the leader in a new leader epoch.
     pub(super) async fn fail_over_to_itself(&self) {
         {
             let mut world = self.net.0.lock().unwrap();
@@ -385,7 +385,7 @@ impl Cluster {
     }
 }
 
-/// A partition of broker 1 alone.
+/// A partition whose only replica is broker 1.
 pub(super) fn alone() -> PartitionState {
     PartitionState {
         id: PartitionId::new(TopicId::from_bytes([8; 16]), 0),

@@ -27,7 +27,7 @@ impl IoExecutor for Threads {
     }
 }
 
-/// Moves a step each time somebody looks at it, and remembers which threads did.
+/// A clock that advances by a step on each read, and records which threads read it.
 #[derive(Default)]
 struct WatchedClock {
     now: AtomicU64,
@@ -36,7 +36,7 @@ struct WatchedClock {
 }
 
 impl WatchedClock {
-    /// Whether a shard's own thread has looked since the last time.
+    /// Whether a shard's own thread has read the clock since the last call.
     fn was_seen_by_a_shards_thread(&self) -> bool {
         let threads = std::mem::take(&mut *self.threads.lock().unwrap());
         threads.iter().any(|name| name.starts_with("isr-shard"))
@@ -87,7 +87,7 @@ async fn a_shard_works_among_its_callers_and_leaves_what_is_slow_to_its_thread()
         produced.await.unwrap();
         clock.was_seen_by_a_shards_thread()
     };
-    // The first tick looks at what need not be kept any longer, which may sync files.
+    // The first tick applies retention, which may sync files.
     let settled = async { while write().await {} };
     tokio::time::timeout(WAIT, settled).await.unwrap();
     // From now on every round takes long.

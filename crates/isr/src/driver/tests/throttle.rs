@@ -1,4 +1,4 @@
-//! Replicas that catch up are held to their rate, and nobody else is (KIP-73).
+//! Replicas that are catching up are throttled, and no others are (KIP-73).
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ const BATCHES: usize = 500;
 /// At this rate a replica that gets one batch overdraws a quota by ten seconds.
 const SLOW: u64 = 1_024;
 const FEW: usize = 20;
-/// What a node may take that waits for no quota: its pause after a failed fetch, and some polls.
+/// The time that an unthrottled node may need: its pause after a failed fetch, and some polls.
 const SOON: Duration = Duration::from_secs(2);
 
-/// The first broker leads two partitions. Of one the third has missed everything and has left the
-/// in-sync set; of the other it is a member without which nothing is acknowledged.
+/// Broker 1 leads two partitions. Broker 3 has missed all records of one and has left its ISR. In
+/// the other, every write needs broker 3.
 async fn one_behind(config: &ReplicationConfig, batches: usize) -> (Cluster, PartitionId) {
     let mut cluster = Cluster::start(Durability::Replicated, 2).await;
     for id in 1..=3 {
@@ -53,7 +53,7 @@ async fn one_behind(config: &ReplicationConfig, batches: usize) -> (Cluster, Par
     cluster
         .until("the third left", 1, |s| s.isr.len() == 2)
         .await;
-    // What it left it hears from the controller, which is not cut off.
+    // Broker 3 still reaches the controller, and learns that it has left the ISR.
     cluster.apply(broker(3)).await;
     (cluster, in_sync.id)
 }
@@ -72,7 +72,7 @@ fn follower_quota(rate: u64) -> ReplicationConfig {
     }
 }
 
-/// Writes with acks=all and says how long it took.
+/// Writes with acks=all, and returns how long it took.
 async fn write(cluster: &Cluster, partition: PartitionId, bytes: usize) -> Duration {
     let started = Instant::now();
     let written = cluster.node(1).produce(Produce {
@@ -85,8 +85,8 @@ async fn write(cluster: &Cluster, partition: PartitionId, bytes: usize) -> Durat
     started.elapsed()
 }
 
-/// Lets the third node catch up, and keeps writing to the partition of which it is in sync. Returns
-/// how long it took, and the longest write.
+/// Lets broker 3 catch up, while writing to the partition in whose ISR it is. Returns the time to
+/// catch up, and the duration of the slowest write.
 async fn catch_up(cluster: &Cluster, in_sync: PartitionId) -> (Duration, Duration) {
     let node = cluster.node(1);
     let _was = cluster.net.0.lock().unwrap().cut.remove(&broker(3));
@@ -138,13 +138,13 @@ async fn kip_73_a_follower_holds_what_it_catches_up_with_to_the_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_rate_nobody_is_held() {
+async fn without_a_rate_no_replica_is_throttled() {
     let (cluster, in_sync) = one_behind(&config(), BATCHES).await;
     let (took, _) = catch_up(&cluster, in_sync).await;
     assert!(took < Duration::from_millis(500), "{took:?}");
 }
 
-/// Waits until the third node is back in the set, and says how long it took.
+/// Waits until broker 3 is back in the ISR, and returns how long it took.
 async fn rejoin(cluster: &Cluster) -> Duration {
     let _was = cluster.net.0.lock().unwrap().cut.remove(&broker(3));
     let started = Instant::now();
@@ -196,8 +196,8 @@ async fn a_session_that_replaces_one_that_was_put_off_gets_the_records() {
     let _in_sync = write(&cluster, in_sync, 1).await;
 }
 
-/// The third has everything and the quota is overdrawn, but the controller does not say that it has
-/// joined; writes go on all the while, several at a time.
+/// Broker 3 has all records and the quota is overdrawn, but the controller does not confirm that it
+/// has joined. Concurrent writes continue throughout.
 async fn joins_without_controller(config: &ReplicationConfig) {
     let (cluster, _) = one_behind(config, 1).await;
     {
@@ -205,7 +205,8 @@ async fn joins_without_controller(config: &ReplicationConfig) {
         world.no_controller = true;
         let _was = world.cut.remove(&broker(3));
     }
-    // A rate below what is written lets nobody catch up: it has to be there before the writes.
+    // With a rate below the write rate no replica can catch up, so broker 3 must do so before the
+    // writes start.
     cluster
         .until("the third has everything", 1, |s| {
             let third = s.followers.iter().find(|f| f.broker == broker(3));

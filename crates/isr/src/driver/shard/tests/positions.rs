@@ -3,24 +3,24 @@
 use super::*;
 
 #[test]
-fn an_answer_counts_though_the_poll_of_the_leader_before_is_given_up_after_it_was_asked_for() {
+fn abandoning_the_old_leaders_poll_keeps_the_new_leaders_response_valid() {
     let mut shard = shard(&MemLogStore::default());
     let p = partition(0);
     lead(&mut shard, p, FIRST, 0);
     assert_eq!(named(&mut shard, FIRST, &Wanted::All).len(), 1);
     lead(&mut shard, p, SECOND, 1);
-    // The new leader's fetcher is the first to ask; then the old one's gives its poll up.
+    // The new leader's fetch loop asks first. Then the old leader's loop abandons its poll.
     assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
     let given_up = Wanted::Session(vec![p]);
     assert_eq!(named(&mut shard, FIRST, &given_up), vec![]);
     fetch_response::apply(&mut shard.replicas, SECOND, vec![(p, None, records(0, 1))]);
     assert_eq!(log_end(&shard, p), 1);
     let next = named(&mut shard, SECOND, &Wanted::Session(Vec::new()));
-    assert_eq!(next.len(), 1, "the leader waits until it hears of it");
+    assert_eq!(next.len(), 1, "the leader waits for the next position");
 }
 
 #[test]
-fn an_answer_of_the_leader_before_changes_nothing() {
+fn a_deposed_leaders_response_changes_nothing() {
     let cuts = [
         FetchReply::OutOfRange {
             log_start: Offset::new(7).unwrap(),
@@ -38,17 +38,21 @@ fn an_answer_of_the_leader_before_changes_nothing() {
         let _first = named(&mut shard, FIRST, &Wanted::All);
         fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, records(0, 0))]);
         let _again = named(&mut shard, FIRST, &Wanted::Session(Vec::new()));
-        // Its next answer is on the way when another takes over and has heard where this log stands:
-        // it counts that for its high watermark.
+        // The old leader's next response is in flight when a new leader takes over and receives
+        // this log's position, which it counts for its high watermark.
         lead(&mut shard, p, SECOND, 1);
         assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
         fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, late)]);
-        assert_eq!(log_end(&shard, p), 1, "no word of a deposed leader counts");
+        assert_eq!(
+            log_end(&shard, p),
+            1,
+            "a deposed leader's response is ignored"
+        );
         fetch_response::apply(&mut shard.replicas, SECOND, vec![(p, None, records(1, 1))]);
         assert_eq!(
             log_end(&shard, p),
             2,
-            "and the answer that was waited for does"
+            "the current leader's response is applied"
         );
     }
 }

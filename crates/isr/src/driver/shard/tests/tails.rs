@@ -1,4 +1,4 @@
-//! Followers are sent what the log holds, wherever it is taken from.
+//! Followers get the same bytes from the cache as from the log.
 
 use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId};
 use tokio::sync::oneshot;
@@ -61,7 +61,7 @@ fn a_duplicate_among_writes_that_come_together_is_not_sent() {
 }
 
 #[test]
-fn nothing_is_kept_of_a_log_that_another_leader_may_have_cut() {
+fn nothing_is_cached_of_a_log_that_another_leader_may_have_truncated() {
     let (mut shard, p) = leader();
     write(&mut shard, p);
     lead(&mut shard, p, FIRST, 1);

@@ -1,4 +1,4 @@
-//! Nobody who is waited for waits for a quota.
+//! A replica for which writes wait is never throttled.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::driver::shard::read::deferred::DeferredReads;
 use crate::driver::shard::read::follower;
 
 const RATE: u64 = 1_024;
-/// So much overdrawn that nothing is granted while a test runs.
+/// Overdraws a quota so far that it grants nothing during a test.
 const TOO_MUCH: usize = 1 << 20;
 
 pub(super) fn now() -> MonoTime {
@@ -52,7 +52,7 @@ pub(super) fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Ses
     sessions.of(broker, &header).unwrap()
 }
 
-/// Where a follower that has synced up to `durable_end` stands.
+/// The reported position of a follower that has synced up to `durable_end`.
 pub(super) fn reported(
     partition: PartitionId,
     end: i64,
@@ -76,7 +76,7 @@ pub(super) fn reported(
     }
 }
 
-/// A fetch of `broker`: in a session for records, outside of any to report.
+/// A fetch by `broker`. With a session it requests records; without one it only reports progress.
 pub(super) fn fetch(
     shard: &mut Shard,
     broker: BrokerId,
@@ -146,7 +146,8 @@ fn leads_overdrawn() -> (Shard, PartitionId, Sessions) {
 fn a_fetch_that_makes_the_high_watermark_wait_for_the_replica_is_not_deferred() {
     let (mut shard, p, sessions) = leads_overdrawn();
     write(&mut shard, p);
-    // The controller cannot be reached: the proposal to add it stays open, and it counts.
+    // The controller is unreachable, so the proposal to add the follower stays pending, and the
+    // high watermark waits for it.
     let joiner = session(&sessions, SECOND, 1);
     let _judged_before = fetch(&mut shard, SECOND, reported(p, 0, 0, 1), Some(&joiner));
     assert_eq!(joiner.ready_count(), 1, "the write waits for it");
@@ -160,7 +161,7 @@ fn a_report_that_makes_the_high_watermark_wait_for_a_replica_ends_its_wait() {
     write(&mut shard, p);
     let _in_sync = fetch(&mut shard, FIRST, reported(p, 1, 1, 1), None);
     write(&mut shard, p);
-    // It has the first record, and has not synced it: the high watermark is past it.
+    // The follower has the first record but has not synced it, so it is behind the high watermark.
     let joiner = session(&sessions, SECOND, 1);
     let held = fetch(&mut shard, SECOND, reported(p, 1, 0, 1), Some(&joiner));
     assert_eq!((bytes_of(&held), joiner.ready_count()), (0, 0));
@@ -193,7 +194,7 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
         lead_with(&mut shard, p, FIRST, 0, &[FIRST]);
     }
     let first = named(&mut shard, FIRST, &Wanted::All);
-    assert_eq!(first.len(), 2, "where it stands nobody knows yet");
+    assert_eq!(first.len(), 2, "the lag is not known yet");
     let answers = [(reached, 1), (behind, 9)];
     let answers = answers.map(|(p, high_watermark)| (p, None, answer(0, high_watermark)));
     fetch_response::apply(&mut shard.replicas, FIRST, answers.into());
@@ -204,7 +205,7 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
     assert_eq!(next, [reached]);
     assert!(positions.throttled_until > Some(now()) && positions.retry_at.is_none());
     assert_eq!(shard.replicas.positions().throttled(FIRST), [behind]);
-    // Metadata adds it to the set: it is waited for.
+    // Metadata adds the replica to the ISR, so writes wait for it.
     lead_with(&mut shard, behind, FIRST, 1, &[FIRST, ME]);
     let joined = shard
         .replicas
@@ -216,7 +217,7 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
 }
 
 #[test]
-fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
+fn a_throttled_follower_reports_its_position_on_request() {
     let mut shard = overdrawn();
     let p = partition(0);
     lead_with(&mut shard, p, FIRST, 0, &[FIRST]);
@@ -229,7 +230,7 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
         log_start: Offset::ZERO,
         bytes: bytes::Bytes::new(),
     });
-    // It was named before the quota was overdrawn.
+    // The position was sent before the quota was overdrawn.
     let position = {
         let entry = shard.replicas.logs_mut().get_mut(p).unwrap();
         let position = entry.core.fetch_position(&*entry.log);
@@ -244,7 +245,7 @@ fn a_follower_that_is_held_and_asked_where_it_stands_reports_it() {
     );
     let reported = named(&mut shard, FIRST, &Wanted::Changed);
     assert_eq!(reported, [(p, position)]);
-    // The answer to the report asks for nothing.
+    // The response to the report requests no further report.
     fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, Some(position), asked)]);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
 }

@@ -48,7 +48,8 @@ fn session(sessions: &Sessions) -> Arc<Session> {
     sessions.of(BROKER, &header(7, 1, 0, 0)).unwrap()
 }
 
-/// One fetch: what it names, what the leader reads, and which of these it answers.
+/// Runs one fetch that includes some partitions and responds to some. Returns the partitions that
+/// the leader reads.
 fn fetch(
     session: &Session,
     table: &mut Table,
@@ -83,7 +84,8 @@ fn a_fetch_reads_what_it_names_and_what_has_become_ready() {
     session.push(partition(2));
     session.push(partition(9));
     assert_eq!(fetch(&session, &mut table, (2, 1), vec![], &[2]), vec![2]);
-    // Answered and not named again: more of it would be sent twice.
+    // The partition was in a response and not in the next fetch. Reading it again would send
+    // records twice.
     session.push(partition(2));
     assert_eq!(fetch(&session, &mut table, (3, 2), vec![], &[]), [0u32; 0]);
     let again = vec![entry(2, 5)];
@@ -91,7 +93,7 @@ fn a_fetch_reads_what_it_names_and_what_has_become_ready() {
 }
 
 #[test]
-fn who_has_waited_longest_comes_first_and_nobody_comes_twice() {
+fn ready_partitions_are_read_oldest_first_and_once() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let all = (0..4).map(|i| entry(i, 0)).collect();
@@ -106,14 +108,14 @@ fn who_has_waited_longest_comes_first_and_nobody_comes_twice() {
 }
 
 #[test]
-fn what_a_lost_answer_held_is_read_again() {
+fn the_partitions_of_a_lost_response_are_read_again() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let all = (0..3).map(|i| entry(i, 0)).collect();
     let _first = fetch(&session, &mut table, (0, 0), all, &[]);
     session.push(partition(1));
     assert_eq!(fetch(&session, &mut table, (1, 0), vec![], &[1]), vec![1]);
-    // The follower gave fetch 1 up: the last answer that it has is that of fetch 0.
+    // The follower abandoned fetch 1, so its last response is that of fetch 0.
     assert_eq!(fetch(&session, &mut table, (2, 0), vec![], &[1]), vec![1]);
     assert_eq!(fetch(&session, &mut table, (3, 2), vec![], &[]), [0u32; 0]);
 }
@@ -127,12 +129,12 @@ fn what_a_broken_off_fetch_took_is_ready_again() {
     session.push(partition(0));
     let mut named = Vec::new();
     assert_eq!(table.take_due(&session, &mut named, 100).len(), 1);
-    // Its connection went while a shard was reading.
+    // The connection closed while a shard was reading.
     assert_eq!(fetch(&session, &mut table, (1, 0), vec![], &[]), vec![0]);
 }
 
 #[test]
-fn what_was_refused_is_forgotten_once_the_follower_has_heard_it() {
+fn a_refused_partition_is_removed_once_the_response_has_arrived() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let _first = fetch(&session, &mut table, (0, 0), vec![entry(0, 0)], &[]);
@@ -143,7 +145,7 @@ fn what_was_refused_is_forgotten_once_the_follower_has_heard_it() {
 }
 
 #[test]
-fn a_moved_high_watermark_alone_waits_for_an_occasion() {
+fn a_high_watermark_change_alone_is_deferred() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let _first = fetch(&session, &mut table, (0, 0), vec![entry(0, 0)], &[]);
@@ -154,7 +156,7 @@ fn a_moved_high_watermark_alone_waits_for_an_occasion() {
 }
 
 #[test]
-fn what_a_follower_cannot_take_is_not_looked_at_until_it_can() {
+fn records_for_a_paused_follower_are_not_read_until_it_resumes() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
     let all = (0..3).map(|i| entry(i, 0)).collect();
@@ -165,7 +167,11 @@ fn what_a_follower_cannot_take_is_not_looked_at_until_it_can() {
     session.request_position(partition(2));
     assert_eq!(fetch(&session, &mut table, (1, 0), vec![], &[]), [2]);
     let deferred = table.deferred(&session, 100);
-    assert_eq!(deferred.len(), 1, "it hears that something has changed");
+    assert_eq!(
+        deferred.len(),
+        1,
+        "the follower learns that something has changed"
+    );
     session.queue_remainder(partition(1));
     assert_eq!(fetch(&session, &mut table, (2, 0), vec![], &[]), [0u32; 0]);
     session.set_paused(false);
@@ -195,7 +201,7 @@ fn a_session_is_opened_by_its_first_fetch_and_replaced_by_a_later_one_only() {
     let first = sessions.of(BROKER, &header(7, 4, 0, 0)).unwrap();
     let same = sessions.of(BROKER, &header(7, 4, 9, 0)).unwrap();
     assert!(Arc::ptr_eq(&first, &same));
-    // A delayed opening of an earlier session, or of an earlier life, changes nothing.
+    // A delayed opening of an earlier session, or one from an earlier node epoch, changes nothing.
     for (epoch, id) in [(7, 3), (6, 9)] {
         let late = sessions.of(BROKER, &header(epoch, id, 0, 0));
         assert_eq!(late.unwrap_err(), SessionError::Unknown);
@@ -204,7 +210,7 @@ fn a_session_is_opened_by_its_first_fetch_and_replaced_by_a_later_one_only() {
     assert!(!Arc::ptr_eq(&first, &next));
     assert!(
         first.is_superseded(1_000_000),
-        "whoever waits in it gives way"
+        "a fetch waiting in the old session is superseded"
     );
     let gone = sessions.of(BROKER, &header(7, 4, 10, 0));
     assert_eq!(gone.unwrap_err(), SessionError::Unknown);
