@@ -1,6 +1,6 @@
 //! Consumer reads, from the leader or from an in-sync follower in the consumer's rack (KIP-392).
 
-use rivven_core_types::{BrokerId, LeaderEpoch, Offset, ReplicaLog, planted};
+use rivven_core_types::{BrokerId, LeaderEpoch, Offset, ReplicaLog};
 
 use super::partition::{PartitionReplica, Role};
 use super::types::{ClusterView, Output};
@@ -49,12 +49,9 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> Result<ConsumerRead, ReplicationError> {
-        let mut limit = self.high_watermark;
+        let limit = self.high_watermark;
         let end_known = if self.follows().is_some() && read.rack_brokers.contains(&self.me) {
             self.check_read_replica(read, view, log)?;
-            if planted("isr.follower-serves-its-log-end") {
-                limit = log.log_end();
-            }
             read.offset <= limit
         } else {
             let leader = self.check_leader(read.epoch)?;
@@ -70,7 +67,7 @@ impl PartitionReplica {
                     log_end: self.high_watermark,
                 });
             }
-            self.high_watermark >= leader.epoch_start || planted("isr.visible-end-goes-back")
+            self.high_watermark >= leader.epoch_start
         };
         if read.offset >= limit && !end_known {
             return Err(ReplicationError::OffsetNotAvailable);

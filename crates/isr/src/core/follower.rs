@@ -1,7 +1,7 @@
 //! The follower role: fetch positions and the handling of fetch responses.
 
 use rivven_core_types::{
-    BrokerId, EpochEnd, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog, planted,
+    BrokerId, EpochEnd, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog,
     split_batches,
 };
 
@@ -188,11 +188,6 @@ impl PartitionReplica {
                 return self.after_truncation(log);
             }
         };
-        let target = if planted("isr.truncate-to-high-watermark") {
-            self.high_watermark.min(log_end)
-        } else {
-            target
-        };
         if target <= log.log_start() {
             // No record remains. After an unclean election the leader may never have had the
             // records deleted here, and its batch boundaries may differ.
@@ -225,10 +220,6 @@ impl PartitionReplica {
     }
 
     fn after_truncation(&mut self, log: &dyn ReplicaLog) -> Result<(), LogError> {
-        if planted("isr.remembers-producers-of-a-cut-log") {
-            self.high_watermark = self.high_watermark.min(log.log_end());
-            return Ok(());
-        }
         // The producer table must not keep truncated records, so any failure to rebuild it takes
         // the replica offline.
         self.producers = ProducerTable::rebuild(self.settings.max_producers, log).map_err(

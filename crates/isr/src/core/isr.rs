@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionProposal, BrokerId, IsrMember, MonoTime, Offset,
-    PartitionState, RecoveryState, ReplicaLog, planted,
+    PartitionState, RecoveryState, ReplicaLog,
 };
 
 use super::partition::{PartitionReplica, Role};
@@ -54,16 +54,9 @@ impl PartitionReplica {
     /// any of them electable.
     pub(crate) fn maximal_isr(&self) -> Cow<'_, [BrokerId]> {
         let mut members = Cow::from(&self.state.isr);
-        if planted("isr.proposed-shrink-counts")
-            && let Role::Leader(leader) = &self.role
-            && let Some(pending) = leader.pending.as_ref().filter(|p| p.adds.is_none())
-        {
-            return pending.proposal.new_isr.iter().map(|m| m.broker).collect();
-        }
         if let Role::Leader(leader) = &self.role
             && let Some(adds) = leader.pending.as_ref().and_then(|p| p.adds)
             && !members.contains(&adds)
-            && !planted("isr.joiner-does-not-count")
         {
             members.to_mut().push(adds);
         }
@@ -147,14 +140,7 @@ impl PartitionReplica {
         else {
             return;
         };
-        let tolerated = if planted("isr.expands-by-message-lag") {
-            4
-        } else {
-            0
-        };
-        let reaches_epoch =
-            end >= leader.epoch_start || planted("isr.joins-without-the-epochs-records");
-        let holds_committed = self.high_watermark.since(end) <= tolerated && reaches_epoch;
+        let holds_committed = end >= self.high_watermark && end >= leader.epoch_start;
         // Below min ISR the high watermark does not move, so reaching it proves little. Without
         // this check a slow replica would flap in and out of the ISR (KAFKA-19996).
         let keeps_up = !self.is_under_min_isr() || self.is_caught_up(remote, now, log);
@@ -350,13 +336,6 @@ impl PartitionReplica {
         };
         match response {
             Some(Ok(_)) => {}
-            Some(Err(AlterPartitionError::IneligibleReplica))
-                if planted("isr.refused-proposal-is-forgotten") =>
-            {
-                leader.pending = None;
-                leader.expand_not_before = retry_at;
-                leader.restate_at = Some(retry_at);
-            }
             Some(Err(AlterPartitionError::IneligibleReplica)) => {
                 pending.phase = Phase::RepeatAt(retry_at);
                 leader.expand_not_before = retry_at;
@@ -394,7 +373,7 @@ impl PartitionReplica {
             let stale = remote
                 .progress
                 .is_some_and(|p| current.is_some_and(|c| *c != p.node_epoch));
-            if stale && !planted("isr.takes-overtaken-progress") {
+            if stale {
                 // The broker has registered again, so its log may be empty now (KIP-903).
                 remote.forget_progress();
             }

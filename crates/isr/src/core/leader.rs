@@ -2,7 +2,6 @@
 
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, ReplicaLog, TimestampedOffset,
-    planted,
 };
 
 use super::partition::{Leader, PartitionReplica, Role};
@@ -102,7 +101,6 @@ impl PartitionReplica {
         }
         if let Some(EpochEnd { epoch, end }) =
             divergence(fetch, log).or_else(|| self.begins_too_late(fetch, log))
-            && !planted("isr.divergence-not-told")
         {
             return Ok(ReplicaFetched::Diverging { epoch, end });
         }
@@ -152,7 +150,7 @@ impl PartitionReplica {
             });
         }
         let expected = view.node_epochs.get(&fetch.broker).copied();
-        if expected != Some(fetch.node_epoch) && !planted("isr.takes-overtaken-progress") {
+        if expected != Some(fetch.node_epoch) {
             return Err(ReplicationError::StaleNodeEpoch {
                 broker: fetch.broker,
                 expected,
@@ -227,13 +225,10 @@ impl PartitionReplica {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        if self.is_under_min_isr() && !planted("isr.commits-under-min-isr") {
+        if self.is_under_min_isr() {
             return None;
         }
         let mut candidate = self.counted_end(log);
-        if planted("isr.high-watermark-ignores-followers") {
-            return Some(candidate);
-        }
         let members = self.maximal_isr();
         for broker in members.iter().filter(|b| **b != self.me) {
             // The log of an ISR member that has not fetched in this epoch is unknown, so nothing
@@ -243,13 +238,6 @@ impl PartitionReplica {
                 .get(*broker)?
                 .counted_end(self.state.durability)?;
             candidate = candidate.min(end);
-        }
-        // The check below would mask these planted bugs, which concern the proposed member.
-        if planted("isr.joiner-does-not-count")
-            || planted("isr.equal-epoch-settles-a-proposal")
-            || planted("isr.refused-proposal-is-forgotten")
-        {
-            return Some(candidate);
         }
         for (broker, remote) in leader.remotes.iter().filter(|(b, _)| !members.contains(b)) {
             let eligible = remote
@@ -275,8 +263,7 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> Result<Option<TimestampedOffset>, ReplicationError> {
-        let end_known = self.high_watermark >= self.check_leader(epoch)?.epoch_start
-            || planted("isr.visible-end-goes-back");
+        let end_known = self.high_watermark >= self.check_leader(epoch)?.epoch_start;
         let plain = |offset| TimestampedOffset {
             offset,
             timestamp: -1,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rivven_core_types::{
     BrokerId, Durability, LeaderEpoch, LogError, MonoTime, Offset, PartitionEpoch, PartitionId,
-    PartitionState, RecoveryState, ReplicaLog, planted,
+    PartitionState, RecoveryState, ReplicaLog,
 };
 
 use super::isr::PendingIsr;
@@ -226,7 +226,7 @@ impl PartitionReplica {
                     (*broker, remote)
                 });
                 leader.remotes = Remotes::new(remotes);
-                if newer || planted("isr.equal-epoch-settles-a-proposal") {
+                if newer {
                     leader.pending = None;
                 }
                 self.on_isr_committed(now, view, log, out);
@@ -272,7 +272,7 @@ impl PartitionReplica {
         // A restart may have lost the log's tail. Leading the same epoch again would then write
         // different records under that epoch, which truncation by epoch cannot detect. Only a sole
         // replica may do so, because no other replica has the lost records.
-        let again = last.is_some_and(|last| last >= epoch) && !planted("isr.leads-an-epoch-twice");
+        let again = last.is_some_and(|last| last >= epoch);
         if again && (last > Some(epoch) || self.state.replicas.len() > 1) {
             waiting.fail(&self.not_leader(), out);
             return;
@@ -283,9 +283,6 @@ impl PartitionReplica {
             let error = self.on_log_error(&error, out);
             waiting.fail(&error, out);
             return;
-        }
-        if planted("isr.new-leader-takes-all-for-in-sync") {
-            Arc::make_mut(&mut self.state).isr = self.state.replicas.clone();
         }
         let remote = |broker: &BrokerId| {
             let in_sync = self.state.isr.contains(broker);
@@ -391,7 +388,6 @@ impl PartitionReplica {
     /// The offset up to which this replica's log counts for the high watermark.
     pub(crate) fn counted_end(&self, log: &dyn ReplicaLog) -> Offset {
         match self.state.durability {
-            Durability::Fsync if planted("isr.counts-what-is-not-synced") => log.log_end(),
             Durability::Fsync => log.durable_end(),
             Durability::Replicated => log.log_end(),
         }

@@ -1,6 +1,6 @@
 //! The leader's handling of client writes. Writes that arrive together are appended together.
 
-use rivven_core_types::{LogError, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog, planted};
+use rivven_core_types::{LogError, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog};
 
 use super::leader::ack;
 use super::partition::{PartitionReplica, Role};
@@ -133,9 +133,6 @@ impl PartitionReplica {
         let log_complete = log.log_start() == Offset::ZERO;
         let check = self.producers.check(write.batch.header(), log_complete)?;
         let (base, end, is_fresh) = match check {
-            SequenceCheck::Duplicate { base, .. } if planted("isr.duplicate-acked-at-once") => {
-                (base, Offset::ZERO, false)
-            }
             SequenceCheck::Duplicate { base, end } => (base, end, false),
             SequenceCheck::Fresh => {
                 let end = log_end.checked_add(write.batch.record_count());

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rivven_core_types::{MonoTime, Offset, planted};
+use rivven_core_types::{MonoTime, Offset};
 
 /// The id with which a caller identifies a waiting write.
 pub type AckId = u64;
@@ -62,11 +62,6 @@ impl Purgatory {
     /// Removes the next write whose required offset is at most `reached` (an exclusive end).
     pub(crate) fn pop_reached(&mut self, reached: Offset) -> Option<Waiting> {
         let writes = &mut self.0.as_mut()?.writes;
-        let reached = if planted("isr.acks-one-record-early") {
-            reached.checked_add(1).unwrap_or(reached)
-        } else {
-            reached
-        };
         (writes.front()?.required <= reached).then(|| writes.pop_front())?
     }
 

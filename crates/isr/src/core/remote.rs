@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, Durability, MonoTime, NodeEpoch, Offset, planted};
+use rivven_core_types::{BrokerId, Durability, MonoTime, NodeEpoch, Offset};
 
 /// A follower's log position, from a fetch that passed the divergence check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Remote {
         let newest = self.progress.map(|p| (p.node_epoch, p.session_epoch));
         let is_superseded =
             newest.is_some_and(|n| (progress.node_epoch, progress.session_epoch) <= n);
-        if is_superseded && !planted("isr.takes-overtaken-progress") {
+        if is_superseded {
             return false;
         }
         self.progress = Some(progress);
@@ -150,7 +150,6 @@ impl Remotes {
 
 fn counted(progress: &Progress, durability: Durability) -> Offset {
     match durability {
-        Durability::Fsync if planted("isr.counts-what-is-not-synced") => progress.log_end,
         Durability::Fsync => progress.durable_end,
         Durability::Replicated => progress.log_end,
     }

@@ -482,6 +482,7 @@ fn no_order_of_events_loses_a_committed_record() {
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn some_order_of_events_finds_a_planted_mistake() {
     let mistakes = [
         ("isr.high-watermark-ignores-followers", PAIR),

@@ -25,6 +25,7 @@ const FINDS: [&str; 14] = [
 ];
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn the_same_faults_find_every_planted_bug() {
     assert_found(&FINDS, 0..SEEDS, run);
 }
@@ -37,6 +38,7 @@ fn the_same_faults_find_every_planted_bug() {
 ///   Within one node epoch and leader epoch, a follower's log end decreases only where the logs
 ///   diverge, and the leader reports divergence before it counts any progress.
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn scenarios_find_the_planted_bugs_that_another_rule_covers() {
     let scenarios: [(&str, fn()); 2] = [
         (
