@@ -23,12 +23,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rivven_core_types::{JournalJob, LogError, OpenMode, PartitionId, SectorJournal, Vfs, planted};
 
 use crate::config::SegmentLogConfig;
-use crate::files::{self, Fields, FileKind};
-use crate::open_files::{OpenFiles, Unsynced, lacks_descriptor};
-use crate::sync_gate::SyncGate;
+use crate::disk::frame::{self, Fields, FileKind};
+use crate::disk::open_files::{OpenFiles, Unsynced, lacks_descriptor};
+use crate::disk::sync_gate::SyncGate;
 
 mod entries;
 mod replay;
+#[cfg(test)]
+pub(crate) mod tests;
 
 pub(crate) use entries::put_records;
 use replay::distrust;
@@ -526,12 +528,12 @@ impl Drop for Job {
 fn write_settled(vfs: &dyn Vfs, dir: &Path, bytes: usize, frame: u64) -> io::Result<()> {
     let mut body = (bytes as u64).to_be_bytes().to_vec();
     body.extend_from_slice(&frame.to_be_bytes());
-    let sealed = files::seal(FileKind::JournalSettled, &body);
+    let sealed = frame::seal(FileKind::JournalSettled, &body);
     vfs.write_file_atomically(&dir.join(SETTLED), &sealed)
 }
 
 fn read_settled(bytes: &[u8]) -> Result<(usize, u64), String> {
-    let mut fields = Fields(files::unseal(FileKind::JournalSettled, bytes)?);
+    let mut fields = Fields(frame::unseal(FileKind::JournalSettled, bytes)?);
     let (Some(length), Some(frame)) = (fields.array(), fields.array()) else {
         return Err("malformed".to_owned());
     };

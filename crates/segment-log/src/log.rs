@@ -1,5 +1,16 @@
 //! [`SegmentLog`]: the state of one partition's log, and the file operations that change it.
 
+mod checkpoint;
+pub(crate) mod idle;
+mod read;
+pub(crate) mod records;
+mod replica_log;
+mod retention;
+mod scrub;
+#[cfg(test)]
+mod tests;
+mod write;
+
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,18 +21,18 @@ use rivven_core_types::{
 };
 
 use crate::config::SegmentLogConfig;
-use crate::durable_mark::DurableMark;
-use crate::epoch_table::EpochTable;
+use crate::disk::open_files::OpenFiles;
+use crate::disk::sync_gate::SyncGate;
 use crate::journal::Journal;
-use crate::meta::{Meta, Pending};
-use crate::missing;
-use crate::open_files::OpenFiles;
 use crate::recovery;
+use crate::segment::index;
+use crate::segment::missing_files;
+use crate::segment::trash::Trash;
 use crate::segment::{Boundary, Segment};
-use crate::segment_index;
+use crate::state_files::durable_mark::DurableMark;
+use crate::state_files::epoch_table::EpochTable;
+use crate::state_files::meta::{Meta, Pending};
 use crate::store::{Store, partition_dir};
-use crate::sync_gate::SyncGate;
-use crate::trash::Trash;
 
 /// Number of cached read positions: enough for a few followers and consumers at different offsets.
 const READ_HINTS: usize = 4;
@@ -264,10 +275,10 @@ impl SegmentLog {
             tracing::error!(partition = %self.meta.partition, %error, "the log has failed and stops");
             self.poison = Some(Poison {
                 reason: error.to_string(),
-                is_corrupt: missing::is_missing_data(&error),
+                is_corrupt: missing_files::is_missing_data(&error),
                 readable_end,
             });
-            missing::classify(error, readable_end)
+            missing_files::classify(error, readable_end)
         })
     }
 
@@ -348,7 +359,7 @@ impl SegmentLog {
         let Some(segment) = self.segments.get(i) else {
             return Ok(());
         };
-        segment_index::remove(self.vfs.as_ref(), segment.file.path())?;
+        index::remove(self.vfs.as_ref(), segment.file.path())?;
         segment.file.set_len(boundary.position)?;
         self.gate.run(|| segment.file.sync_data())?;
         // This write needs no sync. At worst, the next recovery repeats the truncation.

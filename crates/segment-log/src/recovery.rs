@@ -12,25 +12,28 @@
 //! data was never reported as durable.
 //!
 //! Data below the durable mark was verified when it was written. If an index
-//! ([`crate::segment_index`]) covers it, the scan starts after it. Recovery therefore reads only
+//! ([`crate::segment::index`]) covers it, the scan starts after it. Recovery therefore reads only
 //! what was written since the last checkpoint, however long the log is. Reads and the scrubber
 //! detect corruption in older data.
+
+#[cfg(test)]
+mod tests;
+mod torn_write;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rivven_core_types::{BatchHeader, LogError, Offset, OpenMode, Vfs, VfsFile, planted};
 
-use crate::batch_reader::{BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
 use crate::config::SegmentLogConfig;
-use crate::cut_record;
-use crate::damage;
-use crate::durable_mark::DurableMark;
-use crate::epoch_table::EpochTable;
-use crate::meta::{Meta, Pending};
-use crate::open_files::OpenFiles;
+use crate::disk::open_files::OpenFiles;
 use crate::segment::Segment;
-use crate::segment_index::{self, SegmentIndex};
+use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
+use crate::segment::index::{self, SegmentIndex};
+use crate::state_files::durable_mark::DurableMark;
+use crate::state_files::epoch_table::EpochTable;
+use crate::state_files::loss_record;
+use crate::state_files::meta::{Meta, Pending};
 
 /// Maximum number of bytes rewritten in a log without a durable mark. It exceeds the amount that
 /// can be durable in the journal alone.
@@ -107,10 +110,10 @@ pub(crate) fn recover(
     let end = walk.expected;
     // An epoch that starts beyond the log end shows that the log has lost records.
     let lost = walk.epochs.as_ref().is_some_and(|t| t.reaches_beyond(end));
-    let mut cut_bytes = cut_record::load(vfs, dir)?;
+    let mut cut_bytes = loss_record::load(vfs, dir)?;
     if cut.is_some() || lost {
         let bytes = cut.as_ref().map_or(1, |cut| cut.bytes);
-        cut_bytes = cut_record::add(vfs, dir, bytes)?;
+        cut_bytes = loss_record::add(vfs, dir, bytes)?;
         tracing::warn!(dir = %dir.display(), end = end.get(), bytes, "the log lost its tail");
     }
     if let Some(cut) = cut {
@@ -150,7 +153,7 @@ pub(crate) fn start_afresh(
     mark: &mut DurableMark,
 ) -> io::Result<Segment> {
     for (_, path) in Segment::list(vfs, dir)?.iter().rev() {
-        segment_index::remove_segment(vfs, path)?;
+        index::remove_segment(vfs, path)?;
     }
     vfs.sync_dir(dir)?;
     EpochTable::default().save(vfs, dir)?;
@@ -188,7 +191,7 @@ fn kept_files(
         ));
     }
     for (_, path) in files.drain(..below.saturating_sub(1)) {
-        segment_index::remove_segment(vfs, &path)?;
+        index::remove_segment(vfs, &path)?;
     }
     Ok(files)
 }
@@ -248,7 +251,7 @@ impl Walk<'_> {
                     let at = segment.length;
                     if header
                         .base()
-                        .is_some_and(|base| damage::lost_start(at, base, self.expected))
+                        .is_some_and(|base| torn_write::lost_start(at, base, self.expected))
                     {
                         break Some((at, "its first bytes are missing".to_owned()));
                     }
@@ -328,14 +331,15 @@ impl Walk<'_> {
         let length = segment.file.len()?;
         let file = segment.file.as_ref();
         let mut reader = BatchReader::new(file, length, BODY_WINDOW_BYTES);
-        let mut followed = damage::is_followed(&mut reader, position, self.expected)?;
-        let unwritten = damage::looks_unwritten(&mut reader, position, self.expected, followed)?;
+        let mut followed = torn_write::is_followed(&mut reader, position, self.expected)?;
+        let unwritten =
+            torn_write::looks_unwritten(&mut reader, position, self.expected, followed)?;
         let mut bytes = length - position;
         for (_, path) in self.files.get(i + 1..).unwrap_or_default() {
             let file = self.vfs.open(path, OpenMode::Read)?;
             let length = file.len()?;
             let mut reader = BatchReader::new(file.as_ref(), length, BODY_WINDOW_BYTES);
-            followed = followed || damage::sound_batch_from(&mut reader, 0, self.expected)?;
+            followed = followed || torn_write::sound_batch_from(&mut reader, 0, self.expected)?;
             bytes += length;
         }
         if followed && !unwritten {
@@ -350,7 +354,7 @@ fn apply_cut(vfs: &dyn Vfs, dir: &Path, walk: &Walk<'_>, cut: &Cut) -> io::Resul
     let kept = walk.segments.len();
     let later = walk.files.get(kept..).unwrap_or_default();
     for (_, path) in later.iter().rev() {
-        segment_index::remove_segment(vfs, path)?;
+        index::remove_segment(vfs, path)?;
     }
     if !later.is_empty() {
         vfs.sync_dir(dir)?;

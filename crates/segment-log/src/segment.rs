@@ -1,9 +1,15 @@
 //! One segment: a file of complete batches, and its sparse index.
 //!
 //! A closed segment, or any segment of an idle log, keeps its index in a file
-//! ([`crate::segment_index`]) and loads it when a read starts at a new position. This limits memory
+//! ([`crate::segment::index`]) and loads it when a read starts at a new position. This limits memory
 //! use on a node with millions of segments. The first and last entries stay in memory, so appends
 //! and reads at the end do not need the file.
+
+pub(crate) mod age;
+pub(crate) mod batch_reader;
+pub(crate) mod index;
+pub(crate) mod missing_files;
+pub(crate) mod trash;
 
 use std::borrow::Cow;
 use std::io;
@@ -13,9 +19,9 @@ use std::sync::Arc;
 use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, OpenMode, UnixMillis, Vfs, VfsFile};
 use serde::{Deserialize, Serialize};
 
-use crate::open_files::{OpenFiles, PooledFile};
-use crate::segment_age::{SegmentAge, is_undated};
-use crate::segment_index::{IndexEntry, SegmentIndex};
+use crate::disk::open_files::{OpenFiles, PooledFile};
+use crate::segment::age::{SegmentAge, is_undated};
+use crate::segment::index::{IndexEntry, SegmentIndex};
 
 const SUFFIX: &str = "log";
 const NAME_DIGITS: usize = 20;

@@ -1,5 +1,11 @@
 //! [`SegmentLogStore`]: all partition logs of one node, in one directory.
 
+mod data_dir;
+mod on_demand;
+mod removal;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,18 +18,18 @@ use rivven_core_types::{
 };
 
 use crate::config::{SegmentLogConfig, SegmentLogError};
-use crate::cut_record;
-use crate::epoch_table::EpochTable;
-use crate::files::{self, Fields, FileKind};
+use crate::disk::frame::{self, Fields, FileKind};
+use crate::disk::open_files::OpenFiles;
 use crate::journal::Journal;
+use crate::log::idle::RestingLog;
 use crate::log::{Beginning, SegmentLog};
-use crate::on_demand::LogOnDemand;
-use crate::open_files::OpenFiles;
-use crate::removal::{self, Removals};
-use crate::resting::RestingLog;
-use crate::shutdown;
-use crate::stored_logs::{Entry, STORED_LOGS, StoredLogs};
-use crate::trash::Trash;
+use crate::segment::trash::Trash;
+use crate::state_files::epoch_table::EpochTable;
+use crate::state_files::loss_record;
+use crate::state_files::shutdown;
+use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
+use crate::store::on_demand::LogOnDemand;
+use crate::store::removal::Removals;
 
 const CHECKPOINT: &str = "high-watermarks";
 
@@ -127,7 +133,7 @@ impl SegmentLogStore {
         let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !beginning.lazy;
         if unclean && log.meta.lazy && cut_bytes == 0 {
             tracing::warn!(%partition, "an unclean stop may have lost records of the page cache");
-            cut_bytes = cut_record::add(self.0.vfs.as_ref(), &log.dir, 1)?;
+            cut_bytes = loss_record::add(self.0.vfs.as_ref(), &log.dir, 1)?;
         }
         Ok((log, cut_bytes))
     }
@@ -213,7 +219,7 @@ impl LogStore for SegmentLogStore {
 
     fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError> {
         let dir = partition_dir(&self.0.dir, partition);
-        Ok(cut_record::clear(self.0.vfs.as_ref(), &dir)?)
+        Ok(loss_record::clear(self.0.vfs.as_ref(), &dir)?)
     }
 
     fn mark_running(&self) -> Result<(), LogError> {
@@ -275,7 +281,7 @@ impl LogStore for SegmentLogStore {
 
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
         let path = self.0.dir.join(CHECKPOINT);
-        let bytes = match self.0.vfs.read_file(&path, files::MAX_CHECKPOINT_BYTES) {
+        let bytes = match self.0.vfs.read_file(&path, frame::MAX_CHECKPOINT_BYTES) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(e) if e.kind() == io::ErrorKind::InvalidData => Vec::new(),
@@ -294,21 +300,21 @@ impl LogStore for SegmentLogStore {
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
         let mut body = Vec::with_capacity(high_watermarks.len() * 28);
         for (partition, offset) in high_watermarks {
-            files::put_partition(&mut body, *partition);
+            frame::put_partition(&mut body, *partition);
             body.extend_from_slice(&offset.get().to_be_bytes());
         }
-        if body.len() + 64 > files::MAX_CHECKPOINT_BYTES {
+        if body.len() + 64 > frame::MAX_CHECKPOINT_BYTES {
             let text = format!("{} partitions exceed a checkpoint", high_watermarks.len());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
-        let bytes = files::seal(FileKind::Checkpoint, &body);
+        let bytes = frame::seal(FileKind::Checkpoint, &body);
         let path = self.0.dir.join(CHECKPOINT);
         Ok(self.0.vfs.write_file_atomically(&path, &bytes)?)
     }
 }
 
 fn decode_checkpoint(bytes: &[u8]) -> Result<Vec<(PartitionId, Offset)>, String> {
-    let mut fields = Fields(files::unseal(FileKind::Checkpoint, bytes)?);
+    let mut fields = Fields(frame::unseal(FileKind::Checkpoint, bytes)?);
     let mut entries = Vec::with_capacity(fields.0.len() / 28);
     while !fields.0.is_empty() {
         let (Some(partition), Some(offset)) = (fields.partition(), fields.offset()) else {

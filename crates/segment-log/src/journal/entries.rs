@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::{Offset, PartitionId};
 
-use crate::files::{Fields, put_partition};
+use crate::disk::frame::{Fields, put_partition};
 
 const RECORDS: u8 = 1;
 const DEPARTURE: u8 = 2;

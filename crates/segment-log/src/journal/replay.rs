@@ -11,14 +11,14 @@ use rivven_core_types::{
 
 use super::entries::{Piece, Pieces, take_up};
 use super::{JOURNAL, KEY, SETTLED, read_settled, write_settled};
-use crate::cut_record;
-use crate::durable_mark::DurableMark;
-use crate::files;
-use crate::meta::Meta;
-use crate::open_files::lacks_descriptor;
+use crate::disk::frame;
+use crate::disk::open_files::lacks_descriptor;
 use crate::recovery::corrupt;
 use crate::segment::Segment;
-use crate::shutdown;
+use crate::state_files::durable_mark::DurableMark;
+use crate::state_files::loss_record;
+use crate::state_files::meta::Meta;
+use crate::state_files::shutdown;
 use crate::store::{parse_dir, partition_dir};
 
 /// Number of logs replayed at a time. Each holds a few files open.
@@ -108,7 +108,7 @@ struct Found {
 
 fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<Found>, LogError> {
     let damaged = |what: &str| corrupt(Offset::ZERO, what);
-    let settled = match vfs.read_file(&dir.join(SETTLED), files::MAX_SMALL_FILE_BYTES) {
+    let settled = match vfs.read_file(&dir.join(SETTLED), frame::MAX_SMALL_FILE_BYTES) {
         Ok(settled) => read_settled(&settled).map_err(|what| damaged(&what)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) if lacks_descriptor(&e) => Err(e.into()),
@@ -214,6 +214,6 @@ fn distrust_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
 
 /// Marks a log as having lost records, and makes the next recovery verify all of it.
 pub(super) fn distrust(vfs: &dyn Vfs, log: &Path) -> io::Result<()> {
-    let _bytes = cut_record::add(vfs, log, 1)?;
+    let _bytes = loss_record::add(vfs, log, 1)?;
     DurableMark::remove(vfs, log)
 }

@@ -1,0 +1,8 @@
+//! File access that all other folders share: the pool of open files, the tracking of syncs, the
+//! checksummed frame of small files, directory names and error classification.
+
+pub(crate) mod frame;
+pub(crate) mod open_files;
+pub(crate) mod sync_gate;
+#[cfg(test)]
+mod tests;

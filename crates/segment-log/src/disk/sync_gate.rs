@@ -1,0 +1,79 @@
+//! Tracks the syncs of one log, and whether any of them has failed.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::disk::open_files::lacks_descriptor;
+
+/// Serializes the syncs of one log and remembers a failure. The operating system reports a lost
+/// write to one sync only, so no later sync may count as a success.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SyncGate(Arc<Gate>);
+
+#[derive(Debug, Default)]
+struct Gate {
+    turn: Mutex<()>,
+    has_failed: AtomicBool,
+    /// The number of directory entries that the log has created, and how many of them are durable.
+    names: AtomicU64,
+    durable_names: AtomicU64,
+}
+
+impl SyncGate {
+    /// Runs a sync of the log's files.
+    pub(crate) fn run(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _turn = self.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.has_failed() {
+            return Err(io::Error::other("an earlier sync of this log failed"));
+        }
+        let synced = sync();
+        // Running out of file descriptors means that the sync did not run, so nothing was lost.
+        if synced.as_ref().is_err_and(|error| !lacks_descriptor(error)) {
+            self.0.has_failed.store(true, Ordering::Release);
+        }
+        synced
+    }
+
+    /// Records that a file was created whose directory entry is not durable yet.
+    pub(crate) fn add_name(&self) {
+        let _before = self.0.names.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// The number of directory entries that the log has created.
+    pub(crate) fn names(&self) -> u64 {
+        self.0.names.load(Ordering::Acquire)
+    }
+
+    /// Runs `sync` unless the first `names` directory entries are already durable.
+    pub(crate) fn sync_names(
+        &self,
+        names: u64,
+        sync: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        if self.0.durable_names.load(Ordering::Acquire) < names {
+            sync()?;
+            let _before = self.0.durable_names.fetch_max(names, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+
+    /// Whether the log is the gate's only holder: no flush is in flight, and the log has no journal
+    /// entries.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_idle = Arc::strong_count(&self.0) == 1;
+        // Pairs with the release when the last other holder dropped its reference.
+        fence(Ordering::Acquire);
+        is_idle
+    }
+
+    /// Whether a directory entry is not durable yet.
+    pub(crate) fn owes_a_name(&self) -> bool {
+        self.0.durable_names.load(Ordering::Acquire) < self.names()
+    }
+
+    /// Whether the log has lost a write.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.has_failed.load(Ordering::Acquire)
+    }
+}

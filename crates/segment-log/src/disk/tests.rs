@@ -1,0 +1,3 @@
+//! Tests of file access.
+
+mod open_files;

@@ -1,0 +1,3 @@
+//! Tests of the journal. The randomized ones are in `crate::tests::journal`.
+
+pub(crate) mod faults;

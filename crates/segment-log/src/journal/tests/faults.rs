@@ -1,0 +1,273 @@
+//! A journal that fails, is damaged, or belongs to logs that fail.
+
+use rivven_core_types::test_util::DiskFault;
+use rivven_core_types::{LogStore, Rng};
+
+use crate::inspect;
+use crate::tests::*;
+
+/// Flushes through the journal, if that takes the log; says whether it did.
+pub(crate) fn flush_through(store: &SegmentLogStore, log: &mut dyn ReplicaLog) -> bool {
+    let mut ticket = log.begin_flush().unwrap();
+    let is_durable = ticket.job.join_journal() && store.commit_journal();
+    let result = if is_durable { Ok(()) } else { ticket.job.run() };
+    log.finish_flush(ticket.end, ticket.generation, result)
+        .unwrap();
+    is_durable
+}
+
+/// A store whose journal has been asked for and made, and a log of it with a record there.
+fn begin(vfs: &MemVfs) -> (SegmentLogStore, SegmentLog) {
+    let logs = store(vfs);
+    let (mut log, _) = logs.open_log(partition()).unwrap();
+    fill(&mut log, 0, 1);
+    assert!(!flush_through(&logs, &mut log), "there is no journal yet");
+    logs.journal_job(false).unwrap()().unwrap();
+    fill(&mut log, 0, 1);
+    assert!(flush_through(&logs, &mut log));
+    (logs, log)
+}
+
+fn journal() -> PathBuf {
+    Path::new(DIR).join("journal")
+}
+
+#[test]
+fn a_log_whose_files_lose_a_write_in_the_background_stops_and_counts_no_flush() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    fill(&mut log, 0, 1);
+    let mut ticket = log.begin_flush().unwrap();
+    vfs.inject(".log", DiskFault::FailSync);
+    logs.journal_job(true).unwrap()().unwrap();
+    vfs.heal();
+    assert!(!ticket.job.join_journal());
+    assert!(ticket.job.run().is_err());
+    // A log that rests hears of it too.
+    let retained = log.apply_retention(rivven_core_types::UnixMillis(0), o(0));
+    assert!(matches!(retained, Err(LogError::Io(_))));
+    // The next process knows that something may be missing.
+    drop((logs, log));
+    assert!(open(&vfs.restart_process()).1 > 0);
+}
+
+#[test]
+fn a_journal_that_fails_is_given_up_and_no_log_is_cut_before_nothing_can_come_back() {
+    for seed in 0..20 {
+        let vfs = MemVfs::new();
+        let (logs, mut log) = begin(&vfs);
+        vfs.inject("journal", DiskFault::FailSync);
+        fill(&mut log, 0, 2);
+        assert!(!flush_through(&logs, &mut log));
+        assert_eq!(log.durable_end(), o(8), "its own files were synced");
+        vfs.heal();
+        log.truncate_to(o(2)).unwrap();
+        fill(&mut log, 1, 1);
+        assert!(!flush_through(&logs, &mut log));
+        let kept = everything(&log);
+        let (log, cut) = open(&vfs.lose_power(&mut Rng::new(seed)));
+        assert_eq!((cut, everything(&log)), (0, kept), "seed {seed}");
+    }
+}
+
+#[test]
+fn while_the_journal_can_be_neither_written_nor_settled_a_cut_fails() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    vfs.inject("journal", DiskFault::FailSync);
+    fill(&mut log, 0, 2);
+    assert!(!flush_through(&logs, &mut log));
+    assert!(matches!(log.truncate_to(o(2)), Err(LogError::Io(_))));
+}
+
+#[test]
+fn without_a_sound_journal_every_log_counts_as_one_that_was_cut() {
+    let spoil: [fn(&MemVfs); 3] = [
+        |vfs| vfs.remove_file(&journal()).unwrap(),
+        |vfs| vfs.flip_bit(&journal(), 100, 3).unwrap(),
+        |vfs| {
+            let settled = Path::new(DIR).join("journal-settled");
+            vfs.flip_bit(&settled, 15, 0).unwrap();
+        },
+    ];
+    for spoil in spoil {
+        let vfs = MemVfs::new();
+        let (logs, log) = begin(&vfs);
+        let before = everything(&log);
+        drop((logs, log));
+        let vfs = vfs.restart_process();
+        spoil(&vfs);
+        let (log, cut) = open(&vfs);
+        assert_eq!((cut, everything(&log)), (1, before.clone()));
+        // What was there is durable now, and the next journal is a new one.
+        let vfs = vfs.lose_power(&mut Rng::new(0));
+        assert_eq!(everything(&open(&vfs).0), before);
+        store(&vfs).acknowledge_cut(partition()).unwrap();
+        assert_eq!(open(&vfs).1, 0);
+    }
+}
+
+#[test]
+fn a_disk_that_fails_in_one_place_does_not_stop_the_others_from_opening() {
+    for (pattern, fault) in [
+        ("logs/journal", DiskFault::FailRead),
+        (".log", DiskFault::FailSync),
+    ] {
+        let vfs = MemVfs::new();
+        let (logs, log) = begin(&vfs);
+        let before = everything(&log);
+        drop((logs, log));
+        let vfs = vfs.restart_process();
+        vfs.inject(pattern, fault);
+        let logs = store(&vfs);
+        vfs.heal();
+        let (log, cut) = logs.open_log(partition()).unwrap();
+        assert_eq!((cut, everything(&log)), (1, before), "{pattern}");
+    }
+}
+
+#[test]
+fn a_journal_of_another_length_is_emptied_and_made_anew() {
+    let vfs = MemVfs::new();
+    let (_, log) = begin(&vfs);
+    let before = everything(&log);
+    let vfs = vfs.lose_power(&mut Rng::new(3));
+    let other = SegmentLogConfig {
+        journal_bytes: 64 << 10,
+        ..config()
+    };
+    let logs = SegmentLogStore::open(DIR, Arc::new(vfs.clone()), other).unwrap();
+    let (mut log, cut) = logs.open_log(partition()).unwrap();
+    assert_eq!((cut, everything(&log)), (0, before));
+    assert!(!vfs.exists(&journal()).unwrap());
+    fill(&mut log, 1, 1);
+    assert!(!flush_through(&logs, &mut log));
+    logs.journal_job(false).unwrap()().unwrap();
+    fill(&mut log, 1, 1);
+    assert!(flush_through(&logs, &mut log));
+}
+
+#[test]
+fn an_orderly_stop_leaves_nothing_in_the_journal() {
+    let vfs = MemVfs::new();
+    let (logs, log) = begin(&vfs);
+    let remarks = |vfs: &MemVfs| {
+        let reports = inspect(vfs, Path::new(DIR), true).unwrap();
+        assert!(reports[0].problem.is_none(), "{reports:?}");
+        reports[0].remark.clone()
+    };
+    let told = remarks(&vfs).unwrap();
+    assert!(told.contains("the next start"), "{told}");
+    logs.mark_stopped().unwrap();
+    assert_eq!(remarks(&vfs), None);
+    drop((logs, log));
+    // An earlier build, which knows no journal, finds everything.
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    vfs.remove_file(&Path::new(DIR).join("journal-settled"))
+        .unwrap();
+    vfs.remove_file(&journal()).unwrap();
+    assert_eq!(open(&vfs).0.log_end(), o(4));
+}
+
+/// The first flush leaves the name of the file to the journal, the second one does not use it.
+#[test]
+fn a_log_that_is_synced_by_itself_after_a_flush_through_the_journal_keeps_its_name() {
+    for seed in 0..20 {
+        let vfs = MemVfs::new();
+        drop(begin(&vfs));
+        let one_segment = SegmentLogConfig {
+            segment_bytes: 1 << 20,
+            max_open_files: 8,
+            ..config()
+        };
+        let logs = SegmentLogStore::open(DIR, Arc::new(vfs.clone()), one_segment).unwrap();
+        let other = PartitionId::new(TopicId::from_bytes([8; 16]), 0);
+        let mut log = logs.open(other).unwrap().log;
+        log.assign_epoch(e(0), o(0)).unwrap();
+        for size in [10, 40_000] {
+            let large = batch(1, &vec![7; size], 0);
+            log.append_as_leader(e(0), &large).unwrap();
+            let mut ticket = log.begin_flush().unwrap();
+            let is_durable = ticket.job.join_journal() && logs.commit_journal();
+            assert_eq!(is_durable, size == 10);
+            let result = if is_durable { Ok(()) } else { ticket.job.run() };
+            log.finish_flush(ticket.end, ticket.generation, result)
+                .unwrap();
+        }
+        let vfs = vfs.lose_power(&mut Rng::new(seed));
+        let (log, cut) = store(&vfs).open_log(other).unwrap();
+        assert_eq!((log.log_end(), cut), (o(2), 0), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_orderly_stop_does_not_hide_what_only_the_journal_had() {
+    for seed in 0..20 {
+        let vfs = MemVfs::new();
+        let (logs, log) = begin(&vfs);
+        vfs.inject(".log", DiskFault::FailSync);
+        logs.mark_stopped().unwrap();
+        vfs.heal();
+        drop((logs, log));
+        match store(&vfs.lose_power(&mut Rng::new(seed))).open_log(partition()) {
+            Ok((_, cut)) => assert!(cut > 0, "seed {seed}"),
+            Err(error) => assert!(matches!(error, LogError::Corrupt { .. })),
+        }
+    }
+}
+
+#[test]
+fn after_a_loss_of_power_without_a_sound_journal_logs_are_cut_and_not_corrupt() {
+    for seed in 0..40 {
+        let vfs = MemVfs::new();
+        let (logs, log) = begin(&vfs);
+        drop((logs, log));
+        let vfs = vfs.lose_power(&mut Rng::new(seed));
+        vfs.flip_bit(&journal(), 100, 3).unwrap();
+        let (log, cut) = open(&vfs);
+        assert!(cut > 0 && log.log_end() >= o(2), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_earlier_build_may_run_in_between() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    logs.mark_running().unwrap();
+    fill(&mut log, 0, 1);
+    assert!(flush_through(&logs, &mut log));
+    drop((logs, log));
+    let vfs = vfs.restart_process();
+    // What such a build writes there.
+    let body = [&[1][..], &vfs.boot_id().unwrap()].concat();
+    let shutdown = crate::disk::frame::seal(crate::disk::frame::FileKind::Shutdown, &body);
+    vfs.write_file_atomically(&Path::new(DIR).join("shutdown"), &shutdown)
+        .unwrap();
+    let (log, cut) = open(&vfs);
+    assert_eq!((log.log_end(), cut), (o(6), 1));
+    assert!(!vfs.exists(&journal()).unwrap());
+}
+
+#[test]
+fn without_a_descriptor_the_journal_waits_and_no_log_fails() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    vfs.limit_descriptors(Some(0));
+    assert!(logs.journal_job(true).unwrap()().is_err());
+    vfs.limit_descriptors(None);
+    logs.journal_job(true).unwrap()().unwrap();
+    assert!(logs.journal_job(true).is_none());
+    fill(&mut log, 0, 1);
+    assert!(flush_through(&logs, &mut log));
+}
+
+#[test]
+fn a_log_that_has_written_much_is_synced_by_itself() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    log.append_as_leader(e(0), &batch(1, &[7; 40_000], 0))
+        .unwrap();
+    assert!(!flush_through(&logs, &mut log));
+    fill(&mut log, 0, 1);
+    assert!(flush_through(&logs, &mut log));
+}

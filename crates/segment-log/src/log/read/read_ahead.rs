@@ -1,0 +1,79 @@
+//! Read-ahead. Data that is not in the page cache is loaded on another thread before it is read.
+//! The thread that serves a partition also serves others, and a consumer of old records must not
+//! delay their writes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rivven_core_types::{Offset, ReadAheadJob, VfsFile};
+
+use crate::disk::open_files::{OpenFiles, PooledFile};
+use crate::log::SegmentLog;
+use crate::segment::Segment;
+use crate::segment::index::SegmentIndex;
+
+/// This many bytes at the end of a log are assumed to be in the page cache. Almost all reads are
+/// there.
+const JUST_WRITTEN_BYTES: u64 = 1 << 20;
+/// Bytes read at a time.
+const STEP_BYTES: usize = 1 << 20;
+
+impl SegmentLog {
+    /// See [`rivven_core_types::ReplicaLog::read_ahead`].
+    pub(crate) fn begin_read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
+        let (i, segment) = self.segment_of(from)?;
+        let is_active = i + 1 == self.segments.len();
+        let known = self.known_start(segment, from);
+        if let Some(start) = known {
+            if is_active && segment.length - start <= JUST_WRITTEN_BYTES {
+                return None;
+            }
+            let last = start + max_bytes as u64;
+            let last = last.min(segment.length).saturating_sub(1);
+            let file = &segment.file;
+            if file.is_at_hand(start) && file.is_at_hand(last) {
+                return None;
+            }
+        }
+        let file = Arc::clone(&segment.file);
+        let files = self.open_files.clone();
+        Some(Box::new(move || {
+            let start = known.or_else(|| indexed_start(&files, file.path(), from));
+            // The actual read will report the same error.
+            let _failed = touch(&file, start.unwrap_or(0), max_bytes);
+        }))
+    }
+
+    /// Returns the position of the batch that contains `from`, or of one shortly before it, if
+    /// finding it needs no index file.
+    fn known_start(&self, segment: &Segment, from: Offset) -> Option<u64> {
+        if segment.needs_index_file(from) && !self.continues_a_read(segment, from) {
+            return None;
+        }
+        self.start_of_walk(segment, from)
+            .map(|start| start.position)
+    }
+}
+
+fn indexed_start(files: &OpenFiles, segment: &Path, from: Offset) -> Option<u64> {
+    let load = |vfs: &dyn rivven_core_types::Vfs| SegmentIndex::load(vfs, segment);
+    let index = files.with_descriptors(load).ok().flatten()?;
+    let after = index.entries.partition_point(|e| e.offset <= from);
+    let entry = index.entries.get(after.saturating_sub(1))?;
+    Some(entry.position)
+}
+
+/// Reads `length` bytes and discards them, to load them into the page cache.
+fn touch(file: &PooledFile, start: u64, length: usize) -> std::io::Result<()> {
+    let file = file.opened()?;
+    let mut buffer = vec![0; length.min(STEP_BYTES)];
+    let end = start + length as u64;
+    let mut at = start;
+    while at < end {
+        match file.read_at(&mut buffer, at)? {
+            0 => break,
+            read => at += read as u64,
+        }
+    }
+    Ok(())
+}

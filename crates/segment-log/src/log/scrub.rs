@@ -1,0 +1,161 @@
+//! Scrubbing: continuous, stepwise verification of all durable data, including data that is never
+//! read.
+
+use std::sync::Arc;
+
+use rivven_core_types::{LogError, Offset, ScrubOutcome, ScrubTicket, ScrubbedTo, VfsFile};
+
+use crate::log::SegmentLog;
+use crate::log::read::follows;
+use crate::recovery::corrupt;
+use crate::segment::Segment;
+use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
+use crate::segment::missing_files::{classify, is_missing_data};
+use crate::state_files::epoch_table::EpochTable;
+
+/// The part of one segment that a scrub step verifies.
+struct Piece {
+    segment: Offset,
+    file: Arc<dyn VfsFile>,
+    /// Durable bytes of the segment.
+    length: u64,
+    position: u64,
+    /// The base offset of the batch at `position`.
+    first: Offset,
+    max_bytes: u64,
+    /// Whether the segment was the last one.
+    is_last: bool,
+    epochs: EpochTable,
+    log_start: Offset,
+}
+
+impl Piece {
+    fn verify(&self) -> ScrubOutcome {
+        let mut reader = BatchReader::new(self.file.as_ref(), self.length, BODY_WINDOW_BYTES);
+        let mut position = self.position;
+        let mut at = self.first;
+        while position < self.length && position - self.position < self.max_bytes {
+            // A batch that contains the log start is still live, so report its errors at the log
+            // start.
+            let found = reader.batch(position, true);
+            let found = found.map_err(|error| classify(error, at.max(self.log_start)))?;
+            let damaged = |what: String| corrupt(at.max(self.log_start), &what);
+            let Some(header) = found.map_err(damaged)? else {
+                break;
+            };
+            at = follows(&header, at, &self.epochs, self.log_start).map_err(damaged)?;
+            position += header.total_bytes as u64;
+        }
+        if self.is_last && position >= self.length {
+            // End the round here. Otherwise a steady stream of new records would keep the old ones
+            // from being verified again.
+            return Ok(ScrubbedTo {
+                segment: Offset::MAX,
+                position: 0,
+                next: at,
+            });
+        }
+        Ok(ScrubbedTo {
+            segment: self.segment,
+            position,
+            next: at,
+        })
+    }
+}
+
+impl SegmentLog {
+    /// See [`rivven_core_types::ReplicaLog::begin_scrub`].
+    pub(crate) fn next_piece(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
+        if self.poisoned().is_some() {
+            return None;
+        }
+        let durable = |s: &Segment| s.length.min(self.flushed.saturating_sub(s.before));
+        let mut scrubbable = self.segments.iter().filter(|s| durable(s) > 0);
+        // A round ends at the log end as of its start, because it might never catch up with a
+        // fast-growing log.
+        let until = self.scrub_until;
+        let from = self
+            .scrubbed
+            .filter(|to| until.is_none_or(|until| to.next < until));
+        if from.is_none_or(|to| to.segment == Offset::MAX) || until.is_none() {
+            self.scrub_until = Some(self.end());
+        }
+        let unfinished = |s: &&Segment| match from {
+            Some(to) if s.base == to.segment => durable(s) > to.position,
+            Some(to) => s.base > to.segment,
+            None => true,
+        };
+        let next = scrubbable
+            .clone()
+            .find(unfinished)
+            .or_else(|| scrubbable.next())?;
+        let length = durable(next);
+        let (mut position, mut first) = match from {
+            Some(to) if to.segment == next.base && to.position < length => (to.position, to.next),
+            _ => (0, next.first()?.offset),
+        };
+        let log_start = self.meta.log_start;
+        // Skip the records below the log start. They do not have to be valid.
+        if first < log_start
+            && let Some(kept) = self.boundary_of(next, log_start)
+        {
+            (position, first) = (kept.position, kept.offset);
+        }
+        let file = match next.file.opened() {
+            Ok(file) => file,
+            Err(error) if is_missing_data(&error) => {
+                let error = classify(error, first.max(log_start));
+                return Some(ScrubTicket {
+                    generation: self.generation,
+                    bytes: 0,
+                    job: Box::new(move || Err(error)),
+                });
+            }
+            Err(error) => {
+                // Skip this step. A read of the segment will report the same error.
+                tracing::warn!(partition = %self.meta.partition, %error, "a segment cannot be opened");
+                return None;
+            }
+        };
+        let piece = Piece {
+            segment: next.base,
+            // Keep the file open, because retention may delete it before the job reads it.
+            file,
+            length,
+            position,
+            first,
+            max_bytes: max_bytes as u64,
+            is_last: next.end == self.end(),
+            epochs: self.epochs.clone(),
+            log_start,
+        };
+        let index = self.segments.partition_point(|s| s.base < next.base);
+        let pieces = usize::try_from(position).unwrap_or(0) / max_bytes.max(1);
+        let files = self.sample_files(index + pieces);
+        Some(ScrubTicket {
+            generation: self.generation,
+            bytes: length.saturating_sub(position).min(max_bytes as u64),
+            job: Box::new(move || files.check().and_then(|()| piece.verify())),
+        })
+    }
+
+    /// See [`rivven_core_types::ReplicaLog::finish_scrub`].
+    pub(crate) fn piece_verified(
+        &mut self,
+        generation: u64,
+        outcome: ScrubOutcome,
+    ) -> Result<(), LogError> {
+        if generation != self.generation {
+            return Ok(());
+        }
+        match outcome {
+            Ok(to) => {
+                self.scrubbed = Some(to);
+                Ok(())
+            }
+            // Ignore corruption in records that retention has deleted in the meantime.
+            Err(LogError::Corrupt { at, .. }) if at < self.meta.log_start => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Tests of one log.
+
+mod basic_operations;
+mod batch_runs;
+mod checkpoint;
+mod epochs;
+mod eviction;
+mod faults;
+mod missing_files;
+mod preallocation;
+mod read_ahead;
+mod records;
+mod retention;
+mod retention_timestamps;

@@ -1,0 +1,41 @@
+//! Blocks of real files.
+#![cfg(target_os = "linux")]
+
+use std::os::unix::fs::MetadataExt as _;
+
+use rivven_core_types::OsVfs;
+
+use crate::tests::*;
+
+#[test]
+fn blocks_are_set_aside_unseen_and_given_back_when_the_segment_is_closed_or_rests() {
+    for rests in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let store = SegmentLogStore::open(dir.path(), Arc::new(OsVfs), Default::default());
+            store.unwrap().open_log(partition()).unwrap()
+        };
+        let (mut log, _) = open();
+        log.assign_epoch(e(0), o(0)).unwrap();
+        let path = log.segments[0].file.path().to_owned();
+        let spare = || {
+            let file = std::fs::metadata(&path).unwrap();
+            (file.blocks() * 512).saturating_sub(file.len())
+        };
+        let long = batch(1, &vec![1; 512 << 10], 0);
+        while spare() < 2 << 20 {
+            log.append_as_leader(e(0), &long).unwrap();
+            assert!(log.size_bytes() < 32 << 20, "nothing is set aside");
+        }
+        flush(&mut log);
+        let (reopened, cut) = open();
+        assert_eq!((reopened.log_end(), cut), (log.log_end(), 0));
+        if rests {
+            log.prepare_to_rest();
+        } else {
+            log.roll().unwrap();
+        }
+        assert!(spare() < 64 << 10, "{}", spare());
+        log.verify().unwrap();
+    }
+}

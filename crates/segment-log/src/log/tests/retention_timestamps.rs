@@ -1,0 +1,129 @@
+//! Retention of records whose timestamps are missing or wrong.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rivven_core_types::test_util::MemVfs;
+use rivven_core_types::{
+    Durability, LogConfig, LogStore, OsVfs, RecordBatch, ReplicaLog, UnixMillis,
+};
+
+use crate::SegmentLogStore;
+use crate::tests::{batch, config, e, flush, o, open, partition, segment_files, store};
+
+const HOUR: i64 = 3_600_000;
+const NOW: i64 = 1_000 * HOUR;
+
+fn keep_for_an_hour(log: &mut dyn ReplicaLog) {
+    let config = LogConfig {
+        retention_ms: Some(HOUR.unsigned_abs()),
+        segment_ms: HOUR.unsigned_abs(),
+        ..LogConfig::default()
+    };
+    log.configure(&config, Durability::Fsync).unwrap();
+}
+
+fn append(log: &mut dyn ReplicaLog, batch: &RecordBatch) {
+    if log.last_epoch().is_none() {
+        log.assign_epoch(e(0), o(0)).unwrap();
+    }
+    log.append_as_leader(e(0), batch).unwrap();
+    flush(log);
+}
+
+/// The log start after a round of retention at `now`.
+fn start_at(log: &mut dyn ReplicaLog, now: i64) -> i64 {
+    let start = log.apply_retention(UnixMillis(now), log.log_end()).unwrap();
+    log.rest();
+    start.get()
+}
+
+/// Fresh records under a header whose greatest timestamp is -1.
+fn undated(records: usize) -> RecordBatch {
+    batch(records, b"v", NOW).with_max_timestamp(-1)
+}
+
+#[test]
+fn undated_records_do_not_expire_with_an_old_neighbour() {
+    for reopen in [false, true] {
+        let vfs = MemVfs::new();
+        let (mut log, _) = open(&vfs);
+        append(&mut log, &batch(1, b"v", NOW - 2 * HOUR));
+        append(&mut log, &undated(5));
+        log.roll().unwrap();
+        append(&mut log, &batch(1, b"v", NOW + HOUR / 2));
+        log.file_indexes(1);
+        if reopen {
+            drop(log);
+            log = open(&vfs).0;
+            assert_eq!(log.segments[0].age.has_undated_batch, None);
+        }
+        keep_for_an_hour(&mut log);
+        assert_eq!(start_at(&mut log, NOW + HOUR / 2), 0);
+        assert_eq!(start_at(&mut log, NOW + HOUR * 3 / 2), 0);
+        assert_eq!(start_at(&mut log, NOW + HOUR * 3 / 2 + 1), 7);
+    }
+}
+
+#[test]
+fn old_records_expire_at_once_however_recently_they_arrived() {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    append(&mut log, &batch(3, b"v", NOW - 2 * HOUR));
+    log.roll().unwrap();
+    append(&mut log, &batch(1, b"v", NOW));
+    log.file_indexes(1);
+    drop(log);
+    let (mut log, _) = open(&vfs);
+    assert_eq!(log.segments[0].age.has_undated_batch, None);
+    keep_for_an_hour(&mut log);
+    assert_eq!(start_at(&mut log, NOW), 3);
+}
+
+#[test]
+fn missing_and_future_timestamps_expire_by_arrival_also_in_an_idle_log() {
+    for timestamp in [-1, NOW * 1_000, i64::MAX] {
+        let store = store(&MemVfs::new());
+        let mut log = store.open(partition()).unwrap().log;
+        let log = log.as_mut();
+        keep_for_an_hour(log);
+        append(log, &batch(1, b"v", timestamp));
+        for now in [NOW, NOW + 1, NOW + HOUR] {
+            assert_eq!(start_at(log, now), 0, "{timestamp}");
+        }
+        assert_eq!(start_at(log, NOW + HOUR + 1), 1, "{timestamp}");
+    }
+}
+
+#[test]
+fn a_wrong_first_timestamp_does_not_keep_a_busy_segment_open() {
+    for timestamp in [-1, NOW * 1_000] {
+        let vfs = MemVfs::new();
+        let (mut log, _) = open(&vfs);
+        keep_for_an_hour(&mut log);
+        append(&mut log, &batch(1, b"v", timestamp));
+        for (now, segments) in [(NOW, 1), (NOW + HOUR, 1), (NOW + HOUR + 1, 2)] {
+            append(&mut log, &batch(1, b"v", now));
+            assert_eq!(start_at(&mut log, now), 0);
+            assert_eq!(segment_files(&vfs).len(), segments, "{timestamp} {now}");
+        }
+    }
+}
+
+#[test]
+fn the_arrival_time_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || {
+        let store = SegmentLogStore::open(dir.path(), Arc::new(OsVfs), config()).unwrap();
+        store.open_log(partition()).unwrap().0
+    };
+    append(&mut open(), &batch(1, b"v", i64::MAX));
+    let mut log = open();
+    let segment = dir.path().join(format!("{}/{:020}.log", partition(), 0));
+    let arrived = SystemTime::UNIX_EPOCH + Duration::from_millis(NOW.unsigned_abs());
+    let file = std::fs::File::options().write(true).open(segment).unwrap();
+    file.set_modified(arrived).unwrap();
+    keep_for_an_hour(&mut log);
+    let start = log.apply_retention(UnixMillis(NOW + HOUR + 1), log.log_end());
+    assert_eq!(start.unwrap(), o(1));
+}

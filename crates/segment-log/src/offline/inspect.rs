@@ -1,0 +1,206 @@
+//! Read-only inspection of the logs of a stopped node.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs};
+
+use crate::journal;
+use crate::segment::Segment;
+use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
+use crate::state_files::durable_mark::DurableMark;
+use crate::state_files::epoch_table::EpochTable;
+use crate::state_files::loss_record;
+use crate::state_files::meta::{Meta, Pending};
+use crate::store::{parse_dir, partition_dir};
+
+/// The contents of one segment file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SegmentReport {
+    /// The base offset in the file name.
+    pub base: Offset,
+    /// The offset after the last valid batch.
+    pub end: Offset,
+    /// Total size of the valid batches, in bytes.
+    pub bytes: u64,
+    /// Size of the file, in bytes.
+    pub file_bytes: u64,
+    /// Number of valid batches.
+    pub batches: u64,
+}
+
+/// The contents of one partition directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionReport {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The log start offset.
+    pub log_start: Offset,
+    /// The offset after the last valid, contiguous batch.
+    pub end: Offset,
+    /// The offset below which everything is known to have been durable, if one was recorded.
+    pub durable_mark: Option<Offset>,
+    /// Whether records may have been acknowledged before they were durable
+    /// (`durability=replicated`).
+    pub lazy: bool,
+    /// Bytes that recovery has truncated, and whose loss has not been acknowledged yet.
+    pub cut_bytes: u64,
+    /// The leader epochs and their start offsets.
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// The segments, in offset order.
+    pub segments: Vec<SegmentReport>,
+    /// Something that the next recovery will repair, such as a torn tail or an interrupted
+    /// operation. This is not corruption.
+    pub remark: Option<String>,
+    /// Why recovery would reject or truncate this log.
+    pub problem: Option<String>,
+}
+
+/// Reports on every partition of the store in `dir`, without changing anything. For a store opened
+/// with [`open_dir`](crate::SegmentLogStore::open_dir), `dir` is the `logs` subdirectory.
+///
+/// With `verify`, this reads all records and checks every CRC. Otherwise it reads only the batch
+/// headers.
+///
+/// # Errors
+/// [`LogError::Io`] if the directory or a file cannot be read. Corruption is not an error: it
+/// appears in [`PartitionReport::problem`].
+pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, LogError> {
+    let mut partitions: Vec<_> = vfs
+        .read_dir(dir)?
+        .iter()
+        .filter_map(|path| parse_dir(path))
+        .collect();
+    partitions.sort_unstable();
+    let incomplete = match journal::incomplete(vfs, dir) {
+        // The next start will assume that every log may have lost records.
+        Err(LogError::Corrupt { .. }) => BTreeSet::new(),
+        found => found?,
+    };
+    let reports = partitions.into_iter().map(|partition| {
+        let mut report = inspect_partition(vfs, dir, partition, verify)?;
+        if incomplete.contains(&partition) {
+            let problem = report.problem.take().map_or_else(String::new, |p| format!(" ({p})"));
+            let what = "the newest records are in the journal too, from which the next start completes the log";
+            report.remark = Some(what.to_owned() + &problem);
+        }
+        Ok(report)
+    });
+    reports.collect()
+}
+
+fn inspect_partition(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    partition: PartitionId,
+    verify: bool,
+) -> Result<PartitionReport, LogError> {
+    let dir = partition_dir(dir, partition);
+    let mut report = PartitionReport {
+        partition,
+        log_start: Offset::ZERO,
+        end: Offset::ZERO,
+        durable_mark: DurableMark::peek(vfs, &dir)?,
+        lazy: false,
+        cut_bytes: loss_record::load(vfs, &dir)?,
+        epochs: Vec::new(),
+        segments: Vec::new(),
+        remark: None,
+        problem: None,
+    };
+    match walk(vfs, &dir, verify, &mut report) {
+        Ok(()) => {}
+        Err(LogError::Corrupt { at, what }) => {
+            report.problem = Some(format!("at offset {at}: {what}"))
+        }
+        Err(error) => return Err(error),
+    }
+    if report.problem.is_none() && report.durable_mark.is_some_and(|mark| mark > report.end) {
+        report.problem = Some("the log ends before what was durable".to_owned());
+    }
+    Ok(report)
+}
+
+fn walk(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    verify: bool,
+    report: &mut PartitionReport,
+) -> Result<(), LogError> {
+    let Some(meta) = Meta::load(vfs, dir, report.partition)? else {
+        report.problem = Some("there is no `meta`".to_owned());
+        return Ok(());
+    };
+    (report.log_start, report.lazy) = (meta.log_start, meta.lazy);
+    report.end = meta.log_start;
+    if meta.pending != Pending::Nothing {
+        report.remark = Some(format!(
+            "an interrupted {:?} is finished at the start",
+            meta.pending
+        ));
+        return Ok(());
+    }
+    let table = EpochTable::load(vfs, dir)?;
+    report.epochs = table
+        .as_ref()
+        .map(|t| t.entries().to_vec())
+        .unwrap_or_default();
+    let mut files = Segment::list(vfs, dir)?;
+    let below = files.partition_point(|(base, _)| *base <= meta.log_start);
+    files.drain(..below.saturating_sub(1));
+    let mut expected = files.first().map_or(meta.log_start, |(base, _)| *base);
+    let last = files.len().saturating_sub(1);
+    for (index, (base, path)) in files.into_iter().enumerate() {
+        if base != expected {
+            report.problem = Some(format!("the segment that begins at {expected} is missing"));
+            return Ok(());
+        }
+        let file = vfs.open(&path, OpenMode::Read)?;
+        let length = file.len()?;
+        let window = if verify {
+            BODY_WINDOW_BYTES
+        } else {
+            HEADER_WINDOW_BYTES
+        };
+        let mut reader = BatchReader::new(file.as_ref(), length, window);
+        let (mut bytes, mut batches) = (0, 0);
+        let bad = loop {
+            let header = match reader.batch(bytes, verify)? {
+                Ok(Some(header)) => header,
+                Ok(None) => break None,
+                Err(what) => break Some(what),
+            };
+            let first = batches == 0 && index == 0;
+            let continues =
+                header.base() == Some(expected) || first && header.base() < Some(meta.log_start);
+            let agrees = table
+                .as_ref()
+                .is_none_or(|t| t.agrees_with(&header, meta.log_start));
+            if !continues || !agrees {
+                break Some("offset or leader epoch contradicts what is before it".to_owned());
+            }
+            bytes += header.total_bytes as u64;
+            batches += 1;
+            expected = header.end_offset().unwrap_or(expected);
+        };
+        report.end = expected.max(meta.log_start);
+        report.segments.push(SegmentReport {
+            base,
+            end: expected,
+            bytes,
+            file_bytes: length,
+            batches,
+        });
+        if let Some(what) = bad {
+            let what = format!("{} at byte {bytes}: {what}", path.display());
+            let durable = report.durable_mark.is_some_and(|mark| expected < mark);
+            if index == last && !durable {
+                report.remark = Some(format!("perhaps a torn tail: {what}"));
+            } else {
+                report.problem = Some(what);
+            }
+            return Ok(());
+        }
+    }
+    Ok(())
+}

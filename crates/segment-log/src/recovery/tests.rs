@@ -1,0 +1,3 @@
+//! Tests of recovery. The randomized ones are in `crate::tests::power_loss`.
+
+mod corruption;

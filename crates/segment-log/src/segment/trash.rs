@@ -1,0 +1,109 @@
+//! Deferred deletion of segment files.
+//!
+//! Unlinking a file takes time proportional to its size, and the thread that owns a log also serves
+//! other logs. A segment is therefore renamed to `deleted-<n>.tmp` in the store's directory, and
+//! [`rivven_core_types::LogStore::removal_job`] unlinks it later. If the store's owner has never
+//! requested that job, segments are unlinked immediately.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rivven_core_types::Vfs;
+
+use crate::disk::frame;
+use crate::segment::index;
+
+const PREFIX: &str = "deleted-";
+const SUFFIX: &str = ".tmp";
+
+/// The files waiting to be unlinked. Clones share the queue.
+#[derive(Debug, Clone)]
+pub(crate) struct Trash(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    dir: Arc<Path>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_enabled: bool,
+    next: u64,
+    files: VecDeque<PathBuf>,
+}
+
+impl Trash {
+    /// Opens the trash of the store in `dir`, including the files that an earlier process left in
+    /// it.
+    pub(crate) fn open(vfs: &dyn Vfs, dir: Arc<Path>) -> io::Result<Self> {
+        let mut state = State::default();
+        for path in vfs.read_dir(&dir)? {
+            if let Some(number) = parse_name(&path) {
+                state.next = state.next.max(number.saturating_add(1));
+                state.files.push_back(path);
+            }
+        }
+        let state = Mutex::new(state);
+        Ok(Self(Arc::new(Shared { dir, state })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Defers deletions from now on.
+    pub(crate) fn enable(&self) {
+        self.state().is_enabled = true;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state().files.is_empty()
+    }
+
+    /// Removes a segment and its index from their directory. The removal is durable once that
+    /// directory is synced.
+    pub(crate) fn discard_segment(&self, vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
+        index::remove(vfs, segment)?;
+        // A rename can fail on a full disk, which is when deletion matters most. Fall back to
+        // unlinking.
+        if let Some(target) = self.next_name()
+            && vfs.rename(segment, &target).is_ok()
+        {
+            self.state().files.push_back(target);
+            return Ok(());
+        }
+        frame::remove_if_present(vfs, segment)
+    }
+
+    fn next_name(&self) -> Option<PathBuf> {
+        let mut state = self.state();
+        let number = state.next;
+        state.next = number.wrapping_add(1);
+        let name = || self.0.dir.join(format!("{PREFIX}{number}{SUFFIX}"));
+        state.is_enabled.then(name)
+    }
+
+    /// Unlinks the waiting files. Those that cannot be unlinked stay for the next call.
+    pub(crate) fn purge(&self, vfs: &dyn Vfs) -> io::Result<()> {
+        let waiting = std::mem::take(&mut self.state().files);
+        let mut outcome = Ok(());
+        for path in waiting {
+            if let Err(error) = frame::remove_if_present(vfs, &path) {
+                self.state().files.push_back(path);
+                outcome = Err(error);
+            }
+        }
+        outcome
+    }
+}
+
+fn parse_name(path: &Path) -> Option<u64> {
+    let name = path.file_name()?.to_str()?;
+    name.strip_prefix(PREFIX)?
+        .strip_suffix(SUFFIX)?
+        .parse()
+        .ok()
+}

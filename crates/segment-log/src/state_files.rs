@@ -1,0 +1,9 @@
+//! The small files beside the segments, one module each. A log has `meta`, `epochs`, `durable-mark`
+//! and `cut`. The store has `shutdown`, `high-watermarks` and `STORED-LOGS`.
+
+pub(crate) mod durable_mark;
+pub(crate) mod epoch_table;
+pub(crate) mod loss_record;
+pub(crate) mod meta;
+pub(crate) mod shutdown;
+pub(crate) mod stored_logs;

@@ -1,0 +1,145 @@
+//! The `durable-mark` file: an offset below which everything is known to be on stable storage.
+//!
+//! Recovery uses the mark to distinguish corruption of durable data from writes that never reached
+//! the disk. The file is overwritten in place after every flush, and is not synced. A power loss
+//! may therefore leave an older value, but never one that is too high.
+//!
+//! A truncation is durably recorded here before it starts. Without that record, a process that
+//! stops before its truncation is durable would leave one that looks complete to the next process,
+//! and a later power loss would undo it.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rivven_core_types::{Offset, OpenMode, Vfs, VfsFile};
+
+use crate::disk::frame::{self, Fields, FileKind};
+use crate::disk::open_files::{OpenFiles, PooledFile, lacks_descriptor};
+
+const DURABLE_MARK: &str = "durable-mark";
+
+#[derive(Debug)]
+pub(crate) struct DurableMark {
+    file: Arc<PooledFile>,
+    /// `None` if the file is new or unreadable. Nothing is known to be durable then.
+    value: Option<Offset>,
+    /// Whether a truncation at `value` is in progress.
+    is_cut: bool,
+}
+
+impl DurableMark {
+    pub(crate) fn open(vfs: &dyn Vfs, files: &OpenFiles, dir: &Path) -> io::Result<Self> {
+        let path = dir.join(DURABLE_MARK);
+        let known = vfs.exists(&path)?;
+        let file = files.open(&path, OpenMode::Create)?;
+        let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; length.min(frame::MAX_SMALL_FILE_BYTES)];
+        file.read_exact_at(&mut bytes, 0)?;
+        let body = frame::unseal(FileKind::DurableMark, &bytes);
+        let (value, is_cut) = body.ok().and_then(read).unzip();
+        // An empty file was never written, or its first write was lost in a power failure.
+        if known && value.is_none() && !bytes.is_empty() {
+            tracing::warn!(path = %path.display(), "the durable mark is unreadable; all segments are verified");
+        }
+        Ok(Self {
+            file,
+            value,
+            is_cut: is_cut.unwrap_or(false),
+        })
+    }
+
+    /// Restores the mark of an idle log from its saved value.
+    pub(crate) fn known(files: &OpenFiles, dir: &Path, value: Option<Offset>) -> Self {
+        Self {
+            file: files.closed(dir.join(DURABLE_MARK)),
+            value,
+            is_cut: false,
+        }
+    }
+
+    /// Returns the mark if it is readable. Creates no file.
+    pub(crate) fn peek(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<Offset>> {
+        let bytes = match vfs.read_file(&dir.join(DURABLE_MARK), frame::MAX_SMALL_FILE_BYTES) {
+            Ok(bytes) => bytes,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(None),
+            Err(e) => return Err(e),
+        };
+        let body = frame::unseal(FileKind::DurableMark, &bytes);
+        Ok(body.ok().and_then(read).map(|(offset, _)| offset))
+    }
+
+    /// Durably deletes the mark, so that no record is known to be durable.
+    pub(crate) fn remove(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+        let path = dir.join(DURABLE_MARK);
+        if vfs.exists(&path)? {
+            vfs.remove_file(&path)?;
+        }
+        vfs.sync_dir(dir)
+    }
+
+    pub(crate) const fn value(&self) -> Option<Offset> {
+        self.value
+    }
+
+    /// Whether a truncation was in progress when the previous process stopped.
+    pub(crate) const fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
+    /// Records that everything below `offset` is durable, without a sync.
+    pub(crate) fn note(&mut self, offset: Offset) -> io::Result<()> {
+        if self.value == Some(offset) && !self.is_cut {
+            return Ok(());
+        }
+        match self.file.write_hint_at(&sealed(offset, false), 0) {
+            // An outdated mark is still correct.
+            Err(error) if lacks_descriptor(&error) => return Ok(()),
+            written => written?,
+        }
+        self.value = Some(offset);
+        self.is_cut = false;
+        Ok(())
+    }
+
+    /// Durably sets the mark.
+    pub(crate) fn set_durably(&mut self, offset: Offset) -> io::Result<()> {
+        self.write_durably(offset, false)
+    }
+
+    fn write_durably(&mut self, offset: Offset, is_cut: bool) -> io::Result<()> {
+        self.value = None;
+        // Use one file handle for the write and the sync. A sync reports only the errors that
+        // occurred while its handle was open.
+        let file = self.file.opened()?;
+        file.write_all_at(&sealed(offset, is_cut), 0)?;
+        file.sync_data()?;
+        self.value = Some(offset);
+        self.is_cut = is_cut;
+        Ok(())
+    }
+
+    /// Durably records that the log is about to be truncated at `end`.
+    pub(crate) fn begin_cut(&mut self, end: Offset) -> io::Result<()> {
+        match self.value {
+            // The next recovery syncs everything above the mark anyway.
+            Some(mark) if mark < end => Ok(()),
+            Some(_) => self.write_durably(end, true),
+            None => self.write_durably(Offset::ZERO, true),
+        }
+    }
+}
+
+/// Encodes the offset with a checksum. Its bits are inverted while a truncation is in progress.
+fn sealed(offset: Offset, is_cut: bool) -> Vec<u8> {
+    let stored = if is_cut { !offset.get() } else { offset.get() };
+    frame::seal(FileKind::DurableMark, &stored.to_be_bytes())
+}
+
+fn read(body: &[u8]) -> Option<(Offset, bool)> {
+    let stored = i64::from_be_bytes(Fields(body).array()?);
+    let is_cut = stored < 0;
+    let offset = Offset::new(if is_cut { !stored } else { stored }).ok()?;
+    Some((offset, is_cut))
+}

@@ -1,0 +1,67 @@
+//! The store's `shutdown` file. It records whether the last process shut down cleanly (KIP-966),
+//! and the operating system's boot id at the time.
+//!
+//! A log with `durability=replicated` acknowledges records that are only in the page cache. A power
+//! loss can drop whole batches without leaving a trace in the log, so only this file reveals the
+//! possible loss. A process crash without a reboot loses nothing, because the page cache keeps the
+//! completed writes.
+
+use std::io;
+use std::path::Path;
+
+use rivven_core_types::Vfs;
+
+use crate::disk::frame::{self, Fields, FileKind};
+
+const SHUTDOWN: &str = "shutdown";
+const STOPPED: u8 = 0;
+const RUNNING: u8 = 1;
+/// Builds without journal support do not write this byte.
+const KNOWS_JOURNAL: u8 = 1;
+/// The boot id used when the operating system provides none.
+const UNKNOWN_BOOT: [u8; 16] = [0; 16];
+
+/// Whether completed writes of the previous process may have been lost. Returns `true` if the file
+/// is missing or unreadable. That is harmless for a new store, which has no logs.
+pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    let bytes = match vfs.read_file(&dir.join(SHUTDOWN), frame::MAX_SMALL_FILE_BYTES) {
+        Ok(bytes) => bytes,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(true),
+        Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(true),
+        Err(e) => return Err(e),
+    };
+    let body = frame::unseal(FileKind::Shutdown, &bytes).unwrap_or_default();
+    let mut fields = Fields(body);
+    let (Some([state]), Some(boot)) = (fields.array(), fields.array::<16>()) else {
+        return Ok(true);
+    };
+    let same_boot = boot != UNKNOWN_BOOT && vfs.boot_id() == Some(boot);
+    Ok(state != STOPPED && !same_boot)
+}
+
+/// Whether the store was last used by a build without journal support.
+pub(crate) fn is_of_earlier_build(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    let bytes = match vfs.read_file(&dir.join(SHUTDOWN), frame::MAX_SMALL_FILE_BYTES) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
+        bytes => bytes?,
+    };
+    let body = frame::unseal(FileKind::Shutdown, &bytes).unwrap_or_default();
+    Ok(body.len() == 1 + UNKNOWN_BOOT.len())
+}
+
+/// Durably records that logs are being written.
+pub(crate) fn mark_running(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    save(vfs, dir, RUNNING)
+}
+
+/// Durably records a clean shutdown: everything is flushed and all writes have stopped.
+pub(crate) fn mark_stopped(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    save(vfs, dir, STOPPED)
+}
+
+fn save(vfs: &dyn Vfs, dir: &Path, state: u8) -> io::Result<()> {
+    let mut body = vec![state];
+    body.extend_from_slice(&vfs.boot_id().unwrap_or(UNKNOWN_BOOT));
+    body.push(KNOWS_JOURNAL);
+    vfs.write_file_atomically(&dir.join(SHUTDOWN), &frame::seal(FileKind::Shutdown, &body))
+}

@@ -1,0 +1,168 @@
+//! The `STORED-LOGS` file, which lists the logs that should exist on disk.
+//!
+//! A log that was never written has no directory, and neither has a log whose directory was lost.
+//! Only this list distinguishes them. A log is durably added before its directory is created, and
+//! is taken off the list only after its removal. The list may therefore have a surplus entry, but
+//! never lacks one. The file is stored next to the store's directory, so that it is not lost
+//! together with the logs.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, TopicId, Vfs, VfsFile};
+
+use crate::disk::frame::{self, Fields, FileKind};
+
+pub(crate) const STORED_LOGS: &str = "STORED-LOGS";
+/// The fixed length of a record: the frame, the entry type and the partition.
+const RECORD_BYTES: usize = frame::FRAME_BYTES + 1 + 16 + 4;
+/// Maximum size of the list, in bytes: about 1.9 million records.
+const MAX_BYTES: usize = 64 << 20;
+/// From this size on, the list is compacted whenever it has doubled since it was last rewritten.
+const COMPACT_BYTES: u64 = 1 << 20;
+
+/// The type of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// The first record. It distinguishes an empty list from an empty file, which is corrupt.
+    Begin = 0,
+    Stored = 1,
+    Removed = 2,
+}
+
+/// The list, open for appending.
+#[derive(Debug)]
+pub(crate) struct StoredLogs {
+    file: Arc<dyn VfsFile>,
+    length: u64,
+    /// The file's length when it was last rewritten.
+    begun: u64,
+    failed: bool,
+}
+
+impl StoredLogs {
+    /// Reads the list. Returns `None` if it is missing or corrupt, in which case the set of logs is
+    /// unknown. A torn last record is ignored, because its log had not been created yet.
+    pub(crate) fn load(
+        vfs: &dyn Vfs,
+        path: &Path,
+    ) -> Result<Option<BTreeSet<PartitionId>>, LogError> {
+        let read = match vfs.read_file(path, MAX_BYTES) {
+            Ok(bytes) => match frame::other_version(FileKind::StoredLogs, &bytes) {
+                Some(what) => {
+                    let (at, what) = (Offset::ZERO, format!("{}: {what}", path.display()));
+                    return Err(LogError::Corrupt { at, what });
+                }
+                None => decode(&bytes),
+            },
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == io::ErrorKind::InvalidData => Err(e.to_string()),
+            Err(e) => return Err(e.into()),
+        };
+        if let Err(what) = &read {
+            tracing::error!(path = %path.display(), what, "the list of stored logs is damaged");
+        }
+        Ok(read.ok())
+    }
+
+    /// Durably replaces the list.
+    pub(crate) fn begin(
+        vfs: &dyn Vfs,
+        path: &Path,
+        stored: &[PartitionId],
+    ) -> Result<Self, LogError> {
+        let nobody = PartitionId::new(TopicId::from_bytes([0; 16]), 0);
+        let mut bytes = record(Entry::Begin, nobody);
+        for partition in stored {
+            bytes.extend(record(Entry::Stored, *partition));
+        }
+        vfs.write_file_atomically(path, &bytes)?;
+        let length = bytes.len() as u64;
+        Ok(Self {
+            file: vfs.open(path, OpenMode::ReadWrite)?,
+            length,
+            begun: length,
+            failed: false,
+        })
+    }
+
+    /// Rewrites the list without the removed logs once it has grown enough. Otherwise a
+    /// long-running process that creates and removes partitions could grow it beyond [`MAX_BYTES`].
+    pub(crate) fn compact(&mut self, vfs: &dyn Vfs, path: &Path) -> Result<(), LogError> {
+        if self.failed || self.length < COMPACT_BYTES.max(2 * self.begun) {
+            return Ok(());
+        }
+        match Self::load(vfs, path)? {
+            // Rebuild from the list rather than from the directories, because a directory may have
+            // been lost.
+            Some(stored) => {
+                let stored: Vec<_> = stored.into_iter().collect();
+                *self = Self::begin(vfs, path, &stored)?;
+            }
+            // The file was corrupted externally. The next start treats the set of logs as unknown.
+            None => self.failed = true,
+        }
+        Ok(())
+    }
+
+    /// Durably appends a record. After a failure the file's contents are unknown, so every later
+    /// call fails.
+    pub(crate) fn add(&mut self, entry: Entry, partition: PartitionId) -> io::Result<()> {
+        if self.failed {
+            let text = "an earlier write of the list of stored logs failed";
+            return Err(io::Error::other(text));
+        }
+        // Each record is synced before the next, so that only the last one can be torn.
+        self.failed = true;
+        let bytes = record(entry, partition);
+        self.file.write_all_at(&bytes, self.length)?;
+        self.file.sync_data()?;
+        self.failed = false;
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+}
+
+fn record(entry: Entry, partition: PartitionId) -> Vec<u8> {
+    let mut body = vec![entry as u8];
+    frame::put_partition(&mut body, partition);
+    frame::seal(FileKind::StoredLogs, &body)
+}
+
+fn decode(bytes: &[u8]) -> Result<BTreeSet<PartitionId>, String> {
+    let mut stored = BTreeSet::new();
+    let mut records = bytes.chunks(RECORD_BYTES).enumerate().peekable();
+    if records.peek().is_none() {
+        return Err("the file is empty".to_owned());
+    }
+    while let Some((n, bytes)) = records.next() {
+        let (entry, partition) = match read_record(bytes) {
+            Ok(read) => read,
+            Err(_) if n > 0 && records.peek().is_none() => break,
+            Err(what) => return Err(format!("record {n}: {what}")),
+        };
+        match (n, entry) {
+            (0, Entry::Begin) => {}
+            (1.., Entry::Stored) => drop(stored.insert(partition)),
+            (1.., Entry::Removed) => drop(stored.remove(&partition)),
+            _ => return Err(format!("record {n}: {entry:?} does not belong there")),
+        }
+    }
+    Ok(stored)
+}
+
+fn read_record(bytes: &[u8]) -> Result<(Entry, PartitionId), String> {
+    let mut fields = Fields(frame::unseal(FileKind::StoredLogs, bytes)?);
+    let (Some([entry]), Some(partition)) = (fields.array(), fields.partition()) else {
+        return Err("malformed".to_owned());
+    };
+    let entry = match entry {
+        0 => Entry::Begin,
+        1 => Entry::Stored,
+        2 => Entry::Removed,
+        other => return Err(format!("entry {other}")),
+    };
+    Ok((entry, partition))
+}

@@ -1,0 +1,167 @@
+//! Log removal. [`rivven_core_types::LogStore::remove`] marks the log as removed in one small file
+//! before it returns. The segments may be many and large, so a background job deletes them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use rivven_core_types::{LogError, Offset, PartitionId, RemovalJob, Vfs};
+
+use crate::segment::Segment;
+use crate::segment::trash::Trash;
+use crate::state_files::meta::{Meta, Pending};
+use crate::state_files::stored_logs::Entry;
+use crate::store::{SegmentLogStore, partition_dir};
+
+/// The removed logs whose files still exist. Clones share the set.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Removals(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// The value says whether a thread is deleting the log's files right now.
+    logs: Mutex<BTreeMap<PartitionId, bool>>,
+    /// Notified whenever a deletion ends.
+    ended: Condvar,
+    /// Whether a removal job exists.
+    has_job: AtomicBool,
+}
+
+/// Clears `has_job` when dropped, whether or not the job ran or succeeded.
+struct Job(Removals);
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.0.0.has_job.store(false, Ordering::Release);
+    }
+}
+
+impl Removals {
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<PartitionId, bool>> {
+        self.0.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn contains(&self, partition: PartitionId) -> bool {
+        self.logs().contains_key(&partition)
+    }
+
+    /// Claims the deletion of a log, after waiting for any deletion in progress. Returns `false` if
+    /// nothing is left to delete.
+    fn begin(&self, partition: PartitionId) -> bool {
+        let at_work = |logs: &mut BTreeMap<_, _>| logs.get(&partition) == Some(&true);
+        let waited = self.0.ended.wait_while(self.logs(), at_work);
+        let mut logs = waited.unwrap_or_else(PoisonError::into_inner);
+        logs.get_mut(&partition).is_some_and(|at_work| {
+            *at_work = true;
+            true
+        })
+    }
+
+    fn end(&self, partition: PartitionId, is_gone: bool) {
+        let mut logs = self.logs();
+        if is_gone {
+            let _at_work = logs.remove(&partition);
+        } else {
+            let _at_work = logs.insert(partition, false);
+        }
+        self.0.ended.notify_all();
+    }
+}
+
+impl SegmentLogStore {
+    /// Durably marks a log as removed.
+    pub(crate) fn begin_removal(&self, partition: PartitionId) -> Result<(), LogError> {
+        let dir = partition_dir(&self.0.dir, partition);
+        if self.0.removals.contains(partition) || !self.0.vfs.exists(&dir)? {
+            return Ok(());
+        }
+        let meta = Meta {
+            partition,
+            log_start: Offset::ZERO,
+            pending: Pending::Remove,
+            lazy: false,
+        };
+        self.0
+            .open_files
+            .with_descriptors(|vfs| meta.save(vfs, &dir))?;
+        self.0.journal.leave(partition, true)?;
+        let _new = self.0.removals.logs().insert(partition, false);
+        self.note_stored(Entry::Removed, partition)
+    }
+
+    /// See [`rivven_core_types::LogStore::removal_job`].
+    pub(crate) fn next_removals(&self) -> Option<RemovalJob> {
+        self.0.trash.enable();
+        if self.0.removals.logs().is_empty() && self.0.trash.is_empty() {
+            return None;
+        }
+        if self.0.removals.0.has_job.swap(true, Ordering::AcqRel) {
+            return None;
+        }
+        let job = Job(self.0.removals.clone());
+        let store = self.clone();
+        Some(Box::new(move || {
+            let _over = job;
+            let removed: Vec<PartitionId> = store.0.removals.logs().keys().copied().collect();
+            let purge = || Ok(store.0.trash.purge(store.0.vfs.as_ref())?);
+            let mut outcome = purge();
+            for partition in removed {
+                if let Err(error) = store.finish_removal(partition).and_then(|()| purge()) {
+                    outcome = Err(error);
+                }
+            }
+            outcome
+        }))
+    }
+
+    /// Deletes the directory of a log that this process has removed, unless that is already done.
+    /// The segments move to the trash, so a new log for the same partition does not wait for their
+    /// deletion.
+    pub(crate) fn finish_removal(&self, partition: PartitionId) -> Result<(), LogError> {
+        if !self.0.removals.begin(partition) {
+            return Ok(());
+        }
+        let finished =
+            delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition);
+        self.0.removals.end(partition, finished.is_ok());
+        finished
+    }
+}
+
+/// Deletes the files of a log whose `meta` marks it as removed.
+pub(crate) fn delete_if_removed(
+    vfs: &dyn Vfs,
+    trash: &Trash,
+    store: &Path,
+    partition: PartitionId,
+) -> Result<(), LogError> {
+    let dir = partition_dir(store, partition);
+    if !vfs.exists(&dir)? {
+        return Ok(());
+    }
+    // A corrupt `meta` is reported when the log is opened.
+    match Meta::load(vfs, &dir, partition) {
+        Ok(Some(meta)) if meta.pending == Pending::Remove => {
+            remove_directory(vfs, trash, &dir)?;
+            Ok(vfs.sync_dir(store)?)
+        }
+        Ok(_) | Err(LogError::Corrupt { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Deletes the directory of a removed log. `meta` is deleted last.
+fn remove_directory(vfs: &dyn Vfs, trash: &Trash, dir: &Path) -> io::Result<()> {
+    for (_, path) in Segment::list(vfs, dir)? {
+        trash.discard_segment(vfs, &path)?;
+    }
+    for path in vfs.read_dir(dir)? {
+        if !Meta::is_meta_file(&path) {
+            vfs.remove_file(&path)?;
+        }
+    }
+    vfs.sync_dir(dir)?;
+    vfs.remove_dir_all(dir)
+}

@@ -1,0 +1,8 @@
+//! Tests of the store, and of the logs that it loads on demand.
+
+mod data_dir;
+mod idle_logs;
+mod removal;
+mod restart;
+mod stored_logs;
+mod unwritten_logs;

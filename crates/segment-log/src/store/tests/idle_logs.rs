@@ -1,0 +1,150 @@
+//! Logs that nobody uses.
+
+use rivven_core_types::test_util::DiskFault;
+use rivven_core_types::{Durability, LogConfig, LogStore, UnixMillis};
+
+use crate::journal::tests::faults::flush_through;
+use crate::tests::*;
+
+/// A durable log of so many batches.
+fn written(batches: usize) -> (MemVfs, SegmentLogStore, Box<dyn ReplicaLog>) {
+    let vfs = MemVfs::new();
+    let logs = store(&vfs);
+    let mut log = logs.open(partition()).unwrap().log;
+    fill(&mut *log, 0, batches);
+    flush(&mut *log);
+    (vfs, logs, log)
+}
+
+fn leave_alone(log: &mut dyn ReplicaLog) {
+    log.rest();
+    log.rest();
+}
+
+#[test]
+fn only_records_keep_a_log_awake() {
+    let (vfs, _, mut log) = written(9);
+    let end = log.log_end();
+    log.rest();
+    assert_ne!(vfs.descriptors(), 0, "just written");
+    let before = everything(&*log);
+    log.rest();
+    assert_ne!(vfs.descriptors(), 0, "just read");
+    assert!(log.read(end, end, 100).unwrap().bytes.is_empty());
+    log.rest();
+    log.assign_epoch(e(1), end).unwrap();
+    let found = log.offset_for_timestamp(41, end).unwrap();
+    assert_eq!(found.map(|found| found.offset), Some(o(5)));
+    assert_eq!(vfs.descriptors(), 0);
+    assert_eq!(everything(&*log), before);
+}
+
+#[test]
+fn a_log_that_stands_in_the_journal_stays_awake_to_hear_of_a_lost_write() {
+    let (vfs, logs, mut log) = written(1);
+    fill(&mut *log, 0, 1);
+    assert!(!flush_through(&logs, &mut *log), "there is no journal yet");
+    logs.journal_job(false).unwrap()().unwrap();
+    fill(&mut *log, 0, 1);
+    assert!(flush_through(&logs, &mut *log));
+    leave_alone(&mut *log);
+    vfs.inject(".log", DiskFault::FailSync);
+    logs.journal_job(true).unwrap()().unwrap();
+    vfs.heal();
+    leave_alone(&mut *log);
+    let refused = log.append_as_leader(e(0), &batch(1, b"x", 0));
+    assert!(matches!(refused, Err(LogError::Io(_))), "{refused:?}");
+}
+
+#[test]
+fn a_flush_from_before_a_cut_does_not_count_after_a_rest() {
+    let (vfs, _, mut log) = written(1);
+    fill(&mut *log, 0, 1);
+    let late = log.begin_flush().unwrap();
+    let result = late.job.run();
+    log.truncate_to(o(2)).unwrap();
+    leave_alone(&mut *log);
+    assert_eq!(vfs.descriptors(), 0);
+    fill(&mut *log, 1, 1);
+    log.finish_flush(late.end, late.generation, result).unwrap();
+    assert_eq!(log.durable_end(), o(2));
+}
+
+#[test]
+fn records_expire_while_their_log_rests() {
+    let (vfs, _, mut log) = written(9);
+    leave_alone(&mut *log);
+    let config = LogConfig {
+        retention_ms: Some(1_000),
+        ..LogConfig::default()
+    };
+    log.configure(&config, Durability::Fsync).unwrap();
+    let end = log.log_end();
+    assert_eq!(log.apply_retention(UnixMillis(500), end).unwrap(), o(0));
+    assert_eq!(log.apply_retention(UnixMillis(2_000), end).unwrap(), end);
+    assert_eq!((log.size_bytes(), vfs.descriptors()), (0, 0));
+}
+
+#[test]
+fn the_scrubber_gets_through_a_log_that_rests() {
+    let (vfs, _, mut log) = written(9);
+    leave_alone(&mut *log);
+    vfs.flip_bit(&segment_files(&vfs)[1], 80, 0).unwrap();
+    let found = (0..8).find_map(|_| {
+        let piece = log.begin_scrub(1).unwrap();
+        log.finish_scrub(piece.generation, (piece.job)()).err()
+    });
+    assert!(matches!(found, Some(LogError::Corrupt { .. })), "{found:?}");
+    assert_eq!(vfs.descriptors(), 0);
+}
+
+#[test]
+fn a_log_that_wakes_without_a_descriptor_is_none_the_worse() {
+    let (vfs, _, mut log) = written(1);
+    leave_alone(&mut *log);
+    vfs.limit_descriptors(Some(0));
+    let refused = log.append_as_leader(e(0), &batch(1, b"x", 0));
+    assert!(
+        matches!(refused, Err(LogError::NoDescriptor(_))),
+        "{refused:?}"
+    );
+    vfs.limit_descriptors(None);
+    fill(&mut *log, 0, 1);
+    assert_eq!(log.log_end(), o(4));
+}
+
+#[test]
+fn a_log_that_rests_is_cut_down_to_its_size() {
+    let (_, _, mut log) = written(9);
+    leave_alone(&mut *log);
+    let config = LogConfig {
+        retention_bytes: Some(1),
+        ..LogConfig::default()
+    };
+    log.configure(&config, Durability::Fsync).unwrap();
+    assert!(log.is_resting());
+    assert_eq!(log.apply_retention(UnixMillis(0), o(18)).unwrap(), o(16));
+}
+
+#[test]
+fn an_index_that_cannot_be_read_for_a_while_loses_no_entry() {
+    let index = |is_disturbed| {
+        let (vfs, _, mut log) = written(0);
+        log.configure(&LogConfig::default(), Durability::Fsync)
+            .unwrap();
+        for round in 0..3 {
+            if is_disturbed && round == 1 {
+                vfs.inject(".index", DiskFault::FailRead);
+            }
+            fill(&mut *log, 0, 9);
+            flush(&mut *log);
+            if is_disturbed || round == 2 {
+                leave_alone(&mut *log);
+            }
+            vfs.heal();
+        }
+        let path = segment_files(&vfs)[0].with_extension("index");
+        vfs.read_file(&path, 4_096).unwrap()
+    };
+    assert_eq!(index(true), index(false));
+}
