@@ -1,7 +1,9 @@
 //! File access that all other folders share: the pool of open files, the tracking of syncs, the
 //! checksummed frame of small files, directory names and error classification.
 
+pub(crate) mod errors;
 pub(crate) mod frame;
+pub(crate) mod layout;
 pub(crate) mod open_files;
 pub(crate) mod sync_gate;
 #[cfg(test)]

@@ -23,8 +23,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rivven_core_types::{JournalJob, LogError, OpenMode, PartitionId, SectorJournal, Vfs, planted};
 
 use crate::config::SegmentLogConfig;
+use crate::disk::errors::lacks_descriptor;
 use crate::disk::frame::{self, Fields, FileKind};
-use crate::disk::open_files::{OpenFiles, Unsynced, lacks_descriptor};
+use crate::disk::open_files::{OpenFiles, Unsynced};
 use crate::disk::sync_gate::SyncGate;
 
 mod entries;

@@ -26,9 +26,10 @@ use std::path::{Path, PathBuf};
 use rivven_core_types::{BatchHeader, LogError, Offset, OpenMode, Vfs, VfsFile, planted};
 
 use crate::config::SegmentLogConfig;
+use crate::disk::errors::corrupt;
 use crate::disk::open_files::OpenFiles;
 use crate::segment::Segment;
-use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
+use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::index::{self, SegmentIndex};
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
@@ -238,11 +239,7 @@ impl Walk<'_> {
             self.expected = segment.end;
         }
         let file = segment.file.clone();
-        let window = if crc {
-            BODY_WINDOW_BYTES
-        } else {
-            HEADER_WINDOW_BYTES
-        };
+        let window = window_bytes(crc);
         let mut reader = BatchReader::new(file.as_ref(), file.len()?, window);
         let bad = loop {
             match reader.batch(segment.length, crc)? {
@@ -427,11 +424,4 @@ fn make_durable(
     }
     vfs.sync_dir(dir)?;
     mark.set_durably(end)
-}
-
-pub(crate) fn corrupt(at: Offset, what: &str) -> LogError {
-    LogError::Corrupt {
-        at,
-        what: what.to_owned(),
-    }
 }

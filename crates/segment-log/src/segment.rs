@@ -8,6 +8,7 @@
 pub(crate) mod age;
 pub(crate) mod batch_reader;
 pub(crate) mod index;
+pub(crate) mod list;
 pub(crate) mod missing_files;
 pub(crate) mod trash;
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod durable_mark;
 pub(crate) mod epoch_table;
+pub(crate) mod high_watermarks;
 pub(crate) mod loss_record;
 pub(crate) mod meta;
 pub(crate) mod shutdown;

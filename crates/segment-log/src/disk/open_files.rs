@@ -11,30 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use rivven_core_types::{LogError, OpenMode, Vfs, VfsFile};
+use rivven_core_types::{OpenMode, Vfs, VfsFile};
+
+use crate::disk::errors::lacks_descriptor;
 
 /// Maximum number of files examined to find an unused one. The last of them is closed even if it
 /// was recently used.
 const MAX_STEPS: usize = 64;
-
-/// `ENFILE` and `EMFILE`: the system, or the process, has no descriptor left.
-const NO_DESCRIPTOR: [i32; 2] = [23, 24];
-
-/// Whether a file could not be opened because file descriptors ran out. The file itself is fine.
-pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
-    error
-        .raw_os_error()
-        .is_some_and(|code| NO_DESCRIPTOR.contains(&code))
-}
-
-/// Converts an error from running out of file descriptors into [`LogError::NoDescriptor`]. Use it
-/// only where the failed operation has changed nothing.
-pub(crate) fn nothing_changed(error: LogError) -> LogError {
-    match error {
-        LogError::Io(error) if lacks_descriptor(&error) => LogError::NoDescriptor(error),
-        other => other,
-    }
-}
 
 /// The open files of one store. Clones share the pool.
 #[derive(Debug, Clone)]

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::disk::open_files::lacks_descriptor;
+use crate::disk::errors::lacks_descriptor;
 
 /// Serializes the syncs of one log and remembers a failure. The operating system reports a lost
 /// write to one sync only, so no later sync may count as a success.

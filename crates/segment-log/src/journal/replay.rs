@@ -11,15 +11,15 @@ use rivven_core_types::{
 
 use super::entries::{Piece, Pieces, take_up};
 use super::{JOURNAL, KEY, SETTLED, read_settled, write_settled};
+use crate::disk::errors::corrupt;
+use crate::disk::errors::lacks_descriptor;
 use crate::disk::frame;
-use crate::disk::open_files::lacks_descriptor;
-use crate::recovery::corrupt;
+use crate::disk::layout::{parse_dir, partition_dir};
 use crate::segment::Segment;
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::loss_record;
 use crate::state_files::meta::Meta;
 use crate::state_files::shutdown;
-use crate::store::{parse_dir, partition_dir};
 
 /// Number of logs replayed at a time. Each holds a few files open.
 const AT_ONCE: usize = 128;

@@ -10,9 +10,13 @@ use std::io;
 use std::path::PathBuf;
 
 use rivven_core_types::{LeaderEpoch, Offset, Vfs};
+use serde::{Deserialize, Serialize};
 
 use crate::disk::frame::{self, Fields, FileKind};
-use crate::log::SegmentLog;
+use crate::log::directory::LogDir;
+use crate::segment::Segment;
+use crate::segment::list::SegmentList;
+use crate::state_files::epoch_table::EpochTable;
 
 /// The names of the producer snapshot files.
 const PRODUCERS: [&str; 2] = ["producers-0", "producers-1"];
@@ -37,108 +41,130 @@ impl Producers {
     }
 }
 
-impl SegmentLog {
+/// The byte position of the log end at the last checkpoint.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Checkpoint(u64);
+
+impl Checkpoint {
+    /// A checkpoint at the log end.
+    pub(super) fn at_end(segments: &SegmentList) -> Self {
+        Self(segments.end_position())
+    }
+
+    /// Restores the checkpoint after recovery. A log that ends at its checkpoint needs no new one.
+    pub(super) fn recover(dir: &LogDir, segments: &SegmentList, epochs: &EpochTable) -> Self {
+        match load_producers(dir, segments, epochs) {
+            Some((end, _)) if end == segments.end() => Self::at_end(segments),
+            _ => Self::default(),
+        }
+    }
+
     /// See [`rivven_core_types::ReplicaLog::bytes_since_checkpoint`].
-    pub(crate) fn written_since_checkpoint(&self) -> u64 {
-        self.written().saturating_sub(self.checkpoint)
+    pub(super) fn bytes_since(self, segments: &SegmentList) -> u64 {
+        segments.end_position().saturating_sub(self.0)
     }
 
-    /// See [`rivven_core_types::ReplicaLog::checkpoint`].
-    pub(crate) fn write_checkpoint(&mut self, committed: Offset, producers: &[u8]) {
-        self.checkpoint = self.written();
-        let end = self.end();
-        let Some(last_epoch) = self.epochs.before(end) else {
-            return;
-        };
-        if self.poisoned().is_some() {
-            return;
+    /// See [`rivven_core_types::ReplicaLog::has_rolled_since_checkpoint`].
+    pub(super) fn has_rolled_since(self, segments: &SegmentList) -> bool {
+        segments.last().is_some_and(|active| active.before > self.0)
+    }
+
+    /// Records that the log was truncated to `segments`.
+    pub(super) fn truncate(&mut self, segments: &SegmentList) {
+        self.0 = self.0.min(segments.end_position());
+    }
+}
+
+/// Writes a producer snapshot at the log end, and the index of the active segment. See
+/// [`rivven_core_types::ReplicaLog::checkpoint`].
+pub(super) fn write(
+    dir: &LogDir,
+    segments: &mut SegmentList,
+    epochs: &EpochTable,
+    committed: Offset,
+    producers: &[u8],
+) {
+    let end = segments.end();
+    let Some(last_epoch) = epochs.before(end) else {
+        return;
+    };
+    let mut body = Vec::with_capacity(12 + producers.len());
+    body.extend_from_slice(&end.get().to_be_bytes());
+    body.extend_from_slice(&last_epoch.get().to_be_bytes());
+    body.extend_from_slice(producers);
+    let slot = match newest_producers(dir, segments, epochs) {
+        Some((slot, newest)) if newest.end > committed => slot,
+        Some((slot, _)) => 1 - slot,
+        None => 0,
+    };
+    let path = producers_path(dir, slot);
+    let store = |vfs: &dyn Vfs| frame::write_hint(vfs, &path, FileKind::Producers, &body);
+    let mut stored = dir.files().with_descriptors(store);
+    if let Some(active) = segments.last_mut().filter(|s| s.length > 0) {
+        stored = stored.and_then(|()| active.store_index(dir.files(), last_epoch));
+    }
+    warn_on_error(dir, stored);
+}
+
+/// See [`rivven_core_types::ReplicaLog::producers`].
+pub(super) fn load_producers(
+    dir: &LogDir,
+    segments: &SegmentList,
+    epochs: &EpochTable,
+) -> Option<(Offset, Vec<u8>)> {
+    let (_, newest) = newest_producers(dir, segments, epochs)?;
+    Some((newest.end, newest.table))
+}
+
+/// Moves the indexes of `segments` from memory to their files.
+pub(super) fn offload_indexes(dir: &LogDir, segments: &mut [Segment], epochs: &EpochTable) {
+    let mut stored = Ok(());
+    for segment in segments.iter_mut().filter(|s| s.length > 0) {
+        // A segment entirely below the log start has no epoch entry, and recovery does not use
+        // its index.
+        let last_epoch = epochs.before(segment.end).unwrap_or(LeaderEpoch::new(-1));
+        match segment.store_index(dir.files(), last_epoch) {
+            Ok(()) => segment.thin_index(),
+            Err(error) => stored = Err(error),
         }
-        let mut body = Vec::with_capacity(12 + producers.len());
-        body.extend_from_slice(&end.get().to_be_bytes());
-        body.extend_from_slice(&last_epoch.get().to_be_bytes());
-        body.extend_from_slice(producers);
-        let slot = match self.newest_producers() {
-            Some((slot, newest)) if newest.end > committed => slot,
-            Some((slot, _)) => 1 - slot,
-            None => 0,
-        };
-        let path = self.producers_path(slot);
-        let store = |vfs: &dyn Vfs| frame::write_hint(vfs, &path, FileKind::Producers, &body);
-        let mut stored = self.open_files.with_descriptors(store);
-        if let Some(active) = self.segments.last_mut().filter(|s| s.length > 0) {
-            stored = stored.and_then(|()| active.store_index(&self.open_files, last_epoch));
-        }
-        self.lament(stored);
     }
+    warn_on_error(dir, stored);
+}
 
-    /// See [`rivven_core_types::ReplicaLog::producers`].
-    pub(crate) fn stored_producers(&self) -> Option<(Offset, Vec<u8>)> {
-        let (_, newest) = self.newest_producers()?;
-        Some((newest.end, newest.table))
-    }
-
-    /// Moves the indexes of the first `count` segments from memory to their files.
-    pub(crate) fn file_indexes(&mut self, count: usize) {
-        let mut stored = Ok(());
-        let first = self.segments.iter_mut().take(count);
-        for segment in first.filter(|s| s.length > 0) {
-            // A segment entirely below the log start has no epoch entry, and recovery does not use
-            // its index.
-            let last_epoch = self
-                .epochs
-                .before(segment.end)
-                .unwrap_or(LeaderEpoch::new(-1));
-            match segment.store_index(&self.open_files, last_epoch) {
-                Ok(()) => segment.thin_index(),
-                Err(error) => stored = Err(error),
-            }
-        }
-        self.lament(stored);
-    }
-
-    /// Restores the checkpoint state after recovery. A log that ends at its checkpoint needs no new
-    /// one.
-    pub(crate) fn resume_checkpoint(&mut self) {
-        self.file_indexes(self.segments.len().saturating_sub(1));
-        if self
-            .stored_producers()
-            .is_some_and(|(end, _)| end == self.end())
+/// Returns the newest producer snapshot that still matches the log, and the number of its file.
+fn newest_producers(
+    dir: &LogDir,
+    segments: &SegmentList,
+    epochs: &EpochTable,
+) -> Option<(usize, Producers)> {
+    let mut newest: Option<(usize, Producers)> = None;
+    for slot in 0..PRODUCERS.len() {
+        let path = producers_path(dir, slot);
+        let read = |vfs: &dyn Vfs| frame::read_hint(vfs, &path, FileKind::Producers);
+        let body = dir.files().with_descriptors(read).ok().flatten();
+        let found = body.and_then(|body| Producers::decode(&body));
+        let fitting = found.filter(|found| {
+            found.end > dir.meta().log_start
+                && found.end <= segments.end()
+                && epochs.still_has(found.end, found.last_epoch)
+        });
+        if let Some(found) = fitting
+            && newest.as_ref().is_none_or(|(_, n)| n.end < found.end)
         {
-            self.checkpoint = self.written();
+            newest = Some((slot, found));
         }
     }
+    newest
+}
 
-    /// Returns the newest producer snapshot that still matches the log, and the number of its file.
-    fn newest_producers(&self) -> Option<(usize, Producers)> {
-        let mut newest: Option<(usize, Producers)> = None;
-        for slot in 0..PRODUCERS.len() {
-            let path = self.producers_path(slot);
-            let read = |vfs: &dyn Vfs| frame::read_hint(vfs, &path, FileKind::Producers);
-            let body = self.open_files.with_descriptors(read).ok().flatten();
-            let found = body.and_then(|body| Producers::decode(&body));
-            let fitting = found.filter(|found| {
-                found.end > self.meta.log_start
-                    && found.end <= self.end()
-                    && self.epochs.still_has(found.end, found.last_epoch)
-            });
-            if let Some(found) = fitting
-                && newest.as_ref().is_none_or(|(_, n)| n.end < found.end)
-            {
-                newest = Some((slot, found));
-            }
-        }
-        newest
-    }
+fn producers_path(dir: &LogDir, slot: usize) -> PathBuf {
+    dir.path()
+        .join(PRODUCERS.get(slot).copied().unwrap_or_default())
+}
 
-    fn producers_path(&self, slot: usize) -> PathBuf {
-        self.dir
-            .join(PRODUCERS.get(slot).copied().unwrap_or_default())
-    }
-
-    /// Logs a failure to write a hint. The only consequence is that the next recovery reads more.
-    fn lament(&self, stored: io::Result<()>) {
-        if let Err(error) = stored {
-            tracing::warn!(partition = %self.meta.partition, %error, "a hint for the next start was not written");
-        }
+/// Logs a failure to write a hint. The only consequence is that the next recovery reads more.
+fn warn_on_error(dir: &LogDir, stored: io::Result<()>) {
+    if let Err(error) = stored {
+        tracing::warn!(partition = %dir.meta().partition, %error, "a hint for the next start was not written");
     }
 }

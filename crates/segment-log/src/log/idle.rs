@@ -10,15 +10,26 @@
 
 use std::io;
 
-use rivven_core_types::{LogConfig, LogError, Offset, PartitionId, ScrubbedTo, UnixMillis, wire};
+use rivven_core_types::{LogError, Offset, PartitionId, ReplicaLog, UnixMillis, wire};
 use serde::{Deserialize, Serialize};
 
-use crate::log::SegmentLog;
+use super::SegmentLog;
+use super::checkpoint::Checkpoint;
+use super::directory::{LogContext, LogDir};
+use super::epochs::LeaderEpochs;
+use super::health::Health;
+use super::read::hints::ReadHints;
+use super::retention::Retention;
+use super::scrub::Scrubber;
+use super::write::append::Appender;
+use super::write::eviction::Evictor;
+use super::write::flush::Flusher;
+use crate::disk::layout::partition_dir;
 use crate::segment::Segment;
+use crate::segment::list::SegmentList;
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
-use crate::store::{Store, partition_dir};
 
 /// The packed form never leaves the process.
 const VERSION: u8 = 0;
@@ -43,10 +54,10 @@ struct Packed {
     owes_a_name: bool,
     generation: u64,
     segment_bytes: u64,
-    keeping: LogConfig,
-    scrubbed: Option<ScrubbedTo>,
-    checkpoint: u64,
-    unread_from: u64,
+    retention: Retention,
+    scrubber: Scrubber,
+    checkpoint: Checkpoint,
+    evictor: Evictor,
 }
 
 impl RestingLog {
@@ -58,22 +69,22 @@ impl RestingLog {
         }
         let packed = Packed {
             segments: log.segments.iter().map(|s| s.with_file(())).collect(),
-            lazy: log.meta.lazy,
-            has_unsaved_epoch: log.has_unsaved_epoch,
+            lazy: log.is_lazy(),
+            has_unsaved_epoch: log.has_unsaved_epoch(),
             mark: log.mark.value(),
-            owes_a_name: log.gate.owes_a_name(),
-            generation: log.generation,
-            segment_bytes: log.config.segment_bytes,
-            keeping: log.keeping,
-            scrubbed: log.scrubbed,
+            owes_a_name: log.flusher.gate().owes_a_name(),
+            generation: log.flusher.generation(),
+            segment_bytes: log.appender.segment_bytes(),
+            retention: log.retention.clone(),
+            scrubber: log.scrubber,
             checkpoint: log.checkpoint,
-            unread_from: log.unread_from.get(),
+            evictor: log.evictor.clone(),
         };
         Some(Self {
-            start: log.meta.log_start,
-            end: log.end(),
-            size_bytes: log.size(),
-            kept_until: log.kept_until(),
+            start: log.log_start(),
+            end: log.log_end(),
+            size_bytes: log.size_bytes(),
+            kept_until: log.retention.kept_until(&log.segments, log.log_start()),
             packed: wire::encode(VERSION, &packed, usize::MAX).ok()?[..].into(),
         })
     }
@@ -81,13 +92,13 @@ impl RestingLog {
     /// Restores the log. Its files are opened on first use.
     pub(crate) fn unpack(
         &self,
-        store: &Store,
+        context: &LogContext,
         partition: PartitionId,
         epochs: EpochTable,
     ) -> Result<SegmentLog, LogError> {
         let packed: Packed =
             wire::decode(VERSION, &self.packed, usize::MAX).map_err(io::Error::other)?;
-        let (files, dir) = (&store.open_files, partition_dir(&store.dir, partition));
+        let (files, dir) = (&context.open_files, partition_dir(&context.dir, partition));
         let meta = Meta {
             partition,
             log_start: self.start,
@@ -95,55 +106,24 @@ impl RestingLog {
             lazy: packed.lazy,
         };
         let with_file = |s: &Segment<()>| s.with_file(files.closed(Segment::path(&dir, s.base)));
-        let segments = packed.segments.iter().map(with_file).collect();
-        let mark = DurableMark::known(files, &dir, packed.mark);
-        let mut log = SegmentLog::durable(store, dir, meta, epochs, segments, mark);
+        let segments = SegmentList::new(packed.segments.iter().map(with_file).collect());
+        let flusher = Flusher::new(context.journal.clone(), &segments, packed.generation);
         if packed.owes_a_name {
-            log.gate.add_name();
+            flusher.gate().add_name();
         }
-        log.has_unsaved_epoch = packed.has_unsaved_epoch;
-        log.generation = packed.generation;
-        log.config.segment_bytes = packed.segment_bytes;
-        log.keeping = packed.keeping;
-        log.scrubbed = packed.scrubbed;
-        log.checkpoint = packed.checkpoint;
-        log.unread_from.set(packed.unread_from);
-        Ok(log)
-    }
-}
-
-impl SegmentLog {
-    /// Whether the log can become idle.
-    fn is_settled(&self) -> bool {
-        // Check the gate first: once it is idle, every earlier holder has recorded the result of
-        // its sync.
-        self.gate.is_idle()
-            && self.alive().is_ok()
-            && self.durable_end == self.end()
-            && !self.mark.is_cut()
-            && !self.segments.iter().any(|s| s.file.is_unsynced())
-    }
-
-    /// Records the arrival time of the oldest segment. Retention needs it to detect timestamps that
-    /// are in the future.
-    pub(crate) fn record_oldest_arrival(&mut self) {
-        if self.keeping.retention_ms.is_some()
-            && let Some(oldest) = self.segments.first_mut()
-        {
-            oldest.record_arrival(None);
-        }
-    }
-
-    /// Releases preallocated blocks and moves long indexes to their files, provided that the log
-    /// can otherwise become idle.
-    pub(crate) fn prepare_to_rest(&mut self) {
-        if !self.is_settled() {
-            return;
-        }
-        self.record_oldest_arrival();
-        self.release_preallocated();
-        if self.segments.iter().any(Segment::has_long_index) {
-            self.file_indexes(self.segments.len());
-        }
+        Ok(SegmentLog {
+            segments,
+            epochs: LeaderEpochs::new(epochs, packed.has_unsaved_epoch),
+            health: Health::default(),
+            appender: Appender::new(packed.segment_bytes, context.config.index_interval_bytes),
+            flusher,
+            mark: DurableMark::known(files, &dir, packed.mark),
+            evictor: packed.evictor,
+            hints: ReadHints::default(),
+            retention: packed.retention,
+            scrubber: packed.scrubber,
+            checkpoint: packed.checkpoint,
+            dir: LogDir::new(context, dir, meta),
+        })
     }
 }

@@ -1,15 +1,14 @@
-//! Record-level, blocking access to a log that is used without replication.
+//! The types for record-level, blocking access to a log that is used without replication.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    Appended, BatchBuilder, BatchError, Clock, Compression, LeaderEpoch, LogError, Offset,
-    RecordBatch, ReplicaLog, SystemClock, split_batches,
+    BatchError, Compression, LogError, Offset, RecordBatch, ReplicaLog, split_batches,
 };
 
+use crate::disk::errors::corrupt;
 use crate::log::SegmentLog;
-use crate::recovery::corrupt;
 
 /// Number of bytes that [`Records`] reads from the log at a time.
 const READ_BYTES: usize = 256 << 10;
@@ -49,51 +48,6 @@ pub struct StoredRecord {
     pub value: Option<Bytes>,
 }
 
-impl SegmentLog {
-    /// Appends one record with the current time as its timestamp, and returns its offset. The
-    /// record is durable after [`SegmentLog::flush`].
-    pub fn append(&mut self, key: Option<&[u8]>, value: &[u8]) -> Result<Offset, RecordError> {
-        let now = SystemClock::default().wall().0;
-        let batch = BatchBuilder::new(now).record(now, key, Some(value));
-        Ok(self.append_batch(&batch.build()?)?.base)
-    }
-
-    /// Appends a batch at the log end, in the log's last leader epoch. A log without an epoch
-    /// starts epoch 0. After a crash, the log has either all of the batch's records or none.
-    pub fn append_batch(&mut self, batch: &RecordBatch) -> Result<Appended, LogError> {
-        let last = self.last_epoch();
-        let epoch = last.unwrap_or(LeaderEpoch::new(0));
-        if last.is_none() {
-            self.assign_epoch(epoch, self.end())?;
-        }
-        self.append_as_leader(epoch, batch)
-    }
-
-    /// Blocks until all appended records are durable, and returns the log end offset.
-    ///
-    /// # Errors
-    /// Fails if the sync fails, which poisons the log, or if the log is already poisoned.
-    pub fn flush(&mut self) -> Result<Offset, LogError> {
-        self.alive()?;
-        if let Some(ticket) = self.begin_flush() {
-            self.finish_flush(ticket.end, ticket.generation, ticket.job.run())?;
-        }
-        Ok(self.durable_end)
-    }
-
-    /// Iterates over the records from offset `from` to the log end, including records that have
-    /// not been flushed. The iterator ends after its first error, which is
-    /// [`LogError::OutOfRange`] if `from` is below the log start or above the log end.
-    pub fn records(&self, from: Offset) -> Records<'_> {
-        Records {
-            log: self,
-            next: Some(from),
-            batches: VecDeque::new(),
-            decoded: VecDeque::new(),
-        }
-    }
-}
-
 /// The iterator returned by [`SegmentLog::records`].
 #[derive(Debug)]
 pub struct Records<'a> {
@@ -104,7 +58,16 @@ pub struct Records<'a> {
     decoded: VecDeque<StoredRecord>,
 }
 
-impl Records<'_> {
+impl<'a> Records<'a> {
+    pub(super) const fn new(log: &'a SegmentLog, from: Offset) -> Self {
+        Self {
+            log,
+            next: Some(from),
+            batches: VecDeque::new(),
+            decoded: VecDeque::new(),
+        }
+    }
+
     /// Decodes the batch that contains `from`. Returns the offset after it, or `None` at the log
     /// end.
     fn decode_batch(&mut self, from: Offset) -> Result<Option<Offset>, RecordError> {

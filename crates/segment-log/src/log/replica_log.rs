@@ -9,77 +9,36 @@ use rivven_core_types::{
     TimestampedOffset, UnixMillis,
 };
 
-use crate::log::SegmentLog;
-use crate::segment::missing_files::read_error;
-use crate::state_files::epoch_table::EpochTable;
+use super::SegmentLog;
+use super::checkpoint::{self, Checkpoint};
+use super::read::batches::BatchChecker;
+use super::read::read_ahead;
+use super::read::reader::LogReader;
+use super::retention::Retention;
+use super::write::append;
+use crate::disk::errors::read_error;
 use crate::state_files::loss_record;
-
-impl SegmentLog {
-    /// Returns a copy of the epoch table with this entry added, or `None` if no change is needed.
-    fn epochs_with(
-        &self,
-        epoch: LeaderEpoch,
-        start: Offset,
-    ) -> Result<Option<EpochTable>, LogError> {
-        self.alive()?;
-        let end = self.end();
-        if self.epochs.contains(epoch, start) {
-            return Ok(None);
-        }
-        if let Some((last, last_start)) = self.epochs.last()
-            && last == epoch
-            && last_start < end
-        {
-            // The epoch already has records, so its start offset is fixed.
-            return Ok(None);
-        }
-        if start != end {
-            // Any other start offset would contradict the epochs of the stored batches.
-            return Err(self.out_of_range(start));
-        }
-        if let Some(last) = self.epochs.has_records_above(epoch, end) {
-            return Err(LogError::EpochRegression { last, found: epoch });
-        }
-        let mut epochs = self.epochs.clone();
-        epochs.assign(epoch, start);
-        Ok(Some(epochs))
-    }
-
-    /// Like [`ReplicaLog::assign_epoch`], but defers saving the entry until the next append. All
-    /// records of the log must be durable. Otherwise recovery needs the saved entry to detect a
-    /// lost tail.
-    pub(crate) fn assign_epoch_in_memory(
-        &mut self,
-        epoch: LeaderEpoch,
-        start: Offset,
-    ) -> Result<(), LogError> {
-        if let Some(epochs) = self.epochs_with(epoch, start)? {
-            self.epochs = epochs;
-            self.has_unsaved_epoch = true;
-        }
-        Ok(())
-    }
-}
+use crate::state_files::meta::Meta;
 
 impl ReplicaLog for SegmentLog {
     fn log_start(&self) -> Offset {
-        self.meta.log_start
+        self.dir.meta().log_start
     }
 
     fn log_end(&self) -> Offset {
-        self.end()
+        self.segments.end()
     }
 
     fn durable_end(&self) -> Offset {
-        self.durable_end
+        self.flusher.durable_end()
     }
 
     fn size_bytes(&self) -> u64 {
-        self.size()
+        self.segments.size()
     }
 
     fn last_epoch(&self) -> Option<LeaderEpoch> {
-        self.epochs.last().map(|(epoch, _)| epoch)
+        self.epochs().last().map(|(epoch, _)| epoch)
     }
 
     fn append_as_leader(
@@ -87,9 +46,9 @@ impl ReplicaLog for SegmentLog {
         epoch: LeaderEpoch,
         batch: &RecordBatch,
     ) -> Result<Appended, LogError> {
-        let base = self.end();
+        let base = self.log_end();
         self.append_batches_as_leader(epoch, std::slice::from_ref(batch))?;
-        let end = self.end();
+        let end = self.log_end();
         Ok(Appended { base, end })
     }
 
@@ -106,20 +65,20 @@ impl ReplicaLog for SegmentLog {
             }
             last => return Err(LogError::EpochNotAssigned { epoch, last }),
         }
-        let base = self.end();
+        let base = self.log_end();
         let records = batches.iter().map(RecordBatch::record_count).sum();
         if base.checked_add(records).is_none() {
             return Err(LogError::OffsetsExhausted { end: base });
         }
         let written = self.write(base, epoch, batches);
-        self.keep_cached();
+        self.evictor.keep_cached(&self.segments);
         written
     }
 
     fn append_replicated_batch(&mut self, batch: &RecordBatch) -> Result<Appended, LogError> {
         self.alive()?;
         let header = batch.header();
-        let expected = self.end();
+        let expected = self.log_end();
         let base = header.base().ok_or(LogError::NotContiguous {
             expected,
             found: Offset::ZERO,
@@ -127,7 +86,8 @@ impl ReplicaLog for SegmentLog {
         let end = header
             .end_offset()
             .ok_or(LogError::OffsetsExhausted { end: expected })?;
-        let contains_start = self.is_blank() && base < expected && expected < end;
+        let is_empty = expected == self.log_start() && self.segments.iter().all(|s| s.length == 0);
+        let contains_start = is_empty && base < expected && expected < end;
         if base != expected && !contains_start {
             return Err(LogError::NotContiguous {
                 expected,
@@ -144,7 +104,7 @@ impl ReplicaLog for SegmentLog {
             return Err(LogError::EpochRegression { last, found });
         };
         if last != Some(epoch) {
-            let mut epochs = self.epochs.clone();
+            let mut epochs = self.epochs().clone();
             epochs.assign(epoch, expected);
             self.replace_epochs(epochs)?;
         }
@@ -154,12 +114,14 @@ impl ReplicaLog for SegmentLog {
 
     fn append_replicated_batches(&mut self, mut batches: &[RecordBatch]) -> Result<(), LogError> {
         while let Some((first, others)) = batches.split_first() {
-            let (run, rest) = batches.split_at(self.continuing(batches));
-            if let (Some(base), Some(epoch)) = (first.header().base(), self.last_epoch())
+            let (end, epoch) = (self.log_end(), self.last_epoch());
+            let count = epoch.map_or(0, |epoch| append::count_contiguous(batches, end, epoch));
+            let (run, rest) = batches.split_at(count);
+            if let Some(epoch) = epoch
                 && !run.is_empty()
             {
                 self.alive()?;
-                self.write(base, epoch, run)?;
+                self.write(end, epoch, run)?;
                 batches = rest;
             } else {
                 let _appended = self.append_replicated_batch(first)?;
@@ -171,12 +133,12 @@ impl ReplicaLog for SegmentLog {
 
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
         let epochs = self.epochs_with(epoch, start)?;
-        let epochs = epochs.or_else(|| self.has_unsaved_epoch.then(|| self.epochs.clone()));
+        let epochs = epochs.or_else(|| self.has_unsaved_epoch().then(|| self.epochs().clone()));
         epochs.map_or(Ok(()), |epochs| self.replace_epochs(epochs))
     }
 
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        self.epochs.end_of(epoch, self.end())
+        self.epochs().end_of(epoch, self.log_end())
     }
 
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, LogError> {
@@ -185,45 +147,90 @@ impl ReplicaLog for SegmentLog {
             return Err(self.out_of_range(end));
         }
         let mut cut_from = end;
-        if end < self.end() {
-            let (i, boundary) = self.cut_point(end).map_err(|e| read_error(e, end))?;
+        if end < self.log_end() {
+            let found = self.reader().cut_point(end);
+            let (i, boundary) = found.map_err(|error| read_error(error, end))?;
             if boundary.offset < self.log_start() {
                 // The log start is inside the first removed batch, so no records remain.
-                self.start_afresh(self.log_start())?;
-                return Ok(self.end());
+                self.reset(self.log_start())?;
+                return Ok(self.log_end());
             }
             // Truncate the segments before the epoch table. Recovery can drop surplus epoch
             // entries, but it treats batches without an entry as corruption.
-            self.cut(i, boundary)?;
+            self.truncate_segments(i, boundary)?;
             cut_from = boundary.offset;
         }
-        let mut epochs = self.epochs.clone();
+        let mut epochs = self.epochs().clone();
         if epochs.cut(cut_from) {
             self.replace_epochs(epochs)?;
         }
-        Ok(self.end())
+        Ok(self.log_end())
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
         self.alive()?;
-        self.start_afresh(start)
+        self.reset(start)
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
-        self.take_config(config, durability)
+        self.alive()?;
+        self.appender.set_segment_bytes(config.segment_bytes);
+        self.retention = Retention::new(*config);
+        let lazy = match durability {
+            Durability::Replicated => true,
+            // Keep the flag while there are unflushed records that an unclean shutdown could lose.
+            Durability::Fsync => self.is_lazy() && self.durable_end() < self.log_end(),
+        };
+        if lazy == self.is_lazy() {
+            return Ok(());
+        }
+        let saved = self.dir.replace_meta(Meta {
+            lazy,
+            ..*self.dir.meta()
+        });
+        self.guard(saved, self.log_end())
     }
 
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
-        self.retain(now, limit)?;
-        Ok(self.meta.log_start)
+        self.alive()?;
+        let limit = limit.min(self.durable_end());
+        let checker = BatchChecker::new(self.epochs.table(), self.log_start());
+        self.retention
+            .determine_ages(&mut self.segments, checker, now, limit);
+        if self.retention.should_roll(&self.segments, now, limit) {
+            self.roll()?;
+        }
+        let start = self
+            .retention
+            .first_kept(&self.segments, self.log_start(), now, limit);
+        if start > self.log_start() {
+            self.delete_below(start)?;
+        }
+        Ok(self.log_start())
     }
 
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
-        self.next_piece(max_bytes)
+        if self.health.is_poisoned() {
+            return None;
+        }
+        let (dir, segments, epochs) = (&self.dir, &self.segments, self.epochs.table());
+        let reader = LogReader::new(
+            dir,
+            segments,
+            epochs,
+            &self.health,
+            &self.hints,
+            &self.evictor,
+        );
+        self.scrubber
+            .begin_step(dir, segments, epochs, &self.flusher, &reader, max_bytes)
     }
 
     fn finish_scrub(&mut self, generation: u64, outcome: ScrubOutcome) -> Result<(), LogError> {
-        self.piece_verified(generation, outcome)
+        if generation != self.flusher.generation() {
+            return Ok(());
+        }
+        self.scrubber.finish_step(self.log_start(), outcome)
     }
 
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError> {
@@ -231,30 +238,35 @@ impl ReplicaLog for SegmentLog {
         if start <= self.log_start() {
             return Ok(());
         }
-        if start > self.end() {
+        if start > self.log_end() {
             return Err(self.out_of_range(start));
         }
-        if start > self.durable_end {
-            let end = self.end();
-            let synced = self.flush_job().run();
-            let readable = self.durable_end;
-            self.guard(synced, readable)?;
+        if start > self.durable_end() {
+            let end = self.log_end();
+            let job = self.flusher.job(&self.dir, &self.segments, &self.evictor);
+            self.guard(job.run(), self.durable_end())?;
             self.note_durable(end)?;
         }
-        if start == self.end() && self.segments.last().is_some_and(|s| s.length > 0) {
+        if start == self.log_end() && self.segments.last().is_some_and(|s| s.length > 0) {
             // No record of the active segment is kept. Roll it so that it can be deleted.
             self.roll()?;
         }
-        self.drop_below(start)
+        self.delete_below(start)
     }
 
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError> {
-        let read = self.read_slice(from, limit, max_bytes);
+        let read = self.reader().read_slice(from, limit, max_bytes);
         read.map_err(|error| read_error(error, from))
     }
 
     fn read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
-        self.begin_read_ahead(from, max_bytes)
+        read_ahead::job(
+            self.dir.files(),
+            &self.segments,
+            &self.hints,
+            from,
+            max_bytes,
+        )
     }
 
     fn offset_for_timestamp(
@@ -262,7 +274,7 @@ impl ReplicaLog for SegmentLog {
         timestamp: i64,
         limit: Offset,
     ) -> Result<Option<TimestampedOffset>, LogError> {
-        let found = self.find_timestamp(timestamp, limit);
+        let found = self.reader().find_timestamp(timestamp, limit);
         found.map_err(|error| read_error(error, self.log_start()))
     }
 
@@ -271,40 +283,43 @@ impl ReplicaLog for SegmentLog {
         from: Offset,
         visit: &mut dyn FnMut(&BatchHeader) -> ControlFlow<()>,
     ) -> Result<(), LogError> {
-        let scanned = self.scan_headers(from, visit);
+        let scanned = self.reader().scan_headers(from, visit);
         scanned.map_err(|error| read_error(error, from))
     }
 
     fn max_timestamp(&self, limit: Offset) -> Result<Option<i64>, LogError> {
-        let found = self.find_max_timestamp(limit);
+        let found = self.reader().find_max_timestamp(limit);
         found.map_err(|error| read_error(error, self.log_start()))
     }
 
     fn bytes_since_checkpoint(&self) -> u64 {
-        self.written_since_checkpoint()
+        self.checkpoint.bytes_since(&self.segments)
     }
 
     fn has_rolled_since_checkpoint(&self) -> bool {
-        let active = self.segments.last();
-        active.is_some_and(|active| active.before > self.checkpoint)
+        self.checkpoint.has_rolled_since(&self.segments)
     }
 
     fn checkpoint(&mut self, committed: Offset, producers: &[u8]) {
-        self.write_checkpoint(committed, producers);
+        self.checkpoint = Checkpoint::at_end(&self.segments);
+        if !self.health.is_poisoned() {
+            let epochs = self.epochs.table();
+            checkpoint::write(&self.dir, &mut self.segments, epochs, committed, producers);
+        }
     }
 
     fn producers(&self) -> Option<(Offset, Vec<u8>)> {
-        self.stored_producers()
+        checkpoint::load_producers(&self.dir, &self.segments, self.epochs())
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {
-        if self.durable_end >= self.end() || self.poisoned().is_some() {
+        if self.durable_end() >= self.log_end() || self.health.is_poisoned() {
             return None;
         }
         Some(FlushTicket {
-            end: self.end(),
-            generation: self.generation,
-            job: self.flush_job(),
+            end: self.log_end(),
+            generation: self.flusher.generation(),
+            job: self.flusher.job(&self.dir, &self.segments, &self.evictor),
         })
     }
 
@@ -316,17 +331,16 @@ impl ReplicaLog for SegmentLog {
         generation: u64,
         result: io::Result<()>,
     ) -> Result<(), LogError> {
-        self.poisoned().map_or(Ok(()), Err)?;
-        let readable = self.durable_end;
-        if result.is_err() && self.meta.lazy {
+        self.health.check()?;
+        if result.is_err() && self.is_lazy() {
             // Acknowledged records may be missing from the disk, although the next process would
             // still find them in the page cache. Record the loss. If that write fails too, the loss
             // goes undetected.
-            let noted = loss_record::add(self.vfs.as_ref(), &self.dir, 1);
-            tracing::warn!(partition = %self.meta.partition, ?noted, "a lazy flush has failed");
+            let noted = loss_record::add(self.dir.files().vfs(), self.dir.path(), 1);
+            tracing::warn!(partition = %self.partition(), ?noted, "a lazy flush has failed");
         }
-        self.guard(result, readable)?;
-        if generation != self.generation {
+        self.guard(result, self.durable_end())?;
+        if generation != self.flusher.generation() {
             return Ok(());
         }
         self.note_durable(end)

@@ -4,13 +4,17 @@
 use std::sync::Arc;
 
 use rivven_core_types::{LogError, Offset, ScrubOutcome, ScrubTicket, ScrubbedTo, VfsFile};
+use serde::{Deserialize, Serialize};
 
-use crate::log::SegmentLog;
-use crate::log::read::follows;
-use crate::recovery::corrupt;
+use crate::disk::errors::{classify, corrupt, is_missing_data};
+use crate::log::directory::LogDir;
+use crate::log::read::batches::BatchChecker;
+use crate::log::read::reader::LogReader;
+use crate::log::write::flush::Flusher;
 use crate::segment::Segment;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
-use crate::segment::missing_files::{classify, is_missing_data};
+use crate::segment::list::SegmentList;
+use crate::segment::missing_files::FileSample;
 use crate::state_files::epoch_table::EpochTable;
 
 /// The part of one segment that a scrub step verifies.
@@ -32,6 +36,7 @@ struct Piece {
 impl Piece {
     fn verify(&self) -> ScrubOutcome {
         let mut reader = BatchReader::new(self.file.as_ref(), self.length, BODY_WINDOW_BYTES);
+        let checker = BatchChecker::new(&self.epochs, self.log_start);
         let mut position = self.position;
         let mut at = self.first;
         while position < self.length && position - self.position < self.max_bytes {
@@ -43,7 +48,7 @@ impl Piece {
             let Some(header) = found.map_err(damaged)? else {
                 break;
             };
-            at = follows(&header, at, &self.epochs, self.log_start).map_err(damaged)?;
+            at = checker.check(&header, at).map_err(damaged)?;
             position += header.total_bytes as u64;
         }
         if self.is_last && position >= self.length {
@@ -63,22 +68,48 @@ impl Piece {
     }
 }
 
-impl SegmentLog {
+/// The progress of a log's scrubbing.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Scrubber {
+    /// Where the last step ended.
+    scrubbed: Option<ScrubbedTo>,
+    /// Where the current round ends. An idle log does not keep it.
+    #[serde(skip)]
+    round_end: Option<Offset>,
+}
+
+impl Scrubber {
+    /// Starts over at the log start, because the verified data may have been replaced.
+    pub(super) const fn restart(&mut self) {
+        self.scrubbed = None;
+    }
+
+    #[cfg(test)]
+    pub(super) const fn scrubbed(&self) -> Option<ScrubbedTo> {
+        self.scrubbed
+    }
+
     /// See [`rivven_core_types::ReplicaLog::begin_scrub`].
-    pub(crate) fn next_piece(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
-        if self.poisoned().is_some() {
-            return None;
-        }
-        let durable = |s: &Segment| s.length.min(self.flushed.saturating_sub(s.before));
-        let mut scrubbable = self.segments.iter().filter(|s| durable(s) > 0);
+    pub(super) fn begin_step(
+        &mut self,
+        dir: &LogDir,
+        segments: &SegmentList,
+        epochs: &EpochTable,
+        flusher: &Flusher,
+        reader: &LogReader<'_>,
+        max_bytes: usize,
+    ) -> Option<ScrubTicket> {
+        let (flushed, generation) = (flusher.durable_position(), flusher.generation());
+        let durable = |s: &Segment| s.length.min(flushed.saturating_sub(s.before));
+        let mut scrubbable = segments.iter().filter(|s| durable(s) > 0);
         // A round ends at the log end as of its start, because it might never catch up with a
         // fast-growing log.
-        let until = self.scrub_until;
+        let until = self.round_end;
         let from = self
             .scrubbed
             .filter(|to| until.is_none_or(|until| to.next < until));
         if from.is_none_or(|to| to.segment == Offset::MAX) || until.is_none() {
-            self.scrub_until = Some(self.end());
+            self.round_end = Some(segments.end());
         }
         let unfinished = |s: &&Segment| match from {
             Some(to) if s.base == to.segment => durable(s) > to.position,
@@ -94,10 +125,10 @@ impl SegmentLog {
             Some(to) if to.segment == next.base && to.position < length => (to.position, to.next),
             _ => (0, next.first()?.offset),
         };
-        let log_start = self.meta.log_start;
+        let log_start = dir.meta().log_start;
         // Skip the records below the log start. They do not have to be valid.
         if first < log_start
-            && let Some(kept) = self.boundary_of(next, log_start)
+            && let Some(kept) = reader.boundary_of(next, log_start)
         {
             (position, first) = (kept.position, kept.offset);
         }
@@ -106,14 +137,14 @@ impl SegmentLog {
             Err(error) if is_missing_data(&error) => {
                 let error = classify(error, first.max(log_start));
                 return Some(ScrubTicket {
-                    generation: self.generation,
+                    generation,
                     bytes: 0,
                     job: Box::new(move || Err(error)),
                 });
             }
             Err(error) => {
                 // Skip this step. A read of the segment will report the same error.
-                tracing::warn!(partition = %self.meta.partition, %error, "a segment cannot be opened");
+                tracing::warn!(partition = %dir.meta().partition, %error, "a segment cannot be opened");
                 return None;
             }
         };
@@ -125,36 +156,34 @@ impl SegmentLog {
             position,
             first,
             max_bytes: max_bytes as u64,
-            is_last: next.end == self.end(),
-            epochs: self.epochs.clone(),
+            is_last: next.end == segments.end(),
+            epochs: epochs.clone(),
             log_start,
         };
-        let index = self.segments.partition_point(|s| s.base < next.base);
+        let index = segments.partition_point(|s| s.base < next.base);
         let pieces = usize::try_from(position).unwrap_or(0) / max_bytes.max(1);
-        let files = self.sample_files(index + pieces);
+        let sample = FileSample::new(segments, index + pieces);
+        let files = dir.files().clone();
         Some(ScrubTicket {
-            generation: self.generation,
+            generation,
             bytes: length.saturating_sub(position).min(max_bytes as u64),
-            job: Box::new(move || files.check().and_then(|()| piece.verify())),
+            job: Box::new(move || sample.check(files.vfs()).and_then(|()| piece.verify())),
         })
     }
 
     /// See [`rivven_core_types::ReplicaLog::finish_scrub`].
-    pub(crate) fn piece_verified(
+    pub(super) fn finish_step(
         &mut self,
-        generation: u64,
+        log_start: Offset,
         outcome: ScrubOutcome,
     ) -> Result<(), LogError> {
-        if generation != self.generation {
-            return Ok(());
-        }
         match outcome {
             Ok(to) => {
                 self.scrubbed = Some(to);
                 Ok(())
             }
             // Ignore corruption in records that retention has deleted in the meantime.
-            Err(LogError::Corrupt { at, .. }) if at < self.meta.log_start => Ok(()),
+            Err(LogError::Corrupt { at, .. }) if at < log_start => Ok(()),
             Err(error) => Err(error),
         }
     }

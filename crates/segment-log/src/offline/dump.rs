@@ -5,11 +5,11 @@ use std::path::Path;
 
 use rivven_core_types::{LogError, Offset, OpenMode, OsVfs, PartitionId, Vfs};
 
-use crate::recovery::corrupt;
+use crate::disk::errors::corrupt;
+use crate::disk::layout::partition_dir;
 use crate::segment::Segment;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
 use crate::state_files::meta::{Meta, Pending};
-use crate::store::partition_dir;
 
 /// Maximum size of a dump, in bytes.
 const MAX_DUMP_BYTES: usize = 1 << 30;

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs};
 
+use crate::disk::layout::{partition_dir, partitions};
 use crate::journal;
 use crate::segment::Segment;
-use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, HEADER_WINDOW_BYTES};
+use crate::segment::batch_reader::{BatchReader, window_bytes};
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::loss_record;
 use crate::state_files::meta::{Meta, Pending};
-use crate::store::{parse_dir, partition_dir};
 
 /// The contents of one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,12 +66,7 @@ pub struct PartitionReport {
 /// [`LogError::Io`] if the directory or a file cannot be read. Corruption is not an error: it
 /// appears in [`PartitionReport::problem`].
 pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, LogError> {
-    let mut partitions: Vec<_> = vfs
-        .read_dir(dir)?
-        .iter()
-        .filter_map(|path| parse_dir(path))
-        .collect();
-    partitions.sort_unstable();
+    let partitions = partitions(vfs, dir)?;
     let incomplete = match journal::incomplete(vfs, dir) {
         // The next start will assume that every log may have lost records.
         Err(LogError::Corrupt { .. }) => BTreeSet::new(),
@@ -157,11 +152,7 @@ fn walk(
         }
         let file = vfs.open(&path, OpenMode::Read)?;
         let length = file.len()?;
-        let window = if verify {
-            BODY_WINDOW_BYTES
-        } else {
-            HEADER_WINDOW_BYTES
-        };
+        let window = window_bytes(verify);
         let mut reader = BatchReader::new(file.as_ref(), length, window);
         let (mut bytes, mut batches) = (0, 0);
         let bad = loop {

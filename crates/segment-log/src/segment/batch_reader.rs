@@ -8,9 +8,18 @@ use rivven_core_types::{BatchHeader, HEADER_BYTES, VfsFile};
 /// Position in a batch of the first byte that its CRC-32C covers.
 pub(crate) const CRC_COVERS_FROM: usize = 21;
 /// Window size for a scan of headers, in bytes.
-pub(crate) const HEADER_WINDOW_BYTES: usize = 16 << 10;
+const HEADER_WINDOW_BYTES: usize = 16 << 10;
 /// Window size for a scan of whole batches, in bytes.
 pub(crate) const BODY_WINDOW_BYTES: usize = 1 << 20;
+
+/// The window size for a scan that checks CRCs, or that reads only headers.
+pub(crate) const fn window_bytes(crc: bool) -> usize {
+    if crc {
+        BODY_WINDOW_BYTES
+    } else {
+        HEADER_WINDOW_BYTES
+    }
+}
 
 pub(crate) struct BatchReader<'a> {
     file: &'a dyn VfsFile,

@@ -14,8 +14,9 @@ use std::sync::Arc;
 
 use rivven_core_types::{Offset, OpenMode, Vfs, VfsFile};
 
+use crate::disk::errors::lacks_descriptor;
 use crate::disk::frame::{self, Fields, FileKind};
-use crate::disk::open_files::{OpenFiles, PooledFile, lacks_descriptor};
+use crate::disk::open_files::{OpenFiles, PooledFile};
 
 const DURABLE_MARK: &str = "durable-mark";
 

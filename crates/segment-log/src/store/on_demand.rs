@@ -20,9 +20,10 @@ use rivven_core_types::{
     ScrubTicket, TimestampedOffset, UnixMillis,
 };
 
-use crate::disk::open_files::nothing_changed;
+use crate::disk::errors::nothing_changed;
+use crate::log::SegmentLog;
+use crate::log::directory::Beginning;
 use crate::log::idle::RestingLog;
-use crate::log::{Beginning, SegmentLog};
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::Entry;
 use crate::store::SegmentLogStore;
@@ -98,7 +99,7 @@ impl LogOnDemand {
     }
 
     fn epochs(&self) -> &EpochTable {
-        self.awake.get().map_or(&self.epochs, |log| &log.epochs)
+        self.awake.get().map_or(&self.epochs, |log| log.epochs())
     }
 
     /// Loads a log that is not awake. A blank log is created on disk.
@@ -106,7 +107,9 @@ impl LogOnDemand {
         let log = match &self.idle {
             // If creation fails partway, the next write completes it.
             Idle::Blank(settings) => self.make(settings.as_ref()).map_err(nothing_changed),
-            Idle::Resting(log) => log.unpack(&self.store.0, self.partition, self.epochs.clone()),
+            Idle::Resting(log) => {
+                log.unpack(self.store.context(), self.partition, self.epochs.clone())
+            }
         };
         log.map(Box::new)
     }
@@ -123,7 +126,7 @@ impl LogOnDemand {
             log.configure(config, *durability)?;
         }
         // An earlier attempt may have created only the directory.
-        if log.epochs != self.epochs {
+        if *log.epochs() != self.epochs {
             log.replace_epochs(self.epochs.clone())?;
         }
         Ok(log)
@@ -168,7 +171,7 @@ impl LogOnDemand {
             && let Some(log) = self.awake.take()
         {
             self.idle = Idle::Resting(resting);
-            self.epochs = log.epochs;
+            self.epochs = log.into_epochs();
         }
     }
 
@@ -406,7 +409,7 @@ impl ReplicaLog for LogOnDemand {
 
     fn is_resting(&self) -> bool {
         // A read may have woken the log while its next append still has to sync the epoch table.
-        self.awake.get().is_none_or(|log| log.has_unsaved_epoch)
+        self.awake.get().is_none_or(|log| log.has_unsaved_epoch())
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {

@@ -9,11 +9,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::{LogError, Offset, PartitionId, RemovalJob, Vfs};
 
+use crate::disk::layout::partition_dir;
+use crate::log::directory::LogContext;
 use crate::segment::Segment;
 use crate::segment::trash::Trash;
 use crate::state_files::meta::{Meta, Pending};
-use crate::state_files::stored_logs::Entry;
-use crate::store::{SegmentLogStore, partition_dir};
 
 /// The removed logs whose files still exist. Clones share the set.
 #[derive(Debug, Clone, Default)]
@@ -49,7 +49,7 @@ impl Removals {
 
     /// Claims the deletion of a log, after waiting for any deletion in progress. Returns `false` if
     /// nothing is left to delete.
-    fn begin(&self, partition: PartitionId) -> bool {
+    fn claim(&self, partition: PartitionId) -> bool {
         let at_work = |logs: &mut BTreeMap<_, _>| logs.get(&partition) == Some(&true);
         let waited = self.0.ended.wait_while(self.logs(), at_work);
         let mut logs = waited.unwrap_or_else(PoisonError::into_inner);
@@ -59,7 +59,7 @@ impl Removals {
         })
     }
 
-    fn end(&self, partition: PartitionId, is_gone: bool) {
+    fn release(&self, partition: PartitionId, is_gone: bool) {
         let mut logs = self.logs();
         if is_gone {
             let _at_work = logs.remove(&partition);
@@ -68,14 +68,16 @@ impl Removals {
         }
         self.0.ended.notify_all();
     }
-}
 
-impl SegmentLogStore {
-    /// Durably marks a log as removed.
-    pub(crate) fn begin_removal(&self, partition: PartitionId) -> Result<(), LogError> {
-        let dir = partition_dir(&self.0.dir, partition);
-        if self.0.removals.contains(partition) || !self.0.vfs.exists(&dir)? {
-            return Ok(());
+    /// Durably marks a log as removed. Returns `false` if there is no such log.
+    pub(crate) fn mark_removed(
+        &self,
+        context: &LogContext,
+        partition: PartitionId,
+    ) -> Result<bool, LogError> {
+        let dir = partition_dir(&context.dir, partition);
+        if self.contains(partition) || !context.vfs().exists(&dir)? {
+            return Ok(false);
         }
         let meta = Meta {
             partition,
@@ -83,32 +85,32 @@ impl SegmentLogStore {
             pending: Pending::Remove,
             lazy: false,
         };
-        self.0
+        context
             .open_files
             .with_descriptors(|vfs| meta.save(vfs, &dir))?;
-        self.0.journal.leave(partition, true)?;
-        let _new = self.0.removals.logs().insert(partition, false);
-        self.note_stored(Entry::Removed, partition)
+        context.journal.leave(partition, true)?;
+        let _new = self.logs().insert(partition, false);
+        Ok(true)
     }
 
     /// See [`rivven_core_types::LogStore::removal_job`].
-    pub(crate) fn next_removals(&self) -> Option<RemovalJob> {
-        self.0.trash.enable();
-        if self.0.removals.logs().is_empty() && self.0.trash.is_empty() {
+    pub(crate) fn job(&self, context: &LogContext) -> Option<RemovalJob> {
+        context.trash.enable();
+        if self.logs().is_empty() && context.trash.is_empty() {
             return None;
         }
-        if self.0.removals.0.has_job.swap(true, Ordering::AcqRel) {
+        if self.0.has_job.swap(true, Ordering::AcqRel) {
             return None;
         }
-        let job = Job(self.0.removals.clone());
-        let store = self.clone();
+        let job = Job(self.clone());
+        let (removals, context) = (self.clone(), context.clone());
         Some(Box::new(move || {
             let _over = job;
-            let removed: Vec<PartitionId> = store.0.removals.logs().keys().copied().collect();
-            let purge = || Ok(store.0.trash.purge(store.0.vfs.as_ref())?);
+            let removed: Vec<PartitionId> = removals.logs().keys().copied().collect();
+            let purge = || Ok(context.trash.purge(context.vfs())?);
             let mut outcome = purge();
             for partition in removed {
-                if let Err(error) = store.finish_removal(partition).and_then(|()| purge()) {
+                if let Err(error) = removals.finish(&context, partition).and_then(|()| purge()) {
                     outcome = Err(error);
                 }
             }
@@ -119,13 +121,16 @@ impl SegmentLogStore {
     /// Deletes the directory of a log that this process has removed, unless that is already done.
     /// The segments move to the trash, so a new log for the same partition does not wait for their
     /// deletion.
-    pub(crate) fn finish_removal(&self, partition: PartitionId) -> Result<(), LogError> {
-        if !self.0.removals.begin(partition) {
+    pub(crate) fn finish(
+        &self,
+        context: &LogContext,
+        partition: PartitionId,
+    ) -> Result<(), LogError> {
+        if !self.claim(partition) {
             return Ok(());
         }
-        let finished =
-            delete_if_removed(self.0.vfs.as_ref(), &self.0.trash, &self.0.dir, partition);
-        self.0.removals.end(partition, finished.is_ok());
+        let finished = delete_if_removed(context.vfs(), &context.trash, &context.dir, partition);
+        self.release(partition, finished.is_ok());
         finished
     }
 }

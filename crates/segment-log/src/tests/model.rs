@@ -230,7 +230,7 @@ fn the_log_does_what_a_simple_model_does() {
         for _ in 0..400 {
             step(&mut log, &mut model, rng);
             compare(&log, &model, rng);
-            let stored: u64 = log.segments.iter().map(|s| s.length).sum();
+            let stored: u64 = log.segments().iter().map(|s| s.length).sum();
             assert_eq!(log.size_bytes(), stored);
             if rng.below(50) == 0 {
                 vfs = vfs.restart_process();

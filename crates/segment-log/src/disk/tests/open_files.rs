@@ -6,7 +6,8 @@ use std::sync::Arc;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{OpenMode, Vfs, VfsFile};
 
-use crate::disk::open_files::{OpenFiles, PooledFile, lacks_descriptor};
+use crate::disk::errors::lacks_descriptor;
+use crate::disk::open_files::{OpenFiles, PooledFile};
 use crate::state_files::durable_mark::DurableMark;
 use crate::tests::o;
 

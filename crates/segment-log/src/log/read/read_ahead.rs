@@ -8,9 +8,9 @@ use std::sync::Arc;
 use rivven_core_types::{Offset, ReadAheadJob, VfsFile};
 
 use crate::disk::open_files::{OpenFiles, PooledFile};
-use crate::log::SegmentLog;
-use crate::segment::Segment;
+use crate::log::read::hints::ReadHints;
 use crate::segment::index::SegmentIndex;
+use crate::segment::list::SegmentList;
 
 /// This many bytes at the end of a log are assumed to be in the page cache. Almost all reads are
 /// there.
@@ -18,41 +18,43 @@ const JUST_WRITTEN_BYTES: u64 = 1 << 20;
 /// Bytes read at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-impl SegmentLog {
-    /// See [`rivven_core_types::ReplicaLog::read_ahead`].
-    pub(crate) fn begin_read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
-        let (i, segment) = self.segment_of(from)?;
-        let is_active = i + 1 == self.segments.len();
-        let known = self.known_start(segment, from);
-        if let Some(start) = known {
-            if is_active && segment.length - start <= JUST_WRITTEN_BYTES {
-                return None;
-            }
-            let last = start + max_bytes as u64;
-            let last = last.min(segment.length).saturating_sub(1);
-            let file = &segment.file;
-            if file.is_at_hand(start) && file.is_at_hand(last) {
-                return None;
-            }
-        }
-        let file = Arc::clone(&segment.file);
-        let files = self.open_files.clone();
-        Some(Box::new(move || {
-            let start = known.or_else(|| indexed_start(&files, file.path(), from));
-            // The actual read will report the same error.
-            let _failed = touch(&file, start.unwrap_or(0), max_bytes);
-        }))
-    }
-
-    /// Returns the position of the batch that contains `from`, or of one shortly before it, if
-    /// finding it needs no index file.
-    fn known_start(&self, segment: &Segment, from: Offset) -> Option<u64> {
-        if segment.needs_index_file(from) && !self.continues_a_read(segment, from) {
+/// See [`rivven_core_types::ReplicaLog::read_ahead`].
+pub(crate) fn job(
+    files: &OpenFiles,
+    segments: &SegmentList,
+    hints: &ReadHints,
+    from: Offset,
+    max_bytes: usize,
+) -> Option<ReadAheadJob> {
+    let (i, segment) = segments.find(from)?;
+    let is_active = i + 1 == segments.len();
+    // The position of the batch that contains `from`, or of one shortly before it, if finding it
+    // needs no index file.
+    let known = if segment.needs_index_file(from) && !hints.continues_a_read(segment, from) {
+        None
+    } else {
+        hints
+            .start_of_walk(files, segment, from)
+            .map(|start| start.position)
+    };
+    if let Some(start) = known {
+        if is_active && segment.length - start <= JUST_WRITTEN_BYTES {
             return None;
         }
-        self.start_of_walk(segment, from)
-            .map(|start| start.position)
+        let last = start + max_bytes as u64;
+        let last = last.min(segment.length).saturating_sub(1);
+        let file = &segment.file;
+        if file.is_at_hand(start) && file.is_at_hand(last) {
+            return None;
+        }
     }
+    let file = Arc::clone(&segment.file);
+    let files = files.clone();
+    Some(Box::new(move || {
+        let start = known.or_else(|| indexed_start(&files, file.path(), from));
+        // The actual read will report the same error.
+        let _failed = touch(&file, start.unwrap_or(0), max_bytes);
+    }))
 }
 
 fn indexed_start(files: &OpenFiles, segment: &Path, from: Offset) -> Option<u64> {

@@ -212,7 +212,7 @@ fn damage_below_the_log_start_hides_none_above_it() {
     for _ in 0..40 {
         let ticket = log.begin_scrub(100).unwrap();
         log.finish_scrub(ticket.generation, (ticket.job)()).unwrap();
-        furthest = furthest.max(log.scrubbed.map(|to| to.next));
+        furthest = furthest.max(log.scrubber.scrubbed().map(|to| to.next));
     }
     assert_eq!(furthest, Some(log.log_end()));
     vfs.flip_bit(&files[1], half + 90, 3).unwrap();

@@ -9,6 +9,7 @@ use rivven_core_types::{
 };
 
 use crate::SegmentLogStore;
+use crate::log::checkpoint::offload_indexes;
 use crate::tests::{batch, config, e, flush, o, open, partition, segment_files, store};
 
 const HOUR: i64 = 3_600_000;
@@ -52,7 +53,7 @@ fn undated_records_do_not_expire_with_an_old_neighbour() {
         append(&mut log, &undated(5));
         log.roll().unwrap();
         append(&mut log, &batch(1, b"v", NOW + HOUR / 2));
-        log.file_indexes(1);
+        offload_indexes(&log.dir, &mut log.segments[..1], log.epochs.table());
         if reopen {
             drop(log);
             log = open(&vfs).0;
@@ -72,7 +73,7 @@ fn old_records_expire_at_once_however_recently_they_arrived() {
     append(&mut log, &batch(3, b"v", NOW - 2 * HOUR));
     log.roll().unwrap();
     append(&mut log, &batch(1, b"v", NOW));
-    log.file_indexes(1);
+    offload_indexes(&log.dir, &mut log.segments[..1], log.epochs.table());
     drop(log);
     let (mut log, _) = open(&vfs);
     assert_eq!(log.segments[0].age.has_undated_batch, None);

@@ -3,12 +3,9 @@
 use std::io::{self, IoSlice};
 
 use bytes::Bytes;
-use rivven_core_types::{
-    BatchHeader, LeaderEpoch, LogError, Offset, RecordBatch, ReplicaLog, VfsFile,
-};
+use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, RecordBatch, VfsFile};
 
-use crate::disk::open_files::lacks_descriptor;
-use crate::log::SegmentLog;
+use super::preallocation;
 use crate::segment::Segment;
 
 /// Batches of up to this many bytes are copied into one write buffer. Larger batches are written
@@ -18,7 +15,7 @@ const COALESCE_BYTES: usize = 16 << 10;
 const GATHER_BYTES: usize = 64 << 10;
 
 /// Batches to be written together at the end of the active segment.
-struct Gathered {
+pub(crate) struct Gathered {
     bytes: Vec<u8>,
     /// The batch bodies that are not copied, each with its insertion point in `bytes`.
     long: Vec<(usize, Bytes)>,
@@ -28,6 +25,47 @@ struct Gathered {
 }
 
 impl Gathered {
+    /// Creates an empty buffer with capacity for `batches`.
+    pub(crate) fn new(batches: &[RecordBatch]) -> Self {
+        let lengths = batches.iter().map(|batch| batch.bytes().len());
+        let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
+        Self {
+            bytes: Vec::with_capacity(length.min(GATHER_BYTES)),
+            long: Vec::new(),
+            length: 0,
+            headers: Vec::with_capacity(batches.len()),
+        }
+    }
+
+    /// Whether a batch of `bytes` bytes can be added before the buffer is written.
+    pub(crate) const fn has_space_for(&self, bytes: usize) -> bool {
+        bytes > COALESCE_BYTES || self.bytes.len() + bytes <= GATHER_BYTES
+    }
+
+    /// Adds a batch with this base offset and leader epoch. Returns the offset after it.
+    pub(crate) fn push(
+        &mut self,
+        batch: &RecordBatch,
+        base: Offset,
+        epoch: LeaderEpoch,
+    ) -> Option<Offset> {
+        let header = BatchHeader {
+            base_offset: base.get(),
+            leader_epoch: epoch.get(),
+            ..*batch.header()
+        };
+        let (head, rest) = batch.stamped(base, epoch);
+        self.bytes.extend_from_slice(&head);
+        if header.total_bytes > COALESCE_BYTES {
+            self.long.push((self.bytes.len(), rest));
+        } else {
+            self.bytes.extend_from_slice(&rest);
+        }
+        self.length += header.total_bytes;
+        self.headers.push(header);
+        header.end_offset()
+    }
+
     fn slices(&self) -> Vec<IoSlice<'_>> {
         let mut slices = Vec::with_capacity(2 * self.long.len() + 1);
         let mut from = 0;
@@ -40,116 +78,95 @@ impl Gathered {
     }
 }
 
-impl SegmentLog {
-    /// Writes consecutive batches, starting at offset `base`, and advances the log end past those
-    /// that were written. The caller has validated the offsets and the epoch.
-    pub(crate) fn write(
-        &mut self,
-        base: Offset,
-        epoch: LeaderEpoch,
-        batches: &[RecordBatch],
-    ) -> Result<(), LogError> {
-        match self.write_batches(base, epoch, batches) {
-            // A file stays open once it holds part of a batch, so running out of file descriptors
-            // cannot leave a partial batch.
-            Err(error) if lacks_descriptor(&error) => Err(LogError::NoDescriptor(error)),
-            written => {
-                let end = self.end();
-                self.guard(written, end)
-            }
+/// Writes to the active segment, and decides when that segment is full.
+pub(crate) struct Appender {
+    segment_bytes: u64,
+    index_interval_bytes: u64,
+    /// Position in the active segment up to which disk blocks are preallocated.
+    preallocated: u64,
+}
+
+impl Appender {
+    pub(crate) const fn new(segment_bytes: u64, index_interval_bytes: u64) -> Self {
+        Self {
+            segment_bytes,
+            index_interval_bytes,
+            preallocated: 0,
         }
     }
 
-    fn write_batches(
-        &mut self,
-        mut base: Offset,
-        epoch: LeaderEpoch,
-        batches: &[RecordBatch],
-    ) -> io::Result<()> {
-        self.check_active_segment()?;
-        if self.has_unsaved_epoch {
-            let files = &self.open_files;
-            files.with_descriptors(|vfs| self.epochs.save(vfs, &self.dir))?;
-            self.has_unsaved_epoch = false;
-        }
-        let lengths = batches.iter().map(|batch| batch.bytes().len());
-        let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
-        let mut gathered = Gathered {
-            bytes: Vec::with_capacity(length.min(GATHER_BYTES)),
-            long: Vec::new(),
-            length: 0,
-            headers: Vec::with_capacity(batches.len()),
-        };
-        for batch in batches {
-            let header = BatchHeader {
-                base_offset: base.get(),
-                leader_epoch: epoch.get(),
-                ..*batch.header()
-            };
-            let total = header.total_bytes;
-            let is_long = total > COALESCE_BYTES;
-            let is_full = self.is_full(gathered.length, total);
-            if is_full || !is_long && gathered.bytes.len() + total > GATHER_BYTES {
-                self.write_gathered(&mut gathered)?;
-            }
-            if is_full {
-                let next = Segment::create(&self.open_files, &self.dir, self.end())?;
-                self.begin_segment(next);
-            }
-            let (head, rest) = batch.stamped(base, epoch);
-            gathered.bytes.extend_from_slice(&head);
-            if is_long {
-                gathered.long.push((gathered.bytes.len(), rest));
-            } else {
-                gathered.bytes.extend_from_slice(&rest);
-            }
-            gathered.length += total;
-            gathered.headers.push(header);
-            base = header.end_offset().ok_or(io::ErrorKind::InvalidInput)?;
-        }
-        self.write_gathered(&mut gathered)
+    pub(crate) const fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
     }
 
-    /// Whether a new segment is needed: the active one, including `ahead` buffered bytes, is not
-    /// empty and has no space for `more` bytes.
-    fn is_full(&self, ahead: usize, more: usize) -> bool {
-        self.segments.last().is_none_or(|segment| {
-            let length = segment.length + ahead as u64;
-            length > 0 && length + more as u64 > self.config.segment_bytes
+    pub(crate) const fn set_segment_bytes(&mut self, bytes: u64) {
+        self.segment_bytes = bytes;
+    }
+
+    /// Whether a new segment is needed: the active one, including `buffer`, is not empty and has no
+    /// space for `more` bytes.
+    pub(crate) fn is_full(&self, segments: &[Segment], buffer: &Gathered, more: usize) -> bool {
+        segments.last().is_none_or(|segment| {
+            let length = segment.length + buffer.length as u64;
+            length > 0 && length + more as u64 > self.segment_bytes
         })
     }
 
-    fn write_gathered(&mut self, gathered: &mut Gathered) -> io::Result<()> {
-        if gathered.headers.is_empty() {
+    /// Writes `buffer` to the active segment, and empties it.
+    pub(crate) fn write(
+        &mut self,
+        segments: &mut [Segment],
+        buffer: &mut Gathered,
+    ) -> io::Result<()> {
+        if buffer.headers.is_empty() {
             return Ok(());
         }
-        self.preallocate(gathered.length);
-        let segment = self.segments.last_mut().ok_or(io::ErrorKind::NotFound)?;
-        segment
-            .file
-            .write_all_vectored_at(&mut gathered.slices(), segment.length)?;
-        for header in gathered.headers.drain(..) {
-            segment.note(&header, self.config.index_interval_bytes);
+        let active = segments.last_mut().ok_or(io::ErrorKind::NotFound)?;
+        let write = active.length..active.length + buffer.length as u64;
+        if let Some(ahead) = preallocation::ahead_of(write, self.preallocated, self.segment_bytes)
+            && let Ok(file) = active.file.opened()
+        {
+            self.preallocated = ahead.end;
+            file.preallocate(ahead);
         }
-        gathered.bytes.clear();
-        gathered.long.clear();
-        gathered.length = 0;
+        active
+            .file
+            .write_all_vectored_at(&mut buffer.slices(), active.length)?;
+        for header in buffer.headers.drain(..) {
+            active.note(&header, self.index_interval_bytes);
+        }
+        buffer.bytes.clear();
+        buffer.long.clear();
+        buffer.length = 0;
         Ok(())
     }
 
-    /// Counts the leading replicated batches that are contiguous with the log and belong to its
-    /// current epoch. They can be written without further checks.
-    pub(crate) fn continuing(&self, batches: &[RecordBatch]) -> usize {
-        let Some(last) = self.last_epoch() else {
-            return 0;
-        };
-        let mut expected = Some(self.end());
-        let continues = |batch: &&RecordBatch| {
-            let header = batch.header();
-            let here = expected.is_some() && header.base() == expected;
-            expected = header.end_offset();
-            here && expected.is_some() && header.epoch() == Some(last)
-        };
-        batches.iter().take_while(continues).count()
+    /// Releases unused blocks, before the active segment is closed or the log becomes idle.
+    pub(crate) fn release_preallocated(&mut self, segments: &[Segment]) {
+        let until = std::mem::take(&mut self.preallocated);
+        if let Some(active) = segments.last()
+            && until >= active.length + preallocation::LEAST_RELEASED_BYTES
+            && let Ok(file) = active.file.opened()
+        {
+            file.release_preallocated();
+        }
     }
+
+    /// Forgets the preallocated blocks, which a truncation of the log frees.
+    pub(crate) const fn forget_preallocated(&mut self) {
+        self.preallocated = 0;
+    }
+}
+
+/// Counts the leading replicated batches that continue a log from `end` in `epoch`. They can be
+/// written without further checks.
+pub(crate) fn count_contiguous(batches: &[RecordBatch], end: Offset, epoch: LeaderEpoch) -> usize {
+    let mut expected = Some(end);
+    let continues = |batch: &&RecordBatch| {
+        let header = batch.header();
+        let here = expected.is_some() && header.base() == expected;
+        expected = header.end_offset();
+        here && expected.is_some() && header.epoch() == Some(epoch)
+    };
+    batches.iter().take_while(continues).count()
 }

@@ -5,12 +5,14 @@
 //! consumers read. Follower data is therefore evicted once it is durable and far behind the log
 //! end, unless the log has since been read or appended to as a leader.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
 use rivven_core_types::VfsFile;
+use serde::{Deserialize, Serialize};
 
-use crate::log::SegmentLog;
+use crate::segment::list::SegmentList;
 
 /// This many bytes at the log end stay cached, because consumers resume there if this replica
 /// becomes the leader.
@@ -32,22 +34,35 @@ impl Eviction {
     }
 }
 
-impl SegmentLog {
+/// Decides which data of a log is evicted.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Evictor {
+    /// Byte position in the log from which the data was replicated from a leader, has not been
+    /// read, and is still in the page cache.
+    unread_from: Cell<u64>,
+}
+
+impl Evictor {
+    pub(crate) fn new(segments: &SegmentList) -> Self {
+        Self {
+            unread_from: Cell::new(segments.end_position()),
+        }
+    }
+
     /// Exempts everything stored so far from eviction.
-    pub(crate) fn keep_cached(&self) {
-        self.unread_from.set(self.written());
+    pub(crate) fn keep_cached(&self, segments: &SegmentList) {
+        self.unread_from.set(segments.end_position());
     }
 
     /// Returns the ranges that can be evicted once all stored data is durable.
-    pub(crate) fn begin_eviction(&self) -> Eviction {
+    pub(crate) fn begin_eviction(&self, segments: &SegmentList) -> Eviction {
         let from = self.unread_from.get();
-        let to = self.written().saturating_sub(KEPT_BYTES);
+        let to = segments.end_position().saturating_sub(KEPT_BYTES);
         if to < from + STEP_BYTES {
             return Eviction::default();
         }
         self.unread_from.set(to);
-        let within = self
-            .segments
+        let within = segments
             .iter()
             .filter(|s| s.before < to && s.before + s.length > from);
         let parts = within.filter_map(|segment| {

@@ -3,11 +3,13 @@
 
 use std::io;
 
-use rivven_core_types::{FlushJob, Offset, PartitionId};
+use rivven_core_types::{FlushJob, Offset, PartitionId, planted};
 
+use crate::disk::sync_gate::SyncGate;
 use crate::journal::{Journal, Unsettled, put_records};
-use crate::log::SegmentLog;
-use crate::log::write::eviction::Eviction;
+use crate::log::directory::LogDir;
+use crate::log::write::eviction::{Eviction, Evictor};
+use crate::segment::list::SegmentList;
 
 /// Maximum number of unflushed bytes that a log copies to the journal. Above this, syncing its own
 /// files is cheaper than the copy.
@@ -64,15 +66,60 @@ impl FlushJob for Flush {
     }
 }
 
-impl SegmentLog {
+/// Tracks how much of a log is durable, and creates the jobs that flush it.
+pub(crate) struct Flusher {
+    durable_end: Offset,
+    /// Byte position in the log below which everything is durable. It is never ahead of
+    /// `durable_end`.
+    durable_position: u64,
+    /// The log end when the last flush started, as an offset and as a byte position.
+    flushing: (Offset, u64),
+    /// Changes with every truncation, so that the result of an earlier job is ignored.
+    generation: u64,
+    gate: SyncGate,
+    /// The journal shared by all logs of the store.
+    journal: Journal,
+}
+
+impl Flusher {
+    /// Creates the flusher of a log whose records are all durable.
+    pub(crate) fn new(journal: Journal, segments: &SegmentList, generation: u64) -> Self {
+        Self {
+            durable_end: segments.end(),
+            durable_position: segments.end_position(),
+            flushing: (Offset::ZERO, 0),
+            generation,
+            gate: SyncGate::default(),
+            journal,
+        }
+    }
+
+    pub(crate) const fn durable_end(&self) -> Offset {
+        self.durable_end
+    }
+
+    pub(crate) const fn durable_position(&self) -> u64 {
+        self.durable_position
+    }
+
+    pub(crate) const fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub(crate) const fn gate(&self) -> &SyncGate {
+        &self.gate
+    }
+
     /// Returns the blocking job that makes all appended records durable.
-    pub(crate) fn flush_job(&mut self) -> Box<dyn FlushJob> {
-        self.flushing = (self.end(), self.written());
-        let flushed = self.flushed;
-        let dirty = self
-            .segments
-            .iter()
-            .filter(|s| s.before + s.length > flushed);
+    pub(crate) fn job(
+        &mut self,
+        dir: &LogDir,
+        segments: &SegmentList,
+        evictor: &Evictor,
+    ) -> Box<dyn FlushJob> {
+        self.flushing = (segments.end(), segments.end_position());
+        let flushed = self.durable_position;
+        let dirty = segments.iter().filter(|s| s.before + s.length > flushed);
         let (mut pieces, mut files) = (Vec::new(), Ok(Vec::new()));
         for segment in dirty {
             let position = flushed.saturating_sub(segment.before);
@@ -87,18 +134,56 @@ impl SegmentLog {
             });
         }
         let unsettled = files.map(|files| Unsettled {
-            dir: self.dir.clone(),
+            dir: dir.path().clone(),
             files,
             names: self.gate.names(),
             gate: self.gate.clone(),
         });
         Box::new(Flush {
-            partition: self.meta.partition,
+            partition: dir.meta().partition,
             journal: self.journal.clone(),
             departures: self.journal.departures(),
             unsettled,
             pieces,
-            eviction: self.begin_eviction(),
+            eviction: evictor.begin_eviction(segments),
         })
+    }
+
+    /// Records that everything below `end` is durable, and returns the new durable end.
+    pub(crate) fn advance(&mut self, end: Offset, log_end: Offset) -> Offset {
+        self.durable_end = self.durable_end.max(end.min(log_end));
+        if self.flushing.0 == end {
+            self.durable_position = self.durable_position.max(self.flushing.1);
+        }
+        self.durable_end
+    }
+
+    /// Takes the log out of the journal, so that no entry is replayed over a truncation or reset.
+    pub(crate) fn leave_journal(&self, dir: &LogDir) -> io::Result<()> {
+        self.journal.leave(dir.meta().partition, false)
+    }
+
+    /// Invalidates the jobs in flight, before the log is truncated at `end`.
+    pub(crate) fn begin_truncation(&mut self, end: Offset) {
+        if !planted("segment-log.flush-outlives-a-cut") {
+            self.generation += 1;
+        }
+        self.durable_end = self.durable_end.min(end);
+    }
+
+    /// Records that the log was durably truncated to `segments`.
+    pub(crate) fn finish_truncation(&mut self, segments: &SegmentList) {
+        self.durable_position = self.durable_position.min(segments.end_position());
+    }
+
+    /// Invalidates the jobs in flight, before the log is reset.
+    pub(crate) const fn begin_reset(&mut self) {
+        self.generation += 1;
+    }
+
+    /// Records that the log is durably empty, and restarts at `start`.
+    pub(crate) const fn finish_reset(&mut self, start: Offset) {
+        self.durable_end = start;
+        self.durable_position = 0;
     }
 }

@@ -4,8 +4,6 @@
 
 use std::ops::Range;
 
-use crate::log::SegmentLog;
-
 /// Segments smaller than this many bytes get no preallocation, because a node may have thousands of
 /// them.
 const LEAST_SEGMENT_BYTES: u64 = 4 << 20;
@@ -14,41 +12,14 @@ const LEAST_SEGMENT_BYTES: u64 = 4 << 20;
 const MOST_BYTES: u64 = 16 << 20;
 const LEAST_PART: u64 = 4;
 /// Minimum number of unused bytes for which releasing them is worth a truncation.
-const LEAST_RELEASED_BYTES: u64 = 1 << 20;
+pub(super) const LEAST_RELEASED_BYTES: u64 = 1 << 20;
 
 /// Returns the range to preallocate before `write`, for a segment that has blocks up to `until` and
 /// may grow to `most` bytes.
-fn ahead_of(write: Range<u64>, until: u64, most: u64) -> Option<Range<u64>> {
+pub(super) fn ahead_of(write: Range<u64>, until: u64, most: u64) -> Option<Range<u64>> {
     let end = most.min(write.end + MOST_BYTES.min(write.start / LEAST_PART));
     let is_due = write.start >= LEAST_SEGMENT_BYTES && until < write.end && write.end < end;
     is_due.then(|| until.max(write.start)..end)
-}
-
-impl SegmentLog {
-    /// Preallocates blocks if needed, before `bytes` bytes are appended to the active segment.
-    pub(crate) fn preallocate(&mut self, bytes: usize) {
-        let Some(active) = self.segments.last() else {
-            return;
-        };
-        let write = active.length..active.length + bytes as u64;
-        if let Some(ahead) = ahead_of(write, self.preallocated, self.config.segment_bytes)
-            && let Ok(file) = active.file.opened()
-        {
-            self.preallocated = ahead.end;
-            file.preallocate(ahead);
-        }
-    }
-
-    /// Releases unused blocks, before the active segment is closed or the log becomes idle.
-    pub(crate) fn release_preallocated(&mut self) {
-        let until = std::mem::take(&mut self.preallocated);
-        if let Some(active) = self.segments.last()
-            && until >= active.length + LEAST_RELEASED_BYTES
-            && let Ok(file) = active.file.opened()
-        {
-            file.release_preallocated();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ fn the_first_write_brings_settings_and_epochs_to_disk_before_itself() {
         Some(e(4)),
         "nobody leads this epoch again"
     );
-    assert!(log.meta.lazy, "an unclean stop may have lost records");
+    assert!(log.is_lazy(), "an unclean stop may have lost records");
 }
 
 /// Its shard, with all other partitions, stands still meanwhile. They are for the list of stored logs,

@@ -1,0 +1,61 @@
+//! Classifies errors from the file system.
+//!
+//! If a file is truncated or deleted under an open log, the disk works but the stored data is
+//! wrong, so the error is [`LogError::Corrupt`]. That makes the broker fetch the replica again,
+//! whereas an I/O error would fence the whole broker.
+
+use std::io;
+
+use rivven_core_types::{LogError, Offset};
+
+/// `ENFILE` and `EMFILE`: the system, or the process, has no descriptor left.
+const NO_DESCRIPTOR: [i32; 2] = [23, 24];
+
+/// Whether a file could not be opened because file descriptors ran out. The file itself is fine.
+pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
+    error
+        .raw_os_error()
+        .is_some_and(|code| NO_DESCRIPTOR.contains(&code))
+}
+
+/// Converts an error from running out of file descriptors into [`LogError::NoDescriptor`]. Use it
+/// only where the failed operation has changed nothing.
+pub(crate) fn nothing_changed(error: LogError) -> LogError {
+    match error {
+        LogError::Io(error) if lacks_descriptor(&error) => LogError::NoDescriptor(error),
+        other => other,
+    }
+}
+
+pub(crate) fn corrupt(at: Offset, what: &str) -> LogError {
+    LogError::Corrupt {
+        at,
+        what: what.to_owned(),
+    }
+}
+
+/// Whether the error means that a file is missing or shorter than the log expects.
+pub(crate) fn is_missing_data(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound
+    )
+}
+
+/// Converts an I/O error at offset `at` into a log error.
+pub(crate) fn classify(error: io::Error, at: Offset) -> LogError {
+    if is_missing_data(&error) {
+        let what = format!("a file of the log was truncated or deleted: {error}");
+        corrupt(at, &what)
+    } else {
+        LogError::Io(error)
+    }
+}
+
+/// Classifies the error of a read at `at`. A failed read changes nothing.
+pub(crate) fn read_error(error: LogError, at: Offset) -> LogError {
+    match nothing_changed(error) {
+        LogError::Io(error) => classify(error, at),
+        other => other,
+    }
+}

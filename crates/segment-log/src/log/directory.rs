@@ -1,0 +1,207 @@
+//! A log's directory: its `meta` file, and the creation and deletion of its segment files.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rivven_core_types::{LogError, Offset, PartitionId, Vfs, VfsFile};
+
+use crate::config::SegmentLogConfig;
+use crate::disk::errors::corrupt;
+use crate::disk::open_files::OpenFiles;
+use crate::journal::Journal;
+use crate::recovery;
+use crate::segment::Segment;
+use crate::segment::list::SegmentList;
+use crate::segment::trash::Trash;
+use crate::state_files::durable_mark::DurableMark;
+use crate::state_files::epoch_table::EpochTable;
+use crate::state_files::meta::{Meta, Pending};
+
+/// The resources that all logs of a store share.
+#[derive(Debug, Clone)]
+pub(crate) struct LogContext {
+    /// The store's directory.
+    pub(crate) dir: Arc<Path>,
+    pub(crate) config: SegmentLogConfig,
+    pub(crate) journal: Journal,
+    pub(crate) open_files: OpenFiles,
+    pub(crate) trash: Trash,
+    /// The locked file that keeps other users out, if [`crate::SegmentLogStore::open_dir`] took one.
+    pub(crate) lock: Option<Arc<dyn VfsFile>>,
+}
+
+impl LogContext {
+    pub(crate) fn vfs(&self) -> &dyn Vfs {
+        self.open_files.vfs()
+    }
+}
+
+/// The initial state of a new log. It is written together with the directory, which saves separate
+/// syncs.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Beginning {
+    pub(crate) epochs: EpochTable,
+    /// See [`Meta`].
+    pub(crate) lazy: bool,
+}
+
+/// The directory of an open log.
+pub(super) struct LogDir {
+    path: Arc<Path>,
+    meta: Meta,
+    files: OpenFiles,
+    trash: Trash,
+    /// Keeps the store's directory locked while this log can write to it.
+    _lock: Option<Arc<dyn VfsFile>>,
+}
+
+impl LogDir {
+    pub(super) fn new(context: &LogContext, path: PathBuf, meta: Meta) -> Self {
+        Self {
+            path: path.into(),
+            meta,
+            files: context.open_files.clone(),
+            trash: context.trash.clone(),
+            _lock: context.lock.clone(),
+        }
+    }
+
+    pub(super) const fn path(&self) -> &Arc<Path> {
+        &self.path
+    }
+
+    pub(super) const fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    pub(super) const fn files(&self) -> &OpenFiles {
+        &self.files
+    }
+
+    /// Creates a segment file. Its directory entry becomes durable with the next flush.
+    pub(super) fn create_segment(&self, base: Offset) -> io::Result<Segment> {
+        Segment::create(&self.files, &self.path, base)
+    }
+
+    /// Durably replaces the `meta` file.
+    pub(super) fn replace_meta(&mut self, meta: Meta) -> io::Result<()> {
+        self.save(&meta)?;
+        self.meta = meta;
+        Ok(())
+    }
+
+    /// Durably deletes the files of the log's last `segments`, starting with the newest.
+    pub(super) fn delete_newest(&self, segments: &[Segment]) -> io::Result<()> {
+        segments.iter().rev().try_for_each(|s| self.discard(s))?;
+        self.sync_if(!segments.is_empty())
+    }
+
+    /// Durably advances the log start, and then deletes the segments that are entirely below it.
+    pub(super) fn delete_below(
+        &mut self,
+        start: Offset,
+        segments: &mut SegmentList,
+    ) -> io::Result<()> {
+        self.replace_meta(Meta {
+            log_start: start,
+            ..self.meta
+        })?;
+        let mut below = segments.drain_below(start);
+        let count = below.len();
+        below.try_for_each(|segment| self.discard(&segment))?;
+        self.sync_if(count > 0)
+    }
+
+    /// Durably deletes all `segments`, and returns an empty one that begins at `start`.
+    pub(super) fn reset(
+        &mut self,
+        start: Offset,
+        segments: &[Segment],
+        mark: &mut DurableMark,
+    ) -> io::Result<Segment> {
+        let mut meta = Meta {
+            log_start: start,
+            pending: Pending::Reset,
+            ..self.meta
+        };
+        self.save(&meta)?;
+        segments.iter().rev().try_for_each(|s| self.discard(s))?;
+        let files = &self.files;
+        let segment = recovery::start_afresh(files.vfs(), files, &self.path, &mut meta, mark)?;
+        self.meta = meta;
+        Ok(segment)
+    }
+
+    fn save(&self, meta: &Meta) -> io::Result<()> {
+        self.files
+            .with_descriptors(|vfs| meta.save(vfs, &self.path))
+    }
+
+    fn discard(&self, segment: &Segment) -> io::Result<()> {
+        self.trash
+            .discard_segment(self.files.vfs(), segment.file.path())
+    }
+
+    fn sync_if(&self, has_changed: bool) -> io::Result<()> {
+        if has_changed {
+            self.files.vfs().sync_dir(&self.path)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a log's `meta`. Creates the directory from `beginning` if the log does not exist.
+pub(super) fn load_or_create(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    partition: PartitionId,
+    beginning: &Beginning,
+) -> Result<Meta, LogError> {
+    let Some(meta) = Meta::load(vfs, dir, partition)? else {
+        return create_directory(vfs, dir, partition, beginning);
+    };
+    if Segment::list(vfs, dir)?.is_empty() {
+        // The previous process stopped while creating the log, so its directory entry may not be
+        // durable yet.
+        sync_with_parent(vfs, dir)?;
+    }
+    Ok(meta)
+}
+
+/// Durably creates the directory of a new log. `meta` is written first, because a directory that
+/// has files but no `meta` is rejected as foreign.
+fn create_directory(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    partition: PartitionId,
+    beginning: &Beginning,
+) -> Result<Meta, LogError> {
+    vfs.create_dir_all(dir)?;
+    let foreign = vfs
+        .read_dir(dir)?
+        .into_iter()
+        .find(|path| path.extension().is_none_or(|e| e != "tmp"));
+    if let Some(path) = foreign {
+        let what = format!("{} lies in a directory without `meta`", path.display());
+        return Err(corrupt(Offset::ZERO, &what));
+    }
+    let meta = Meta {
+        partition,
+        log_start: Offset::ZERO,
+        pending: Pending::Nothing,
+        lazy: beginning.lazy,
+    };
+    meta.begin(vfs, dir)?;
+    if beginning.epochs.last().is_some() {
+        beginning.epochs.begin(vfs, dir)?;
+    }
+    sync_with_parent(vfs, dir)?;
+    Ok(meta)
+}
+
+/// Syncs a directory and its parent.
+fn sync_with_parent(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    vfs.sync_dir(dir)?;
+    dir.parent().map_or(Ok(()), |parent| vfs.sync_dir(parent))
+}
