@@ -2,3 +2,5 @@
 
 pub(crate) mod dump;
 pub(crate) mod inspect;
+#[cfg(test)]
+mod tests;

@@ -12,3 +12,4 @@ mod read_ahead;
 mod records;
 mod retention;
 mod retention_timestamps;
+mod scrub;

@@ -4,5 +4,6 @@ mod data_dir;
 mod idle_logs;
 mod removal;
 mod restart;
+mod shutdown;
 mod stored_logs;
 mod unwritten_logs;

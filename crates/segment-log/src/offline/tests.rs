@@ -1,0 +1,3 @@
+//! Tests of the read-only tools.
+
+mod inspect;
