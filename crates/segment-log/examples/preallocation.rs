@@ -13,6 +13,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use rivven_core_types::test_util;
+
 const ROUNDS: usize = 4;
 
 #[derive(Debug, Clone, Copy)]
@@ -51,14 +53,13 @@ fn median(space: Space, dir: &Path, batch: usize, count: usize) -> io::Result<Du
     let bytes = vec![7; batch];
     let mut times = Vec::with_capacity(count);
     for n in 0..count {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all_at(&bytes, (n * batch) as u64)?;
         file.sync_data()?;
-        times.push(begun.elapsed());
+        times.push(started.elapsed());
     }
     fs::remove_file(&path)?;
-    times.sort_unstable();
-    Ok(times.get(count / 2).copied().unwrap_or_default())
+    Ok(test_util::median(&mut times).unwrap_or_default())
 }
 
 fn main() -> io::Result<()> {

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rivven_core_types::{JournalJob, LogError, OpenMode, PartitionId, SectorJournal, Vfs, planted};
 
 use crate::config::SegmentLogConfig;
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 use crate::disk::frame::{self, Fields, FileKind};
 use crate::disk::open_files::{OpenFiles, Unsynced};
 use crate::disk::sync_gate::SyncGate;
@@ -34,21 +34,21 @@ mod replay;
 pub(crate) mod tests;
 
 pub(crate) use entries::put_records;
-use replay::distrust;
 pub(crate) use replay::incomplete;
+use replay::record_loss;
 
 const JOURNAL: &str = "journal";
 const SETTLED: &str = "journal-settled";
 /// The initial value of every frame checksum.
 const KEY: u32 = 0;
 /// One part in this many of each half is reserved for departure entries.
-const RESERVED: usize = 8;
+const RESERVED_DIVISOR: usize = 8;
 /// When at least this many logs need a sync, the whole file system is written back first.
-const MANY: usize = 16;
+const WRITE_BACK_LOGS: usize = 16;
 /// The journal is created only if the free disk space is at least this many times its size.
-const ROOM: u64 = 4;
+const FREE_SPACE_FACTOR: u64 = 4;
 /// Maximum number of departures remembered for flushes that may still be in flight.
-const MOST_LEFT: usize = 4096;
+const MAX_DEPARTURES: usize = 4096;
 
 /// A handle to the journal. Clones share it.
 #[derive(Debug, Clone)]
@@ -62,7 +62,7 @@ struct Shared {
     /// Length of the journal file.
     bytes: usize,
     /// Maximum number of files in one half that wait for a sync. Each of them stays open.
-    most_files: usize,
+    max_files: usize,
     /// Number of times that a log has left the journal.
     departures: AtomicU64,
     /// Whether a journal job exists.
@@ -77,7 +77,7 @@ struct State {
     file: Option<SectorJournal>,
     is_wanted: bool,
     /// The journal has failed, and is no longer written.
-    is_given_up: bool,
+    is_disabled: bool,
     /// The last job failed, so the next one waits for an `early` request.
     has_failed: bool,
     /// The entries for the next frame.
@@ -88,10 +88,10 @@ struct State {
     /// The logs in the other half, until it is recorded as settled.
     previous: Option<Half>,
     /// The logs that left most recently, each with the number of its departure.
-    left: BTreeMap<PartitionId, u64>,
+    departed: BTreeMap<PartitionId, u64>,
     /// If a flush started before this departure, its log may have left without being listed in
-    /// `left`.
-    left_before: u64,
+    /// `departed`.
+    departed_before: u64,
 }
 
 /// The logs that have entries in one half of the journal which may not be durable in their own
@@ -109,8 +109,8 @@ struct Half {
 pub(crate) struct Unsettled {
     pub(crate) dir: Arc<Path>,
     pub(crate) files: Vec<Unsynced>,
-    /// How many of the log's directory entries must be durable. See [`SyncGate::names`].
-    pub(crate) names: u64,
+    /// How many of the log's directory entries must be durable. See [`SyncGate::dir_entries`].
+    pub(crate) dir_entries: u64,
     pub(crate) gate: SyncGate,
 }
 
@@ -126,11 +126,12 @@ impl Unsettled {
                 file.confirm();
             }
             let sync_dir = || open_files.with_descriptors(|vfs| vfs.sync_dir(&self.dir));
-            self.gate.sync_names(self.names, || match sync_dir() {
-                // The log has been removed in the meantime.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                synced => synced,
-            })
+            self.gate
+                .sync_dir_entries(self.dir_entries, || match sync_dir() {
+                    // The log has been removed in the meantime.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    synced => synced,
+                })
         })
     }
 }
@@ -154,7 +155,7 @@ impl Half {
             let _none = self.logs.insert(partition, newer);
             return;
         };
-        known.names = known.names.max(newer.names);
+        known.dir_entries = known.dir_entries.max(newer.dir_entries);
         for file in newer.files {
             match known.files.iter_mut().find(|known| known.is_same(&file)) {
                 Some(same) => *same = file,
@@ -170,22 +171,22 @@ impl Half {
 impl State {
     /// Clears the list of departures. Flushes that started before departure number `departures`
     /// then bypass the journal.
-    fn forget_who_left(&mut self, departures: u64) {
-        self.left.clear();
-        self.left_before = departures;
+    fn clear_departures(&mut self, departures: u64) {
+        self.departed.clear();
+        self.departed_before = departures;
     }
 
     /// Whether the current half has reached its limit of files and has none of this log.
-    fn has_no_place(&self, most_files: usize, partition: PartitionId) -> bool {
-        self.current.files + self.staged.len() >= most_files
+    fn is_at_file_limit(&self, max_files: usize, partition: PartitionId) -> bool {
+        self.current.files + self.staged.len() >= max_files
             && !self.current.logs.contains_key(&partition)
     }
 
     /// Returns the log's unsettled files from both halves.
     fn unsettled(&self, partition: PartitionId) -> Vec<Unsettled> {
         let halves = self.halves();
-        let here = halves.filter_map(|half| half.logs.get(&partition).cloned());
-        here.collect()
+        let pending = halves.filter_map(|half| half.logs.get(&partition).cloned());
+        pending.collect()
     }
 
     fn halves(&self) -> impl Iterator<Item = &Half> {
@@ -207,7 +208,7 @@ impl Journal {
             open_files,
             dir,
             bytes: config.journal_bytes,
-            most_files: config.max_open_files / 2,
+            max_files: config.max_open_files / 2,
             departures: AtomicU64::new(0),
             has_job: AtomicBool::new(false),
             state: Mutex::new(State {
@@ -226,9 +227,9 @@ impl Journal {
     }
 
     /// Number of bytes in a half that are available for records.
-    fn most(&self) -> usize {
+    fn record_capacity(&self) -> usize {
         let half = self.0.bytes / 2;
-        half - half / RESERVED
+        half - half / RESERVED_DIVISOR
     }
 
     /// The departure count. A flush reads it when it starts and passes it to [`Journal::stage`].
@@ -246,14 +247,15 @@ impl Journal {
         unsettled: Unsettled,
     ) -> bool {
         let mut state = self.state();
-        let left = state.left.get(&partition).copied();
-        let may_have_left = since < state.left_before || left.is_some_and(|left| since < left);
+        let departed = state.departed.get(&partition).copied();
+        let may_have_departed =
+            since < state.departed_before || departed.is_some_and(|departed| since < departed);
         state.is_wanted = true;
         if state.file.is_none()
-            || state.is_given_up
-            || (may_have_left && !planted("segment-log.journal-outlives-a-cut"))
-            || state.staged_bytes + entry.len() > self.most() / 2
-            || state.has_no_place(self.0.most_files, partition)
+            || state.is_disabled
+            || (may_have_departed && !planted("segment-log.journal-outlives-a-cut"))
+            || state.staged_bytes + entry.len() > self.record_capacity() / 2
+            || state.is_at_file_limit(self.0.max_files, partition)
         {
             return false;
         }
@@ -275,7 +277,7 @@ impl Journal {
         }
         let entries: Vec<&[u8]> = staged.values().map(|(entry, _)| &entry[..]).collect();
         let frame = entries.concat();
-        let written = self.write(&mut state, &frame, self.most());
+        let written = self.write(&mut state, &frame, self.record_capacity());
         if matches!(written, Ok(false)) {
             return false;
         }
@@ -286,7 +288,7 @@ impl Journal {
         match written {
             Ok(written) => written,
             Err(error) => {
-                self.give_up(&mut state, &error);
+                self.disable(&mut state, &error);
                 false
             }
         }
@@ -294,17 +296,17 @@ impl Journal {
 
     /// Durably writes a frame. If the current half is full and the other is free, it switches
     /// halves. Returns `false`, without writing, if there is no space.
-    fn write(&self, state: &mut State, frame: &[u8], most: usize) -> io::Result<bool> {
+    fn write(&self, state: &mut State, frame: &[u8], max: usize) -> io::Result<bool> {
         let Some(file) = &mut state.file else {
             return Ok(false);
         };
-        if !file.write(frame, most)? {
+        if !file.write(frame, max)? {
             if state.previous.is_some() {
                 return Ok(false);
             }
             file.turn();
             state.previous = Some(std::mem::take(&mut state.current));
-            if !file.write(frame, most)? {
+            if !file.write(frame, max)? {
                 return Ok(false);
             }
         }
@@ -316,41 +318,41 @@ impl Journal {
     }
 
     /// Stops using the journal, and settles it so that no log depends on its contents.
-    fn give_up(&self, state: &mut State, error: &io::Error) {
+    fn disable(&self, state: &mut State, error: &io::Error) {
         tracing::error!(%error, "the journal of the logs has failed; each log is synced by itself");
-        state.is_given_up = true;
+        state.is_disabled = true;
         if let Err(error) = self.settle_all(state) {
-            tracing::error!(%error, "the journal of the logs cannot be settled; no log can be cut");
+            tracing::error!(%error, "the journal of the logs cannot be settled; no log can be truncated");
         }
     }
 
     /// Takes a log out of the journal, so that none of its existing entries is ever replayed. The
-    /// log's own files are durable on return, unless `files_go` says that they are about to be
+    /// log's own files are durable on return, unless `deletes_files` says that they are about to be
     /// deleted.
-    pub(crate) fn leave(&self, partition: PartitionId, files_go: bool) -> io::Result<()> {
+    pub(crate) fn leave(&self, partition: PartitionId, deletes_files: bool) -> io::Result<()> {
         let files = &self.0.open_files;
-        if !files_go {
+        if !deletes_files {
             // Do most of the syncing without holding the lock, so that other logs can proceed.
-            let here = self.state().unsettled(partition);
-            here.iter().try_for_each(|log| log.sync(files))?;
+            let pending = self.state().unsettled(partition);
+            pending.iter().try_for_each(|log| log.sync(files))?;
         }
         let mut state = self.state();
         if let Some((entry, _)) = state.staged.remove(&partition) {
             state.staged_bytes -= entry.len();
         }
         let departure = self.0.departures.fetch_add(1, Ordering::AcqRel) + 1;
-        if state.left.len() >= MOST_LEFT {
-            state.forget_who_left(departure);
+        if state.departed.len() >= MAX_DEPARTURES {
+            state.clear_departures(departure);
         }
-        let _before = state.left.insert(partition, departure);
-        let here = state.unsettled(partition);
-        if here.is_empty() || planted("segment-log.journal-outlives-a-cut") {
+        let _before = state.departed.insert(partition, departure);
+        let pending = state.unsettled(partition);
+        if pending.is_empty() || planted("segment-log.journal-outlives-a-cut") {
             return Ok(());
         }
-        if !files_go {
-            here.iter().try_for_each(|log| log.sync(files))?;
+        if !deletes_files {
+            pending.iter().try_for_each(|log| log.sync(files))?;
         }
-        if state.is_given_up {
+        if state.is_disabled {
             return self.settle_all(&mut state);
         }
         let mut frame = Vec::new();
@@ -365,7 +367,7 @@ impl Journal {
             }
             Ok(false) => self.settle_all(&mut state),
             Err(error) => {
-                self.give_up(&mut state, &error);
+                self.disable(&mut state, &error);
                 self.settle_all(&mut state)
             }
         }
@@ -377,13 +379,13 @@ impl Journal {
     pub(crate) fn job(&self, early: bool) -> Option<JournalJob> {
         let mut state = self.state();
         if early {
-            state.forget_who_left(self.departures());
+            state.clear_departures(self.departures());
         }
-        let is_due = early || state.current.files >= self.0.most_files;
+        let is_due = early || state.current.files >= self.0.max_files;
         if state.previous.is_none()
             && is_due
             && !state.current.logs.is_empty()
-            && !state.is_given_up
+            && !state.is_disabled
             && let Some(file) = &mut state.file
         {
             file.turn();
@@ -397,9 +399,9 @@ impl Journal {
         }
         let (journal, job) = (self.clone(), Job(self.clone()));
         Some(Box::new(move || {
-            let _over = job;
+            let _guard = job;
             let done = if is_missing {
-                journal.make()
+                journal.create()
             } else {
                 journal.settle_previous()
             };
@@ -408,9 +410,9 @@ impl Journal {
         }))
     }
 
-    fn make(&self) -> Result<(), LogError> {
-        let room = self.0.open_files.vfs().room(&self.0.dir)?;
-        if room.is_some_and(|room| room.free < ROOM * self.0.bytes as u64) {
+    fn create(&self) -> Result<(), LogError> {
+        let space = self.0.open_files.vfs().room(&self.0.dir)?;
+        if space.is_some_and(|space| space.free < FREE_SPACE_FACTOR * self.0.bytes as u64) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
         let path = self.0.dir.join(JOURNAL);
@@ -423,7 +425,7 @@ impl Journal {
         let opened = SectorJournal::open(opened?, self.0.bytes, KEY, 0);
         let (file, _no_frames) = opened.map_err(io::Error::other)?;
         // Recovery uses the journal only once this file exists.
-        self.note_settled(0)?;
+        self.write_settled_marker(0)?;
         self.state().file = Some(file);
         Ok(())
     }
@@ -443,7 +445,7 @@ impl Journal {
         if let Some(previous) = previous.filter(|half| half.last == last) {
             // Writing the settled marker may need a free file descriptor.
             previous.release_files();
-            self.note_settled(last)?;
+            self.write_settled_marker(last)?;
             state.previous = None;
         }
         Ok(())
@@ -465,7 +467,7 @@ impl Journal {
         drop(logs);
         state.previous.iter_mut().for_each(Half::release_files);
         state.current.release_files();
-        self.note_settled(last)?;
+        self.write_settled_marker(last)?;
         state.previous = None;
         state.current = Half::default();
         if let Some(file) = &mut state.file {
@@ -485,7 +487,7 @@ impl Journal {
     /// before this returns.
     fn sync_each(&self, logs: &[Unsettled]) -> io::Result<()> {
         let files = &self.0.open_files;
-        if logs.len() >= MANY {
+        if logs.len() >= WRITE_BACK_LOGS {
             self.write_back();
         }
         let mut outcome = Ok(());
@@ -493,12 +495,12 @@ impl Journal {
             let Err(error) = log.sync(files) else {
                 continue;
             };
-            if lacks_descriptor(&error) {
+            if is_out_of_descriptors(&error) {
                 outcome = Err(error);
                 continue;
             }
             tracing::error!(dir = %log.dir.display(), %error, "a log has lost what it wrote");
-            match files.with_descriptors(|vfs| distrust(vfs, &log.dir)) {
+            match files.with_descriptors(|vfs| record_loss(vfs, &log.dir)) {
                 // The log has been removed in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => outcome = Err(error),
@@ -508,7 +510,7 @@ impl Journal {
         outcome
     }
 
-    fn note_settled(&self, frame: u64) -> io::Result<()> {
+    fn write_settled_marker(&self, frame: u64) -> io::Result<()> {
         let (dir, bytes) = (&self.0.dir, self.0.bytes);
         let files = &self.0.open_files;
         files.with_descriptors(|vfs| write_settled(vfs, dir, bytes, frame))
@@ -529,12 +531,12 @@ impl Drop for Job {
 fn write_settled(vfs: &dyn Vfs, dir: &Path, bytes: usize, frame: u64) -> io::Result<()> {
     let mut body = (bytes as u64).to_be_bytes().to_vec();
     body.extend_from_slice(&frame.to_be_bytes());
-    let sealed = frame::seal(FileKind::JournalSettled, &body);
-    vfs.write_file_atomically(&dir.join(SETTLED), &sealed)
+    let encoded = frame::encode(FileKind::JournalSettled, &body);
+    vfs.write_file_atomically(&dir.join(SETTLED), &encoded)
 }
 
 fn read_settled(bytes: &[u8]) -> Result<(usize, u64), String> {
-    let mut fields = Fields(frame::unseal(FileKind::JournalSettled, bytes)?);
+    let mut fields = Fields(frame::decode(FileKind::JournalSettled, bytes)?);
     let (Some(length), Some(frame)) = (fields.array(), fields.array()) else {
         return Err("malformed".to_owned());
     };

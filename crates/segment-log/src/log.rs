@@ -23,7 +23,7 @@ use rivven_core_types::{
 };
 
 use self::checkpoint::Checkpoint;
-use self::directory::{Beginning, LogContext, LogDir};
+use self::directory::{InitialState, LogContext, LogDir};
 use self::epochs::LeaderEpochs;
 use self::health::Health;
 use self::read::hints::ReadHints;
@@ -31,10 +31,10 @@ use self::read::reader::LogReader;
 use self::records::{RecordError, Records};
 use self::retention::Retention;
 use self::scrub::Scrubber;
-use self::write::append::{Appender, Gathered};
+use self::write::append::{Appender, WriteBuffer};
 use self::write::eviction::Evictor;
 use self::write::flush::Flusher;
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 use crate::disk::layout::partition_dir;
 use crate::recovery;
 use crate::segment::list::SegmentList;
@@ -110,7 +110,7 @@ impl SegmentLog {
     /// # Errors
     /// Fails if the sync fails, which poisons the log, or if the log is already poisoned.
     pub fn flush(&mut self) -> Result<Offset, LogError> {
-        self.alive()?;
+        self.check_writable()?;
         if let Some(ticket) = self.begin_flush() {
             self.finish_flush(ticket.end, ticket.generation, ticket.job.run())?;
         }
@@ -129,16 +129,16 @@ impl SegmentLog {
         self.reader().verify()
     }
 
-    /// Opens the log of `partition`, or creates it from `beginning` if it does not exist. Returns
+    /// Opens the log of `partition`, or creates it from `initial` if it does not exist. Returns
     /// the log and the number of bytes that recovery truncated.
     pub(crate) fn open(
         context: &LogContext,
         partition: PartitionId,
-        beginning: &Beginning,
+        initial: &InitialState,
     ) -> Result<(Self, u64), LogError> {
         let (vfs, config) = (context.vfs(), &context.config);
         let path = partition_dir(&context.dir, partition);
-        let meta = directory::load_or_create(vfs, &path, partition, beginning)?;
+        let meta = directory::load_or_create(vfs, &path, partition, initial)?;
         let mut found = recovery::recover(vfs, &context.open_files, &path, meta, config)?;
         let mut before = 0;
         for segment in &mut found.segments {
@@ -151,7 +151,7 @@ impl SegmentLog {
         if let Some((active, closed)) = segments.split_last_mut() {
             if active.length == 0 {
                 // The segment file may have been created just now.
-                flusher.gate().add_name();
+                flusher.gate().add_dir_entry();
             }
             checkpoint::offload_indexes(&dir, closed, &found.epochs);
         }
@@ -192,7 +192,7 @@ impl SegmentLog {
     /// Durably replaces the epoch table.
     pub(crate) fn replace_epochs(&mut self, epochs: EpochTable) -> Result<(), LogError> {
         let saved = self.epochs.replace(&self.dir, epochs);
-        self.guard(saved, self.log_end())
+        self.poison_on_error(saved, self.log_end())
     }
 
     /// Like [`ReplicaLog::assign_epoch`], but defers saving the entry until the next append. All
@@ -216,8 +216,8 @@ impl SegmentLog {
 
     /// Releases preallocated blocks and moves long indexes to their files, provided that the log
     /// can otherwise become idle.
-    pub(crate) fn prepare_to_rest(&mut self) {
-        if !self.is_settled() {
+    pub(crate) fn prepare_for_idle(&mut self) {
+        if !self.can_become_idle() {
             return;
         }
         self.record_oldest_arrival();
@@ -228,13 +228,13 @@ impl SegmentLog {
     }
 
     /// Whether the log can become idle.
-    fn is_settled(&self) -> bool {
+    fn can_become_idle(&self) -> bool {
         // Check the gate first: once it is idle, every earlier holder has recorded the result of
         // its sync.
         self.flusher.gate().is_idle()
-            && self.alive().is_ok()
+            && self.check_writable().is_ok()
             && self.durable_end() == self.log_end()
-            && !self.mark.is_cut()
+            && !self.mark.is_truncating()
             && !self.segments.iter().any(|s| s.file.is_unsynced())
     }
 
@@ -255,10 +255,10 @@ impl SegmentLog {
     }
 
     /// Fails if the log is poisoned, or if a background sync of its files has failed.
-    fn alive(&self) -> Result<(), LogError> {
+    fn check_writable(&self) -> Result<(), LogError> {
         self.health.check()?;
         if self.flusher.gate().has_failed() {
-            let text = "what the log has written cannot be synced";
+            let text = "a background sync of the log's files failed";
             return Err(LogError::Io(io::Error::other(text)));
         }
         Ok(())
@@ -266,9 +266,13 @@ impl SegmentLog {
 
     /// Returns `result`, and poisons the log if it is an error. Records below `readable_end` stay
     /// readable.
-    fn guard<T>(&mut self, result: io::Result<T>, readable_end: Offset) -> Result<T, LogError> {
+    fn poison_on_error<T>(
+        &mut self,
+        result: io::Result<T>,
+        readable_end: Offset,
+    ) -> Result<T, LogError> {
         result.map_err(|error| {
-            tracing::error!(partition = %self.partition(), %error, "the log has failed and stops");
+            tracing::error!(partition = %self.partition(), %error, "the log failed and accepts no more changes");
             self.health
                 .poison(error, readable_end.min(self.segments.end()))
         })
@@ -276,10 +280,10 @@ impl SegmentLog {
 
     /// Handles the result of an operation at the log end. Running out of file descriptors has
     /// changed nothing, and any other error poisons the log.
-    fn guard_append(&mut self, result: io::Result<()>) -> Result<(), LogError> {
+    fn handle_append_result(&mut self, result: io::Result<()>) -> Result<(), LogError> {
         match result {
-            Err(error) if lacks_descriptor(&error) => Err(LogError::NoDescriptor(error)),
-            result => self.guard(result, self.log_end()),
+            Err(error) if is_out_of_descriptors(&error) => Err(LogError::NoDescriptor(error)),
+            result => self.poison_on_error(result, self.log_end()),
         }
     }
 
@@ -297,7 +301,7 @@ impl SegmentLog {
         epoch: LeaderEpoch,
         start: Offset,
     ) -> Result<Option<EpochTable>, LogError> {
-        self.alive()?;
+        self.check_writable()?;
         self.epochs
             .with_entry(epoch, start, self.log_start(), self.log_end())
     }
@@ -313,7 +317,7 @@ impl SegmentLog {
         // A file stays open once it holds part of a batch, so running out of file descriptors
         // cannot leave a partial batch.
         let written = self.write_batches(base, epoch, batches);
-        self.guard_append(written)
+        self.handle_append_result(written)
     }
 
     fn write_batches(
@@ -324,7 +328,7 @@ impl SegmentLog {
     ) -> io::Result<()> {
         missing_files::check_active_segment(self.dir.files().vfs(), &self.segments)?;
         self.epochs.save_if_needed(&self.dir)?;
-        let mut buffer = Gathered::new(batches);
+        let mut buffer = WriteBuffer::new(batches);
         for batch in batches {
             let bytes = batch.header().total_bytes;
             let is_full = self.appender.is_full(&self.segments, &buffer, bytes);
@@ -344,23 +348,23 @@ impl SegmentLog {
     /// Closes the active segment and starts a new one.
     fn roll(&mut self) -> Result<(), LogError> {
         let rolled = self.begin_segment();
-        self.guard_append(rolled)
+        self.handle_append_result(rolled)
     }
 
     fn begin_segment(&mut self) -> io::Result<()> {
         let next = self.dir.create_segment(self.log_end())?;
         self.appender.release_preallocated(&self.segments);
-        self.flusher.gate().add_name();
+        self.flusher.gate().add_dir_entry();
         checkpoint::offload_indexes(&self.dir, &mut self.segments, self.epochs.table());
         self.segments.push(next);
         Ok(())
     }
 
     /// Records that everything below `end` is durable.
-    fn note_durable(&mut self, end: Offset) -> Result<(), LogError> {
+    fn advance_durable_end(&mut self, end: Offset) -> Result<(), LogError> {
         let durable_end = self.flusher.advance(end, self.segments.end());
-        let noted = self.mark.note(durable_end);
-        self.guard(noted, durable_end)
+        let recorded = self.mark.set(durable_end);
+        self.poison_on_error(recorded, durable_end)
     }
 
     /// Durably truncates segment `i` at `boundary` and removes all later segments.
@@ -373,7 +377,7 @@ impl SegmentLog {
             let _complete = segment.complete_index(self.dir.files());
         }
         let truncated = self.truncate_files(i, boundary);
-        self.guard(truncated, self.durable_end())?;
+        self.poison_on_error(truncated, self.durable_end())?;
         self.segments.truncate(i, boundary);
         self.checkpoint.truncate(&self.segments);
         self.flusher.finish_truncation(&self.segments);
@@ -383,7 +387,7 @@ impl SegmentLog {
 
     fn truncate_files(&mut self, i: usize, boundary: Boundary) -> io::Result<()> {
         self.flusher.leave_journal(&self.dir)?;
-        self.mark.begin_cut(boundary.offset)?;
+        self.mark.begin_truncation(boundary.offset)?;
         let Some([segment, later @ ..]) = self.segments.get(i..) else {
             return Ok(());
         };
@@ -392,7 +396,7 @@ impl SegmentLog {
         segment.file.set_len(boundary.position)?;
         self.flusher.gate().run(|| segment.file.sync_data())?;
         // This write needs no sync. At worst, the next recovery repeats the truncation.
-        self.mark.note(self.flusher.durable_end())
+        self.mark.set(self.flusher.durable_end())
     }
 
     /// Durably empties the log and restarts it at `start`.
@@ -403,7 +407,7 @@ impl SegmentLog {
         let left = self.flusher.leave_journal(&self.dir);
         let done = left.and_then(|()| self.dir.reset(start, &self.segments, &mut self.mark));
         // The old records are being deleted, so none of them stays readable after a failure.
-        let segment = self.guard(done, old_start)?;
+        let segment = self.poison_on_error(done, old_start)?;
         self.segments = SegmentList::new(vec![segment]);
         self.epochs = LeaderEpochs::new(EpochTable::default(), false);
         self.checkpoint = Checkpoint::default();
@@ -424,7 +428,7 @@ impl SegmentLog {
     fn delete_below(&mut self, start: Offset) -> Result<(), LogError> {
         self.hints.clear();
         let done = self.dir.delete_below(start, &mut self.segments);
-        self.guard(done, self.log_end())?;
+        self.poison_on_error(done, self.log_end())?;
         let mut epochs = self.epochs().clone();
         if epochs.trim(start) {
             self.replace_epochs(epochs)?;

@@ -51,14 +51,14 @@ pub(crate) struct Recovered {
 }
 
 /// The truncation needed when the valid part of the log ends before its files do.
-struct Cut {
+struct Truncation {
     /// The new length of the last retained segment.
     position: u64,
     /// The number of bytes removed.
     bytes: u64,
 }
 
-struct Walk<'a> {
+struct Scan<'a> {
     vfs: &'a dyn Vfs,
     open_files: &'a OpenFiles,
     config: &'a SegmentLogConfig,
@@ -84,11 +84,11 @@ pub(crate) fn recover(
     remove_leftovers(vfs, dir)?;
     let mut mark = DurableMark::open(vfs, open_files, dir)?;
     if meta.pending == Pending::Reset {
-        start_afresh(vfs, open_files, dir, &mut meta, &mut mark)?;
+        complete_reset(vfs, open_files, dir, &mut meta, &mut mark)?;
     }
     let log_start = meta.log_start;
-    let files = kept_files(vfs, dir, log_start, mark.value())?;
-    let mut walk = Walk {
+    let files = retained_files(vfs, dir, log_start, mark.value())?;
+    let mut scan = Scan {
         vfs,
         open_files,
         config,
@@ -101,39 +101,39 @@ pub(crate) fn recover(
         segments: Vec::new(),
         unmarked_bytes: 0,
     };
-    let cut = walk.run()?;
-    if walk.expected < walk.mark.max(log_start) {
+    let truncation = scan.run()?;
+    if scan.expected < scan.mark.max(log_start) {
         return Err(corrupt(
-            walk.expected,
-            "the log ends before what was durable",
+            scan.expected,
+            "the log ends below its durable mark",
         ));
     }
-    let end = walk.expected;
+    let end = scan.expected;
     // An epoch that starts beyond the log end shows that the log has lost records.
-    let lost = walk.epochs.as_ref().is_some_and(|t| t.reaches_beyond(end));
+    let lost = scan.epochs.as_ref().is_some_and(|t| t.reaches_beyond(end));
     let mut cut_bytes = loss_record::load(vfs, dir)?;
-    if cut.is_some() || lost {
-        let bytes = cut.as_ref().map_or(1, |cut| cut.bytes);
+    if truncation.is_some() || lost {
+        let bytes = truncation.as_ref().map_or(1, |truncation| truncation.bytes);
         cut_bytes = loss_record::add(vfs, dir, bytes)?;
         tracing::warn!(dir = %dir.display(), end = end.get(), bytes, "the log lost its tail");
     }
-    if let Some(cut) = cut {
-        mark.begin_cut(end)?;
-        apply_cut(vfs, dir, &walk, &cut)?;
+    if let Some(truncation) = truncation {
+        mark.begin_truncation(end)?;
+        truncate_files(vfs, dir, &scan, &truncation)?;
     }
-    let epochs = settle_epochs(vfs, dir, walk.epochs, walk.rebuilt, log_start, end)?;
-    let mut segments = walk.segments;
+    let epochs = reconcile_epochs(vfs, dir, scan.epochs, scan.rebuilt, log_start, end)?;
+    let mut segments = scan.segments;
     if segments.is_empty() {
         // The directory entry becomes durable with the first flush. No record is reported as
         // durable before that.
         segments.push(Segment::create(open_files, dir, log_start)?);
     }
-    let doubtful = match mark.value() {
+    let unconfirmed_bytes = match mark.value() {
         // A truncation writes 0 when there was no mark.
-        Some(offset) if offset > Offset::ZERO || !mark.is_cut() => walk.unmarked_bytes,
-        _ => walk.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
+        Some(offset) if offset > Offset::ZERO || !mark.is_truncating() => scan.unmarked_bytes,
+        _ => scan.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
     };
-    rewrite_end(&segments, doubtful)?;
+    rewrite_end(&segments, unconfirmed_bytes)?;
     make_durable(vfs, dir, &segments, &mut mark, end)?;
     Ok(Recovered {
         meta,
@@ -146,7 +146,7 @@ pub(crate) fn recover(
 
 /// Empties the directory and restarts the log at the log start in `meta`. Every step is idempotent.
 /// `meta` records the pending reset, so recovery completes it after a crash.
-pub(crate) fn start_afresh(
+pub(crate) fn complete_reset(
     vfs: &dyn Vfs,
     open_files: &OpenFiles,
     dir: &Path,
@@ -177,7 +177,7 @@ fn remove_leftovers(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
 }
 
 /// Deletes the segment files that are entirely below the log start, and returns the others.
-fn kept_files(
+fn retained_files(
     vfs: &dyn Vfs,
     dir: &Path,
     log_start: Offset,
@@ -197,9 +197,9 @@ fn kept_files(
     Ok(files)
 }
 
-impl Walk<'_> {
+impl Scan<'_> {
     /// Scans all segments. Returns the truncation that is needed, if any.
-    fn run(&mut self) -> Result<Option<Cut>, LogError> {
+    fn run(&mut self) -> Result<Option<Truncation>, LogError> {
         for i in 0..self.files.len() {
             let Some((base, path)) = self.files.get(i).cloned() else {
                 break;
@@ -209,7 +209,7 @@ impl Walk<'_> {
             }
             if base > self.expected {
                 let position = self.segments.last().map_or(0, |s| s.length);
-                return self.judge(
+                return self.classify_invalid(
                     i - 1,
                     position,
                     "records are missing before the next segment",
@@ -217,8 +217,8 @@ impl Walk<'_> {
             }
             let file = self.open_files.open(&path, OpenMode::ReadWrite)?;
             self.segments.push(Segment::new(base, file));
-            if let Some((position, what)) = self.walk_segment(i)? {
-                return self.judge(i, position, &what);
+            if let Some((position, what)) = self.scan_segment(i)? {
+                return self.classify_invalid(i, position, &what);
             }
         }
         Ok(None)
@@ -226,7 +226,7 @@ impl Walk<'_> {
 
     /// Scans the last opened segment, which is file `i`. Returns the position of the first invalid
     /// batch, and the reason.
-    fn walk_segment(&mut self, i: usize) -> Result<Option<(u64, String)>, LogError> {
+    fn scan_segment(&mut self, i: usize) -> Result<Option<(u64, String)>, LogError> {
         let next = self.files.get(i + 1);
         // A segment entirely below the durable mark was verified when it was written.
         let crc = next.is_none_or(|(next, _)| *next > self.mark)
@@ -234,7 +234,7 @@ impl Walk<'_> {
         let Some(mut segment) = self.segments.pop() else {
             return Ok(None);
         };
-        if let Some(known) = self.known_of(&segment)? {
+        if let Some(known) = self.usable_index(&segment)? {
             segment.resume(known);
             self.expected = segment.end;
         }
@@ -252,8 +252,8 @@ impl Walk<'_> {
                     {
                         break Some((at, "its first bytes are missing".to_owned()));
                     }
-                    self.admit(&header, i == 0 && segment.length == 0)?;
-                    segment.note(&header, self.config.index_interval_bytes);
+                    self.check_batch(&header, i == 0 && segment.length == 0)?;
+                    segment.record_batch(&header, self.config.index_interval_bytes);
                     self.expected = segment.end;
                     if segment.end > self.mark {
                         self.unmarked_bytes += header.total_bytes as u64;
@@ -262,7 +262,7 @@ impl Walk<'_> {
                 Err(what) => break Some((segment.length, what)),
             }
         };
-        if segment.is_filed() {
+        if segment.is_index_stored() {
             segment.thin_index();
         }
         self.segments.push(segment);
@@ -271,7 +271,7 @@ impl Walk<'_> {
 
     /// Returns the segment's stored index, if the prefix that it covers was durable and is
     /// unchanged.
-    fn known_of(&self, segment: &Segment) -> Result<Option<SegmentIndex>, LogError> {
+    fn usable_index(&self, segment: &Segment) -> Result<Option<SegmentIndex>, LogError> {
         let Some(epochs) = &self.epochs else {
             // The epoch table is missing, so every batch must be scanned to rebuild it.
             return Ok(None);
@@ -286,14 +286,14 @@ impl Walk<'_> {
             }
         };
         let fits = known.end <= self.mark
-            && epochs.still_has(known.end, known.last_epoch)
+            && epochs.is_unchanged_below(known.end, known.last_epoch)
             && known.length <= segment.file.len()?;
         Ok(fits.then_some(known))
     }
 
     /// Checks the base offset and epoch of a valid batch. The CRC does not cover them. A torn write
     /// cannot explain a wrong value, unless the sector with the start of the batch was lost.
-    fn admit(&mut self, header: &BatchHeader, first: bool) -> Result<(), LogError> {
+    fn check_batch(&mut self, header: &BatchHeader, first: bool) -> Result<(), LogError> {
         let at = self.expected;
         let (Some(base), Some(end), Some(epoch)) =
             (header.base(), header.end_offset(), header.epoch())
@@ -301,7 +301,7 @@ impl Walk<'_> {
             return Err(corrupt(at, "a stored batch has no offset or epoch"));
         };
         if base != at && !(first && base < at && at < end) {
-            let what = format!("a batch with base offset {base} where {at} belongs");
+            let what = format!("expected a batch with base offset {at}, found {base}");
             return Err(corrupt(at, &what));
         }
         match &self.epochs {
@@ -309,7 +309,7 @@ impl Walk<'_> {
                 let what = format!("leader epoch {epoch} contradicts the epoch table");
                 Err(corrupt(at, &what))
             }
-            None if !self.rebuilt.learn(epoch, base.max(self.log_start)) => {
+            None if !self.rebuilt.add_scanned(epoch, base.max(self.log_start)) => {
                 let what = format!("leader epoch {epoch} is lower than the one before");
                 Err(corrupt(at, &what))
             }
@@ -318,7 +318,12 @@ impl Walk<'_> {
     }
 
     /// Decides whether the invalid batch at `position` of file `i` is a lost write or corruption.
-    fn judge(&self, i: usize, position: u64, what: &str) -> Result<Option<Cut>, LogError> {
+    fn classify_invalid(
+        &self,
+        i: usize,
+        position: u64,
+        what: &str,
+    ) -> Result<Option<Truncation>, LogError> {
         if self.expected < self.mark {
             return Err(corrupt(self.expected, what));
         }
@@ -336,35 +341,40 @@ impl Walk<'_> {
             let file = self.vfs.open(path, OpenMode::Read)?;
             let length = file.len()?;
             let mut reader = BatchReader::new(file.as_ref(), length, BODY_WINDOW_BYTES);
-            followed = followed || torn_write::sound_batch_from(&mut reader, 0, self.expected)?;
+            followed = followed || torn_write::has_valid_batch_from(&mut reader, 0, self.expected)?;
             bytes += length;
         }
         if followed && !unwritten {
             return Err(corrupt(self.expected, what));
         }
-        Ok(Some(Cut { position, bytes }))
+        Ok(Some(Truncation { position, bytes }))
     }
 }
 
 /// Durably removes everything after the valid part of the log, starting with the last segment.
-fn apply_cut(vfs: &dyn Vfs, dir: &Path, walk: &Walk<'_>, cut: &Cut) -> io::Result<()> {
-    let kept = walk.segments.len();
-    let later = walk.files.get(kept..).unwrap_or_default();
+fn truncate_files(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    scan: &Scan<'_>,
+    truncation: &Truncation,
+) -> io::Result<()> {
+    let kept = scan.segments.len();
+    let later = scan.files.get(kept..).unwrap_or_default();
     for (_, path) in later.iter().rev() {
         index::remove_segment(vfs, path)?;
     }
     if !later.is_empty() {
         vfs.sync_dir(dir)?;
     }
-    if let Some(segment) = walk.segments.last() {
-        segment.file.set_len(cut.position)?;
+    if let Some(segment) = scan.segments.last() {
+        segment.file.set_len(truncation.position)?;
         segment.file.sync_data()?;
     }
     Ok(())
 }
 
 /// Durably adjusts the epoch table to the stored records.
-fn settle_epochs(
+fn reconcile_epochs(
     vfs: &dyn Vfs,
     dir: &Path,
     stored: Option<EpochTable>,
@@ -412,13 +422,13 @@ fn make_durable(
     end: Offset,
 ) -> io::Result<()> {
     let known = mark.value();
-    let is_blank = known.is_none() && segments.iter().all(|segment| segment.length == 0);
-    if (known == Some(end) || is_blank) && !mark.is_cut() {
+    let is_empty = known.is_none() && segments.iter().all(|segment| segment.length == 0);
+    if (known == Some(end) || is_empty) && !mark.is_truncating() {
         return Ok(());
     }
     for (i, segment) in segments.iter().enumerate() {
-        let is_cut = mark.is_cut() && i + 1 == segments.len();
-        if is_cut || known.is_none_or(|known| segment.end > known) {
+        let is_truncating = mark.is_truncating() && i + 1 == segments.len();
+        if is_truncating || known.is_none_or(|known| segment.end > known) {
             segment.file.sync_data()?;
         }
     }

@@ -1,9 +1,9 @@
 //! One segment: a file of complete batches, and its sparse index.
 //!
 //! A closed segment, or any segment of an idle log, keeps its index in a file
-//! ([`crate::segment::index`]) and loads it when a read starts at a new position. This limits memory
-//! use on a node with millions of segments. The first and last entries stay in memory, so appends
-//! and reads at the end do not need the file.
+//! ([`crate::segment::index`]) and loads it when a read starts at a new position. This limits
+//! memory use on a node with millions of segments. The first and last entries stay in memory, so
+//! appends and reads at the end do not need the file.
 
 pub(crate) mod age;
 pub(crate) mod batch_reader;
@@ -57,7 +57,7 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     /// Whether entries between the first two in `index` exist only in the index file.
     is_thinned: bool,
     /// The length and end offset of the part of the segment that the index file covers.
-    filed: Option<(u64, Offset)>,
+    stored_index: Option<(u64, Offset)>,
 }
 
 impl<F> Segment<F> {
@@ -73,7 +73,7 @@ impl<F> Segment<F> {
             age: self.age,
             index: self.index.clone(),
             is_thinned: self.is_thinned,
-            filed: self.filed,
+            stored_index: self.stored_index,
         }
     }
 }
@@ -91,19 +91,19 @@ impl Segment {
             age: SegmentAge::EMPTY,
             index: Vec::new(),
             is_thinned: false,
-            filed: None,
+            stored_index: None,
         }
     }
 
     /// Restores the state of the file's prefix from an index file, instead of scanning that prefix.
-    pub(crate) fn resume(&mut self, known: SegmentIndex) {
-        self.length = known.length;
-        self.end = known.end;
-        self.first_timestamp = known.first_timestamp;
-        self.max_timestamp = known.max_timestamp;
+    pub(crate) fn resume(&mut self, stored: SegmentIndex) {
+        self.length = stored.length;
+        self.end = stored.end;
+        self.first_timestamp = stored.first_timestamp;
+        self.max_timestamp = stored.max_timestamp;
         self.age.has_undated_batch = None;
-        self.index = known.entries;
-        self.filed = Some((known.length, known.end));
+        self.index = stored.entries;
+        self.stored_index = Some((stored.length, stored.end));
     }
 
     /// Writes the index file. `last_epoch` is the leader epoch of the segment's last batch.
@@ -113,7 +113,7 @@ impl Segment {
         last_epoch: LeaderEpoch,
     ) -> io::Result<()> {
         // An index with a gap is not written. Recovery rebuilds a missing index.
-        if self.is_filed() || !self.complete_index(files)? {
+        if self.is_index_stored() || !self.complete_index(files)? {
             return Ok(());
         }
         let index = SegmentIndex {
@@ -126,13 +126,13 @@ impl Segment {
         };
         let stored = files.with_descriptors(|vfs| index.store(vfs, self.file.path()));
         self.index = index.entries;
-        self.filed = stored.is_ok().then_some((self.length, self.end));
+        self.stored_index = stored.is_ok().then_some((self.length, self.end));
         stored
     }
 
     /// Whether the index file covers the whole segment.
-    pub(crate) fn is_filed(&self) -> bool {
-        self.filed == Some((self.length, self.end))
+    pub(crate) fn is_index_stored(&self) -> bool {
+        self.stored_index == Some((self.length, self.end))
     }
 
     /// Whether [`Segment::thin_index`] would free memory.
@@ -164,7 +164,7 @@ impl Segment {
     /// Returns the entries in the index file, followed by those added since it was written.
     fn load_index(&self, files: &OpenFiles) -> io::Result<Option<Vec<IndexEntry>>> {
         let stored = files.with_descriptors(|vfs| SegmentIndex::load(vfs, self.file.path()))?;
-        let stored = stored.filter(|stored| Some((stored.length, stored.end)) == self.filed);
+        let stored = stored.filter(|stored| Some((stored.length, stored.end)) == self.stored_index);
         Ok(stored.map(|mut stored| {
             let since = self.index.iter().filter(|e| e.position >= stored.length);
             stored.entries.extend(since);
@@ -222,7 +222,7 @@ impl Segment {
     }
 
     /// Updates the segment's state and index for an appended batch.
-    pub(crate) fn note(&mut self, header: &BatchHeader, interval: u64) {
+    pub(crate) fn record_batch(&mut self, header: &BatchHeader, interval: u64) {
         let (Some(base), Some(end)) = (header.base(), header.end_offset()) else {
             return;
         };
@@ -246,10 +246,10 @@ impl Segment {
     }
 
     /// Drops the state for everything from `position` on. `end` is the offset at that position.
-    pub(crate) fn cut(&mut self, position: u64, end: Offset, max_timestamp: i64) {
+    pub(crate) fn truncate(&mut self, position: u64, end: Offset, max_timestamp: i64) {
         self.index.retain(|entry| entry.position < position);
         self.is_thinned &= position > 0;
-        self.filed = None;
+        self.stored_index = None;
         self.length = position;
         self.end = end;
         self.max_timestamp = max_timestamp;

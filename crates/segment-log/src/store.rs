@@ -24,8 +24,8 @@ use crate::disk::layout::{make_directory, partition_dir, partitions};
 use crate::disk::open_files::OpenFiles;
 use crate::journal::Journal;
 use crate::log::SegmentLog;
-use crate::log::directory::{Beginning, LogContext};
-use crate::log::idle::RestingLog;
+use crate::log::directory::{InitialState, LogContext};
+use crate::log::idle::IdleLog;
 use crate::segment::trash::Trash;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
@@ -49,7 +49,7 @@ struct Store {
     after_unclean_stop: AtomicBool,
     removals: Removals,
     /// The logs that [`LogStore::recover`] has read, until they are opened or removed.
-    recovered: Mutex<BTreeMap<PartitionId, (RestingLog, EpochTable)>>,
+    recovered: Mutex<BTreeMap<PartitionId, (IdleLog, EpochTable)>>,
     /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
 }
@@ -130,13 +130,13 @@ impl SegmentLogStore {
     /// Also returns the number of bytes that recovery has truncated from a torn tail. The count is
     /// reported on every open until [`LogStore::acknowledge_cut`] clears it.
     pub fn open_log(&self, partition: PartitionId) -> Result<(SegmentLog, u64), LogError> {
-        self.open_or_begin(partition, &Beginning::default())
+        self.open_or_create(partition, &InitialState::default())
     }
 
-    fn open_or_begin(
+    fn open_or_create(
         &self,
         partition: PartitionId,
-        beginning: &Beginning,
+        initial: &InitialState,
     ) -> Result<(SegmentLog, u64), LogError> {
         let _stale = self.recovered().remove(&partition);
         self.0.removals.finish(self.context(), partition)?;
@@ -144,9 +144,9 @@ impl SegmentLogStore {
         removal::delete_if_removed(self.vfs(), &self.context().trash, self.dir(), partition)?;
         // This process may have had the log open before, so it may still have journal entries.
         self.context().journal.leave(partition, false)?;
-        let (log, mut cut_bytes) = SegmentLog::open(self.context(), partition, beginning)?;
+        let (log, mut cut_bytes) = SegmentLog::open(self.context(), partition, initial)?;
         // A log that is created now has nothing to lose.
-        let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !beginning.lazy;
+        let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !initial.lazy;
         if unclean && log.is_lazy() && cut_bytes == 0 {
             tracing::warn!(%partition, "an unclean stop may have lost records of the page cache");
             cut_bytes = loss_record::add(self.vfs(), &partition_dir(self.dir(), partition), 1)?;
@@ -155,7 +155,7 @@ impl SegmentLogStore {
     }
 
     /// Records in `STORED-LOGS` that a log is about to be created, or has been removed.
-    fn note_stored(&self, entry: Entry, partition: PartitionId) -> Result<(), LogError> {
+    fn update_stored_logs(&self, entry: Entry, partition: PartitionId) -> Result<(), LogError> {
         let mut list = self.stored_logs();
         let Some(list) = list.as_mut() else {
             return Ok(());
@@ -176,7 +176,7 @@ impl SegmentLogStore {
         &self.context().dir
     }
 
-    fn recovered(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (RestingLog, EpochTable)>> {
+    fn recovered(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (IdleLog, EpochTable)>> {
         self.0
             .recovered
             .lock()
@@ -220,7 +220,7 @@ impl LogStore for SegmentLogStore {
         }
         if !self.is_stored(partition)? {
             return Ok(OpenedLog {
-                log: Box::new(LogOnDemand::blank(self.clone(), partition)),
+                log: Box::new(LogOnDemand::unwritten(self.clone(), partition)),
                 cut_bytes: 0,
             });
         }
@@ -237,11 +237,11 @@ impl LogStore for SegmentLogStore {
         }
         let (mut log, cut_bytes) = self.open_log(partition)?;
         if cut_bytes == 0 {
-            log.prepare_to_rest();
-            if let Some(resting) = RestingLog::pack(&log) {
+            log.prepare_for_idle();
+            if let Some(idle) = IdleLog::pack(&log) {
                 let _none = self
                     .recovered()
-                    .insert(partition, (resting, log.into_epochs()));
+                    .insert(partition, (idle, log.into_epochs()));
             }
         }
         Ok(cut_bytes)
@@ -285,7 +285,7 @@ impl LogStore for SegmentLogStore {
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
         let _stale = self.recovered().remove(&partition);
         if self.0.removals.mark_removed(self.context(), partition)? {
-            self.note_stored(Entry::Removed, partition)?;
+            self.update_stored_logs(Entry::Removed, partition)?;
         }
         Ok(())
     }
@@ -304,7 +304,7 @@ impl LogStore for SegmentLogStore {
 
     fn remember_stored(&self) -> Result<(), LogError> {
         let mut list = self.stored_logs();
-        *list = Some(StoredLogs::begin(
+        *list = Some(StoredLogs::rewrite(
             self.vfs(),
             &self.stored_logs_path(),
             &self.directories()?,

@@ -12,7 +12,7 @@ use rivven_core_types::{LogError, Offset};
 const NO_DESCRIPTOR: [i32; 2] = [23, 24];
 
 /// Whether a file could not be opened because file descriptors ran out. The file itself is fine.
-pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     error
         .raw_os_error()
         .is_some_and(|code| NO_DESCRIPTOR.contains(&code))
@@ -20,9 +20,9 @@ pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
 
 /// Converts an error from running out of file descriptors into [`LogError::NoDescriptor`]. Use it
 /// only where the failed operation has changed nothing.
-pub(crate) fn nothing_changed(error: LogError) -> LogError {
+pub(crate) fn classify_retryable(error: LogError) -> LogError {
     match error {
-        LogError::Io(error) if lacks_descriptor(&error) => LogError::NoDescriptor(error),
+        LogError::Io(error) if is_out_of_descriptors(&error) => LogError::NoDescriptor(error),
         other => other,
     }
 }
@@ -54,7 +54,7 @@ pub(crate) fn classify(error: io::Error, at: Offset) -> LogError {
 
 /// Classifies the error of a read at `at`. A failed read changes nothing.
 pub(crate) fn read_error(error: LogError, at: Offset) -> LogError {
-    match nothing_changed(error) {
+    match classify_retryable(error) {
         LogError::Io(error) => classify(error, at),
         other => other,
     }

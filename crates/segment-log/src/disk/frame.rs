@@ -49,7 +49,7 @@ pub(crate) fn read_hint(vfs: &dyn Vfs, path: &Path, kind: FileKind) -> io::Resul
         }
         Err(e) => return Err(e),
     };
-    Ok(unseal(kind, &bytes).ok().map(<[u8]>::to_vec))
+    Ok(decode(kind, &bytes).ok().map(<[u8]>::to_vec))
 }
 
 /// Overwrites a hint file in place, without a sync. Correctness never depends on a hint. A crash
@@ -64,14 +64,14 @@ pub(crate) fn write_hint(
         let text = format!("{} bytes are too many for {}", body.len(), path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
-    let bytes = seal(kind, body);
+    let bytes = encode(kind, body);
     let file = vfs.open(path, OpenMode::Create)?;
     file.write_all_at(&bytes, 0)?;
     file.set_len(bytes.len() as u64)
 }
 
 /// Encodes `body` in a checksummed frame. Callers limit its length with the constants above.
-pub(crate) fn seal(kind: FileKind, body: &[u8]) -> Vec<u8> {
+pub(crate) fn encode(kind: FileKind, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(FRAME_BYTES + body.len());
     out.extend_from_slice(&MAGIC);
     out.push(kind as u8);
@@ -85,7 +85,7 @@ pub(crate) fn seal(kind: FileKind, body: &[u8]) -> Vec<u8> {
 }
 
 /// Checks the frame and returns the body.
-pub(crate) fn unseal(kind: FileKind, bytes: &[u8]) -> Result<&[u8], String> {
+pub(crate) fn decode(kind: FileKind, bytes: &[u8]) -> Result<&[u8], String> {
     let mut fields = Fields(bytes);
     let (Some(magic), Some([found]), Some([version]), Some(length)) = (
         fields.array::<4>(),
@@ -99,7 +99,9 @@ pub(crate) fn unseal(kind: FileKind, bytes: &[u8]) -> Result<&[u8], String> {
         return Err("the magic bytes are wrong".to_owned());
     }
     if found != kind as u8 {
-        return Err(format!("a file of kind {found} where {kind:?} belongs"));
+        return Err(format!(
+            "expected a file of kind {kind:?}, found kind {found}"
+        ));
     }
     if version != FORMAT_VERSION {
         return Err(format!(
@@ -107,8 +109,8 @@ pub(crate) fn unseal(kind: FileKind, bytes: &[u8]) -> Result<&[u8], String> {
         ));
     }
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    let body = fields.take(length).ok_or("the body is cut short")?;
-    let stored = fields.array().ok_or("the checksum is cut short")?;
+    let body = fields.take(length).ok_or("the body is incomplete")?;
+    let stored = fields.array().ok_or("the checksum is incomplete")?;
     if !fields.0.is_empty() {
         return Err("bytes are left over after the checksum".to_owned());
     }

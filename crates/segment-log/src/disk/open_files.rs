@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use rivven_core_types::{OpenMode, Vfs, VfsFile};
 
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 
 /// Maximum number of files examined to find an unused one. The last of them is closed even if it
 /// was recently used.
@@ -142,8 +142,8 @@ impl OpenFiles {
         act: impl Fn(&dyn Vfs) -> io::Result<T>,
     ) -> io::Result<T> {
         match act(self.0.vfs.as_ref()) {
-            Err(error) if lacks_descriptor(&error) => {
-                tracing::warn!(%error, "closing files that rest");
+            Err(error) if is_out_of_descriptors(&error) => {
+                tracing::warn!(%error, "out of file descriptors; closing idle files");
                 self.close_all();
                 act(self.0.vfs.as_ref())
             }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 
 /// Serializes the syncs of one log and remembers a failure. The operating system reports a lost
 /// write to one sync only, so no later sync may count as a success.
@@ -13,47 +13,53 @@ pub(crate) struct SyncGate(Arc<Gate>);
 
 #[derive(Debug, Default)]
 struct Gate {
-    turn: Mutex<()>,
+    mutex: Mutex<()>,
     has_failed: AtomicBool,
     /// The number of directory entries that the log has created, and how many of them are durable.
-    names: AtomicU64,
-    durable_names: AtomicU64,
+    dir_entries: AtomicU64,
+    durable_dir_entries: AtomicU64,
 }
 
 impl SyncGate {
     /// Runs a sync of the log's files.
     pub(crate) fn run(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let _turn = self.0.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.mutex.lock().unwrap_or_else(PoisonError::into_inner);
         if self.has_failed() {
             return Err(io::Error::other("an earlier sync of this log failed"));
         }
         let synced = sync();
         // Running out of file descriptors means that the sync did not run, so nothing was lost.
-        if synced.as_ref().is_err_and(|error| !lacks_descriptor(error)) {
+        if synced
+            .as_ref()
+            .is_err_and(|error| !is_out_of_descriptors(error))
+        {
             self.0.has_failed.store(true, Ordering::Release);
         }
         synced
     }
 
     /// Records that a file was created whose directory entry is not durable yet.
-    pub(crate) fn add_name(&self) {
-        let _before = self.0.names.fetch_add(1, Ordering::AcqRel);
+    pub(crate) fn add_dir_entry(&self) {
+        let _before = self.0.dir_entries.fetch_add(1, Ordering::AcqRel);
     }
 
     /// The number of directory entries that the log has created.
-    pub(crate) fn names(&self) -> u64 {
-        self.0.names.load(Ordering::Acquire)
+    pub(crate) fn dir_entries(&self) -> u64 {
+        self.0.dir_entries.load(Ordering::Acquire)
     }
 
-    /// Runs `sync` unless the first `names` directory entries are already durable.
-    pub(crate) fn sync_names(
+    /// Runs `sync` unless the first `dir_entries` directory entries are already durable.
+    pub(crate) fn sync_dir_entries(
         &self,
-        names: u64,
+        dir_entries: u64,
         sync: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        if self.0.durable_names.load(Ordering::Acquire) < names {
+        if self.0.durable_dir_entries.load(Ordering::Acquire) < dir_entries {
             sync()?;
-            let _before = self.0.durable_names.fetch_max(names, Ordering::AcqRel);
+            let _before = self
+                .0
+                .durable_dir_entries
+                .fetch_max(dir_entries, Ordering::AcqRel);
         }
         Ok(())
     }
@@ -68,8 +74,8 @@ impl SyncGate {
     }
 
     /// Whether a directory entry is not durable yet.
-    pub(crate) fn owes_a_name(&self) -> bool {
-        self.0.durable_names.load(Ordering::Acquire) < self.names()
+    pub(crate) fn has_unsynced_dir_entry(&self) -> bool {
+        self.0.durable_dir_entries.load(Ordering::Acquire) < self.dir_entries()
     }
 
     /// Whether the log has lost a write.

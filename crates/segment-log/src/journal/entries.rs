@@ -39,7 +39,7 @@ pub(super) fn put_departure(out: &mut Vec<u8>, partition: PartitionId) {
 }
 
 /// Applies the entries of a frame to `pieces`. Returns `None` if the frame is malformed.
-pub(super) fn take_up(frame: &[u8], pieces: &mut Pieces) -> Option<()> {
+pub(super) fn apply_frame(frame: &[u8], pieces: &mut Pieces) -> Option<()> {
     let mut fields = Fields(frame);
     while !fields.0.is_empty() {
         let [kind] = fields.array()?;

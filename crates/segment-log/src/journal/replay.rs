@@ -9,10 +9,10 @@ use rivven_core_types::{
     JournalError, LogError, Offset, OpenMode, PartitionId, SectorJournal, Vfs, VfsFile,
 };
 
-use super::entries::{Piece, Pieces, take_up};
+use super::entries::{Piece, Pieces, apply_frame};
 use super::{JOURNAL, KEY, SETTLED, read_settled, write_settled};
 use crate::disk::errors::corrupt;
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 use crate::disk::frame;
 use crate::disk::layout::{parse_dir, partition_dir};
 use crate::segment::Segment;
@@ -22,7 +22,7 @@ use crate::state_files::meta::Meta;
 use crate::state_files::shutdown;
 
 /// Number of logs replayed at a time. Each holds a few files open.
-const AT_ONCE: usize = 128;
+const LOGS_PER_ROUND: usize = 128;
 
 /// The journal's data for one log.
 type LogPieces<'a> = (&'a PartitionId, &'a BTreeMap<Offset, Vec<Piece>>);
@@ -42,7 +42,7 @@ pub(super) fn recover(
                 what,
                 "the journal is damaged: every log may have lost records"
             );
-            distrust_all(vfs, dir)?;
+            record_loss_for_all(vfs, dir)?;
         }
         Err(error) => return Err(error),
     }
@@ -67,20 +67,20 @@ fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, L
     let Some(found) = read(vfs, dir, OpenMode::ReadWrite)? else {
         return Ok(None);
     };
-    if !found.pieces.is_empty() && shutdown::is_of_earlier_build(vfs, dir)? {
+    if !found.pieces.is_empty() && shutdown::was_used_without_journal(vfs, dir)? {
         // A build without journal support may have changed the logs, so the entries may be stale.
         return Err(corrupt(
             Offset::ZERO,
-            "an earlier build has run since it was written",
+            "a build without journal support has run since it was written",
         ));
     }
     if !found.pieces.is_empty() {
         let logs = found.pieces.len();
-        tracing::info!(logs, "completing the logs from their journal");
+        tracing::info!(logs, "replaying the journal into the logs");
     }
     let logs: Vec<_> = found.pieces.iter().collect();
-    for some in logs.chunks(AT_ONCE) {
-        complete(vfs, dir, some)?;
+    for some in logs.chunks(LOGS_PER_ROUND) {
+        replay_into(vfs, dir, some)?;
     }
     if found.journal.last() > found.settled {
         write_settled(vfs, dir, found.length, found.journal.last())?;
@@ -99,37 +99,37 @@ pub(crate) fn incomplete(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<Partition
 }
 
 /// An opened journal and its unsettled entries.
-struct Found {
+struct OpenedJournal {
     journal: SectorJournal,
     length: usize,
     settled: u64,
     pieces: Pieces,
 }
 
-fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<Found>, LogError> {
-    let damaged = |what: &str| corrupt(Offset::ZERO, what);
+fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<OpenedJournal>, LogError> {
+    let corruption = |what: &str| corrupt(Offset::ZERO, what);
     let settled = match vfs.read_file(&dir.join(SETTLED), frame::MAX_SMALL_FILE_BYTES) {
-        Ok(settled) => read_settled(&settled).map_err(|what| damaged(&what)),
+        Ok(settled) => read_settled(&settled).map_err(|what| corruption(&what)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(e) if lacks_descriptor(&e) => Err(e.into()),
+        Err(e) if is_out_of_descriptors(&e) => Err(e.into()),
         // Treat a read error as corruption, so that it does not stop the whole node.
-        Err(e) => Err(damaged(&e.to_string())),
+        Err(e) => Err(corruption(&e.to_string())),
     };
     let (length, settled) = settled?;
     let file = match vfs.open(&dir.join(JOURNAL), mode) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(damaged("it is missing")),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(corruption("it is missing")),
         file => file?,
     };
     let opened = SectorJournal::open(file, length, KEY, settled);
     let (journal, frames) = opened.map_err(|error| match error {
-        JournalError::Io(error) if lacks_descriptor(&error) => LogError::Io(error),
-        error => damaged(&error.to_string()),
+        JournalError::Io(error) if is_out_of_descriptors(&error) => LogError::Io(error),
+        error => corruption(&error.to_string()),
     })?;
     let mut pieces = Pieces::new();
     for frame in &frames {
-        take_up(frame, &mut pieces).ok_or_else(|| damaged("a frame is malformed"))?;
+        apply_frame(frame, &mut pieces).ok_or_else(|| corruption("a frame is malformed"))?;
     }
-    Ok(Some(Found {
+    Ok(Some(OpenedJournal {
         journal,
         length,
         settled,
@@ -139,7 +139,7 @@ fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<Found>, LogE
 
 /// Durably writes the journal's data into `logs`. A log that cannot be written is marked as having
 /// lost records.
-fn complete(vfs: &dyn Vfs, dir: &Path, logs: &[LogPieces<'_>]) -> io::Result<()> {
+fn replay_into(vfs: &dyn Vfs, dir: &Path, logs: &[LogPieces<'_>]) -> io::Result<()> {
     let mut written = Vec::new();
     for (partition, segments) in logs {
         let log = partition_dir(dir, **partition);
@@ -157,10 +157,10 @@ fn complete(vfs: &dyn Vfs, dir: &Path, logs: &[LogPieces<'_>]) -> io::Result<()>
             vfs.sync_dir(&log)
         });
         match synced {
-            Err(error) if lacks_descriptor(&error) => return Err(error),
+            Err(error) if is_out_of_descriptors(&error) => return Err(error),
             Err(error) => {
                 tracing::error!(dir = %log.display(), %error, "a log cannot be completed from the journal");
-                distrust(vfs, &log)?;
+                record_loss(vfs, &log)?;
             }
             Ok(()) => {}
         }
@@ -192,7 +192,7 @@ fn write(
 
 /// Marks every log as having lost records, because any of them may lack data that was durable only
 /// in the journal. Also syncs the data that the logs do have.
-fn distrust_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
+fn record_loss_for_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     for path in vfs.read_dir(dir)? {
         // A directory without `meta` belongs to a log whose creation never completed.
         let Some(partition) = parse_dir(&path) else {
@@ -201,7 +201,7 @@ fn distrust_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
         if matches!(Meta::load(vfs, &path, partition), Ok(None)) {
             continue;
         }
-        distrust(vfs, &path)?;
+        record_loss(vfs, &path)?;
         for (_, segment) in Segment::list(vfs, &path)? {
             let synced = vfs.open(&segment, OpenMode::ReadWrite)?.sync_data();
             if let Err(error) = synced {
@@ -213,7 +213,7 @@ fn distrust_all(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
 }
 
 /// Marks a log as having lost records, and makes the next recovery verify all of it.
-pub(super) fn distrust(vfs: &dyn Vfs, log: &Path) -> io::Result<()> {
+pub(super) fn record_loss(vfs: &dyn Vfs, log: &Path) -> io::Result<()> {
     let _bytes = loss_record::add(vfs, log, 1)?;
     DurableMark::remove(vfs, log)
 }

@@ -146,7 +146,7 @@ fn newest_producers(
         let fitting = found.filter(|found| {
             found.end > dir.meta().log_start
                 && found.end <= segments.end()
-                && epochs.still_has(found.end, found.last_epoch)
+                && epochs.is_unchanged_below(found.end, found.last_epoch)
         });
         if let Some(found) = fitting
             && newest.as_ref().is_none_or(|(_, n)| n.end < found.end)
@@ -165,6 +165,6 @@ fn producers_path(dir: &LogDir, slot: usize) -> PathBuf {
 /// Logs a failure to write a hint. The only consequence is that the next recovery reads more.
 fn warn_on_error(dir: &LogDir, stored: io::Result<()>) {
     if let Err(error) = stored {
-        tracing::warn!(partition = %dir.meta().partition, %error, "a hint for the next start was not written");
+        tracing::warn!(partition = %dir.meta().partition, %error, "cannot write an index or producer snapshot; the next recovery will be slower");
     }
 }

@@ -27,7 +27,8 @@ pub(crate) struct LogContext {
     pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
     pub(crate) trash: Trash,
-    /// The locked file that keeps other users out, if [`crate::SegmentLogStore::open_dir`] took one.
+    /// The locked file that keeps other users out, if [`crate::SegmentLogStore::open_dir`] took
+    /// one.
     pub(crate) lock: Option<Arc<dyn VfsFile>>,
 }
 
@@ -40,7 +41,7 @@ impl LogContext {
 /// The initial state of a new log. It is written together with the directory, which saves separate
 /// syncs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Beginning {
+pub(crate) struct InitialState {
     pub(crate) epochs: EpochTable,
     /// See [`Meta`].
     pub(crate) lazy: bool,
@@ -128,7 +129,7 @@ impl LogDir {
         self.save(&meta)?;
         segments.iter().rev().try_for_each(|s| self.discard(s))?;
         let files = &self.files;
-        let segment = recovery::start_afresh(files.vfs(), files, &self.path, &mut meta, mark)?;
+        let segment = recovery::complete_reset(files.vfs(), files, &self.path, &mut meta, mark)?;
         self.meta = meta;
         Ok(segment)
     }
@@ -151,15 +152,15 @@ impl LogDir {
     }
 }
 
-/// Reads a log's `meta`. Creates the directory from `beginning` if the log does not exist.
+/// Reads a log's `meta`. Creates the directory from `initial` if the log does not exist.
 pub(super) fn load_or_create(
     vfs: &dyn Vfs,
     dir: &Path,
     partition: PartitionId,
-    beginning: &Beginning,
+    initial: &InitialState,
 ) -> Result<Meta, LogError> {
     let Some(meta) = Meta::load(vfs, dir, partition)? else {
-        return create_directory(vfs, dir, partition, beginning);
+        return create_directory(vfs, dir, partition, initial);
     };
     if Segment::list(vfs, dir)?.is_empty() {
         // The previous process stopped while creating the log, so its directory entry may not be
@@ -175,7 +176,7 @@ fn create_directory(
     vfs: &dyn Vfs,
     dir: &Path,
     partition: PartitionId,
-    beginning: &Beginning,
+    initial: &InitialState,
 ) -> Result<Meta, LogError> {
     vfs.create_dir_all(dir)?;
     let foreign = vfs
@@ -183,18 +184,18 @@ fn create_directory(
         .into_iter()
         .find(|path| path.extension().is_none_or(|e| e != "tmp"));
     if let Some(path) = foreign {
-        let what = format!("{} lies in a directory without `meta`", path.display());
+        let what = format!("{} is in a directory without `meta`", path.display());
         return Err(corrupt(Offset::ZERO, &what));
     }
     let meta = Meta {
         partition,
         log_start: Offset::ZERO,
         pending: Pending::Nothing,
-        lazy: beginning.lazy,
+        lazy: initial.lazy,
     };
-    meta.begin(vfs, dir)?;
-    if beginning.epochs.last().is_some() {
-        beginning.epochs.begin(vfs, dir)?;
+    meta.write_initial(vfs, dir)?;
+    if initial.epochs.last().is_some() {
+        initial.epochs.write_initial(vfs, dir)?;
     }
     sync_with_parent(vfs, dir)?;
     Ok(meta)

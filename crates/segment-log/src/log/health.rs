@@ -1,5 +1,5 @@
-//! Fail-stop. A failed write or sync poisons the log: every later change fails, and only the records
-//! known to be intact stay readable.
+//! Fail-stop. A failed write or sync poisons the log: every later change fails, and only the
+//! records known to be intact stay readable.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! An idle ("resting") log, packed into a few bytes of memory.
+//! An idle log, packed into a few bytes of memory.
 //!
 //! Packing and unpacking do not touch the disk. The log is restored exactly as it was, without
 //! running recovery again.
@@ -36,12 +36,12 @@ const VERSION: u8 = 0;
 
 /// An idle log. The frequently queried values are plain fields, and the remaining state is packed.
 #[derive(Debug)]
-pub(crate) struct RestingLog {
+pub(crate) struct IdleLog {
     pub(crate) start: Offset,
     pub(crate) end: Offset,
     pub(crate) size_bytes: u64,
     /// Retention has nothing to do until this time.
-    pub(crate) kept_until: UnixMillis,
+    pub(crate) retention_deadline: UnixMillis,
     packed: Box<[u8]>,
 }
 
@@ -51,7 +51,7 @@ struct Packed {
     lazy: bool,
     has_unsaved_epoch: bool,
     mark: Option<Offset>,
-    owes_a_name: bool,
+    has_unsynced_dir_entry: bool,
     generation: u64,
     segment_bytes: u64,
     retention: Retention,
@@ -60,11 +60,11 @@ struct Packed {
     evictor: Evictor,
 }
 
-impl RestingLog {
+impl IdleLog {
     /// Packs all of a log except its epoch table. Returns `None` if the log cannot become idle, or
     /// has an index that should be written to its file first.
     pub(crate) fn pack(log: &SegmentLog) -> Option<Self> {
-        if !log.is_settled() || log.segments.iter().any(Segment::has_long_index) {
+        if !log.can_become_idle() || log.segments.iter().any(Segment::has_long_index) {
             return None;
         }
         let packed = Packed {
@@ -72,7 +72,7 @@ impl RestingLog {
             lazy: log.is_lazy(),
             has_unsaved_epoch: log.has_unsaved_epoch(),
             mark: log.mark.value(),
-            owes_a_name: log.flusher.gate().owes_a_name(),
+            has_unsynced_dir_entry: log.flusher.gate().has_unsynced_dir_entry(),
             generation: log.flusher.generation(),
             segment_bytes: log.appender.segment_bytes(),
             retention: log.retention.clone(),
@@ -84,7 +84,9 @@ impl RestingLog {
             start: log.log_start(),
             end: log.log_end(),
             size_bytes: log.size_bytes(),
-            kept_until: log.retention.kept_until(&log.segments, log.log_start()),
+            retention_deadline: log
+                .retention
+                .retention_deadline(&log.segments, log.log_start()),
             packed: wire::encode(VERSION, &packed, usize::MAX).ok()?[..].into(),
         })
     }
@@ -108,8 +110,8 @@ impl RestingLog {
         let with_file = |s: &Segment<()>| s.with_file(files.closed(Segment::path(&dir, s.base)));
         let segments = SegmentList::new(packed.segments.iter().map(with_file).collect());
         let flusher = Flusher::new(context.journal.clone(), &segments, packed.generation);
-        if packed.owes_a_name {
-            flusher.gate().add_name();
+        if packed.has_unsynced_dir_entry {
+            flusher.gate().add_dir_entry();
         }
         Ok(SegmentLog {
             segments,
@@ -117,7 +119,7 @@ impl RestingLog {
             health: Health::default(),
             appender: Appender::new(packed.segment_bytes, context.config.index_interval_bytes),
             flusher,
-            mark: DurableMark::known(files, &dir, packed.mark),
+            mark: DurableMark::restore(files, &dir, packed.mark),
             evictor: packed.evictor,
             hints: ReadHints::default(),
             retention: packed.retention,

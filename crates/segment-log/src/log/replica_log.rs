@@ -57,7 +57,7 @@ impl ReplicaLog for SegmentLog {
         epoch: LeaderEpoch,
         batches: &[RecordBatch],
     ) -> Result<(), LogError> {
-        self.alive()?;
+        self.check_writable()?;
         match self.last_epoch() {
             Some(last) if last == epoch => {}
             Some(last) if last > epoch => {
@@ -76,7 +76,7 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn append_replicated_batch(&mut self, batch: &RecordBatch) -> Result<Appended, LogError> {
-        self.alive()?;
+        self.check_writable()?;
         let header = batch.header();
         let expected = self.log_end();
         let base = header.base().ok_or(LogError::NotContiguous {
@@ -120,7 +120,7 @@ impl ReplicaLog for SegmentLog {
             if let Some(epoch) = epoch
                 && !run.is_empty()
             {
-                self.alive()?;
+                self.check_writable()?;
                 self.write(end, epoch, run)?;
                 batches = rest;
             } else {
@@ -142,13 +142,13 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, LogError> {
-        self.alive()?;
+        self.check_writable()?;
         if end < self.log_start() {
             return Err(self.out_of_range(end));
         }
-        let mut cut_from = end;
+        let mut truncated_at = end;
         if end < self.log_end() {
-            let found = self.reader().cut_point(end);
+            let found = self.reader().truncation_point(end);
             let (i, boundary) = found.map_err(|error| read_error(error, end))?;
             if boundary.offset < self.log_start() {
                 // The log start is inside the first removed batch, so no records remain.
@@ -158,22 +158,22 @@ impl ReplicaLog for SegmentLog {
             // Truncate the segments before the epoch table. Recovery can drop surplus epoch
             // entries, but it treats batches without an entry as corruption.
             self.truncate_segments(i, boundary)?;
-            cut_from = boundary.offset;
+            truncated_at = boundary.offset;
         }
         let mut epochs = self.epochs().clone();
-        if epochs.cut(cut_from) {
+        if epochs.truncate(truncated_at) {
             self.replace_epochs(epochs)?;
         }
         Ok(self.log_end())
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
-        self.alive()?;
+        self.check_writable()?;
         self.reset(start)
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
-        self.alive()?;
+        self.check_writable()?;
         self.appender.set_segment_bytes(config.segment_bytes);
         self.retention = Retention::new(*config);
         let lazy = match durability {
@@ -188,11 +188,11 @@ impl ReplicaLog for SegmentLog {
             lazy,
             ..*self.dir.meta()
         });
-        self.guard(saved, self.log_end())
+        self.poison_on_error(saved, self.log_end())
     }
 
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
-        self.alive()?;
+        self.check_writable()?;
         let limit = limit.min(self.durable_end());
         let checker = BatchChecker::new(self.epochs.table(), self.log_start());
         self.retention
@@ -202,7 +202,7 @@ impl ReplicaLog for SegmentLog {
         }
         let start = self
             .retention
-            .first_kept(&self.segments, self.log_start(), now, limit);
+            .retained_start(&self.segments, self.log_start(), now, limit);
         if start > self.log_start() {
             self.delete_below(start)?;
         }
@@ -234,7 +234,7 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError> {
-        self.alive()?;
+        self.check_writable()?;
         if start <= self.log_start() {
             return Ok(());
         }
@@ -244,8 +244,8 @@ impl ReplicaLog for SegmentLog {
         if start > self.durable_end() {
             let end = self.log_end();
             let job = self.flusher.job(&self.dir, &self.segments, &self.evictor);
-            self.guard(job.run(), self.durable_end())?;
-            self.note_durable(end)?;
+            self.poison_on_error(job.run(), self.durable_end())?;
+            self.advance_durable_end(end)?;
         }
         if start == self.log_end() && self.segments.last().is_some_and(|s| s.length > 0) {
             // No record of the active segment is kept. Roll it so that it can be deleted.
@@ -336,13 +336,13 @@ impl ReplicaLog for SegmentLog {
             // Acknowledged records may be missing from the disk, although the next process would
             // still find them in the page cache. Record the loss. If that write fails too, the loss
             // goes undetected.
-            let noted = loss_record::add(self.dir.files().vfs(), self.dir.path(), 1);
-            tracing::warn!(partition = %self.partition(), ?noted, "a lazy flush has failed");
+            let recorded = loss_record::add(self.dir.files().vfs(), self.dir.path(), 1);
+            tracing::warn!(partition = %self.partition(), ?recorded, "a flush failed; acknowledged records may be lost");
         }
-        self.guard(result, self.durable_end())?;
+        self.poison_on_error(result, self.durable_end())?;
         if generation != self.flusher.generation() {
             return Ok(());
         }
-        self.note_durable(end)
+        self.advance_durable_end(end)
     }
 }

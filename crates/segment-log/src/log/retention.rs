@@ -21,9 +21,13 @@ impl Retention {
     }
 
     /// The time until which retention has nothing to do, provided that the log does not change.
-    pub(super) fn kept_until(&self, segments: &SegmentList, log_start: Offset) -> UnixMillis {
+    pub(super) fn retention_deadline(
+        &self,
+        segments: &SegmentList,
+        log_start: Offset,
+    ) -> UnixMillis {
         let (always, end) = (UnixMillis(i64::MIN), segments.end());
-        let start = self.first_kept(segments, log_start, always, end);
+        let start = self.retained_start(segments, log_start, always, end);
         if self.should_roll(segments, always, end) || start > log_start {
             return always;
         }
@@ -101,7 +105,7 @@ impl Retention {
     }
 
     /// The start offset of the first retained segment.
-    pub(super) fn first_kept(
+    pub(super) fn retained_start(
         &self,
         segments: &SegmentList,
         log_start: Offset,
@@ -113,7 +117,7 @@ impl Retention {
         let closed = segments.len().saturating_sub(1);
         for segment in segments.iter().take(closed) {
             let rest = bytes.saturating_sub(segment.length);
-            let too_long = self.config.retention_bytes.is_some_and(|most| rest >= most);
+            let too_long = self.config.retention_bytes.is_some_and(|max| rest >= max);
             if segment.end > limit || !(too_long || self.has_expired(segment, now)) {
                 break;
             }

@@ -18,7 +18,7 @@ use crate::segment::missing_files::FileSample;
 use crate::state_files::epoch_table::EpochTable;
 
 /// The part of one segment that a scrub step verifies.
-struct Piece {
+struct ScrubStep {
     segment: Offset,
     file: Arc<dyn VfsFile>,
     /// Durable bytes of the segment.
@@ -33,7 +33,7 @@ struct Piece {
     log_start: Offset,
 }
 
-impl Piece {
+impl ScrubStep {
     fn verify(&self) -> ScrubOutcome {
         let mut reader = BatchReader::new(self.file.as_ref(), self.length, BODY_WINDOW_BYTES);
         let checker = BatchChecker::new(&self.epochs, self.log_start);
@@ -44,11 +44,11 @@ impl Piece {
             // start.
             let found = reader.batch(position, true);
             let found = found.map_err(|error| classify(error, at.max(self.log_start)))?;
-            let damaged = |what: String| corrupt(at.max(self.log_start), &what);
-            let Some(header) = found.map_err(damaged)? else {
+            let corruption = |what: String| corrupt(at.max(self.log_start), &what);
+            let Some(header) = found.map_err(corruption)? else {
                 break;
             };
-            at = checker.check(&header, at).map_err(damaged)?;
+            at = checker.check(&header, at).map_err(corruption)?;
             position += header.total_bytes as u64;
         }
         if self.is_last && position >= self.length {
@@ -148,7 +148,7 @@ impl Scrubber {
                 return None;
             }
         };
-        let piece = Piece {
+        let step = ScrubStep {
             segment: next.base,
             // Keep the file open, because retention may delete it before the job reads it.
             file,
@@ -161,13 +161,13 @@ impl Scrubber {
             log_start,
         };
         let index = segments.partition_point(|s| s.base < next.base);
-        let pieces = usize::try_from(position).unwrap_or(0) / max_bytes.max(1);
-        let sample = FileSample::new(segments, index + pieces);
+        let steps = usize::try_from(position).unwrap_or(0) / max_bytes.max(1);
+        let sample = FileSample::new(segments, index + steps);
         let files = dir.files().clone();
         Some(ScrubTicket {
             generation,
             bytes: length.saturating_sub(position).min(max_bytes as u64),
-            job: Box::new(move || sample.check(files.vfs()).and_then(|()| piece.verify())),
+            job: Box::new(move || sample.check(files.vfs()).and_then(|()| step.verify())),
         })
     }
 

@@ -103,7 +103,7 @@ fn inspect_partition(
         remark: None,
         problem: None,
     };
-    match walk(vfs, &dir, verify, &mut report) {
+    match scan(vfs, &dir, verify, &mut report) {
         Ok(()) => {}
         Err(LogError::Corrupt { at, what }) => {
             report.problem = Some(format!("at offset {at}: {what}"))
@@ -111,12 +111,12 @@ fn inspect_partition(
         Err(error) => return Err(error),
     }
     if report.problem.is_none() && report.durable_mark.is_some_and(|mark| mark > report.end) {
-        report.problem = Some("the log ends before what was durable".to_owned());
+        report.problem = Some("the log ends below its durable mark".to_owned());
     }
     Ok(report)
 }
 
-fn walk(
+fn scan(
     vfs: &dyn Vfs,
     dir: &Path,
     verify: bool,
@@ -130,7 +130,7 @@ fn walk(
     report.end = meta.log_start;
     if meta.pending != Pending::Nothing {
         report.remark = Some(format!(
-            "an interrupted {:?} is finished at the start",
+            "an interrupted {:?} will be completed at the next start",
             meta.pending
         ));
         return Ok(());
@@ -168,7 +168,7 @@ fn walk(
                 .as_ref()
                 .is_none_or(|t| t.agrees_with(&header, meta.log_start));
             if !continues || !agrees {
-                break Some("offset or leader epoch contradicts what is before it".to_owned());
+                break Some("offset or leader epoch contradicts the preceding batches".to_owned());
             }
             bytes += header.total_bytes as u64;
             batches += 1;

@@ -22,11 +22,11 @@ pub(crate) fn is_followed(
     expected: Offset,
 ) -> io::Result<bool> {
     let rest = reader.bytes(position, MAX_RECORD_BATCH_BYTES)?;
-    let cut_short = batch_reader::parse(rest)
+    let torn = batch_reader::parse(rest)
         .ok()
         .filter(|header| header.base() == Some(expected) && header.total_bytes > rest.len());
-    let Some(header) = cut_short else {
-        return sound_batch_from(reader, position + 1, expected);
+    let Some(header) = torn else {
+        return has_valid_batch_from(reader, position + 1, expected);
     };
     // The batch claims to extend past the end of the file. A batch found inside it could be just a
     // record's value. It is a real successor only if the length field is corrupt, and then the CRC
@@ -42,7 +42,7 @@ pub(crate) fn is_followed(
 
 /// Whether any valid batch starts at or after `position`. It must have a valid magic byte, length,
 /// counts and CRC, and an offset that could follow `expected`.
-pub(crate) fn sound_batch_from(
+pub(crate) fn has_valid_batch_from(
     reader: &mut BatchReader<'_>,
     mut position: u64,
     expected: Offset,
@@ -76,8 +76,8 @@ fn plausible(bytes: &[u8], expected: Offset) -> bool {
     // A real successor has an offset at or above `expected`. Limiting the gap rejects more of the
     // bytes that merely look like a batch, such as a record whose value is a batch.
     let gap = header.base().map_or(0, |base| base.since(expected));
-    let most = MAX_RECORDS_PER_BATCH as u64 * SCAN_CHUNK_BYTES as u64;
-    header.base().is_some_and(|base| base >= expected) && gap <= most
+    let max = MAX_RECORDS_PER_BATCH as u64 * SCAN_CHUNK_BYTES as u64;
+    header.base().is_some_and(|base| base >= expected) && gap <= max
 }
 
 /// Whether the invalid batch at `position` looks like a lost or torn write rather than corruption.

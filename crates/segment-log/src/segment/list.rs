@@ -48,7 +48,7 @@ impl SegmentList {
     pub(crate) fn truncate(&mut self, i: usize, boundary: Boundary) {
         self.0.truncate(i + 1);
         if let Some(segment) = self.last_mut() {
-            segment.cut(boundary.position, boundary.offset, boundary.max_before);
+            segment.truncate(boundary.position, boundary.offset, boundary.max_before);
         }
     }
 

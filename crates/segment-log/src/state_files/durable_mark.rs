@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use rivven_core_types::{Offset, OpenMode, Vfs, VfsFile};
 
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 use crate::disk::frame::{self, Fields, FileKind};
 use crate::disk::open_files::{OpenFiles, PooledFile};
 
@@ -26,36 +26,36 @@ pub(crate) struct DurableMark {
     /// `None` if the file is new or unreadable. Nothing is known to be durable then.
     value: Option<Offset>,
     /// Whether a truncation at `value` is in progress.
-    is_cut: bool,
+    is_truncating: bool,
 }
 
 impl DurableMark {
     pub(crate) fn open(vfs: &dyn Vfs, files: &OpenFiles, dir: &Path) -> io::Result<Self> {
         let path = dir.join(DURABLE_MARK);
-        let known = vfs.exists(&path)?;
+        let exists = vfs.exists(&path)?;
         let file = files.open(&path, OpenMode::Create)?;
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length.min(frame::MAX_SMALL_FILE_BYTES)];
         file.read_exact_at(&mut bytes, 0)?;
-        let body = frame::unseal(FileKind::DurableMark, &bytes);
-        let (value, is_cut) = body.ok().and_then(read).unzip();
+        let body = frame::decode(FileKind::DurableMark, &bytes);
+        let (value, is_truncating) = body.ok().and_then(decode).unzip();
         // An empty file was never written, or its first write was lost in a power failure.
-        if known && value.is_none() && !bytes.is_empty() {
+        if exists && value.is_none() && !bytes.is_empty() {
             tracing::warn!(path = %path.display(), "the durable mark is unreadable; all segments are verified");
         }
         Ok(Self {
             file,
             value,
-            is_cut: is_cut.unwrap_or(false),
+            is_truncating: is_truncating.unwrap_or(false),
         })
     }
 
     /// Restores the mark of an idle log from its saved value.
-    pub(crate) fn known(files: &OpenFiles, dir: &Path, value: Option<Offset>) -> Self {
+    pub(crate) fn restore(files: &OpenFiles, dir: &Path, value: Option<Offset>) -> Self {
         Self {
             file: files.closed(dir.join(DURABLE_MARK)),
             value,
-            is_cut: false,
+            is_truncating: false,
         }
     }
 
@@ -67,8 +67,8 @@ impl DurableMark {
             Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(None),
             Err(e) => return Err(e),
         };
-        let body = frame::unseal(FileKind::DurableMark, &bytes);
-        Ok(body.ok().and_then(read).map(|(offset, _)| offset))
+        let body = frame::decode(FileKind::DurableMark, &bytes);
+        Ok(body.ok().and_then(decode).map(|(offset, _)| offset))
     }
 
     /// Durably deletes the mark, so that no record is known to be durable.
@@ -85,22 +85,22 @@ impl DurableMark {
     }
 
     /// Whether a truncation was in progress when the previous process stopped.
-    pub(crate) const fn is_cut(&self) -> bool {
-        self.is_cut
+    pub(crate) const fn is_truncating(&self) -> bool {
+        self.is_truncating
     }
 
     /// Records that everything below `offset` is durable, without a sync.
-    pub(crate) fn note(&mut self, offset: Offset) -> io::Result<()> {
-        if self.value == Some(offset) && !self.is_cut {
+    pub(crate) fn set(&mut self, offset: Offset) -> io::Result<()> {
+        if self.value == Some(offset) && !self.is_truncating {
             return Ok(());
         }
-        match self.file.write_hint_at(&sealed(offset, false), 0) {
+        match self.file.write_hint_at(&encode(offset, false), 0) {
             // An outdated mark is still correct.
-            Err(error) if lacks_descriptor(&error) => return Ok(()),
+            Err(error) if is_out_of_descriptors(&error) => return Ok(()),
             written => written?,
         }
         self.value = Some(offset);
-        self.is_cut = false;
+        self.is_truncating = false;
         Ok(())
     }
 
@@ -109,20 +109,20 @@ impl DurableMark {
         self.write_durably(offset, false)
     }
 
-    fn write_durably(&mut self, offset: Offset, is_cut: bool) -> io::Result<()> {
+    fn write_durably(&mut self, offset: Offset, is_truncating: bool) -> io::Result<()> {
         self.value = None;
         // Use one file handle for the write and the sync. A sync reports only the errors that
         // occurred while its handle was open.
         let file = self.file.opened()?;
-        file.write_all_at(&sealed(offset, is_cut), 0)?;
+        file.write_all_at(&encode(offset, is_truncating), 0)?;
         file.sync_data()?;
         self.value = Some(offset);
-        self.is_cut = is_cut;
+        self.is_truncating = is_truncating;
         Ok(())
     }
 
     /// Durably records that the log is about to be truncated at `end`.
-    pub(crate) fn begin_cut(&mut self, end: Offset) -> io::Result<()> {
+    pub(crate) fn begin_truncation(&mut self, end: Offset) -> io::Result<()> {
         match self.value {
             // The next recovery syncs everything above the mark anyway.
             Some(mark) if mark < end => Ok(()),
@@ -133,14 +133,18 @@ impl DurableMark {
 }
 
 /// Encodes the offset with a checksum. Its bits are inverted while a truncation is in progress.
-fn sealed(offset: Offset, is_cut: bool) -> Vec<u8> {
-    let stored = if is_cut { !offset.get() } else { offset.get() };
-    frame::seal(FileKind::DurableMark, &stored.to_be_bytes())
+fn encode(offset: Offset, is_truncating: bool) -> Vec<u8> {
+    let stored = if is_truncating {
+        !offset.get()
+    } else {
+        offset.get()
+    };
+    frame::encode(FileKind::DurableMark, &stored.to_be_bytes())
 }
 
-fn read(body: &[u8]) -> Option<(Offset, bool)> {
+fn decode(body: &[u8]) -> Option<(Offset, bool)> {
     let stored = i64::from_be_bytes(Fields(body).array()?);
-    let is_cut = stored < 0;
-    let offset = Offset::new(if is_cut { !stored } else { stored }).ok()?;
-    Some((offset, is_cut))
+    let is_truncating = stored < 0;
+    let offset = Offset::new(if is_truncating { !stored } else { stored }).ok()?;
+    Some((offset, is_truncating))
 }

@@ -31,7 +31,7 @@ impl EpochTable {
     /// Whether the last record below `end` belongs to `epoch`. If that was also true earlier, all
     /// records below `end` are unchanged since then (the Log Matching Property, Raft paper, section
     /// 5.3).
-    pub(crate) fn still_has(&self, end: Offset, epoch: LeaderEpoch) -> bool {
+    pub(crate) fn is_unchanged_below(&self, end: Offset, epoch: LeaderEpoch) -> bool {
         planted("segment-log.knows-replaced-records") || self.before(end) == Some(epoch)
     }
 
@@ -91,7 +91,7 @@ impl EpochTable {
     }
 
     /// Drops the entries that start at or beyond `end`. Returns whether there were any.
-    pub(crate) fn cut(&mut self, end: Offset) -> bool {
+    pub(crate) fn truncate(&mut self, end: Offset) -> bool {
         let before = self.entries.len();
         self.entries.retain(|(_, start)| *start < end);
         self.entries.len() != before
@@ -130,7 +130,7 @@ impl EpochTable {
 
     /// Adds a stored batch while the table is being rebuilt. Returns `false` if its epoch is lower
     /// than the previous one.
-    pub(crate) fn learn(&mut self, epoch: LeaderEpoch, base: Offset) -> bool {
+    pub(crate) fn add_scanned(&mut self, epoch: LeaderEpoch, base: Offset) -> bool {
         match self.last() {
             Some((last, _)) if epoch < last => false,
             Some((last, _)) if epoch == last => true,
@@ -151,7 +151,7 @@ impl EpochTable {
             }
             Err(e) => return Err(e.into()),
         };
-        let body = frame::unseal(FileKind::Epochs, &bytes).map_err(|what| corrupt(&what))?;
+        let body = frame::decode(FileKind::Epochs, &bytes).map_err(|what| corrupt(&what))?;
         let mut fields = Fields(body);
         let mut entries: Vec<(LeaderEpoch, Offset)> = Vec::with_capacity(body.len() / ENTRY_BYTES);
         while !fields.0.is_empty() {
@@ -176,7 +176,7 @@ impl EpochTable {
     }
 
     /// Writes the file. It is durable once the directory is synced.
-    pub(crate) fn begin(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    pub(crate) fn write_initial(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         vfs.replace_file(&dir.join(EPOCHS), &self.encode()?)
     }
 
@@ -190,7 +190,7 @@ impl EpochTable {
             body.extend_from_slice(&epoch.get().to_be_bytes());
             body.extend_from_slice(&start.get().to_be_bytes());
         }
-        Ok(frame::seal(FileKind::Epochs, &body))
+        Ok(frame::encode(FileKind::Epochs, &body))
     }
 }
 

@@ -43,13 +43,13 @@ pub(crate) fn save(
         let text = format!("{} partitions exceed a checkpoint", high_watermarks.len());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
     }
-    let bytes = frame::seal(FileKind::Checkpoint, &body);
+    let bytes = frame::encode(FileKind::Checkpoint, &body);
     let path = dir.join(CHECKPOINT);
     Ok(vfs.write_file_atomically(&path, &bytes)?)
 }
 
 fn decode(bytes: &[u8]) -> Result<Vec<(PartitionId, Offset)>, String> {
-    let mut fields = Fields(frame::unseal(FileKind::Checkpoint, bytes)?);
+    let mut fields = Fields(frame::decode(FileKind::Checkpoint, bytes)?);
     let mut entries = Vec::with_capacity(fields.0.len() / 28);
     while !fields.0.is_empty() {
         let (Some(partition), Some(offset)) = (fields.partition(), fields.offset()) else {

@@ -20,7 +20,7 @@ pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<u64> {
         Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(1),
         Err(e) => return Err(e),
     };
-    let body = frame::unseal(FileKind::Cut, &bytes).unwrap_or_default();
+    let body = frame::decode(FileKind::Cut, &bytes).unwrap_or_default();
     let bytes = Fields(body).array().map_or(1, u64::from_be_bytes);
     Ok(bytes.max(1))
 }
@@ -31,7 +31,7 @@ pub(crate) fn add(vfs: &dyn Vfs, dir: &Path, bytes: u64) -> io::Result<u64> {
         return Ok(0);
     }
     let sum = load(vfs, dir)?.saturating_add(bytes.max(1));
-    let content = frame::seal(FileKind::Cut, &sum.to_be_bytes());
+    let content = frame::encode(FileKind::Cut, &sum.to_be_bytes());
     vfs.write_file_atomically(&dir.join(CUT), &content)?;
     Ok(sum)
 }

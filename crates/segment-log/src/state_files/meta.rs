@@ -49,7 +49,7 @@ impl Meta {
             }
             Err(e) => return Err(e.into()),
         };
-        let body = frame::unseal(FileKind::Meta, &bytes).map_err(|what| corrupt(&what))?;
+        let body = frame::decode(FileKind::Meta, &bytes).map_err(|what| corrupt(&what))?;
         let meta = Self::decode(body).ok_or_else(|| corrupt("malformed"))?;
         if meta.partition != partition {
             let what = format!("the directory belongs to {}", meta.partition);
@@ -87,7 +87,7 @@ impl Meta {
     }
 
     /// Writes the file. It is durable once the directory is synced.
-    pub(crate) fn begin(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    pub(crate) fn write_initial(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
         vfs.replace_file(&dir.join(META), &self.encode())
     }
 
@@ -101,7 +101,7 @@ impl Meta {
             Pending::Remove => 2,
         });
         body.push(u8::from(self.lazy));
-        frame::seal(FileKind::Meta, &body)
+        frame::encode(FileKind::Meta, &body)
     }
 }
 

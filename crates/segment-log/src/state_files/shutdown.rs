@@ -17,7 +17,7 @@ const SHUTDOWN: &str = "shutdown";
 const STOPPED: u8 = 0;
 const RUNNING: u8 = 1;
 /// Builds without journal support do not write this byte.
-const KNOWS_JOURNAL: u8 = 1;
+const SUPPORTS_JOURNAL: u8 = 1;
 /// The boot id used when the operating system provides none.
 const UNKNOWN_BOOT: [u8; 16] = [0; 16];
 
@@ -30,7 +30,7 @@ pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool
         Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(true),
         Err(e) => return Err(e),
     };
-    let body = frame::unseal(FileKind::Shutdown, &bytes).unwrap_or_default();
+    let body = frame::decode(FileKind::Shutdown, &bytes).unwrap_or_default();
     let mut fields = Fields(body);
     let (Some([state]), Some(boot)) = (fields.array(), fields.array::<16>()) else {
         return Ok(true);
@@ -40,12 +40,12 @@ pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool
 }
 
 /// Whether the store was last used by a build without journal support.
-pub(crate) fn is_of_earlier_build(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+pub(crate) fn was_used_without_journal(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
     let bytes = match vfs.read_file(&dir.join(SHUTDOWN), frame::MAX_SMALL_FILE_BYTES) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
         bytes => bytes?,
     };
-    let body = frame::unseal(FileKind::Shutdown, &bytes).unwrap_or_default();
+    let body = frame::decode(FileKind::Shutdown, &bytes).unwrap_or_default();
     Ok(body.len() == 1 + UNKNOWN_BOOT.len())
 }
 
@@ -62,6 +62,9 @@ pub(crate) fn mark_stopped(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
 fn save(vfs: &dyn Vfs, dir: &Path, state: u8) -> io::Result<()> {
     let mut body = vec![state];
     body.extend_from_slice(&vfs.boot_id().unwrap_or(UNKNOWN_BOOT));
-    body.push(KNOWS_JOURNAL);
-    vfs.write_file_atomically(&dir.join(SHUTDOWN), &frame::seal(FileKind::Shutdown, &body))
+    body.push(SUPPORTS_JOURNAL);
+    vfs.write_file_atomically(
+        &dir.join(SHUTDOWN),
+        &frame::encode(FileKind::Shutdown, &body),
+    )
 }

@@ -38,7 +38,7 @@ pub(crate) struct StoredLogs {
     file: Arc<dyn VfsFile>,
     length: u64,
     /// The file's length when it was last rewritten.
-    begun: u64,
+    rewritten_length: u64,
     failed: bool,
 }
 
@@ -62,19 +62,19 @@ impl StoredLogs {
             Err(e) => return Err(e.into()),
         };
         if let Err(what) = &read {
-            tracing::error!(path = %path.display(), what, "the list of stored logs is damaged");
+            tracing::error!(path = %path.display(), what, "the list of stored logs is corrupt");
         }
         Ok(read.ok())
     }
 
     /// Durably replaces the list.
-    pub(crate) fn begin(
+    pub(crate) fn rewrite(
         vfs: &dyn Vfs,
         path: &Path,
         stored: &[PartitionId],
     ) -> Result<Self, LogError> {
-        let nobody = PartitionId::new(TopicId::from_bytes([0; 16]), 0);
-        let mut bytes = record(Entry::Begin, nobody);
+        let placeholder = PartitionId::new(TopicId::from_bytes([0; 16]), 0);
+        let mut bytes = record(Entry::Begin, placeholder);
         for partition in stored {
             bytes.extend(record(Entry::Stored, *partition));
         }
@@ -83,7 +83,7 @@ impl StoredLogs {
         Ok(Self {
             file: vfs.open(path, OpenMode::ReadWrite)?,
             length,
-            begun: length,
+            rewritten_length: length,
             failed: false,
         })
     }
@@ -91,7 +91,7 @@ impl StoredLogs {
     /// Rewrites the list without the removed logs once it has grown enough. Otherwise a
     /// long-running process that creates and removes partitions could grow it beyond [`MAX_BYTES`].
     pub(crate) fn compact(&mut self, vfs: &dyn Vfs, path: &Path) -> Result<(), LogError> {
-        if self.failed || self.length < COMPACT_BYTES.max(2 * self.begun) {
+        if self.failed || self.length < COMPACT_BYTES.max(2 * self.rewritten_length) {
             return Ok(());
         }
         match Self::load(vfs, path)? {
@@ -99,7 +99,7 @@ impl StoredLogs {
             // been lost.
             Some(stored) => {
                 let stored: Vec<_> = stored.into_iter().collect();
-                *self = Self::begin(vfs, path, &stored)?;
+                *self = Self::rewrite(vfs, path, &stored)?;
             }
             // The file was corrupted externally. The next start treats the set of logs as unknown.
             None => self.failed = true,
@@ -128,7 +128,7 @@ impl StoredLogs {
 fn record(entry: Entry, partition: PartitionId) -> Vec<u8> {
     let mut body = vec![entry as u8];
     frame::put_partition(&mut body, partition);
-    frame::seal(FileKind::StoredLogs, &body)
+    frame::encode(FileKind::StoredLogs, &body)
 }
 
 fn decode(bytes: &[u8]) -> Result<BTreeSet<PartitionId>, String> {
@@ -154,7 +154,7 @@ fn decode(bytes: &[u8]) -> Result<BTreeSet<PartitionId>, String> {
 }
 
 fn read_record(bytes: &[u8]) -> Result<(Entry, PartitionId), String> {
-    let mut fields = Fields(frame::unseal(FileKind::StoredLogs, bytes)?);
+    let mut fields = Fields(frame::decode(FileKind::StoredLogs, bytes)?);
     let (Some([entry]), Some(partition)) = (fields.array(), fields.partition()) else {
         return Err("malformed".to_owned());
     };

@@ -1,12 +1,12 @@
 //! A log that uses files, file descriptors and memory only while it is in use.
 //!
-//! The log is *blank* (not yet on disk) until its first write. A blank log holds only its settings
-//! and its leader epochs, and neither has to survive a restart. An epoch without records can safely
-//! be led again, because there is no earlier history for new records to contradict. The directory
-//! and the epochs are made durable before the first batch is stored, so every batch has its epoch
-//! entry.
+//! The log is *unwritten* (not on disk) until its first write. An unwritten log holds only its
+//! settings and its leader epochs, and neither has to survive a restart. An epoch without records
+//! can safely be led again, because there is no earlier history for new records to contradict. The
+//! directory and the epochs are made durable before the first batch is stored, so every batch has
+//! its epoch entry.
 //!
-//! After that the log is *awake* while records are appended or read, and *resting* (idle, see
+//! After that the log is *loaded* while records are appended or read, and *idle* (see
 //! [`crate::log::idle`]) otherwise. Operations on all logs of a node, such as retention or leader
 //! changes, leave an idle log idle.
 
@@ -20,10 +20,10 @@ use rivven_core_types::{
     ScrubTicket, TimestampedOffset, UnixMillis,
 };
 
-use crate::disk::errors::nothing_changed;
+use crate::disk::errors::classify_retryable;
 use crate::log::SegmentLog;
-use crate::log::directory::Beginning;
-use crate::log::idle::RestingLog;
+use crate::log::directory::InitialState;
+use crate::log::idle::IdleLog;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::Entry;
 use crate::store::SegmentLogStore;
@@ -34,94 +34,97 @@ pub(crate) struct LogOnDemand {
     partition: PartitionId,
     /// Whether records were appended or read since the last call to `rest`.
     is_used: Cell<bool>,
-    /// The active log. While it is set, `idle` and `epochs` are stale.
-    awake: OnceCell<Box<SegmentLog>>,
-    idle: Idle,
+    /// The loaded log. While it is set, `unloaded` and `epochs` are stale.
+    loaded: OnceCell<Box<SegmentLog>>,
+    unloaded: Unloaded,
     epochs: EpochTable,
 }
 
 #[derive(Debug)]
-enum Idle {
-    Blank(Option<(LogConfig, Durability)>),
-    Resting(RestingLog),
+enum Unloaded {
+    Unwritten(Option<(LogConfig, Durability)>),
+    Idle(IdleLog),
 }
 
 impl LogOnDemand {
     /// Creates a log that is not yet on disk.
-    pub(crate) fn blank(store: SegmentLogStore, partition: PartitionId) -> Self {
+    pub(crate) fn unwritten(store: SegmentLogStore, partition: PartitionId) -> Self {
         Self {
             store,
             partition,
             is_used: Cell::new(false),
-            awake: OnceCell::new(),
-            idle: Idle::Blank(None),
+            loaded: OnceCell::new(),
+            unloaded: Unloaded::Unwritten(None),
             epochs: EpochTable::default(),
         }
     }
 
     /// Wraps a log that has just been opened.
     pub(crate) fn opened(store: SegmentLogStore, log: SegmentLog) -> Self {
-        let mut this = Self::blank(store, log.partition());
-        this.awake = Box::new(log).into();
-        this.rest_if_settled();
+        let mut this = Self::unwritten(store, log.partition());
+        this.loaded = Box::new(log).into();
+        this.unload_if_idle();
         this
     }
 
-    /// Wraps a log packed by [`crate::log::idle::RestingLog::pack`], and its epoch table.
+    /// Wraps a log packed by [`crate::log::idle::IdleLog::pack`], and its epoch table.
     pub(crate) fn idle(
         store: SegmentLogStore,
         partition: PartitionId,
-        (log, epochs): (RestingLog, EpochTable),
+        (log, epochs): (IdleLog, EpochTable),
     ) -> Self {
         Self {
-            idle: Idle::Resting(log),
+            unloaded: Unloaded::Idle(log),
             epochs,
-            ..Self::blank(store, partition)
+            ..Self::unwritten(store, partition)
         }
     }
 
-    fn is_blank(&self) -> bool {
-        self.awake.get().is_none() && matches!(self.idle, Idle::Blank(_))
+    fn is_unwritten(&self) -> bool {
+        self.loaded.get().is_none() && matches!(self.unloaded, Unloaded::Unwritten(_))
     }
 
     /// Returns a value that is available in every state without loading the log.
-    fn figure<T>(
+    fn by_state<T>(
         &self,
-        awake: impl FnOnce(&SegmentLog) -> T,
-        resting: impl FnOnce(&RestingLog) -> T,
-        blank: T,
+        loaded: impl FnOnce(&SegmentLog) -> T,
+        idle: impl FnOnce(&IdleLog) -> T,
+        unwritten: T,
     ) -> T {
-        match (self.awake.get(), &self.idle) {
-            (Some(log), _) => awake(log),
-            (None, Idle::Resting(log)) => resting(log),
-            (None, Idle::Blank(_)) => blank,
+        match (self.loaded.get(), &self.unloaded) {
+            (Some(log), _) => loaded(log),
+            (None, Unloaded::Idle(log)) => idle(log),
+            (None, Unloaded::Unwritten(_)) => unwritten,
         }
     }
 
     fn epochs(&self) -> &EpochTable {
-        self.awake.get().map_or(&self.epochs, |log| log.epochs())
+        self.loaded.get().map_or(&self.epochs, |log| log.epochs())
     }
 
-    /// Loads a log that is not awake. A blank log is created on disk.
+    /// Loads a log that is not loaded. An unwritten log is created on disk.
     fn load(&self) -> Result<Box<SegmentLog>, LogError> {
-        let log = match &self.idle {
+        let log = match &self.unloaded {
             // If creation fails partway, the next write completes it.
-            Idle::Blank(settings) => self.make(settings.as_ref()).map_err(nothing_changed),
-            Idle::Resting(log) => {
+            Unloaded::Unwritten(settings) => {
+                self.create(settings.as_ref()).map_err(classify_retryable)
+            }
+            Unloaded::Idle(log) => {
                 log.unpack(self.store.context(), self.partition, self.epochs.clone())
             }
         };
         log.map(Box::new)
     }
 
-    fn make(&self, settings: Option<&(LogConfig, Durability)>) -> Result<SegmentLog, LogError> {
-        self.store.note_stored(Entry::Stored, self.partition)?;
-        let beginning = Beginning {
+    fn create(&self, settings: Option<&(LogConfig, Durability)>) -> Result<SegmentLog, LogError> {
+        self.store
+            .update_stored_logs(Entry::Stored, self.partition)?;
+        let initial = InitialState {
             epochs: self.epochs.clone(),
             lazy: matches!(settings, Some((_, Durability::Replicated))),
         };
-        let opened = self.store.open_or_begin(self.partition, &beginning);
-        let (mut log, _nothing_cut) = opened?;
+        let opened = self.store.open_or_create(self.partition, &initial);
+        let (mut log, _truncated) = opened?;
         if let Some((config, durability)) = settings {
             log.configure(config, *durability)?;
         }
@@ -132,21 +135,24 @@ impl LogOnDemand {
         Ok(log)
     }
 
-    /// Loads the log for a read and keeps it awake, because more reads are likely.
-    fn wake(&self) -> Result<&SegmentLog, LogError> {
+    /// Loads the log for a read and keeps it loaded, because more reads are likely.
+    fn load_for_reading(&self) -> Result<&SegmentLog, LogError> {
         self.is_used.set(true);
-        if let Some(log) = self.awake.get() {
+        if let Some(log) = self.loaded.get() {
             return Ok(log);
         }
         let log = self.load()?;
-        Ok(self.awake.get_or_init(|| log))
+        Ok(self.loaded.get_or_init(|| log))
     }
 
     /// Queries the log. An idle log stays idle.
-    fn ask<T>(&self, ask: impl FnOnce(&SegmentLog) -> Result<T, LogError>) -> Result<T, LogError> {
-        match self.awake.get() {
-            Some(log) => ask(log),
-            None => ask(&*self.load()?),
+    fn query<T>(
+        &self,
+        query: impl FnOnce(&SegmentLog) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        match self.loaded.get() {
+            Some(log) => query(log),
+            None => query(&*self.load()?),
         }
     }
 
@@ -155,32 +161,32 @@ impl LogOnDemand {
         &mut self,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
-        if let Some(log) = self.awake.get_mut() {
+        if let Some(log) = self.loaded.get_mut() {
             return change(log);
         }
         let mut log = self.load()?;
         let changed = change(&mut log);
         log.record_oldest_arrival();
-        self.awake = log.into();
-        self.rest_if_settled();
+        self.loaded = log.into();
+        self.unload_if_idle();
         changed
     }
 
-    fn rest_if_settled(&mut self) {
-        if let Some(resting) = self.awake.get().and_then(|log| RestingLog::pack(log))
-            && let Some(log) = self.awake.take()
+    fn unload_if_idle(&mut self) {
+        if let Some(idle) = self.loaded.get().and_then(|log| IdleLog::pack(log))
+            && let Some(log) = self.loaded.take()
         {
-            self.idle = Idle::Resting(resting);
+            self.unloaded = Unloaded::Idle(idle);
             self.epochs = log.into_epochs();
         }
     }
 
-    /// Whether a read at `from` would return no records. This does not wake the log.
+    /// Whether a read at `from` would return no records. This does not load the log.
     fn has_nothing_at(&self, from: Offset) -> bool {
-        self.is_blank() || from == self.log_end()
+        self.is_unwritten() || from == self.log_end()
     }
 
-    /// Fails unless `requested` is the log end, which is the only valid offset of a blank log.
+    /// Fails unless `requested` is the log end, which is the only valid offset of an unwritten log.
     fn at_end(&self, requested: Offset) -> Result<(), LogError> {
         let (start, end) = (self.log_start(), self.log_end());
         if requested == end {
@@ -196,19 +202,19 @@ impl LogOnDemand {
 
 impl ReplicaLog for LogOnDemand {
     fn log_start(&self) -> Offset {
-        self.figure(SegmentLog::log_start, |log| log.start, Offset::ZERO)
+        self.by_state(SegmentLog::log_start, |log| log.start, Offset::ZERO)
     }
 
     fn log_end(&self) -> Offset {
-        self.figure(SegmentLog::log_end, |log| log.end, Offset::ZERO)
+        self.by_state(SegmentLog::log_end, |log| log.end, Offset::ZERO)
     }
 
     fn durable_end(&self) -> Offset {
-        self.figure(SegmentLog::durable_end, |log| log.end, Offset::ZERO)
+        self.by_state(SegmentLog::durable_end, |log| log.end, Offset::ZERO)
     }
 
     fn size_bytes(&self) -> u64 {
-        self.figure(SegmentLog::size_bytes, |log| log.size_bytes, 0)
+        self.by_state(SegmentLog::size_bytes, |log| log.size_bytes, 0)
     }
 
     fn last_epoch(&self) -> Option<LeaderEpoch> {
@@ -251,7 +257,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             self.at_end(start)?;
             self.epochs.assign(epoch, start);
             return Ok(());
@@ -260,7 +266,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn assign_epoch_lazily(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
-        if self.is_blank() || self.awake.get().is_some() {
+        if self.is_unwritten() || self.loaded.get().is_some() {
             return self.assign_epoch(epoch, start);
         }
         // A broker may become the leader of thousands of idle partitions at once, and saving an
@@ -273,15 +279,15 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn truncate_to(&mut self, end: Offset) -> Result<Offset, LogError> {
-        if self.is_blank() {
-            let _any = self.epochs.cut(end);
+        if self.is_unwritten() {
+            let _any = self.epochs.truncate(end);
             return Ok(Offset::ZERO);
         }
         self.change(|log| log.truncate_to(end))
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
-        if self.is_blank() && start == Offset::ZERO {
+        if self.is_unwritten() && start == Offset::ZERO {
             self.epochs = EpochTable::default();
             return Ok(());
         }
@@ -289,15 +295,15 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
-        if self.is_blank() {
-            self.idle = Idle::Blank(Some((*config, durability)));
+        if self.is_unwritten() {
+            self.unloaded = Unloaded::Unwritten(Some((*config, durability)));
             return Ok(());
         }
         self.change(|log| log.configure(config, durability))
     }
 
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
-        if self.figure(|_| false, |log| now <= log.kept_until, true) {
+        if self.by_state(|_| false, |log| now <= log.retention_deadline, true) {
             return Ok(self.log_start());
         }
         self.change(|log| log.apply_retention(now, limit))
@@ -311,14 +317,14 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn finish_scrub(&mut self, generation: u64, outcome: ScrubOutcome) -> Result<(), LogError> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return Ok(());
         }
         self.change(|log| log.finish_scrub(generation, outcome))
     }
 
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return self.at_end(start);
         }
         self.change(|log| log.trim_start(start))
@@ -330,14 +336,14 @@ impl ReplicaLog for LogOnDemand {
             let bytes = bytes::Bytes::new();
             return Ok(LogSlice { bytes, next: from });
         }
-        self.wake()?.read(from, limit, max_bytes)
+        self.load_for_reading()?.read(from, limit, max_bytes)
     }
 
     fn read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
         if self.has_nothing_at(from) {
             return None;
         }
-        self.wake().ok()?.read_ahead(from, max_bytes)
+        self.load_for_reading().ok()?.read_ahead(from, max_bytes)
     }
 
     fn offset_for_timestamp(
@@ -345,10 +351,10 @@ impl ReplicaLog for LogOnDemand {
         timestamp: i64,
         limit: Offset,
     ) -> Result<Option<TimestampedOffset>, LogError> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return Ok(None);
         }
-        self.ask(|log| log.offset_for_timestamp(timestamp, limit))
+        self.query(|log| log.offset_for_timestamp(timestamp, limit))
     }
 
     fn scan(
@@ -359,31 +365,31 @@ impl ReplicaLog for LogOnDemand {
         if self.has_nothing_at(from) {
             return self.at_end(from);
         }
-        self.ask(|log| log.scan(from, visit))
+        self.query(|log| log.scan(from, visit))
     }
 
     fn max_timestamp(&self, limit: Offset) -> Result<Option<i64>, LogError> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return Ok(None);
         }
-        self.ask(|log| log.max_timestamp(limit))
+        self.query(|log| log.max_timestamp(limit))
     }
 
     fn bytes_since_checkpoint(&self) -> u64 {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return 0;
         }
-        self.ask(|log| Ok(log.bytes_since_checkpoint()))
+        self.query(|log| Ok(log.bytes_since_checkpoint()))
             .unwrap_or(0)
     }
 
     fn has_rolled_since_checkpoint(&self) -> bool {
-        let awake = self.awake.get();
-        awake.is_some_and(|log| log.has_rolled_since_checkpoint())
+        let loaded = self.loaded.get();
+        loaded.is_some_and(|log| log.has_rolled_since_checkpoint())
     }
 
     fn checkpoint(&mut self, committed: Offset, producers: &[u8]) {
-        if !self.is_blank() {
+        if !self.is_unwritten() {
             let _only_a_hint = self.change(|log| {
                 log.checkpoint(committed, producers);
                 Ok(())
@@ -392,28 +398,28 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn producers(&self) -> Option<(Offset, Vec<u8>)> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return None;
         }
-        self.ask(|log| Ok(log.producers())).ok()?
+        self.query(|log| Ok(log.producers())).ok()?
     }
 
     fn rest(&mut self) {
         if !self.is_used.replace(false)
-            && let Some(log) = self.awake.get_mut()
+            && let Some(log) = self.loaded.get_mut()
         {
-            log.prepare_to_rest();
-            self.rest_if_settled();
+            log.prepare_for_idle();
+            self.unload_if_idle();
         }
     }
 
     fn is_resting(&self) -> bool {
-        // A read may have woken the log while its next append still has to sync the epoch table.
-        self.awake.get().is_none_or(|log| log.has_unsaved_epoch())
+        // A read may have loaded the log while its next append still has to sync the epoch table.
+        self.loaded.get().is_none_or(|log| log.has_unsaved_epoch())
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {
-        self.awake.get_mut()?.begin_flush()
+        self.loaded.get_mut()?.begin_flush()
     }
 
     fn finish_flush(
@@ -422,7 +428,7 @@ impl ReplicaLog for LogOnDemand {
         generation: u64,
         result: io::Result<()>,
     ) -> Result<(), LogError> {
-        if self.is_blank() {
+        if self.is_unwritten() {
             return Ok(());
         }
         self.change(|log| log.finish_flush(end, generation, result))

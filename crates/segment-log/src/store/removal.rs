@@ -50,11 +50,11 @@ impl Removals {
     /// Claims the deletion of a log, after waiting for any deletion in progress. Returns `false` if
     /// nothing is left to delete.
     fn claim(&self, partition: PartitionId) -> bool {
-        let at_work = |logs: &mut BTreeMap<_, _>| logs.get(&partition) == Some(&true);
-        let waited = self.0.ended.wait_while(self.logs(), at_work);
+        let in_progress = |logs: &mut BTreeMap<_, _>| logs.get(&partition) == Some(&true);
+        let waited = self.0.ended.wait_while(self.logs(), in_progress);
         let mut logs = waited.unwrap_or_else(PoisonError::into_inner);
-        logs.get_mut(&partition).is_some_and(|at_work| {
-            *at_work = true;
+        logs.get_mut(&partition).is_some_and(|in_progress| {
+            *in_progress = true;
             true
         })
     }
@@ -62,9 +62,9 @@ impl Removals {
     fn release(&self, partition: PartitionId, is_gone: bool) {
         let mut logs = self.logs();
         if is_gone {
-            let _at_work = logs.remove(&partition);
+            let _previous = logs.remove(&partition);
         } else {
-            let _at_work = logs.insert(partition, false);
+            let _previous = logs.insert(partition, false);
         }
         self.0.ended.notify_all();
     }
@@ -105,7 +105,7 @@ impl Removals {
         let job = Job(self.clone());
         let (removals, context) = (self.clone(), context.clone());
         Some(Box::new(move || {
-            let _over = job;
+            let _guard = job;
             let removed: Vec<PartitionId> = removals.logs().keys().copied().collect();
             let purge = || Ok(context.trash.purge(context.vfs())?);
             let mut outcome = purge();

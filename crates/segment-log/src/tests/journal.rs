@@ -1,4 +1,4 @@
-//! Several logs that share a journal, while the power goes anywhere.
+//! Several logs that share a journal, with power losses at random points.
 
 use rivven_core_types::{LogStore, Rng};
 
@@ -6,7 +6,7 @@ use super::*;
 
 const LOGS: u32 = 4;
 
-/// What a log must hold: some of these batches from the first on, and all that are durable.
+/// What a log must hold: a prefix of these batches that includes all durable ones.
 #[derive(Debug, Clone, Default)]
 struct Model {
     batches: Vec<Vec<u8>>,
@@ -14,8 +14,8 @@ struct Model {
     epoch: i32,
 }
 
-/// One life of a store.
-struct Life {
+/// A store and its logs, from one start to the next crash.
+struct Process {
     vfs: MemVfs,
     store: SegmentLogStore,
     logs: Vec<SegmentLog>,
@@ -38,7 +38,7 @@ fn offset(count: usize) -> Offset {
     o(i64::try_from(count).unwrap())
 }
 
-impl Life {
+impl Process {
     fn begin(vfs: MemVfs) -> Result<Self, LogError> {
         let store = SegmentLogStore::open(DIR, Arc::new(vfs.clone()), config());
         let store = store.map_err(|error| LogError::Io(std::io::Error::other(error)))?;
@@ -54,7 +54,7 @@ impl Life {
             let value = vec![u8::try_from(rng.below(250)).unwrap(); size];
             let batch = batch(1, &value, 0);
             let stamped = batch.restamped(log.log_end(), e(model.epoch));
-            // It may be there after a crash in the midst of this.
+            // The batch may survive a crash during this append.
             model.batches.push(stamped.bytes().to_vec());
             log.append_as_leader(e(model.epoch), &batch)?;
         }
@@ -67,7 +67,7 @@ impl Life {
         self.logs[i].assign_epoch(e(model.epoch), end)
     }
 
-    /// Flushes these logs as a flusher does that takes them all at once.
+    /// Flushes these logs with one group commit, as the replication driver does.
     fn flush_together(&mut self, models: &mut [Model], these: &[usize]) -> Result<(), LogError> {
         let (mut together, mut alone) = (Vec::new(), Vec::new());
         for i in these {
@@ -108,14 +108,14 @@ impl Life {
     }
 
     fn truncate(&mut self, i: usize, model: &mut Model, to: usize) -> Result<(), LogError> {
-        // Whether a crash in the midst of it leaves what is cut is open.
+        // After a crash during the truncation, the removed batches may or may not exist.
         model.durable = model.durable.min(to);
         self.logs[i].truncate_to(offset(to))?;
         model.batches.truncate(to);
         self.next_epoch(i, model)
     }
 
-    /// The log goes, and begins anew in the same place.
+    /// Removes the log, and recreates it for the same partition.
     fn replace(&mut self, i: usize, model: &mut Model, rng: &mut Rng) -> Result<(), LogError> {
         model.durable = 0;
         let spare = self.store.open_log(id(LOGS as usize))?.0;
@@ -152,7 +152,7 @@ impl Life {
                 None => Ok(()),
             },
             12 => {
-                // A flush that begins before a cut and joins the journal after it.
+                // A flush that starts before a truncation and joins the journal after it.
                 let Some(mut late) = self.logs[i].begin_flush() else {
                     return Ok(());
                 };
@@ -176,25 +176,25 @@ impl Life {
     }
 }
 
-/// How often a life went on with what only the journal had.
+/// How many starts replayed data that only the journal had.
 #[derive(Debug, Default)]
-pub(super) struct Played {
+pub(super) struct Outcome {
     completed: u32,
 }
 
-/// A store through six lives. Panics if a log lacks something durable, or has something that was cut.
-pub(super) fn run(seed: u64) -> Played {
+/// Restarts a store six times. Panics if a log lacks a durable batch, or has a truncated one.
+pub(super) fn run(seed: u64) -> Outcome {
     let rng = &mut Rng::new(seed);
-    let mut played = Played::default();
+    let mut outcome = Outcome::default();
     let mut models = vec![Model::default(); LOGS as usize];
     let mut vfs = MemVfs::new();
-    for life in 0..6 {
-        let name = format!("seed {seed}, life {life}");
+    for process in 0..6 {
+        let name = format!("seed {seed}, process {process}");
         let dir = Path::new(DIR);
         let before = vfs.read_file(&dir.join("journal-settled"), 100).ok();
-        let mut now = Life::begin(vfs.clone()).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let mut now = Process::begin(vfs.clone()).unwrap_or_else(|error| panic!("{name}: {error}"));
         let after = vfs.read_file(&dir.join("journal-settled"), 100).ok();
-        played.completed += u32::from(before.is_some() && before != after);
+        outcome.completed += u32::from(before.is_some() && before != after);
         for (i, model) in models.iter_mut().enumerate() {
             let log = &now.logs[i];
             log.verify().unwrap_or_else(|e| panic!("{name}: {e}"));
@@ -223,12 +223,15 @@ pub(super) fn run(seed: u64) -> Played {
             _ => now.vfs.lose_power(rng),
         };
     }
-    played
+    outcome
 }
 
 #[test]
 fn logs_that_share_a_journal_lose_nothing_durable_and_get_nothing_back_that_was_cut() {
     let seeds = power_loss::seeds(1_000);
     let completed: u32 = (0..seeds).map(|seed| run(seed).completed).sum();
-    assert!(completed > 500, "{completed} lives began with a journal");
+    assert!(
+        completed > 500,
+        "{completed} processes started with a journal"
+    );
 }

@@ -2,7 +2,7 @@ use rivven_core_types::{EpochEnd, LogStore, Rng};
 
 use super::*;
 
-/// The log as the port describes it, as simply as it can be said.
+/// The simplest model of the `ReplicaLog` interface.
 #[derive(Default)]
 struct Model {
     start: i64,
@@ -71,7 +71,7 @@ impl Model {
         }
     }
 
-    /// Stands for the producers of the records below `end`.
+    /// A stand-in for the producer snapshot of the records below `end`.
     fn last_below(&self, end: i64) -> Vec<u8> {
         let ends_there = |b: &&RecordBatch| b.header().end_offset() == Some(o(end));
         let last = self.batches.iter().find(ends_there);
@@ -247,7 +247,7 @@ fn the_log_does_what_a_simple_model_does() {
 }
 
 #[test]
-fn so_does_a_log_that_rests_whenever_it_may_and_it_loses_nothing_with_the_power() {
+fn a_log_that_is_often_idle_matches_the_model_and_survives_power_losses() {
     let config = SegmentLogConfig {
         segment_bytes: 1_500,
         ..config()
@@ -258,11 +258,11 @@ fn so_does_a_log_that_rests_whenever_it_may_and_it_loses_nothing_with_the_power(
         assert_eq!(opened.cut_bytes, 0);
         opened.log
     };
-    let mut rested = 0;
+    let mut was_idle = 0;
     for seed in 0..60 {
         let rng = &mut Rng::new(seed);
         let mut vfs = MemVfs::new();
-        // A blank log would forget its epochs.
+        // An unwritten log would forget its epochs.
         drop(super::open(&vfs));
         let (mut log, mut model) = (open(&vfs), Model::default());
         for _ in 0..400 {
@@ -280,17 +280,17 @@ fn so_does_a_log_that_rests_whenever_it_may_and_it_loses_nothing_with_the_power(
             assert_eq!(figures(&*log), before);
             if log.durable_end() == log.log_end() {
                 assert_eq!(vfs.descriptors(), 0, "seed {seed}");
-                rested += 1;
+                was_idle += 1;
                 if rng.below(10) == 0 {
                     vfs = vfs.lose_power(rng);
                     log = open(&vfs);
                 }
             }
-            // It wakes the log.
+            // This loads the log.
             if rng.below(2) == 0 {
                 compare(&*log, &model, rng);
             }
         }
     }
-    assert!(rested > 3_000, "{rested}");
+    assert!(was_idle > 3_000, "{was_idle}");
 }

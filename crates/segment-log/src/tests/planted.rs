@@ -1,4 +1,4 @@
-//! The random losses of power find mistakes, planted one at a time.
+//! The randomized power-loss tests find each planted bug.
 
 use rivven_core_types::test_util::hunt::assert_found;
 

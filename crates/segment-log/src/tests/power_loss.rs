@@ -3,22 +3,22 @@ use rivven_core_types::{LogStore, Rng};
 use super::*;
 
 /// What a log must still have: its stored batches by base offset, and how far they are durable.
-struct Kept {
+struct Expected {
     start: Offset,
     durable: Offset,
     bytes: Vec<u8>,
 }
 
-fn kept(log: &SegmentLog) -> Kept {
+fn kept(log: &SegmentLog) -> Expected {
     let durable = log.durable_end();
-    Kept {
+    Expected {
         start: log.log_start(),
         durable,
         bytes: contents(log, durable).unwrap(),
     }
 }
 
-/// Stands for the producers of the records below `end`.
+/// A stand-in for the producer snapshot of the records below `end`.
 fn last_below(log: &SegmentLog, end: Offset) -> Vec<u8> {
     match o(end.get().max(1) - 1) {
         last if last >= log.log_start() => log.read(last, end, 1).unwrap().bytes.to_vec(),
@@ -28,7 +28,7 @@ fn last_below(log: &SegmentLog, end: Offset) -> Vec<u8> {
 
 /// Random work; the log may stop anywhere within it.
 fn work(log: &mut SegmentLog, rng: &mut Rng, epoch: &mut i32) {
-    // A flush that has run, but whose end the log has not heard of.
+    // A flush that has run, but whose result the log has not received.
     let mut late = None;
     for _ in 0..rng.below(30) {
         match rng.below(13) {
@@ -74,14 +74,14 @@ fn work(log: &mut SegmentLog, rng: &mut Rng, epoch: &mut i32) {
     }
 }
 
-/// What a seed came to.
+/// The outcome of one seed.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     losses: u32,
     cuts: u32,
 }
 
-/// One log through six lives. Panics if something durable is missing or something invalid is served.
+/// Restarts a log six times. Panics if a durable record is missing or an invalid one is served.
 pub(super) fn run(seed: u64) -> Losses {
     let mut came = Losses::default();
     let rng = &mut Rng::new(seed);
@@ -130,7 +130,7 @@ pub(super) fn run(seed: u64) -> Losses {
     came
 }
 
-/// How many cases are played, unless somebody asks for more.
+/// The number of seeds: `usual`, unless `RIVVEN_SEGMENT_LOG_SEEDS` is set.
 pub(super) fn seeds(usual: u64) -> u64 {
     let asked = std::env::var("RIVVEN_SEGMENT_LOG_SEEDS").ok();
     asked.map_or(usual, |seeds| seeds.parse().unwrap())
@@ -145,7 +145,10 @@ fn no_durable_record_is_lost_and_nothing_invalid_is_served_after_power_losses() 
         losses += came.losses;
         cuts += came.cuts;
     }
-    assert!(losses > 6_400 && cuts > 400, "{losses} losses, {cuts} cuts");
+    assert!(
+        losses > 6_400 && cuts > 400,
+        "{losses} losses, {cuts} truncations"
+    );
 }
 
 #[test]
@@ -154,7 +157,8 @@ fn what_is_durable_after_a_reopen_survives_a_power_loss_at_once() {
         let vfs = MemVfs::new();
         let (mut log, _) = open(&vfs);
         fill(&mut log, 0, 20);
-        // Killed with nothing flushed: segments and their names are in the page cache only.
+        // Killed with nothing flushed: segments and their directory entries are in the page cache
+        // only.
         let vfs = vfs.restart_process();
         let (log, _) = open(&vfs);
         assert_eq!(log.durable_end(), o(40));
@@ -180,5 +184,5 @@ fn a_loss_stays_known_through_crashes_until_it_is_acknowledged() {
         let (_, again) = open(&vfs.lose_power(rng));
         assert_eq!(again, cut, "seed {seed}");
     }
-    assert!(cuts > 5, "{cuts} cuts");
+    assert!(cuts > 5, "{cuts} truncations");
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{OpenMode, Vfs, VfsFile};
 
-use crate::disk::errors::lacks_descriptor;
+use crate::disk::errors::is_out_of_descriptors;
 use crate::disk::open_files::{OpenFiles, PooledFile};
 use crate::state_files::durable_mark::DurableMark;
 use crate::tests::o;
@@ -52,7 +52,7 @@ fn a_file_with_writes_that_no_sync_has_confirmed_stays_open_above_the_limit() {
     }
     assert_eq!(open_among(&dirty), 10);
     let flush: Vec<_> = dirty.iter().map(|f| f.unsynced().unwrap()).collect();
-    // Written after the flush began: its end says nothing of this.
+    // Written after the flush began: the flush does not cover it.
     dirty[0].write_all_at(b"y", 1).unwrap();
     flush.iter().for_each(|f| f.confirm());
     let _others = several(&pool, 20);
@@ -79,7 +79,7 @@ fn files_that_wait_for_a_sync_do_not_push_out_those_that_are_read() {
     let read = read.unwrap();
     let mut byte = [0];
     for round in 0..50 {
-        // All that is used is open, and stays so: a pool that looks at the others first opens it
+        // The files in use stay open. A pool that closed them first would reopen them
         // at every use.
         let was_open = read.is_open();
         assert!(was_open, "closed before round {round}");
@@ -111,7 +111,7 @@ fn what_was_not_used_for_longest_goes_first() {
 }
 
 #[test]
-fn without_a_descriptor_left_files_that_rest_are_closed() {
+fn running_out_of_descriptors_closes_idle_files() {
     let vfs = MemVfs::new();
     vfs.create_dir_all(Path::new("/files")).unwrap();
     let pool = OpenFiles::new(Arc::new(vfs.clone()) as Arc<dyn Vfs>, 10);
@@ -121,21 +121,21 @@ fn without_a_descriptor_left_files_that_rest_are_closed() {
     for file in &files {
         assert_eq!(file.read_at(&mut byte, 0).unwrap(), 0);
     }
-    // Nothing that may be closed is enough when others hold all of them.
+    // Closing files does not help when other code holds all descriptors.
     vfs.limit_descriptors(Some(0));
     let error = files[0].read_at(&mut byte, 0).unwrap_err();
-    assert!(lacks_descriptor(&error), "{error}");
+    assert!(is_out_of_descriptors(&error), "{error}");
     let mut mark = DurableMark::open(&vfs, &pool, Path::new("/files"));
     assert!(mark.is_err(), "no file, no mark");
     vfs.limit_descriptors(None);
     mark = DurableMark::open(&vfs, &pool, Path::new("/files"));
     let mut mark = mark.unwrap();
-    mark.note(o(3)).unwrap();
+    mark.set(o(3)).unwrap();
     vfs.limit_descriptors(Some(0));
     let _closed = files[1].read_at(&mut byte, 0).unwrap_err();
-    mark.note(o(7)).unwrap();
-    assert_eq!(mark.value(), Some(o(3)), "an old mark is a sound one");
+    mark.set(o(7)).unwrap();
+    assert_eq!(mark.value(), Some(o(3)), "an old mark is still valid");
     vfs.limit_descriptors(None);
-    mark.note(o(8)).unwrap();
+    mark.set(o(8)).unwrap();
     assert_eq!(mark.value(), Some(o(8)));
 }

@@ -1,4 +1,4 @@
-//! A journal that fails, is damaged, or belongs to logs that fail.
+//! A journal that fails, is corrupt, or belongs to logs that fail.
 
 use rivven_core_types::test_util::DiskFault;
 use rivven_core_types::{LogStore, Rng};
@@ -6,7 +6,7 @@ use rivven_core_types::{LogStore, Rng};
 use crate::inspect;
 use crate::tests::*;
 
-/// Flushes through the journal, if that takes the log; says whether it did.
+/// Flushes through the journal if it accepts the log, and returns whether it did.
 pub(crate) fn flush_through(store: &SegmentLogStore, log: &mut dyn ReplicaLog) -> bool {
     let mut ticket = log.begin_flush().unwrap();
     let is_durable = ticket.job.join_journal() && store.commit_journal();
@@ -16,7 +16,7 @@ pub(crate) fn flush_through(store: &SegmentLogStore, log: &mut dyn ReplicaLog) -
     is_durable
 }
 
-/// A store whose journal has been asked for and made, and a log of it with a record there.
+/// A store whose journal exists, and a log with a record in that journal.
 fn begin(vfs: &MemVfs) -> (SegmentLogStore, SegmentLog) {
     let logs = store(vfs);
     let (mut log, _) = logs.open_log(partition()).unwrap();
@@ -43,7 +43,7 @@ fn a_log_whose_files_lose_a_write_in_the_background_stops_and_counts_no_flush() 
     vfs.heal();
     assert!(!ticket.job.join_journal());
     assert!(ticket.job.run().is_err());
-    // A log that rests hears of it too.
+    // An idle log notices the failure too.
     let retained = log.apply_retention(rivven_core_types::UnixMillis(0), o(0));
     assert!(matches!(retained, Err(LogError::Io(_))));
     // The next process knows that something may be missing.
@@ -52,7 +52,7 @@ fn a_log_whose_files_lose_a_write_in_the_background_stops_and_counts_no_flush() 
 }
 
 #[test]
-fn a_journal_that_fails_is_given_up_and_no_log_is_cut_before_nothing_can_come_back() {
+fn a_failed_journal_is_disabled_and_settled_before_any_truncation() {
     for seed in 0..20 {
         let vfs = MemVfs::new();
         let (logs, mut log) = begin(&vfs);
@@ -81,8 +81,8 @@ fn while_the_journal_can_be_neither_written_nor_settled_a_cut_fails() {
 }
 
 #[test]
-fn without_a_sound_journal_every_log_counts_as_one_that_was_cut() {
-    let spoil: [fn(&MemVfs); 3] = [
+fn with_a_corrupt_journal_every_log_reports_lost_records() {
+    let corrupt: [fn(&MemVfs); 3] = [
         |vfs| vfs.remove_file(&journal()).unwrap(),
         |vfs| vfs.flip_bit(&journal(), 100, 3).unwrap(),
         |vfs| {
@@ -90,13 +90,13 @@ fn without_a_sound_journal_every_log_counts_as_one_that_was_cut() {
             vfs.flip_bit(&settled, 15, 0).unwrap();
         },
     ];
-    for spoil in spoil {
+    for corrupt in corrupt {
         let vfs = MemVfs::new();
         let (logs, log) = begin(&vfs);
         let before = everything(&log);
         drop((logs, log));
         let vfs = vfs.restart_process();
-        spoil(&vfs);
+        corrupt(&vfs);
         let (log, cut) = open(&vfs);
         assert_eq!((cut, everything(&log)), (1, before.clone()));
         // What was there is durable now, and the next journal is a new one.
@@ -127,7 +127,7 @@ fn a_disk_that_fails_in_one_place_does_not_stop_the_others_from_opening() {
 }
 
 #[test]
-fn a_journal_of_another_length_is_emptied_and_made_anew() {
+fn a_journal_of_another_length_is_replayed_and_recreated() {
     let vfs = MemVfs::new();
     let (_, log) = begin(&vfs);
     let before = everything(&log);
@@ -156,12 +156,12 @@ fn an_orderly_stop_leaves_nothing_in_the_journal() {
         assert!(reports[0].problem.is_none(), "{reports:?}");
         reports[0].remark.clone()
     };
-    let told = remarks(&vfs).unwrap();
-    assert!(told.contains("the next start"), "{told}");
+    let reported = remarks(&vfs).unwrap();
+    assert!(reported.contains("the next start"), "{reported}");
     logs.mark_stopped().unwrap();
     assert_eq!(remarks(&vfs), None);
     drop((logs, log));
-    // An earlier build, which knows no journal, finds everything.
+    // An earlier build, which has no journal support, finds everything.
     let vfs = vfs.lose_power(&mut Rng::new(1));
     vfs.remove_file(&Path::new(DIR).join("journal-settled"))
         .unwrap();
@@ -169,9 +169,9 @@ fn an_orderly_stop_leaves_nothing_in_the_journal() {
     assert_eq!(open(&vfs).0.log_end(), o(4));
 }
 
-/// The first flush leaves the name of the file to the journal, the second one does not use it.
+/// The first flush leaves the file's directory entry to the journal, and the second bypasses it.
 #[test]
-fn a_log_that_is_synced_by_itself_after_a_flush_through_the_journal_keeps_its_name() {
+fn a_direct_sync_after_a_journaled_flush_syncs_the_directory_entry() {
     for seed in 0..20 {
         let vfs = MemVfs::new();
         drop(begin(&vfs));
@@ -217,7 +217,7 @@ fn an_orderly_stop_does_not_hide_what_only_the_journal_had() {
 }
 
 #[test]
-fn after_a_loss_of_power_without_a_sound_journal_logs_are_cut_and_not_corrupt() {
+fn after_a_power_loss_with_a_corrupt_journal_logs_are_truncated_and_not_corrupt() {
     for seed in 0..40 {
         let vfs = MemVfs::new();
         let (logs, log) = begin(&vfs);
@@ -238,9 +238,9 @@ fn an_earlier_build_may_run_in_between() {
     assert!(flush_through(&logs, &mut log));
     drop((logs, log));
     let vfs = vfs.restart_process();
-    // What such a build writes there.
+    // The contents that such a build writes.
     let body = [&[1][..], &vfs.boot_id().unwrap()].concat();
-    let shutdown = crate::disk::frame::seal(crate::disk::frame::FileKind::Shutdown, &body);
+    let shutdown = crate::disk::frame::encode(crate::disk::frame::FileKind::Shutdown, &body);
     vfs.write_file_atomically(&Path::new(DIR).join("shutdown"), &shutdown)
         .unwrap();
     let (log, cut) = open(&vfs);

@@ -25,7 +25,7 @@ impl<'a> BatchChecker<'a> {
         if header.base() != Some(expected) {
             let found = header.base_offset;
             return Err(format!(
-                "a batch with base offset {found} where {expected} belongs"
+                "expected a batch with base offset {expected}, found {found}"
             ));
         }
         if !self.epochs.agrees_with(header, self.log_start) {

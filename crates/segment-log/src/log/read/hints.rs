@@ -26,7 +26,7 @@ struct Hint {
 
 impl ReadHints {
     /// Returns the nearest known batch boundary in `segment` from which to scan to `offset`.
-    pub(crate) fn start_of_walk(
+    pub(crate) fn scan_start(
         &self,
         files: &OpenFiles,
         segment: &Segment,

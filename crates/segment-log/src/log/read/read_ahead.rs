@@ -34,7 +34,7 @@ pub(crate) fn job(
         None
     } else {
         hints
-            .start_of_walk(files, segment, from)
+            .scan_start(files, segment, from)
             .map(|start| start.position)
     };
     if let Some(start) = known {

@@ -107,7 +107,7 @@ impl<'a> LogReader<'a> {
 
     /// Returns the segment index and the boundary at which to truncate, so that no batch contains
     /// `end` or a later offset. `end` must be below the log end.
-    pub(crate) fn cut_point(&self, end: Offset) -> Result<(usize, Boundary), LogError> {
+    pub(crate) fn truncation_point(&self, end: Offset) -> Result<(usize, Boundary), LogError> {
         let (i, segment) = self
             .segments
             .find(end)
@@ -155,17 +155,17 @@ impl<'a> LogReader<'a> {
         let Some((_, segment)) = self.segments.find(from) else {
             return Ok(nothing);
         };
-        let walk = self.hints.start_of_walk(self.files, segment, from);
+        let nearest = self.hints.scan_start(self.files, segment, from);
         let max_bytes = max_bytes.min(MAX_READ_BYTES);
         let rest = |start: &Boundary| {
             usize::try_from(segment.length - start.position).unwrap_or(usize::MAX)
         };
-        let (start, want) = match walk {
+        let (start, want) = match nearest {
             // A read near the segment's end takes all remaining bytes, so the first header does not
             // have to be read separately.
             Some(start) if start.offset == from && rest(&start) <= max_bytes => (start, max_bytes),
             _ => {
-                let (start, first) = self.locate(segment, walk, from)?;
+                let (start, first) = self.locate(segment, nearest, from)?;
                 if first.end_offset().is_none_or(|end| end > limit) {
                     return Ok(nothing);
                 }
@@ -174,7 +174,7 @@ impl<'a> LogReader<'a> {
         };
         let mut bytes = vec![0; want.min(rest(&start))];
         segment.file.read_exact_at(&mut bytes, start.position)?;
-        let (length, next) = self.whole_batches(&bytes, start.offset, limit)?;
+        let (length, next) = self.complete_batches(&bytes, start.offset, limit)?;
         bytes.truncate(length);
         if length < bytes.capacity() / 2 {
             // Callers limit the data queued for slow clients by length, so do not keep much spare
@@ -192,7 +192,7 @@ impl<'a> LogReader<'a> {
 
     /// Returns the length of the prefix of `bytes` that consists of complete, valid batches below
     /// `limit`, and the offset after it. `bytes` must be long enough for the first batch.
-    fn whole_batches(
+    fn complete_batches(
         &self,
         bytes: &[u8],
         mut next: Offset,
@@ -200,8 +200,8 @@ impl<'a> LogReader<'a> {
     ) -> Result<(usize, Offset), LogError> {
         let mut length = 0;
         while let Some(rest) = bytes.get(length..).filter(|rest| !rest.is_empty()) {
-            let sound = self.sound_batch(rest, next);
-            let (total, end) = match sound {
+            let validated = self.validate_batch(rest, next);
+            let (total, end) = match validated {
                 Ok(Some(found)) => found,
                 Ok(None) if length > 0 => break,
                 Ok(None) => return Err(corrupt(next, "the batch is longer than its file")),
@@ -219,7 +219,7 @@ impl<'a> LogReader<'a> {
     }
 
     /// Validates the batch at the start of `bytes`. Returns `None` if `bytes` ends inside it.
-    fn sound_batch(
+    fn validate_batch(
         &self,
         bytes: &[u8],
         expected: Offset,
@@ -255,7 +255,7 @@ impl<'a> LogReader<'a> {
         for segment in self.segments.get(first..).unwrap_or_default() {
             let Some(start) = self
                 .hints
-                .start_of_walk(self.files, segment, from.max(segment.base))
+                .scan_start(self.files, segment, from.max(segment.base))
             else {
                 continue;
             };

@@ -201,7 +201,7 @@ fn truncation_removes_whole_batches_also_across_segments() {
         assert_eq!((log.log_end(), log.durable_end()), (expected, expected));
         let kept = everything(&log);
         assert_eq!(kept, all[..kept.len()]);
-        // At once on the medium.
+        // The change is durable at once.
         let (mut log, cut) = open(&vfs.lose_power(&mut rivven_core_types::Rng::new(1)));
         assert_eq!((log.log_end(), cut), (expected, 0));
         assert_eq!(everything(&log), kept);
@@ -235,7 +235,7 @@ fn reset_starts_again_also_in_the_middle_of_a_batch() {
     let (mut log, cut) = open(&vfs.restart_process());
     assert_eq!(cut, 0);
     check(&log);
-    // The batch of the log start goes: the log is empty again, not shorter than its start.
+    // The batch with the log start is removed: the log is empty, and ends at its start.
     assert_eq!(log.truncate_to(o(107)).unwrap(), o(105));
     assert_eq!((log.log_start(), log.last_epoch()), (o(105), None));
     log.append_replicated_batch(&at(100, 7, 10)).unwrap();
@@ -310,7 +310,7 @@ fn a_store_lists_and_removes_logs_and_keeps_a_checkpoint() {
 }
 
 #[test]
-fn a_directory_of_somebody_else_is_refused() {
+fn a_foreign_directory_is_refused() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 2);

@@ -44,7 +44,7 @@ fn batches_that_come_together_are_stored_as_if_each_had_come_alone() {
             for log in [&mut together, &mut alone] {
                 log.assign_epoch(e(epoch), log.log_end()).unwrap();
             }
-            // An epoch without a batch is nothing that a follower is sent.
+            // A follower never receives an epoch that has no batch.
             let count = 1 + rng.below(40);
             let batches: Vec<_> = (0..count).map(|_| any_batch(&mut rng)).collect();
             together
@@ -55,13 +55,13 @@ fn batches_that_come_together_are_stored_as_if_each_had_come_alone() {
             }
         }
         assert_eq!(files(&disks[0]), files(&disks[1]), "seed {seed}");
-        // All epochs in one answer, or a part of it at a time.
+        // All epochs in one fetch response, or a part of it at a time.
         let copied = split_batches(everything(&alone).into()).unwrap();
         let mut rest = copied.as_slice();
         while !rest.is_empty() {
             let count = usize::try_from(rng.below(60)).unwrap().clamp(1, rest.len());
-            let (row, behind) = rest.split_at(count);
-            follower.append_replicated_batches(row).unwrap();
+            let (run, behind) = rest.split_at(count);
+            follower.append_replicated_batches(run).unwrap();
             rest = behind;
         }
         assert_eq!(files(&disks[2]), files(&disks[1]), "seed {seed}");
@@ -72,10 +72,10 @@ fn batches_that_come_together_are_stored_as_if_each_had_come_alone() {
 }
 
 #[test]
-fn what_does_not_continue_the_log_ends_a_row_and_what_was_before_it_stays() {
+fn a_batch_that_is_not_contiguous_fails_and_the_batches_before_it_stay() {
     let (mut log, _) = open(&MemVfs::new());
-    let row = [at(0, 1, 2), at(2, 1, 1), at(7, 1, 1), at(3, 1, 1)];
-    let refused = log.append_replicated_batches(&row);
+    let run = [at(0, 1, 2), at(2, 1, 1), at(7, 1, 1), at(3, 1, 1)];
+    let refused = log.append_replicated_batches(&run);
     assert!(matches!(refused, Err(LogError::NotContiguous { .. })));
     assert_eq!(log.log_end(), o(3));
     let older = [at(3, 1, 1), at(4, 0, 1)];

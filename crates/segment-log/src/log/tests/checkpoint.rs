@@ -1,4 +1,4 @@
-//! Indexes and producers that an earlier opening has left.
+//! Checkpoints: the indexes and producer snapshots that an earlier process wrote.
 
 use rivven_core_types::OpenMode;
 use rivven_core_types::test_util::DiskFault;
@@ -13,7 +13,7 @@ fn index_files(vfs: &MemVfs) -> Vec<PathBuf> {
 }
 
 #[test]
-fn an_opening_does_not_walk_what_a_checkpoint_tells() {
+fn recovery_does_not_scan_what_a_checkpoint_covers() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 20);
@@ -26,7 +26,7 @@ fn an_opening_does_not_walk_what_a_checkpoint_tells() {
     flush(&mut log);
     assert!(log.bytes_since_checkpoint() > 0);
     let before = everything(&log);
-    // Walked, the header of any batch would be found to be damaged.
+    // A scan would find every batch header corrupt.
     let vfs = vfs.restart_process();
     for segment in &segments {
         vfs.flip_bit(segment, 16, 0).unwrap();
@@ -59,7 +59,7 @@ fn each_new_segment_calls_for_a_checkpoint() {
 }
 
 #[test]
-fn an_index_that_is_missing_or_damaged_costs_time_alone() {
+fn a_missing_or_corrupt_index_only_costs_time() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 20);
@@ -68,7 +68,7 @@ fn an_index_that_is_missing_or_damaged_costs_time_alone() {
     let files = index_files(&vfs);
     vfs.flip_bit(&files[0], 30, 2).unwrap();
     vfs.remove_file(&files[1]).unwrap();
-    // Under a running log.
+    // While the log is open.
     assert_eq!(everything(&log), before);
     assert_eq!(
         log.offset_for_timestamp(70, o(40)).unwrap().unwrap().offset,
@@ -122,7 +122,7 @@ fn a_truncation_of_what_was_never_committed_leaves_a_table_of_producers() {
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 4);
     log.checkpoint(o(8), b"committed");
-    // An isolated leader goes on for long.
+    // An isolated leader keeps appending for a long time.
     for _ in 0..3 {
         fill(&mut log, 0, 4);
         log.checkpoint(o(8), b"lost");
@@ -132,7 +132,7 @@ fn a_truncation_of_what_was_never_committed_leaves_a_table_of_producers() {
 }
 
 #[test]
-fn an_index_that_the_disk_does_not_give_back_is_not_needed() {
+fn an_unreadable_index_is_not_needed() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 20);

@@ -61,7 +61,7 @@ fn kafka_10706_truncation_at_the_log_end_cuts_the_epoch_table() {
 }
 
 #[test]
-fn truncation_cuts_the_epochs_of_what_goes() {
+fn truncation_drops_the_epochs_of_the_removed_records() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 1, 2);
@@ -117,7 +117,7 @@ fn an_assignment_never_contradicts_stored_batches() {
         log.assign_epoch(e(2), o(4)),
         Err(LogError::EpochRegression { .. })
     ));
-    // A greater epoch without records gives way.
+    // A greater epoch without records is replaced.
     log.assign_epoch(e(9), o(4)).unwrap();
     log.assign_epoch(e(5), o(4)).unwrap();
     assert_eq!(log.last_epoch(), Some(e(5)));
@@ -142,7 +142,7 @@ fn kafka_7897_a_missing_epoch_file_is_rebuilt_from_the_batches() {
 }
 
 #[test]
-fn a_damaged_epoch_file_is_corruption() {
+fn a_flipped_bit_in_the_epoch_file_is_corruption() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 1, 3);

@@ -24,7 +24,7 @@ fn cached(append: impl Fn(&mut SegmentLog, &RecordBatch)) -> Vec<bool> {
 }
 
 #[test]
-fn only_old_copies_that_nobody_reads_are_evicted() {
+fn only_old_unread_follower_data_is_evicted() {
     let copied = cached(|log, batch| {
         log.append_replicated_batch(batch).unwrap();
     });

@@ -182,7 +182,7 @@ fn a_removal_that_is_interrupted_is_finished_at_the_next_start() {
     assert!(store(&vfs).remove(partition()).is_err(), "nothing changed");
     vfs.heal();
     assert_eq!(open(&vfs).0.log_end(), o(18));
-    // A crash after the decision and the first removed file.
+    // A crash after `meta` records the removal and the first file is deleted.
     let meta = crate::state_files::meta::Meta {
         lazy: false,
         partition: partition(),
@@ -209,9 +209,9 @@ fn a_failed_read_is_an_error_and_no_data() {
     log.verify().unwrap();
 }
 
-/// The files of a log that rests are closed, and others hold all descriptors.
+/// An idle log's files are closed, and other code holds all descriptors.
 #[test]
-fn without_a_descriptor_reads_writes_and_cuts_fail_for_now_and_the_log_stays_sound() {
+fn running_out_of_descriptors_fails_operations_and_leaves_the_log_intact() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 20);
@@ -233,13 +233,13 @@ fn without_a_descriptor_reads_writes_and_cuts_fail_for_now_and_the_log_stays_sou
     assert_eq!((everything(&log), log.log_end()), (before, end));
     log.append_as_leader(e(0), &next).unwrap();
     flush(&mut log);
-    let sound = everything(&log);
+    let intact = everything(&log);
     drop(log);
-    assert_eq!(everything(&open(&vfs).0), sound);
+    assert_eq!(everything(&open(&vfs).0), intact);
 }
 
-/// Linux marks the pages of a failed write-back as clean: the next process reads them, and its sync has nothing to do
-/// (Rebello et al., USENIX ATC 2020).
+/// Linux marks the pages of a failed write-back as clean: the next process reads them, and its sync
+/// has nothing to do (Rebello et al., USENIX ATC 2020).
 #[test]
 fn what_a_failed_sync_has_left_in_the_page_cache_is_durable_once_the_next_process_says_so() {
     for flushed_before in [0, 3] {

@@ -69,7 +69,7 @@ fn assert_corrupt<T: std::fmt::Debug>(result: Result<T, LogError>) {
 }
 
 #[test]
-fn a_sealed_segment_that_shrinks_or_disappears_is_corruption_for_every_reader() {
+fn a_closed_segment_that_shrinks_or_disappears_is_corruption_for_every_reader() {
     for fault in [shrink, delete] {
         let mut fixture = Fixture::new(2);
         fault(&fixture.segment(0));
@@ -88,8 +88,8 @@ fn the_scrubber_finds_a_segment_that_shrinks_or_disappears_whether_it_is_open_or
             for is_active in [false, true] {
                 let mut fixture = Fixture::new(max_open_files);
                 fixture.scrub().unwrap();
-                let (sealed, active) = (fixture.segment(1), fixture.active());
-                fault(if is_active { &active } else { &sealed });
+                let (closed, active) = (fixture.segment(1), fixture.active());
+                fault(if is_active { &active } else { &closed });
                 assert_corrupt(fixture.scrub());
             }
         }

@@ -1,4 +1,4 @@
-//! Blocks of real files.
+//! Preallocation, on the real file system.
 #![cfg(target_os = "linux")]
 
 use std::os::unix::fs::MetadataExt as _;
@@ -8,8 +8,8 @@ use rivven_core_types::OsVfs;
 use crate::tests::*;
 
 #[test]
-fn blocks_are_set_aside_unseen_and_given_back_when_the_segment_is_closed_or_rests() {
-    for rests in [false, true] {
+fn preallocated_blocks_are_invisible_and_released_when_the_segment_is_closed_or_idle() {
+    for becomes_idle in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let open = || {
             let store = SegmentLogStore::open(dir.path(), Arc::new(OsVfs), Default::default());
@@ -25,13 +25,13 @@ fn blocks_are_set_aside_unseen_and_given_back_when_the_segment_is_closed_or_rest
         let long = batch(1, &vec![1; 512 << 10], 0);
         while spare() < 2 << 20 {
             log.append_as_leader(e(0), &long).unwrap();
-            assert!(log.size_bytes() < 32 << 20, "nothing is set aside");
+            assert!(log.size_bytes() < 32 << 20, "nothing is preallocated");
         }
         flush(&mut log);
         let (reopened, cut) = open();
         assert_eq!((reopened.log_end(), cut), (log.log_end(), 0));
-        if rests {
-            log.prepare_to_rest();
+        if becomes_idle {
+            log.prepare_for_idle();
         } else {
             log.roll().unwrap();
         }

@@ -6,7 +6,7 @@ use rivven_core_types::{Durability, LogConfig, ReplicaLog, UnixMillis};
 use crate::SegmentLog;
 use crate::tests::{batch, e, everything, fill, flush, o, open, segment_files};
 
-pub(super) fn kept(retention_ms: Option<u64>, retention_bytes: Option<u64>) -> LogConfig {
+fn kept(retention_ms: Option<u64>, retention_bytes: Option<u64>) -> LogConfig {
     LogConfig {
         retention_ms,
         retention_bytes,
@@ -15,7 +15,7 @@ pub(super) fn kept(retention_ms: Option<u64>, retention_bytes: Option<u64>) -> L
     }
 }
 
-pub(super) fn configured(log: &mut SegmentLog, config: LogConfig) {
+fn configured(log: &mut SegmentLog, config: LogConfig) {
     log.configure(&config, Durability::Fsync).unwrap();
 }
 
@@ -111,7 +111,7 @@ fn a_trickle_does_not_keep_an_active_segment_open_for_ever() {
     assert_eq!(open(&vfs).0.log_end(), o(4));
 }
 
-/// It drops what its leader has dropped. While all of that lay in the active segment nothing was freed.
+/// A follower deletes what its leader has deleted. It must roll its active segment to free space.
 #[test]
 fn a_follower_closes_segments_so_that_it_can_drop_what_its_leader_drops() {
     let vfs = MemVfs::new();

@@ -1,8 +1,5 @@
 //! Scrubbing: verification in the background.
 
-use rivven_core_types::UnixMillis;
-
-use super::retention::{configured, kept};
 use crate::SegmentLog;
 use crate::tests::*;
 
@@ -33,7 +30,7 @@ fn verification_finds_a_flipped_bit_in_a_closed_segment() {
     assert!(matches!(found, Err(LogError::Corrupt { .. })), "{found:?}");
 }
 
-/// Of most partitions it is the only one.
+/// For most partitions, the active segment is the only one.
 #[test]
 fn verification_finds_a_flipped_bit_in_what_is_durable_of_the_active_segment() {
     let vfs = MemVfs::new();
@@ -65,9 +62,9 @@ fn verification_comes_back_to_old_records_of_a_log_that_keeps_growing() {
     assert!(matches!(piece(&mut log), Err(LogError::Corrupt { .. })));
 }
 
-/// Verification stopped at what was deleted, and never saw the rest.
+/// Scrubbing must not stop at deleted records, or it would never verify the later ones.
 #[test]
-fn damage_below_the_log_start_hides_none_above_it() {
+fn corruption_below_the_log_start_hides_none_above_it() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 20);
@@ -90,7 +87,7 @@ fn damage_below_the_log_start_hides_none_above_it() {
 }
 
 #[test]
-fn damage_to_what_is_gone_meanwhile_is_not_reported() {
+fn corruption_in_records_deleted_meanwhile_is_not_reported() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 12);

@@ -12,10 +12,10 @@ use crate::segment::Segment;
 /// from their own memory.
 const COALESCE_BYTES: usize = 16 << 10;
 /// Maximum number of bytes copied for one write.
-const GATHER_BYTES: usize = 64 << 10;
+const MAX_COPIED_BYTES: usize = 64 << 10;
 
 /// Batches to be written together at the end of the active segment.
-pub(crate) struct Gathered {
+pub(crate) struct WriteBuffer {
     bytes: Vec<u8>,
     /// The batch bodies that are not copied, each with its insertion point in `bytes`.
     long: Vec<(usize, Bytes)>,
@@ -24,13 +24,13 @@ pub(crate) struct Gathered {
     headers: Vec<BatchHeader>,
 }
 
-impl Gathered {
+impl WriteBuffer {
     /// Creates an empty buffer with capacity for `batches`.
     pub(crate) fn new(batches: &[RecordBatch]) -> Self {
         let lengths = batches.iter().map(|batch| batch.bytes().len());
         let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
         Self {
-            bytes: Vec::with_capacity(length.min(GATHER_BYTES)),
+            bytes: Vec::with_capacity(length.min(MAX_COPIED_BYTES)),
             long: Vec::new(),
             length: 0,
             headers: Vec::with_capacity(batches.len()),
@@ -39,7 +39,7 @@ impl Gathered {
 
     /// Whether a batch of `bytes` bytes can be added before the buffer is written.
     pub(crate) const fn has_space_for(&self, bytes: usize) -> bool {
-        bytes > COALESCE_BYTES || self.bytes.len() + bytes <= GATHER_BYTES
+        bytes > COALESCE_BYTES || self.bytes.len() + bytes <= MAX_COPIED_BYTES
     }
 
     /// Adds a batch with this base offset and leader epoch. Returns the offset after it.
@@ -105,7 +105,7 @@ impl Appender {
 
     /// Whether a new segment is needed: the active one, including `buffer`, is not empty and has no
     /// space for `more` bytes.
-    pub(crate) fn is_full(&self, segments: &[Segment], buffer: &Gathered, more: usize) -> bool {
+    pub(crate) fn is_full(&self, segments: &[Segment], buffer: &WriteBuffer, more: usize) -> bool {
         segments.last().is_none_or(|segment| {
             let length = segment.length + buffer.length as u64;
             length > 0 && length + more as u64 > self.segment_bytes
@@ -116,7 +116,7 @@ impl Appender {
     pub(crate) fn write(
         &mut self,
         segments: &mut [Segment],
-        buffer: &mut Gathered,
+        buffer: &mut WriteBuffer,
     ) -> io::Result<()> {
         if buffer.headers.is_empty() {
             return Ok(());
@@ -133,7 +133,7 @@ impl Appender {
             .file
             .write_all_vectored_at(&mut buffer.slices(), active.length)?;
         for header in buffer.headers.drain(..) {
-            active.note(&header, self.index_interval_bytes);
+            active.record_batch(&header, self.index_interval_bytes);
         }
         buffer.bytes.clear();
         buffer.long.clear();
@@ -145,7 +145,7 @@ impl Appender {
     pub(crate) fn release_preallocated(&mut self, segments: &[Segment]) {
         let until = std::mem::take(&mut self.preallocated);
         if let Some(active) = segments.last()
-            && until >= active.length + preallocation::LEAST_RELEASED_BYTES
+            && until >= active.length + preallocation::MIN_RELEASED_BYTES
             && let Ok(file) = active.file.opened()
         {
             file.release_preallocated();

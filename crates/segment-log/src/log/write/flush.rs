@@ -13,7 +13,7 @@ use crate::segment::list::SegmentList;
 
 /// Maximum number of unflushed bytes that a log copies to the journal. Above this, syncing its own
 /// files is cheaper than the copy.
-const MOST_COPIED_BYTES: u64 = 32 << 10;
+const MAX_JOURNALED_BYTES: u64 = 32 << 10;
 
 /// The blocking part of a flush.
 struct Flush {
@@ -39,7 +39,7 @@ impl FlushJob for Flush {
         let Ok(unsettled) = &self.unsettled else {
             return false;
         };
-        if length > MOST_COPIED_BYTES || unsettled.gate.has_failed() {
+        if length > MAX_JOURNALED_BYTES || unsettled.gate.has_failed() {
             return false;
         }
         let mut entry = Vec::new();
@@ -136,7 +136,7 @@ impl Flusher {
         let unsettled = files.map(|files| Unsettled {
             dir: dir.path().clone(),
             files,
-            names: self.gate.names(),
+            dir_entries: self.gate.dir_entries(),
             gate: self.gate.clone(),
         });
         Box::new(Flush {

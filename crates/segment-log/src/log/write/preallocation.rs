@@ -6,19 +6,19 @@ use std::ops::Range;
 
 /// Segments smaller than this many bytes get no preallocation, because a node may have thousands of
 /// them.
-const LEAST_SEGMENT_BYTES: u64 = 4 << 20;
-/// One preallocation covers at most `MOST_BYTES` bytes, and at most `1 / LEAST_PART` of the
+const MIN_SEGMENT_BYTES: u64 = 4 << 20;
+/// One preallocation covers at most `MAX_BYTES` bytes, and at most `1 / SIZE_DIVISOR` of the
 /// segment's size.
-const MOST_BYTES: u64 = 16 << 20;
-const LEAST_PART: u64 = 4;
+const MAX_BYTES: u64 = 16 << 20;
+const SIZE_DIVISOR: u64 = 4;
 /// Minimum number of unused bytes for which releasing them is worth a truncation.
-pub(super) const LEAST_RELEASED_BYTES: u64 = 1 << 20;
+pub(super) const MIN_RELEASED_BYTES: u64 = 1 << 20;
 
 /// Returns the range to preallocate before `write`, for a segment that has blocks up to `until` and
-/// may grow to `most` bytes.
-pub(super) fn ahead_of(write: Range<u64>, until: u64, most: u64) -> Option<Range<u64>> {
-    let end = most.min(write.end + MOST_BYTES.min(write.start / LEAST_PART));
-    let is_due = write.start >= LEAST_SEGMENT_BYTES && until < write.end && write.end < end;
+/// may grow to `max` bytes.
+pub(super) fn ahead_of(write: Range<u64>, until: u64, max: u64) -> Option<Range<u64>> {
+    let end = max.min(write.end + MAX_BYTES.min(write.start / SIZE_DIVISOR));
+    let is_due = write.start >= MIN_SEGMENT_BYTES && until < write.end && write.end < end;
     is_due.then(|| until.max(write.start)..end)
 }
 
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_set_aside_grows_with_the_segment_and_ends_with_it() {
+    fn preallocation_grows_with_the_segment_and_ends_with_it() {
         const M: u64 = 1 << 20;
         let ahead = |at: u64, until: u64| ahead_of(at * M..(at + 1) * M, until * M, 256 * M);
         assert_eq!(ahead(3, 0), None);

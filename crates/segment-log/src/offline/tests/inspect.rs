@@ -3,7 +3,7 @@
 use crate::tests::*;
 
 #[test]
-fn looking_at_a_log_tells_damage_from_a_torn_tail_and_changes_nothing() {
+fn inspection_distinguishes_corruption_from_a_torn_tail_and_changes_nothing() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 6);
@@ -11,8 +11,8 @@ fn looking_at_a_log_tells_damage_from_a_torn_tail_and_changes_nothing() {
     fill(&mut log, 1, 1);
     let end = log.log_end();
     drop(log);
-    let look = |verify| crate::inspect(&vfs, Path::new(DIR), verify).unwrap();
-    let [report] = look(true).try_into().unwrap();
+    let report_of = |verify| crate::inspect(&vfs, Path::new(DIR), verify).unwrap();
+    let [report] = report_of(true).try_into().unwrap();
     assert_eq!((report.log_start, report.end), (o(0), end));
     assert_eq!(report.epochs, [(e(0), o(0)), (e(1), o(12))]);
     assert_eq!(report.segments.len(), segment_files(&vfs).len());
@@ -24,10 +24,10 @@ fn looking_at_a_log_tells_damage_from_a_torn_tail_and_changes_nothing() {
     let active = segment_files(&vfs).pop().unwrap();
     let length = usize::try_from(report.segments.last().unwrap().file_bytes).unwrap();
     vfs.flip_bit(&active, length - 1, 0).unwrap();
-    assert_eq!(look(false)[0].remark, None, "headers alone are sound");
-    let [torn] = look(true).try_into().unwrap();
+    assert_eq!(report_of(false)[0].remark, None, "the headers are valid");
+    let [torn] = report_of(true).try_into().unwrap();
     assert!(torn.problem.is_none() && torn.remark.unwrap().contains("torn"));
     vfs.flip_bit(&segment_files(&vfs)[0], 90, 1).unwrap();
-    let [damaged] = look(true).try_into().unwrap();
-    assert!(damaged.problem.unwrap().contains("CRC"));
+    let [corrupted] = report_of(true).try_into().unwrap();
+    assert!(corrupted.problem.unwrap().contains("CRC"));
 }

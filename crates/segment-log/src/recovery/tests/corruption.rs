@@ -30,7 +30,7 @@ fn a_torn_tail_is_cut_reported_until_acknowledged_and_gone_for_good() {
     assert_eq!(open(&vfs.lose_power(&mut Rng::new(0))).1, 0);
 }
 
-/// As records do that mirror another log.
+/// A record's value may be a batch, for instance when it mirrors another log.
 #[test]
 fn a_batch_inside_a_torn_one_is_not_taken_for_one_behind_it() {
     let vfs = MemVfs::new();
@@ -74,15 +74,15 @@ fn a_flipped_bit_anywhere_in_durable_data_is_corruption_and_nothing_is_cut() {
 }
 
 #[test]
-fn a_flipped_bit_before_sound_batches_is_corruption_even_if_never_flushed() {
+fn a_flipped_bit_before_valid_batches_is_corruption_even_if_never_flushed() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 12);
     assert_eq!(log.durable_end(), o(0));
     let mut files = segment_files(&vfs);
     files.pop();
-    let sealed: Vec<_> = files.iter().map(|f| (f, length(&vfs, f))).collect();
-    for (path, length) in sealed {
+    let closed: Vec<_> = files.iter().map(|f| (f, length(&vfs, f))).collect();
+    for (path, length) in closed {
         for byte in 0..length {
             let vfs = vfs.restart_process();
             vfs.flip_bit(path, byte, 2).unwrap();
@@ -98,32 +98,32 @@ fn a_flipped_bit_before_sound_batches_is_corruption_even_if_never_flushed() {
 }
 
 #[test]
-fn a_flipped_bit_in_a_sealed_segment_is_never_served() {
+fn a_flipped_bit_in_a_closed_segment_is_never_served() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 20);
     flush(&mut log);
-    let sealed = &segment_files(&vfs)[1];
-    vfs.flip_bit(sealed, 75, 1).unwrap();
+    let closed = &segment_files(&vfs)[1];
+    vfs.flip_bit(closed, 75, 1).unwrap();
     let check = |log: &SegmentLog| {
         assert!(matches!(log.verify(), Err(LogError::Corrupt { .. })));
         let first = log.read(o(0), o(40), 1 << 20).unwrap();
         let error = log.read(first.next, o(40), 1 << 20).unwrap_err();
         assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
     };
-    // The process that wrote it knows no better than the next, whose walk over the headers does not see it.
+    // The writing process misses the corruption, and so does the next one's header scan.
     check(&log);
     drop(log);
     check(&open(&vfs.restart_process()).0);
 }
 
 #[test]
-fn a_wrong_stamp_under_a_running_log_is_not_served() {
+fn a_corrupt_offset_or_epoch_in_an_open_log_is_not_served() {
     let vfs = MemVfs::new();
     let (mut log, _) = open(&vfs);
     fill(&mut log, 0, 3);
     let path = &segment_files(&vfs)[0];
-    // Offset, epoch, magic, last offset delta: what a read can tell without the CRC.
+    // Offset, epoch, magic, last offset delta: the fields that a read checks without the CRC.
     for byte in [7, 15, 16, 26] {
         vfs.flip_bit(path, byte, 1).unwrap();
         let read = log.read(o(0), o(6), 1 << 20);

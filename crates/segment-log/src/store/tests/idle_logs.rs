@@ -1,4 +1,4 @@
-//! Logs that nobody uses.
+//! Idle logs.
 
 use rivven_core_types::test_util::DiskFault;
 use rivven_core_types::{Durability, LogConfig, LogStore, UnixMillis};
@@ -6,7 +6,7 @@ use rivven_core_types::{Durability, LogConfig, LogStore, UnixMillis};
 use crate::journal::tests::faults::flush_through;
 use crate::tests::*;
 
-/// A durable log of so many batches.
+/// A durable log with the given number of batches.
 fn written(batches: usize) -> (MemVfs, SegmentLogStore, Box<dyn ReplicaLog>) {
     let vfs = MemVfs::new();
     let logs = store(&vfs);
@@ -16,13 +16,13 @@ fn written(batches: usize) -> (MemVfs, SegmentLogStore, Box<dyn ReplicaLog>) {
     (vfs, logs, log)
 }
 
-fn leave_alone(log: &mut dyn ReplicaLog) {
+fn make_idle(log: &mut dyn ReplicaLog) {
     log.rest();
     log.rest();
 }
 
 #[test]
-fn only_records_keep_a_log_awake() {
+fn only_appends_and_reads_keep_a_log_loaded() {
     let (vfs, _, mut log) = written(9);
     let end = log.log_end();
     log.rest();
@@ -40,30 +40,30 @@ fn only_records_keep_a_log_awake() {
 }
 
 #[test]
-fn a_log_that_stands_in_the_journal_stays_awake_to_hear_of_a_lost_write() {
+fn a_log_with_journal_entries_stays_loaded_to_notice_a_lost_write() {
     let (vfs, logs, mut log) = written(1);
     fill(&mut *log, 0, 1);
     assert!(!flush_through(&logs, &mut *log), "there is no journal yet");
     logs.journal_job(false).unwrap()().unwrap();
     fill(&mut *log, 0, 1);
     assert!(flush_through(&logs, &mut *log));
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     vfs.inject(".log", DiskFault::FailSync);
     logs.journal_job(true).unwrap()().unwrap();
     vfs.heal();
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     let refused = log.append_as_leader(e(0), &batch(1, b"x", 0));
     assert!(matches!(refused, Err(LogError::Io(_))), "{refused:?}");
 }
 
 #[test]
-fn a_flush_from_before_a_cut_does_not_count_after_a_rest() {
+fn a_flush_from_before_a_truncation_does_not_count_after_the_log_was_idle() {
     let (vfs, _, mut log) = written(1);
     fill(&mut *log, 0, 1);
     let late = log.begin_flush().unwrap();
     let result = late.job.run();
     log.truncate_to(o(2)).unwrap();
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     assert_eq!(vfs.descriptors(), 0);
     fill(&mut *log, 1, 1);
     log.finish_flush(late.end, late.generation, result).unwrap();
@@ -71,9 +71,9 @@ fn a_flush_from_before_a_cut_does_not_count_after_a_rest() {
 }
 
 #[test]
-fn records_expire_while_their_log_rests() {
+fn records_expire_while_their_log_is_idle() {
     let (vfs, _, mut log) = written(9);
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     let config = LogConfig {
         retention_ms: Some(1_000),
         ..LogConfig::default()
@@ -86,9 +86,9 @@ fn records_expire_while_their_log_rests() {
 }
 
 #[test]
-fn the_scrubber_gets_through_a_log_that_rests() {
+fn the_scrubber_covers_an_idle_log() {
     let (vfs, _, mut log) = written(9);
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     vfs.flip_bit(&segment_files(&vfs)[1], 80, 0).unwrap();
     let found = (0..8).find_map(|_| {
         let piece = log.begin_scrub(1).unwrap();
@@ -99,9 +99,9 @@ fn the_scrubber_gets_through_a_log_that_rests() {
 }
 
 #[test]
-fn a_log_that_wakes_without_a_descriptor_is_none_the_worse() {
+fn loading_an_idle_log_without_a_descriptor_leaves_it_intact() {
     let (vfs, _, mut log) = written(1);
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     vfs.limit_descriptors(Some(0));
     let refused = log.append_as_leader(e(0), &batch(1, b"x", 0));
     assert!(
@@ -114,9 +114,9 @@ fn a_log_that_wakes_without_a_descriptor_is_none_the_worse() {
 }
 
 #[test]
-fn a_log_that_rests_is_cut_down_to_its_size() {
+fn retention_by_size_applies_to_an_idle_log() {
     let (_, _, mut log) = written(9);
-    leave_alone(&mut *log);
+    make_idle(&mut *log);
     let config = LogConfig {
         retention_bytes: Some(1),
         ..LogConfig::default()
@@ -139,7 +139,7 @@ fn an_index_that_cannot_be_read_for_a_while_loses_no_entry() {
             fill(&mut *log, 0, 9);
             flush(&mut *log);
             if is_disturbed || round == 2 {
-                leave_alone(&mut *log);
+                make_idle(&mut *log);
             }
             vfs.heal();
         }

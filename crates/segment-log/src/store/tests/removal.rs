@@ -23,7 +23,7 @@ fn a_removed_log_is_gone_at_once_and_its_files_when_there_is_time() {
 }
 
 #[test]
-fn a_log_begins_anew_while_the_files_of_the_old_one_wait() {
+fn a_log_is_recreated_while_the_old_files_await_deletion() {
     let vfs = MemVfs::new();
     let logs = store(&vfs);
     for round in 0..3 {
@@ -36,7 +36,7 @@ fn a_log_begins_anew_while_the_files_of_the_old_one_wait() {
         let job = logs.removal_job().unwrap();
         assert!(logs.removal_job().is_none(), "one job at a time");
         if round == 1 {
-            // What was made since is not the job's to delete.
+            // The job must not delete the recreated log.
             let (mut log, _) = logs.open_log(partition()).unwrap();
             fill(&mut log, 0, 1);
             job().unwrap();
@@ -52,9 +52,9 @@ fn a_log_begins_anew_while_the_files_of_the_old_one_wait() {
     }
 }
 
-/// A log that is lost later must be missed.
+/// A later loss of the log must be detected.
 #[test]
-fn a_log_that_begins_anew_is_on_the_list_of_those_stored() {
+fn a_recreated_log_is_on_the_list_of_stored_logs() {
     let vfs = MemVfs::new();
     let logs = store(&vfs);
     logs.remember_stored().unwrap();
@@ -75,7 +75,8 @@ fn trash(vfs: &MemVfs) -> usize {
     paths.iter().filter(is_trash).count()
 }
 
-/// Unlinking hundreds of gigabytes takes minutes, in which the owner of the log would serve no other log.
+/// Unlinking hundreds of gigabytes takes minutes, in which the owner of the log would serve no
+/// other log.
 #[test]
 fn no_call_on_a_log_unlinks_segments_once_the_owner_runs_the_removal_job() {
     type Deletion = fn(&SegmentLogStore, SegmentLog);

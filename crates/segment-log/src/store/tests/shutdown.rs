@@ -4,8 +4,8 @@ use rivven_core_types::{Durability, LogConfig, LogStore, Rng};
 
 use crate::tests::*;
 
-/// What the next process is told of a log with this durability, after a stop of a kind.
-fn told_after(durability: Durability, stop: impl FnOnce(&MemVfs) -> MemVfs) -> u64 {
+/// The truncated bytes that the next process reports for a log with this durability after `stop`.
+fn loss_reported_after(durability: Durability, stop: impl FnOnce(&MemVfs) -> MemVfs) -> u64 {
     let vfs = MemVfs::new();
     let used = store(&vfs);
     let (mut log, _) = used.open_log(partition()).unwrap();
@@ -16,7 +16,7 @@ fn told_after(durability: Durability, stop: impl FnOnce(&MemVfs) -> MemVfs) -> u
     let vfs = stop(&vfs);
     let next = store(&vfs);
     let (_log, cut) = next.open_log(partition()).unwrap();
-    // Until the loss is registered it is told again, even after another stop of any kind.
+    // Until the loss is registered it is reported again, even after another stop of any kind.
     next.mark_running().unwrap();
     assert_eq!(next.open_log(partition()).unwrap().1, cut);
     let vfs = vfs.restart_process();
@@ -27,27 +27,29 @@ fn told_after(durability: Durability, stop: impl FnOnce(&MemVfs) -> MemVfs) -> u
 }
 
 #[test]
-fn kip_966_only_an_unclean_stop_with_a_power_loss_makes_a_lazy_log_lossy() {
+fn kip_966_a_lazy_log_reports_a_loss_only_after_an_unclean_stop_with_a_power_loss() {
     let power = |vfs: &MemVfs| vfs.lose_power(&mut Rng::new(1));
-    assert_eq!(told_after(Durability::Replicated, power), 1);
-    assert_eq!(told_after(Durability::Fsync, power), 0);
+    assert_eq!(loss_reported_after(Durability::Replicated, power), 1);
+    assert_eq!(loss_reported_after(Durability::Fsync, power), 0);
     let killed = |vfs: &MemVfs| vfs.restart_process();
-    assert_eq!(told_after(Durability::Replicated, killed), 0);
+    assert_eq!(loss_reported_after(Durability::Replicated, killed), 0);
     let clean_then_power = |vfs: &MemVfs| {
         store(vfs).mark_stopped().unwrap();
         vfs.lose_power(&mut Rng::new(1))
     };
-    assert_eq!(told_after(Durability::Replicated, clean_then_power), 0);
+    assert_eq!(
+        loss_reported_after(Durability::Replicated, clean_then_power),
+        0
+    );
     let marker_gone = |vfs: &MemVfs| {
-        vfs.remove_file(std::path::Path::new("/data/logs/shutdown"))
-            .unwrap();
+        vfs.remove_file(Path::new("/data/logs/shutdown")).unwrap();
         vfs.restart_process()
     };
-    assert_eq!(told_after(Durability::Replicated, marker_gone), 1);
+    assert_eq!(loss_reported_after(Durability::Replicated, marker_gone), 1);
 }
 
 #[test]
-fn a_log_that_is_lazy_no_longer_is_told_apart_once_it_is_durable() {
+fn a_log_switched_to_fsync_reports_no_loss_once_it_is_durable() {
     let vfs = MemVfs::new();
     let used = store(&vfs);
     let (mut log, _) = used.open_log(partition()).unwrap();
@@ -55,7 +57,7 @@ fn a_log_that_is_lazy_no_longer_is_told_apart_once_it_is_durable() {
     let config = LogConfig::default();
     log.configure(&config, Durability::Replicated).unwrap();
     fill(&mut log, 0, 1);
-    // Not durable yet: an unclean stop may still lose what has counted.
+    // Not durable yet: an unclean stop may still lose acknowledged records.
     log.configure(&config, Durability::Fsync).unwrap();
     flush(&mut log);
     log.configure(&config, Durability::Fsync).unwrap();

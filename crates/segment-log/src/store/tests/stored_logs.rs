@@ -1,4 +1,4 @@
-//! Which logs have been stored: what the list says after crashes, and what it costs to damage it.
+//! Which logs have been stored: the list's contents after crashes, and the effect of corruption.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,7 +31,7 @@ fn write(vfs: &MemVfs, store: &dyn LogStore, partition: PartitionId) {
     assert!(vfs.exists(Path::new(LIST)).unwrap());
 }
 
-/// A list that says that `partition()` was stored, and that `other()` was and is no more.
+/// A list that says that `partition()` was stored, and that `other()` was stored and then removed.
 fn with_list() -> MemVfs {
     let vfs = MemVfs::new();
     let store = store(&vfs);
@@ -54,7 +54,7 @@ fn remembered(vfs: &MemVfs, bytes: &[u8]) -> Result<Option<BTreeSet<PartitionId>
 }
 
 #[test]
-fn what_was_stored_is_remembered_without_its_directory_until_it_is_told() {
+fn a_lost_directory_stays_on_the_list_until_the_list_is_rewritten() {
     let vfs = with_list().lose_power(&mut Rng::new(1));
     let dir = format!("/data/logs/{}", partition());
     vfs.remove_dir_all(Path::new(&dir)).unwrap();
@@ -97,9 +97,9 @@ fn only_the_last_record_may_be_torn() {
         assert_eq!(remembered(&vfs, torn).unwrap(), both);
     }
     for byte in 0..whole.len() {
-        let mut damaged = whole.clone();
-        damaged[byte] ^= 0x10;
-        let read = remembered(&vfs, &damaged);
+        let mut corrupted = whole.clone();
+        corrupted[byte] ^= 0x10;
+        let read = remembered(&vfs, &corrupted);
         match byte {
             // The version of the first record: another build's.
             5 => assert!(matches!(read, Err(LogError::Corrupt { .. }))),
@@ -129,17 +129,17 @@ fn after_a_failed_record_no_log_is_made() {
     assert!(file.len().unwrap() >= 70);
 }
 
-/// Topics come and go while a node runs for a year: what the list holds is what is there, not all that was.
+/// Topics come and go while a node runs for a year: the list must not grow with every removal.
 #[test]
-fn a_list_that_is_mostly_about_logs_that_are_gone_is_written_anew() {
+fn a_list_of_mostly_removed_logs_is_compacted() {
     let vfs = MemVfs::new();
     let store = store(&vfs);
     store.remember_stored().unwrap();
     write(&vfs, &store, partition());
     let mut longest = 0;
     for _ in 0..40_000 {
-        store.note_stored(Entry::Stored, other()).unwrap();
-        store.note_stored(Entry::Removed, other()).unwrap();
+        store.update_stored_logs(Entry::Stored, other()).unwrap();
+        store.update_stored_logs(Entry::Removed, other()).unwrap();
         let length = vfs
             .open(Path::new(LIST), OpenMode::ReadWrite)
             .unwrap()

@@ -1,4 +1,4 @@
-//! Logs that nobody has written.
+//! Logs that have never been written.
 
 use std::path::Path;
 
@@ -13,14 +13,14 @@ fn on_disk(vfs: &MemVfs) -> Vec<std::path::PathBuf> {
     vfs.read_dir(Path::new(DIR)).unwrap()
 }
 
-fn blank(vfs: &MemVfs) -> Box<dyn ReplicaLog> {
+fn unwritten(vfs: &MemVfs) -> Box<dyn ReplicaLog> {
     store(vfs).open(partition()).unwrap().log
 }
 
 #[test]
-fn a_log_that_nobody_writes_leaves_nothing_on_disk() {
+fn an_unwritten_log_leaves_nothing_on_disk() {
     let vfs = MemVfs::new();
-    let mut log = blank(&vfs);
+    let mut log = unwritten(&vfs);
     log.configure(&LogConfig::default(), Durability::Replicated)
         .unwrap();
     for epoch in [3, 4] {
@@ -45,7 +45,7 @@ fn a_log_that_nobody_writes_leaves_nothing_on_disk() {
 #[test]
 fn the_first_write_brings_settings_and_epochs_to_disk_before_itself() {
     let vfs = MemVfs::new();
-    let mut log = blank(&vfs);
+    let mut log = unwritten(&vfs);
     log.configure(&LogConfig::default(), Durability::Replicated)
         .unwrap();
     log.assign_epoch(e(4), Offset::ZERO).unwrap();
@@ -53,16 +53,12 @@ fn the_first_write_brings_settings_and_epochs_to_disk_before_itself() {
     // The batch was not synced; what came before it was.
     let lost = vfs.lose_power(&mut Rng::new(7));
     let (log, _) = open(&lost);
-    assert_eq!(
-        log.last_epoch(),
-        Some(e(4)),
-        "nobody leads this epoch again"
-    );
+    assert_eq!(log.last_epoch(), Some(e(4)), "this epoch is not led again");
     assert!(log.is_lazy(), "an unclean stop may have lost records");
 }
 
-/// Its shard, with all other partitions, stands still meanwhile. They are for the list of stored logs,
-/// `epochs`, `meta`, their directory and the one above.
+/// All other partitions of the shard wait for these syncs. They are for the list of stored logs,
+/// `epochs`, `meta`, the log's directory and its parent.
 #[test]
 fn the_first_write_waits_for_five_syncs() {
     for durability in [Durability::Fsync, Durability::Replicated] {
@@ -81,7 +77,7 @@ fn the_first_write_waits_for_five_syncs() {
 #[test]
 fn a_first_write_that_finds_no_descriptor_is_made_later() {
     let vfs = MemVfs::new();
-    let mut log = blank(&vfs);
+    let mut log = unwritten(&vfs);
     log.assign_epoch(e(4), Offset::ZERO).unwrap();
     vfs.limit_descriptors(Some(0));
     let refused = log.append_as_leader(e(4), &batch(1, b"first", 0));
@@ -99,7 +95,7 @@ fn a_first_write_that_finds_no_descriptor_is_made_later() {
 #[test]
 fn a_follower_can_begin_anywhere() {
     let vfs = MemVfs::new();
-    let mut log = blank(&vfs);
+    let mut log = unwritten(&vfs);
     log.reset_to(o(10)).unwrap();
     assert_eq!(log.log_start(), o(10));
     log.append_replicated_batch(&at(10, 2, 2)).unwrap();
@@ -108,7 +104,7 @@ fn a_follower_can_begin_anywhere() {
     assert_eq!((log.log_end(), cut), (o(12), 0));
 }
 
-/// One step that a user may take, and whether it was taken.
+/// Performs operation number `step`, and returns whether it succeeded.
 fn take(log: &mut dyn ReplicaLog, step: u64, epoch: i32, offset: i64) -> bool {
     match step {
         0 => log.assign_epoch(e(epoch), log.log_end()).is_ok(),
@@ -125,11 +121,11 @@ fn take(log: &mut dyn ReplicaLog, step: u64, epoch: i32, offset: i64) -> bool {
 
 #[test]
 fn whether_a_log_is_on_disk_from_the_beginning_makes_no_difference_to_its_user() {
-    let mut stayed_blank = 0;
+    let mut stayed_unwritten = 0;
     for seed in 0..500 {
         let rng = &mut Rng::new(seed);
         let vfs = MemVfs::new();
-        let mut lazy = blank(&vfs);
+        let mut lazy = unwritten(&vfs);
         let (mut eager, _) = open(&MemVfs::new());
         for _ in 0..rng.below(12) {
             let step = rng.below(6);
@@ -150,11 +146,11 @@ fn whether_a_log_is_on_disk_from_the_beginning_makes_no_difference_to_its_user()
                 );
             }
             let end = eager.log_end();
-            // Some of these steps no replica takes; what they break they break alike.
+            // A replica never performs some of these steps, but they must affect both logs alike.
             let same = contents(&*lazy, end).ok() == contents(&eager, end).ok();
             assert!(same, "{what}");
         }
-        stayed_blank += usize::from(on_disk(&vfs).is_empty());
+        stayed_unwritten += usize::from(on_disk(&vfs).is_empty());
     }
-    assert!((50..450).contains(&stayed_blank), "{stayed_blank}");
+    assert!((50..450).contains(&stayed_unwritten), "{stayed_unwritten}");
 }
