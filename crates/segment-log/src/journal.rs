@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rivven_core_types::{JournalJob, LogError, OpenMode, PartitionId, SectorJournal, Vfs, planted};
+use rivven_core_types::{JournalJob, LogError, OpenMode, PartitionId, SectorJournal, Vfs};
 
 use crate::config::SegmentLogConfig;
 use crate::disk::errors::is_out_of_descriptors;
@@ -119,7 +119,7 @@ impl Unsettled {
     pub(crate) fn sync(&self, open_files: &OpenFiles) -> io::Result<()> {
         self.gate.run(|| {
             for file in &self.files {
-                if file.is_confirmed() || planted("segment-log.flush-does-not-sync") {
+                if file.is_confirmed() {
                     continue;
                 }
                 file.sync()?;
@@ -253,7 +253,7 @@ impl Journal {
         state.is_wanted = true;
         if state.file.is_none()
             || state.is_disabled
-            || (may_have_departed && !planted("segment-log.journal-outlives-a-cut"))
+            || may_have_departed
             || state.staged_bytes + entry.len() > self.record_capacity() / 2
             || state.is_at_file_limit(self.0.max_files, partition)
         {
@@ -310,9 +310,7 @@ impl Journal {
                 return Ok(false);
             }
         }
-        if !planted("segment-log.journal-does-not-sync") {
-            file.sync()?;
-        }
+        file.sync()?;
         state.current.last = file.last();
         Ok(true)
     }
@@ -346,7 +344,7 @@ impl Journal {
         }
         let _before = state.departed.insert(partition, departure);
         let pending = state.unsettled(partition);
-        if pending.is_empty() || planted("segment-log.journal-outlives-a-cut") {
+        if pending.is_empty() {
             return Ok(());
         }
         if !deletes_files {

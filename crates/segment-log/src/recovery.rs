@@ -23,7 +23,7 @@ mod torn_write;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rivven_core_types::{BatchHeader, LogError, Offset, OpenMode, Vfs, VfsFile, planted};
+use rivven_core_types::{BatchHeader, LogError, Offset, OpenMode, Vfs, VfsFile};
 
 use crate::config::SegmentLogConfig;
 use crate::disk::errors::corrupt;
@@ -229,8 +229,7 @@ impl Scan<'_> {
     fn scan_segment(&mut self, i: usize) -> Result<Option<(u64, String)>, LogError> {
         let next = self.files.get(i + 1);
         // A segment entirely below the durable mark was verified when it was written.
-        let crc = next.is_none_or(|(next, _)| *next > self.mark)
-            && !planted("segment-log.torn-batch-is-served");
+        let crc = next.is_none_or(|(next, _)| *next > self.mark);
         let Some(mut segment) = self.segments.pop() else {
             return Ok(None);
         };

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use rivven_core_types::{BatchHeader, EpochEnd, LeaderEpoch, LogError, Offset, Vfs, planted};
+use rivven_core_types::{BatchHeader, EpochEnd, LeaderEpoch, LogError, Offset, Vfs};
 
 use crate::disk::frame::{self, Fields, FileKind};
 
@@ -32,7 +32,7 @@ impl EpochTable {
     /// records below `end` are unchanged since then (the Log Matching Property, Raft paper, section
     /// 5.3).
     pub(crate) fn is_unchanged_below(&self, end: Offset, epoch: LeaderEpoch) -> bool {
-        planted("segment-log.knows-replaced-records") || self.before(end) == Some(epoch)
+        self.before(end) == Some(epoch)
     }
 
     /// The epoch of the last record below `end`.

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use rivven_core_types::{Vfs, planted};
+use rivven_core_types::Vfs;
 
 use crate::disk::frame::{self, Fields, FileKind};
 
@@ -27,9 +27,6 @@ pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<u64> {
 
 /// Durably adds `bytes` to the recorded number, and returns the sum.
 pub(crate) fn add(vfs: &dyn Vfs, dir: &Path, bytes: u64) -> io::Result<u64> {
-    if planted("segment-log.cut-not-recorded") {
-        return Ok(0);
-    }
     let sum = load(vfs, dir)?.saturating_add(bytes.max(1));
     let content = frame::encode(FileKind::Cut, &sum.to_be_bytes());
     vfs.write_file_atomically(&dir.join(CUT), &content)?;

@@ -5,6 +5,7 @@ use rivven_core_types::test_util::hunt::assert_found;
 use super::power_loss::run;
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn the_same_losses_of_power_find_every_planted_bug() {
     const FINDS: [&str; 4] = [
         "segment-log.flush-does-not-sync",
@@ -16,6 +17,7 @@ fn the_same_losses_of_power_find_every_planted_bug() {
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn losses_of_power_find_what_is_wrong_with_the_journal() {
     const FINDS: [&str; 2] = [
         "segment-log.journal-does-not-sync",

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use rivven_core_types::{FlushJob, Offset, PartitionId, planted};
+use rivven_core_types::{FlushJob, Offset, PartitionId};
 
 use crate::disk::sync_gate::SyncGate;
 use crate::journal::{Journal, Unsettled, put_records};
@@ -165,9 +165,7 @@ impl Flusher {
 
     /// Invalidates the jobs in flight, before the log is truncated at `end`.
     pub(crate) fn begin_truncation(&mut self, end: Offset) {
-        if !planted("segment-log.flush-outlives-a-cut") {
-            self.generation += 1;
-        }
+        self.generation += 1;
         self.durable_end = self.durable_end.min(end);
     }
 
