@@ -83,7 +83,7 @@ pub(super) struct Losses {
 
 /// Restarts a log six times. Panics if a durable record is missing or an invalid one is served.
 pub(super) fn run(seed: u64) -> Losses {
-    let mut came = Losses::default();
+    let mut outcome = Losses::default();
     let rng = &mut Rng::new(seed);
     let mut vfs = MemVfs::new();
     let mut epoch = 0;
@@ -107,12 +107,12 @@ pub(super) fn run(seed: u64) -> Losses {
         vfs = if rng.below(4) == 0 {
             vfs.restart_process()
         } else {
-            came.losses += 1;
+            outcome.losses += 1;
             vfs.lose_power(rng)
         };
         let (reopened, cut) = open(&vfs);
         log = reopened;
-        came.cuts += u32::from(cut > 0);
+        outcome.cuts += u32::from(cut > 0);
         store(&vfs).acknowledge_cut(partition()).unwrap();
         log.verify().unwrap_or_else(|e| panic!("seed {seed}: {e}"));
         assert_eq!(log.log_start(), before.start, "seed {seed}");
@@ -127,7 +127,7 @@ pub(super) fn run(seed: u64) -> Losses {
         epoch += 1;
         log.assign_epoch(e(epoch), log.log_end()).unwrap();
     }
-    came
+    outcome
 }
 
 /// The number of seeds: `usual`, unless `RIVVEN_SEGMENT_LOG_SEEDS` is set.
@@ -141,9 +141,9 @@ fn no_durable_record_is_lost_and_nothing_invalid_is_served_after_power_losses() 
     let seeds = seeds(2_000);
     let (mut losses, mut cuts) = (0, 0);
     for seed in 0..seeds {
-        let came = run(seed);
-        losses += came.losses;
-        cuts += came.cuts;
+        let outcome = run(seed);
+        losses += outcome.losses;
+        cuts += outcome.cuts;
     }
     assert!(
         losses > 6_400 && cuts > 400,
