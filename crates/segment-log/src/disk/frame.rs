@@ -35,21 +35,25 @@ pub(crate) enum FileKind {
     JournalSettled = 10,
 }
 
+/// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.
+/// Returns `None` if the file does not exist.
+pub(crate) fn read(
+    vfs: &dyn Vfs,
+    path: &Path,
+    kind: FileKind,
+    max_bytes: usize,
+) -> io::Result<Option<Result<Vec<u8>, String>>> {
+    match vfs.read_file(path, max_bytes) {
+        Ok(bytes) => Ok(Some(decode(kind, &bytes).map(<[u8]>::to_vec))),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(e) if e.kind() == io::ErrorKind::InvalidData => Ok(Some(Err(e.to_string()))),
+        Err(e) => Err(e),
+    }
+}
+
 /// Reads a file written by [`write_hint`]. Returns `None` if it is missing or corrupt.
 pub(crate) fn read_hint(vfs: &dyn Vfs, path: &Path, kind: FileKind) -> io::Result<Option<Vec<u8>>> {
-    let bytes = match vfs.read_file(path, MAX_HINT_FILE_BYTES) {
-        Ok(bytes) => bytes,
-        Err(e)
-            if matches!(
-                e.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::InvalidData
-            ) =>
-        {
-            return Ok(None);
-        }
-        Err(e) => return Err(e),
-    };
-    Ok(decode(kind, &bytes).ok().map(<[u8]>::to_vec))
+    Ok(read(vfs, path, kind, MAX_HINT_FILE_BYTES)?.and_then(Result::ok))
 }
 
 /// Overwrites a hint file in place, without a sync. Correctness never depends on a hint. A crash

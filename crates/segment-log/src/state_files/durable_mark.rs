@@ -61,14 +61,11 @@ impl DurableMark {
 
     /// Returns the mark if it is readable. Creates no file.
     pub(crate) fn peek(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<Offset>> {
-        let bytes = match vfs.read_file(&dir.join(DURABLE_MARK), frame::MAX_SMALL_FILE_BYTES) {
-            Ok(bytes) => bytes,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(None),
-            Err(e) => return Err(e),
+        let (path, max) = (dir.join(DURABLE_MARK), frame::MAX_SMALL_FILE_BYTES);
+        let Some(Ok(body)) = frame::read(vfs, &path, FileKind::DurableMark, max)? else {
+            return Ok(None);
         };
-        let body = frame::decode(FileKind::DurableMark, &bytes);
-        Ok(body.ok().and_then(decode).map(|(offset, _)| offset))
+        Ok(decode(&body).map(|(offset, _)| offset))
     }
 
     /// Durably deletes the mark, so that no record is known to be durable.

@@ -143,16 +143,12 @@ impl EpochTable {
 
     /// Reads the file. Returns `None` if it does not exist.
     pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Self>, LogError> {
-        let bytes = match vfs.read_file(&dir.join(EPOCHS), frame::MAX_EPOCHS_FILE_BYTES) {
-            Ok(bytes) => bytes,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-                return Err(corrupt(&e.to_string()));
-            }
-            Err(e) => return Err(e.into()),
+        let (path, max) = (dir.join(EPOCHS), frame::MAX_EPOCHS_FILE_BYTES);
+        let Some(body) = frame::read(vfs, &path, FileKind::Epochs, max)? else {
+            return Ok(None);
         };
-        let body = frame::decode(FileKind::Epochs, &bytes).map_err(|what| corrupt(&what))?;
-        let mut fields = Fields(body);
+        let body = body.map_err(|what| corrupt(&what))?;
+        let mut fields = Fields(&body);
         let mut entries: Vec<(LeaderEpoch, Offset)> = Vec::with_capacity(body.len() / ENTRY_BYTES);
         while !fields.0.is_empty() {
             let (Some(epoch), Some(start)) = (fields.array(), fields.offset()) else {

@@ -14,14 +14,12 @@ const CUT: &str = "cut";
 /// Returns the recorded number of bytes, or 0 if the file does not exist. An unreadable file counts
 /// as one byte.
 pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<u64> {
-    let bytes = match vfs.read_file(&dir.join(CUT), frame::MAX_SMALL_FILE_BYTES) {
-        Ok(bytes) => bytes,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(0),
-        Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(1),
-        Err(e) => return Err(e),
+    let (path, max) = (dir.join(CUT), frame::MAX_SMALL_FILE_BYTES);
+    let Some(body) = frame::read(vfs, &path, FileKind::Cut, max)? else {
+        return Ok(0);
     };
-    let body = frame::decode(FileKind::Cut, &bytes).unwrap_or_default();
-    let bytes = Fields(body).array().map_or(1, u64::from_be_bytes);
+    let body = body.unwrap_or_default();
+    let bytes = Fields(&body).array().map_or(1, u64::from_be_bytes);
     Ok(bytes.max(1))
 }
 

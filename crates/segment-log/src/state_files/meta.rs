@@ -41,16 +41,12 @@ impl Meta {
         dir: &Path,
         partition: PartitionId,
     ) -> Result<Option<Self>, LogError> {
-        let bytes = match vfs.read_file(&dir.join(META), frame::MAX_SMALL_FILE_BYTES) {
-            Ok(bytes) => bytes,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-                return Err(corrupt(&e.to_string()));
-            }
-            Err(e) => return Err(e.into()),
+        let (path, max) = (dir.join(META), frame::MAX_SMALL_FILE_BYTES);
+        let Some(body) = frame::read(vfs, &path, FileKind::Meta, max)? else {
+            return Ok(None);
         };
-        let body = frame::decode(FileKind::Meta, &bytes).map_err(|what| corrupt(&what))?;
-        let meta = Self::decode(body).ok_or_else(|| corrupt("malformed"))?;
+        let body = body.map_err(|what| corrupt(&what))?;
+        let meta = Self::decode(&body).ok_or_else(|| corrupt("malformed"))?;
         if meta.partition != partition {
             let what = format!("the directory belongs to {}", meta.partition);
             return Err(corrupt(&what));

@@ -24,14 +24,11 @@ const UNKNOWN_BOOT: [u8; 16] = [0; 16];
 /// Whether completed writes of the previous process may have been lost. Returns `true` if the file
 /// is missing or unreadable. That is harmless for a new store, which has no logs.
 pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
-    let bytes = match vfs.read_file(&dir.join(SHUTDOWN), frame::MAX_SMALL_FILE_BYTES) {
-        Ok(bytes) => bytes,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(true),
-        Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(true),
-        Err(e) => return Err(e),
+    let (path, max) = (dir.join(SHUTDOWN), frame::MAX_SMALL_FILE_BYTES);
+    let Some(Ok(body)) = frame::read(vfs, &path, FileKind::Shutdown, max)? else {
+        return Ok(true);
     };
-    let body = frame::decode(FileKind::Shutdown, &bytes).unwrap_or_default();
-    let mut fields = Fields(body);
+    let mut fields = Fields(&body);
     let (Some([state]), Some(boot)) = (fields.array(), fields.array::<16>()) else {
         return Ok(true);
     };
