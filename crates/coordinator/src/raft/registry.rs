@@ -11,6 +11,7 @@
 //! A cluster that already exists must also initialize the new group once, as
 //! `GroupService::form` does.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,6 +125,13 @@ impl RaftGroups {
     pub(crate) fn secondaries(&self) -> impl Iterator<Item = SecondaryGroup> {
         let groups = GROUPS.into_iter().zip(&self.0).skip(1);
         groups.map(|((_, name), raft)| SecondaryGroup::new(name, raft.clone()))
+    }
+
+    /// The voters of any group, other than the node `own`.
+    pub(crate) fn other_voters(&self, own: &NodeName) -> BTreeSet<NodeName> {
+        let voters = self.iter().flat_map(|raft| raft.status().voters);
+        let names = voters.map(|voter| voter.name);
+        names.filter(|name| name != own).collect()
     }
 
     /// Initializes the groups of a new cluster. Only the metadata group must succeed.

@@ -12,18 +12,17 @@ use rivven_core_types::{
     Address, Incarnation, Lane, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind,
     RpcRequest, RpcResponse, SharedIoExecutor,
 };
-use rivven_raft_store::RaftHandle;
 
 use super::gate::{Access, SharedGate};
-use super::messages::{Announcement, Generation, GroupReport, Leadership, Report};
-use super::quarantine::{LocalView, Quarantine};
+use super::messages::{Announcement, Generation, Report};
+use super::quarantine::{Quarantines, report_group};
 use super::record::{Condition, RecordFile};
 use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::messages;
-use crate::raft::registry::{GROUP_COUNT, RaftGroups};
+use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
 
@@ -162,9 +161,7 @@ impl Generations {
     }
 
     fn other_voters(&self) -> BTreeSet<NodeName> {
-        let voters = self.rafts.iter().flat_map(|raft| raft.status().voters);
-        let names = voters.map(|voter| voter.name);
-        names.filter(|name| *name != self.name).collect()
+        self.rafts.other_voters(&self.name)
     }
 
     /// The peers that store this node's generation.
@@ -288,7 +285,7 @@ impl Generations {
 
     /// Runs until the node must stop, and returns the reason.
     pub(crate) async fn run(&self) -> CoordinatorError {
-        let mut quarantines: [Quarantine; GROUP_COUNT] = Default::default();
+        let mut quarantines = Quarantines::default();
         let mut leaders = BTreeSet::new();
         let mut round = 0u32;
         loop {
@@ -320,7 +317,7 @@ impl Generations {
             } else {
                 reports.retain(|peer, report| !self.disagrees_on_recovery(peer, report));
                 leaders = self.learn_leaders(&reports);
-                self.steer(&mut quarantines, &reports);
+                quarantines.steer(&self.name, &self.rafts, &self.gate, &reports);
                 round = round.wrapping_add(1);
                 if round.is_multiple_of(REPORT_ROUNDS) {
                     let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));
@@ -423,36 +420,6 @@ impl Generations {
             }
         }
         leaders.into_keys().collect()
-    }
-
-    /// Sets the gate of each group that is still in quarantine.
-    fn steer(
-        &self,
-        quarantines: &mut [Quarantine; GROUP_COUNT],
-        reports: &BTreeMap<NodeName, Report>,
-    ) {
-        for (index, (raft, quarantine)) in self.rafts.iter().zip(quarantines).enumerate() {
-            let status = raft.status();
-            let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
-            if other_voters.is_empty() {
-                // The copy is older than this node's membership in the group.
-                other_voters.extend(self.other_voters());
-            }
-            other_voters.retain(|name| *name != self.name);
-            let local = LocalView {
-                term: status.term,
-                last_log: raft.last_log_id(),
-                applied: status.applied,
-                other_voters,
-            };
-            let of_group = reports.iter();
-            let of_group = of_group.filter_map(|(name, r)| Some((name, r.groups.get(index)?)));
-            let decided = quarantine.decide(&local, &of_group.collect());
-            let access = &mut self.gate.lock().access[index];
-            if *access != Access::Open {
-                *access = decided;
-            }
-        }
     }
 
     /// Drops the generations of former members. Clears the `Restored` condition once all partitions
@@ -597,7 +564,7 @@ impl Generations {
         if sent.is_stale {
             let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
             for raft in self.rafts.iter() {
-                groups.push(self.report_group(raft, member).await);
+                groups.push(report_group(raft, member, self.lease, &self.state).await);
             }
         }
         Report {
@@ -606,25 +573,6 @@ impl Generations {
             seen,
             groups,
             cohort: sent.is_stale.then(|| self.recovery.cohort().clone()),
-        }
-    }
-
-    async fn report_group(&self, raft: &RaftHandle, member: RaftNodeId) -> GroupReport {
-        // Fails unless this node leads and the peer is a member.
-        let may_revert = raft.allow_log_reversion(member).await.is_ok();
-        let membership = raft.membership().ok();
-        let confirmed = membership.filter(|_| raft.is_followed(self.lease));
-        let leadership = confirmed.map(|membership| Leadership {
-            is_member: membership.members().any(|m| m.raft_id == member),
-            matched: membership.matched.get(&member).copied(),
-        });
-        let (status, state) = (raft.status(), self.state.current());
-        let leader = status.leader.and_then(|name| state.broker_by_name(&name));
-        GroupReport {
-            term: status.term,
-            last_log: raft.last_log_id(),
-            leader: leader.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())),
-            leadership: leadership.filter(|leadership| may_revert || !leadership.is_member),
         }
     }
 }

@@ -1,24 +1,28 @@
 //! Decides which peer a stale node may follow in one Raft group, and when its quarantine ends.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use rivven_core_types::{LogIndex, NodeName, Term};
+use rivven_core_types::{LogIndex, NodeName, RaftNodeId, Term};
+use rivven_raft_store::RaftHandle;
 
-use super::gate::Access;
-use super::messages::GroupReport;
+use super::gate::{Access, SharedGate};
+use super::messages::{GroupReport, Leadership, Report};
+use crate::raft::registry::{GROUP_COUNT, RaftGroups};
+use crate::raft::state_watch::StateWatch;
 
 /// The stale node's own state in the group.
 #[derive(Debug, Clone, Default)]
-pub(super) struct LocalView {
-    pub(super) term: Term,
-    pub(super) last_log: Option<(Term, LogIndex)>,
-    pub(super) applied: Option<LogIndex>,
-    pub(super) other_voters: Vec<NodeName>,
+struct LocalView {
+    term: Term,
+    last_log: Option<(Term, LogIndex)>,
+    applied: Option<LogIndex>,
+    other_voters: Vec<NodeName>,
 }
 
 /// The recovery of one group.
 #[derive(Debug, Default)]
-pub(super) struct Quarantine {
+struct Quarantine {
     /// The end of a leader's log after this process started. Every entry that an earlier process helped
     /// to commit lies at or before it.
     target: Option<LogIndex>,
@@ -26,11 +30,7 @@ pub(super) struct Quarantine {
 
 impl Quarantine {
     /// Decides from the latest reports of the peers that responded.
-    pub(super) fn decide(
-        &mut self,
-        local: &LocalView,
-        reports: &BTreeMap<&NodeName, &GroupReport>,
-    ) -> Access {
+    fn decide(&mut self, local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>) -> Access {
         let leaders = reports.iter().filter_map(|(name, report)| {
             Some((*name, *report, report.leadership?, report.last_log?.1))
         });
@@ -62,9 +62,72 @@ fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>
     }
 }
 
+/// The quarantine of each Raft group.
+#[derive(Default)]
+pub(super) struct Quarantines([Quarantine; GROUP_COUNT]);
+
+impl Quarantines {
+    /// Sets the gate of each group of the node `own` that is still in quarantine.
+    pub(super) fn steer(
+        &mut self,
+        own: &NodeName,
+        rafts: &RaftGroups,
+        gate: &SharedGate,
+        reports: &BTreeMap<NodeName, Report>,
+    ) {
+        for (index, (raft, quarantine)) in rafts.iter().zip(&mut self.0).enumerate() {
+            let status = raft.status();
+            let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
+            if other_voters.is_empty() {
+                // The copy is older than this node's membership in the group.
+                other_voters.extend(rafts.other_voters(own));
+            }
+            other_voters.retain(|name| name != own);
+            let local = LocalView {
+                term: status.term,
+                last_log: raft.last_log_id(),
+                applied: status.applied,
+                other_voters,
+            };
+            let of_group = reports.iter();
+            let of_group = of_group.filter_map(|(name, r)| Some((name, r.groups.get(index)?)));
+            let decided = quarantine.decide(&local, &of_group.collect());
+            let access = &mut gate.lock().access[index];
+            if *access != Access::Open {
+                *access = decided;
+            }
+        }
+    }
+}
+
+/// Describes one Raft group to the stale peer `member`, and allows that peer's log to be shorter
+/// than it was. A leader counts as confirmed if a quorum has acknowledged it within `lease`.
+pub(super) async fn report_group(
+    raft: &RaftHandle,
+    member: RaftNodeId,
+    lease: Duration,
+    state: &StateWatch,
+) -> GroupReport {
+    // Fails unless this node leads and the peer is a member.
+    let may_revert = raft.allow_log_reversion(member).await.is_ok();
+    let membership = raft.membership().ok();
+    let confirmed = membership.filter(|_| raft.is_followed(lease));
+    let leadership = confirmed.map(|membership| Leadership {
+        is_member: membership.members().any(|m| m.raft_id == member),
+        matched: membership.matched.get(&member).copied(),
+    });
+    let (status, state) = (raft.status(), state.current());
+    let leader = status.leader.and_then(|name| state.broker_by_name(&name));
+    GroupReport {
+        term: status.term,
+        last_log: raft.last_log_id(),
+        leader: leader.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())),
+        leadership: leadership.filter(|leadership| may_revert || !leadership.is_member),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::messages::Leadership;
     use super::*;
 
     fn name(name: &str) -> NodeName {
