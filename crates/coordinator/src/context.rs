@@ -7,7 +7,7 @@ use rivven_core_types::{NodeName, PeerRpc};
 use crate::config::CoordinatorConfig;
 use crate::environment::CoordinatorPorts;
 use crate::environment::network::BoundNetwork;
-use crate::messages::FirstVoter;
+use crate::messages::MemberInfo;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
@@ -21,7 +21,7 @@ pub(crate) struct NodeContext {
     pub(crate) ports: CoordinatorPorts,
     pub(crate) network: BoundNetwork,
     /// This node's name, incarnation, Raft id and address.
-    pub(crate) own: FirstVoter,
+    pub(crate) own: MemberInfo,
     pub(crate) rafts: RaftGroups,
     pub(crate) state: StateWatch,
     pub(crate) proposer: MetadataProposer,

@@ -11,9 +11,9 @@ use crate::client::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, ProduceReply, ProduceRequest, Refusal,
 };
 use crate::messages::{
-    ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, FirstVoter, GroupLeaderReply,
-    HeartbeatReply, HeartbeatRequest, JoinReply, JoinRequest, ProbeReply, ProbeRequest,
-    ProposeReply, ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
+    ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, GroupLeaderReply, HeartbeatReply,
+    HeartbeatRequest, JoinReply, JoinRequest, MemberInfo, ProbeReply, ProbeRequest, ProposeReply,
+    ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
 };
 use crate::recovery::generation::messages::{Announcement, Report};
 
@@ -54,7 +54,7 @@ pub fn decodes(bytes: &[u8]) -> bool {
 
 /// Valid messages that cover each kind of field: names, addresses, ids, lists and strings.
 pub fn samples() -> Option<Vec<Vec<u8>>> {
-    let node = FirstVoter {
+    let node = MemberInfo {
         name: NodeName::new("node-1").ok()?,
         incarnation: Incarnation::from_bytes([1; 16]),
         raft_id: RaftNodeId::new(9),

@@ -40,9 +40,9 @@ pub(crate) struct ProbeRequest {
     pub(crate) name: NodeName,
 }
 
-/// An initial voter of a cluster.
+/// Identifies a node that forms or joins a cluster, and says where to reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FirstVoter {
+pub(crate) struct MemberInfo {
     pub(crate) name: NodeName,
     pub(crate) incarnation: Incarnation,
     pub(crate) raft_id: RaftNodeId,
@@ -52,7 +52,7 @@ pub(crate) struct FirstVoter {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProbeReply {
     /// The responding node.
-    pub(crate) node: FirstVoter,
+    pub(crate) node: MemberInfo,
     pub(crate) formation: Formation,
     /// The sorted names of the initial members, including the responder. Empty until it knows all
     /// of them.
@@ -100,7 +100,7 @@ pub(crate) struct KnownAs {
 /// `CLUSTER_JOIN`: asks to add the node as a learner of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
-    pub(crate) node: FirstVoter,
+    pub(crate) node: MemberInfo,
     /// Whether a member forwarded the request to the leader.
     pub(crate) forwarded: bool,
 }
@@ -148,7 +148,7 @@ pub(crate) enum RemoveReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommitRequest {
     pub(crate) cluster: ClusterId,
-    pub(crate) voters: Vec<FirstVoter>,
+    pub(crate) voters: Vec<MemberInfo>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -40,7 +40,7 @@ use crate::membership::failure_detector::FailureDetector;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftStores;
 use crate::recovery::generation::Generations;
-use crate::recovery::unclean::Recovery;
+use crate::recovery::unclean::UncleanRecovery;
 use crate::topics::quota::PartitionQuota;
 use health::ClusterHealth;
 use lifecycle::Lifecycle;
@@ -243,10 +243,10 @@ impl ClusterCoordinator {
         &self.inner.client
     }
 
-    pub(crate) fn recovery(&self) -> Recovery {
+    pub(crate) fn recovery(&self) -> UncleanRecovery {
         let replicas = Arc::clone(&self.inner.replicas);
         let generations = Arc::clone(&self.inner.generations);
-        Recovery::new(self.context(), replicas, self.watch_session(), generations)
+        UncleanRecovery::new(self.context(), replicas, self.watch_session(), generations)
     }
 
     /// Waits until this node has applied all committed metadata. Returns false without a quorum.

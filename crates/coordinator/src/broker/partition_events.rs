@@ -255,10 +255,10 @@ impl EventLog {
     }
 
     /// Reports the logs that recovery has truncated or could not open, before replication started.
-    fn recovered(&mut self, now: MonoTime, state: &ClusterState, lossy: &[PartitionId]) {
+    fn recovered(&mut self, now: MonoTime, state: &ClusterState, unclean: &[PartitionId]) {
         let reason = "recovery";
-        metrics::counter!(TRUNCATIONS, "reason" => reason).increment(lossy.len() as u64);
-        for id in lossy.iter().filter(|_| self.truncations.admit(now)) {
+        metrics::counter!(TRUNCATIONS, "reason" => reason).increment(unclean.len() as u64);
+        for id in unclean.iter().filter(|_| self.truncations.admit(now)) {
             let (topic, partition) = (Topic(state, id), id.index.get());
             tracing::warn!(%topic, partition, reason, "a replica may have lost records before this start");
         }
@@ -310,12 +310,12 @@ pub(crate) async fn run(
     state: &StateWatch,
     replication: &ReplicationManager,
     clock: &dyn Clock,
-    lossy: &[PartitionId],
+    unclean: &[PartitionId],
 ) {
     let mut log = EventLog::new();
     let mut states = state.subscribe();
     let mut before = Arc::clone(&states.borrow_and_update());
-    log.recovered(clock.now(), &before, lossy);
+    log.recovered(clock.now(), &before, unclean);
     loop {
         // The channel stays open while `state` is borrowed.
         let _changed_or_due = tokio::time::timeout(POLL_INTERVAL, states.changed()).await;

@@ -58,7 +58,7 @@ pub(crate) struct DiskInventory {
     /// Every partition that has a log on this node.
     pub(crate) partitions: Vec<PartitionId>,
     /// The partitions whose logs have lost bytes or cannot be read.
-    pub(crate) lossy: Vec<PartitionId>,
+    pub(crate) unclean: Vec<PartitionId>,
     /// Every partition that should have a log on this node; `None` if the disk has no such list.
     pub(crate) remembered: Option<BTreeSet<PartitionId>>,
 }
@@ -90,17 +90,17 @@ pub(crate) async fn take_inventory(
     let logs = Arc::clone(logs);
     let inventory = blocking::run(io, "rivven-recovery", move || {
         let partitions = logs.list()?;
-        let mut lossy = Vec::new();
+        let mut unclean = Vec::new();
         for partition in &partitions {
             match logs.recover(*partition) {
                 Ok(0) => {}
                 Ok(bytes) => {
                     tracing::warn!(%partition, bytes, "cut a torn tail off a log");
-                    lossy.push(*partition);
+                    unclean.push(*partition);
                 }
                 Err(error) => {
                     tracing::error!(%partition, %error, "a log cannot be opened: registered as lossy");
-                    lossy.push(*partition);
+                    unclean.push(*partition);
                 }
             }
         }
@@ -109,7 +109,7 @@ pub(crate) async fn take_inventory(
         logs.mark_running()?;
         Ok::<_, CoordinatorError>(DiskInventory {
             partitions,
-            lossy,
+            unclean,
             remembered,
         })
     });
@@ -201,8 +201,8 @@ impl BrokerSession {
     }
 
     /// Registers the broker, retrying until it succeeds, and publishes the registration.
-    pub(crate) async fn register(&self, lossy: &[PartitionId]) -> LocalBroker {
-        let mut parts = lossy.chunks(MAX_UNCLEAN_LOGS);
+    pub(crate) async fn register(&self, unclean: &[PartitionId]) -> LocalBroker {
+        let mut parts = unclean.chunks(MAX_UNCLEAN_LOGS);
         let mut local = self.announce(parts.next().unwrap_or_default()).await;
         // A broker is not elected before its first heartbeat, so it can report the rest in further
         // registrations.
@@ -212,13 +212,13 @@ impl BrokerSession {
         local
     }
 
-    async fn announce(&self, lossy: &[PartitionId]) -> LocalBroker {
+    async fn announce(&self, unclean: &[PartitionId]) -> LocalBroker {
         let registration = Registration {
             info: self.info.clone(),
             incarnation: self.incarnation,
             raft_id: self.raft_id,
             log_dir: self.log_dir,
-            lossy: lossy.to_vec(),
+            lossy: unclean.to_vec(),
             levels: LevelRange::SUPPORTED,
         };
         let (mut failures, mut refusals) = (0u32, 0u32);
@@ -233,7 +233,7 @@ impl BrokerSession {
                         id: broker,
                         node_epoch,
                     };
-                    tracing::info!(%broker, %node_epoch, lossy = lossy.len(), "registered");
+                    tracing::info!(%broker, %node_epoch, lossy = unclean.len(), "registered");
                     self.local.send_replace(Some(local));
                     self.update_status(|s| (s.local, s.fenced) = (Some(local), true));
                     return local;
@@ -258,16 +258,16 @@ impl BrokerSession {
 
     /// Keeps the session alive and reports partition events. Never returns.
     ///
-    /// `lossy` lists the logs that the registration has already reported as having lost records.
+    /// `unclean` lists the logs that the registration has already reported as having lost records.
     pub(crate) async fn run(
         &self,
         local: LocalBroker,
         replication: ReplicationManager,
-        lossy: &[PartitionId],
+        unclean: &[PartitionId],
     ) {
         let events =
-            partition_events::run(local.id, &self.state, &replication, &*self.clock, lossy);
-        tokio::join!(self.keep_alive(local, &replication, lossy), events);
+            partition_events::run(local.id, &self.state, &replication, &*self.clock, unclean);
+        tokio::join!(self.keep_alive(local, &replication, unclean), events);
     }
 
     /// Sends heartbeats, and registers again when the controller requires it.
@@ -275,9 +275,9 @@ impl BrokerSession {
         &self,
         mut local: LocalBroker,
         replication: &ReplicationManager,
-        lossy: &[PartitionId],
+        unclean: &[PartitionId],
     ) {
-        let mut reported: BTreeSet<PartitionId> = lossy.iter().copied().collect();
+        let mut reported: BTreeSet<PartitionId> = unclean.iter().copied().collect();
         let mut sizes = Reporter::default();
         let mut faults = FaultLog::default();
         let mut session_ends = self.clock.now() + self.config.timeout;
@@ -324,8 +324,8 @@ impl BrokerSession {
                     self.update_status(|status| status.fenced = true);
                     // The process and its logs are unchanged, so only the losses already reported
                     // apply.
-                    let lossy: Vec<_> = reported.iter().copied().collect();
-                    local = self.register(&lossy).await;
+                    let unclean: Vec<_> = reported.iter().copied().collect();
+                    local = self.register(&unclean).await;
                     RETRY_PAUSE
                 }
                 HeartbeatOutcome::NoController => {
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_registration_is_tried_ever_more_seldom() {
+    fn a_refused_registration_backs_off_exponentially() {
         let pauses: Vec<_> = (0..=3).map(register_pause).collect();
         let expected = [1, 1, 2, 4].map(|times| RETRY_PAUSE * times);
         assert_eq!(pauses, expected);

@@ -20,7 +20,7 @@ use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::formation::decision::{self, Decision, OwnView};
 use crate::messages::{
-    self, CommitReply, CommitRequest, FirstVoter, Formation, JoinReply, JoinRequest, KnownAs,
+    self, CommitReply, CommitRequest, Formation, JoinReply, JoinRequest, KnownAs, MemberInfo,
     ProbeReply, ProbeRequest,
 };
 use crate::raft::registry::RaftGroups;
@@ -46,7 +46,7 @@ const REPORT_INTERVAL_ROUNDS: u32 = 25;
 /// Bootstraps this node into a cluster.
 pub(crate) struct Bootstrapper {
     identity: Mutex<Identity>,
-    own: FirstVoter,
+    own: MemberInfo,
     members: Vec<ClusterMember>,
     rafts: RaftGroups,
     network: Arc<dyn ClusterNetwork>,
@@ -416,7 +416,7 @@ impl Bootstrapper {
     async fn initialize(
         &self,
         announced: Option<ClusterId>,
-        voters: Vec<FirstVoter>,
+        voters: Vec<MemberInfo>,
     ) -> Result<(), CoordinatorError> {
         let cluster = announced.unwrap_or_else(|| ClusterId::random(self.entropy.as_ref()));
         self.join_cluster(cluster).await?;
@@ -505,7 +505,7 @@ impl Bootstrapper {
         if named.first() != Some(from) {
             return Err(format!("{from} is not the member that initializes"));
         }
-        let me = |v: &&FirstVoter| v.name == self.own.name && v.raft_id == self.own.raft_id;
+        let me = |v: &&MemberInfo| v.name == self.own.name && v.raft_id == self.own.raft_id;
         if !commit.voters.iter().any(|v| me(&v)) {
             return Err(format!("{} has another raft id by now", self.own.name));
         }

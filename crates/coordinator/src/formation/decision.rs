@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use rivven_core_types::{Address, ClusterId, Incarnation, NodeName};
 use rivven_metadata::LevelRange;
 
-use crate::messages::{FirstVoter, Formation, ProbeReply};
+use crate::messages::{Formation, MemberInfo, ProbeReply};
 
 /// This node's own state and configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct OwnView {
-    pub(crate) node: FirstVoter,
+    pub(crate) node: MemberInfo,
     pub(crate) formation: Formation,
     pub(crate) levels: LevelRange,
     /// The other members by address, with their names if configured.
@@ -37,7 +37,7 @@ pub(crate) enum Decision {
         /// The cluster id that has been announced already, if there is one.
         announced: Option<ClusterId>,
         /// The initial voters, sorted by name.
-        voters: Vec<FirstVoter>,
+        voters: Vec<MemberInfo>,
     },
     /// A cluster exists and this node may belong to it: ask to join.
     Join {
@@ -64,7 +64,7 @@ pub(crate) enum Decision {
 /// Removes the addresses that lead to this node, and all but one address of each peer. A node can be
 /// listed under several spellings of its address, which only its reply reveals.
 pub(crate) fn remove_aliases(own: &mut OwnView, replies: &mut BTreeMap<Address, ProbeReply>) {
-    let mut seen: Vec<FirstVoter> = Vec::new();
+    let mut seen: Vec<MemberInfo> = Vec::new();
     replies.retain(|address, reply| {
         let expected = own.others.get(address).and_then(Option::as_ref);
         // An entry with the wrong name stays, so that `decide` reports it.
@@ -117,7 +117,7 @@ pub(crate) fn decide(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> 
     if !reasons.is_empty() {
         return Decision::Wait(reasons);
     }
-    let mut voters: Vec<FirstVoter> = replies.values().map(|reply| reply.node.clone()).collect();
+    let mut voters: Vec<MemberInfo> = replies.values().map(|reply| reply.node.clone()).collect();
     voters.push(own.node.clone());
     voters.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     if let Some(pair) = voters.windows(2).find(|pair| pair[0].name == pair[1].name) {
@@ -230,8 +230,8 @@ mod tests {
     use crate::tests::builds::range;
     use rivven_core_types::RaftNodeId;
 
-    fn voter(n: u8) -> FirstVoter {
-        FirstVoter {
+    fn voter(n: u8) -> MemberInfo {
+        MemberInfo {
             name: NodeName::new(format!("node-{n}")).unwrap(),
             incarnation: Incarnation::from_bytes([n; 16]),
             raft_id: RaftNodeId::new(u64::from(n)),
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn one_unreachable_member_means_wait_and_its_name_is_said() {
+    fn one_unreachable_member_delays_formation_and_is_named() {
         let replies = BTreeMap::from([uninitialized(2, &[1, 2, 3])]);
         let Decision::Wait(reasons) = decide(&own(1, &[2, 3]), &replies) else {
             panic!()

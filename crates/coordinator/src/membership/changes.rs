@@ -16,7 +16,7 @@ use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStore
 use crate::context::NodeContext;
 use crate::error::CoordinatorError;
 use crate::messages::{
-    self, FirstVoter, JoinReply, JoinRequest, RemoveReply, RemoveRequest, RemoveTarget,
+    self, JoinReply, JoinRequest, MemberInfo, RemoveReply, RemoveRequest, RemoveTarget,
 };
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
@@ -39,7 +39,7 @@ const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Manages the cluster's membership. It acts only while this node leads the metadata group.
 pub(crate) struct Members {
-    own: FirstVoter,
+    own: MemberInfo,
     target_voters: usize,
     /// The metadata group.
     raft: RaftHandle,
@@ -60,7 +60,7 @@ enum NameRecord<'a> {
     Other(&'a BrokerRecord),
 }
 
-fn known<'a>(state: &'a ClusterState, node: &FirstVoter) -> NameRecord<'a> {
+fn known<'a>(state: &'a ClusterState, node: &MemberInfo) -> NameRecord<'a> {
     match state.broker_by_name(&node.name) {
         None => NameRecord::Unregistered,
         Some(record) if record.incarnation == node.incarnation => NameRecord::Same(record),
@@ -224,7 +224,7 @@ impl Members {
     }
 
     /// Adds a node as a learner. Runs on the leader.
-    async fn admit(&self, node: FirstVoter) -> JoinReply {
+    async fn admit(&self, node: MemberInfo) -> JoinReply {
         if !self.is_current().await {
             let reason = format!("no quorum follows {} now", self.own.name);
             return JoinReply::Retry { reason };

@@ -119,7 +119,7 @@ impl ClusterCoordinator {
             reasons.extend(inner.bootstrapper.waiting_for());
             return reasons;
         }
-        let Some(reason) = self.own_obstacle() else {
+        let Some(reason) = self.why_inactive() else {
             return self.inactive_brokers(brokers);
         };
         let mut reasons = vec![reason];
@@ -128,7 +128,7 @@ impl ClusterCoordinator {
     }
 
     /// Why this member's broker is not active, if it is not.
-    fn own_obstacle(&self) -> Option<String> {
+    fn why_inactive(&self) -> Option<String> {
         let inner = &self.inner;
         if let Some(reason) = inner.generations.quarantine_reason() {
             return Some(reason.to_owned());

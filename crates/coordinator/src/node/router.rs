@@ -16,7 +16,7 @@ use crate::membership::probe;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
-use crate::recovery::unclean::Recovery;
+use crate::recovery::unclean::UncleanRecovery;
 
 /// The handler of all requests from peers.
 pub(super) struct Router {
@@ -27,7 +27,7 @@ pub(super) struct Router {
     controller: Arc<Controller>,
     members: Arc<Members>,
     proposer: MetadataProposer,
-    recovery: Arc<Recovery>,
+    recovery: Arc<UncleanRecovery>,
     replicas: Arc<Replicas>,
     /// Identifies this start of the process.
     boot_id: u64,
@@ -39,7 +39,7 @@ impl Router {
     pub(super) fn new(
         node: &Arc<Inner>,
         controller: Arc<Controller>,
-        recovery: Arc<Recovery>,
+        recovery: Arc<UncleanRecovery>,
         boot_id: u64,
     ) -> Self {
         Self {

@@ -20,7 +20,7 @@ impl ClusterCoordinator {
         inner.lifecycle.start_leaving();
         let context = &inner.context;
         context.rafts.hand_over_secondaries(context.name()).await;
-        self.wait_for_permission().await;
+        self.wait_for_controlled_shutdown().await;
         inner.generations.exchange_at_shutdown().await;
         inner.detector.leave().await;
         self.abandon().await;
@@ -41,7 +41,7 @@ impl ClusterCoordinator {
         inner.context.network.rpc.shutdown().await;
     }
 
-    async fn wait_for_permission(&self) {
+    async fn wait_for_controlled_shutdown(&self) {
         let alone = self
             .cluster_state()
             .brokers()

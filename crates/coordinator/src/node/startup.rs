@@ -30,7 +30,7 @@ use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::membership::addresses::follow_addresses;
 use crate::membership::changes::Members;
-use crate::messages::FirstVoter;
+use crate::messages::MemberInfo;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
@@ -85,7 +85,7 @@ impl ClusterCoordinator {
         let generations = data_dir::load_generations(&config, &ports).await?;
         let rafts = raft_stores.start().await?;
 
-        let own = FirstVoter {
+        let own = MemberInfo {
             name: config.node.name.clone(),
             incarnation: identity.incarnation,
             raft_id: identity.raft_id,
@@ -241,7 +241,7 @@ impl ClusterCoordinator {
         if inner.generations.recovery().accepts_loss() {
             tasks.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));
         }
-        session.run(local, replication, &inventory.lossy).await;
+        session.run(local, replication, &inventory.unclean).await;
         Ok(())
     }
 }

@@ -66,7 +66,7 @@ struct BrokerClaims {
 }
 
 /// Both sides of recovery: the controller's requests and the broker's responses.
-pub(crate) struct Recovery {
+pub(crate) struct UncleanRecovery {
     own_name: NodeName,
     state: StateWatch,
     rpc: Arc<dyn PeerRpc>,
@@ -77,7 +77,7 @@ pub(crate) struct Recovery {
     was_restored: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl Recovery {
+impl UncleanRecovery {
     pub(crate) fn new(
         context: &NodeContext,
         replicas: Arc<Replicas>,
@@ -501,7 +501,7 @@ mod tests {
             })
         });
         let own_name = NodeName::new("node-1").unwrap();
-        let recovery = Recovery {
+        let recovery = UncleanRecovery {
             proposer: MetadataProposer::new(
                 own_name.clone(),
                 node.raft.handle(),

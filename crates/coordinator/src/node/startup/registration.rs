@@ -20,13 +20,13 @@ pub(super) async fn register(
 ) -> Result<LocalBroker, CoordinatorError> {
     let is_stale = inner.generations.wait_until_checked().await;
     after_lost_quorum::fence_non_members(inner).await;
-    let mut lossy: BTreeSet<PartitionId> = inventory.lossy.iter().copied().collect();
+    let mut unclean: BTreeSet<PartitionId> = inventory.unclean.iter().copied().collect();
     let state = inner.context.state.current();
     if is_stale && let Some(own) = state.broker_by_name(inner.context.name()) {
-        lossy.extend(state.partitions_of(own.id).map(|partition| partition.id));
+        unclean.extend(state.partitions_of(own.id).map(|partition| partition.id));
     }
-    let mut lossy: Vec<PartitionId> = lossy.into_iter().collect();
-    let mut local = session.register(&lossy).await;
+    let mut unclean: Vec<PartitionId> = unclean.into_iter().collect();
+    let mut local = session.register(&unclean).await;
     // A broker is not elected before its first heartbeat, so it can still correct its registration.
     let missing = inventory.missing(local.id, &inner.context.state.current());
     if !missing.is_empty() && !planted("coordinator.missing-log-not-told") {
@@ -34,14 +34,14 @@ pub(super) async fn register(
             logs = missing.len(),
             "logs that this broker should hold are gone"
         );
-        lossy.extend(missing);
-        local = session.register(&lossy).await;
+        unclean.extend(missing);
+        local = session.register(&unclean).await;
     }
     if is_stale {
         inner.generations.finish_restore().await?;
     }
     // The controller now knows of every loss, so the log store can clear its markers.
-    let (logs, truncated) = (Arc::clone(logs), inventory.lossy.clone());
+    let (logs, truncated) = (Arc::clone(logs), inventory.unclean.clone());
     let acknowledge = move || {
         logs.remember_stored()?;
         let mut truncated = truncated.into_iter();

@@ -19,7 +19,7 @@ fn a_rebalance_evens_replicas_and_leaders_out_and_ends() {
 }
 
 #[test]
-fn a_new_node_and_a_change_of_rack_are_followed_when_evening_out() {
+fn a_rebalance_follows_a_new_node_and_a_change_of_rack() {
     let mut world = World::new(4);
     for n in 1..=4 {
         world.register(n, Some(["a", "b", "c", "a"][usize::from(n) - 1]));
@@ -92,7 +92,7 @@ fn added_partitions_follow_the_strategy_of_their_topic() {
 
 /// A request that forbids another number of replicas is checked on the metadata whose epoch it names.
 #[test]
-fn a_number_of_replicas_that_may_not_change_is_compared_with_what_it_is_to_be() {
+fn a_fixed_replication_factor_is_checked_against_the_target() {
     use crate::admin::reassignments::{ReassignTo, target};
     let mut world = World::new(4);
     let id = PartitionId::new(TopicId::from_bytes([7; 16]), 0);
@@ -124,7 +124,7 @@ fn a_number_of_replicas_that_may_not_change_is_compared_with_what_it_is_to_be() 
 
 /// A shrink that waits is no move that a wave counts, and is not redirected to even replicas out.
 #[test]
-fn what_was_asked_of_a_partition_is_not_undone_by_evening_out() {
+fn a_rebalance_does_not_undo_a_requested_reassignment() {
     let mut world = World::new(4);
     let id = PartitionId::new(TopicId::from_bytes([7; 16]), 0);
     world.fence(3);
@@ -157,7 +157,7 @@ fn what_was_asked_of_a_partition_is_not_undone_by_evening_out() {
 
 /// Nobody can say when a dead broker comes back: evening out ends without what waits for it.
 #[test]
-fn evening_out_ends_while_a_reassignment_waits_for_a_dead_broker() {
+fn a_rebalance_ends_while_a_reassignment_waits_for_a_dead_broker() {
     let mut world = World::new(4);
     world.fence(3);
     let fewer = |partition: &rivven_core_types::PartitionState| ReplicaTarget {
