@@ -50,7 +50,7 @@ pub enum CoordinatorError {
     /// the node from the cluster.
     #[error(
         "{name} is a member of the cluster already, with the data directory of incarnation {known} \
-         (says {by}); the one given here is of incarnation {found}. Restore the old data directory; if \
+         (reported by {by}); the one given here is of incarnation {found}. Restore the old data directory; if \
          it is lost, run `rivven-node cluster remove-node {name}` against another node, then start this \
          one again: it joins as a new member"
     )]
@@ -67,7 +67,7 @@ pub enum CoordinatorError {
     /// An operator has removed this incarnation of the data directory from the cluster. It can
     /// never rejoin.
     #[error(
-        "{name} was removed from the cluster (says {by}). To join again as a new member, move the whole \
+        "{name} was removed from the cluster (reported by {by}). To join again as a new member, move the whole \
          data directory away and start with an empty one"
     )]
     Removed {
@@ -79,7 +79,7 @@ pub enum CoordinatorError {
     /// Another process runs on a copy of this data directory. This process has changed nothing in
     /// the cluster.
     #[error(
-        "this data directory is a clone: another process runs as {name} on a newer copy of it (says {by}). \
+        "this data directory is a clone: another process runs as {name} on a newer copy of it (reported by {by}). \
          To add a node, give it a new node_id and an empty data directory; to move {name}, stop the other \
          process first"
     )]
@@ -92,7 +92,7 @@ pub enum CoordinatorError {
     /// The node learned only after it had registered that its data directory is an older copy. It catches
     /// up at its next start.
     #[error(
-        "the data directory of {name} is an older copy (says {by}), and the node has already served from it. \
+        "the data directory of {name} is an older copy (reported by {by}), and the node has already served from it. \
          Start it again: it then catches up from the other nodes. Records acknowledged after the copy was \
          made may be lost"
     )]
@@ -104,7 +104,7 @@ pub enum CoordinatorError {
     },
     /// The cluster was recovered from a loss of quorum without this node, whose data no longer fits it.
     #[error(
-        "the cluster was recovered from a lost quorum without {name} (says {by}). Do not start it on this data \
+        "the cluster was recovered from a lost quorum without {name} (reported by {by}). Do not start it on this data \
          directory again. To add it as a new node, move the directory away, run `rivven-node cluster remove-node \
          {name}` against {by}, and start it with an empty one"
     )]
@@ -170,7 +170,7 @@ pub enum CoordinatorError {
     #[error("this broker is not registered yet")]
     NotRegistered,
     /// The state machine returned a result that this version does not expect.
-    #[error("unexpected answer of the metadata state machine: {0}")]
+    #[error("unexpected result from the metadata state machine: {0}")]
     UnexpectedAnswer(String),
     /// The node is shutting down.
     #[error("shutting down")]

@@ -463,7 +463,7 @@ mod tests {
         }
     }
 
-    /// In a large cluster most brokers do not know, and many clients ask at once.
+    /// In a large cluster most brokers are not voters, and many clients ask at once.
     #[tokio::test(start_paused = true)]
     async fn callers_share_one_question_to_the_voters() {
         let node = LoneNode::outsider().await;
@@ -484,7 +484,7 @@ mod tests {
             Arc::new(SeededEntropy::new(1)),
             GroupConfig::default(),
         );
-        // The first voter hangs, the second knows nothing.
+        // The first voter hangs, the second knows no coordinator.
         let asked: Arc<SyncMutex<Vec<NodeName>>> = Arc::default();
         let seen = Arc::clone(&asked);
         let rpc = peers(move |peer, request| {
@@ -516,14 +516,14 @@ mod tests {
         assert!(found.iter().all(|found| *found == Some(name(3))));
         assert!(
             started.elapsed() < ASK_DEADLINE,
-            "nobody waits for the one that hangs"
+            "no caller waits for the voter that hangs"
         );
         assert_eq!(*asked.lock().unwrap(), [name(1), name(2), name(3)]);
         assert_eq!((find().await, count()), (Some(name(3)), 3));
         tokio::time::advance(LEADER_CACHE_TTL).await;
         assert_eq!((find().await, count()), (Some(name(3)), 6));
 
-        // Its session is lost: the answer is worth nothing any more.
+        // Fencing the coordinator invalidates the cache.
         let broker = BrokerId::new(3);
         let node_epoch = builds.state().broker(broker).unwrap().node_epoch;
         builds.apply(&Command::FenceBroker { broker, node_epoch });
@@ -532,7 +532,7 @@ mod tests {
         assert_eq!((find().await, count()), (Some(name(3)), 9));
     }
 
-    /// It hears of no new leader any more, and named itself or the last one for ever.
+    /// Raft tells a former voter of no new leader, so its own view would stay stale forever.
     #[tokio::test(start_paused = true)]
     async fn a_former_voter_asks_the_voters_who_coordinates() {
         let node = LoneNode::controller().await;

@@ -58,7 +58,7 @@ impl PartitionController for AlterPartitions {
                 .map(|c| c.result)
             {
                 Ok(CommandResult::PartitionsAltered { outcomes }) => Ok(outcomes),
-                Ok(other) => Err(unavailable(format!("unexpected answer {other:?}"))),
+                Ok(other) => Err(unavailable(format!("unexpected result {other:?}"))),
                 Err(CoordinatorError::Rejected(
                     Rejection::StaleNodeEpoch { .. } | Rejection::UnknownBroker { .. },
                 )) => Ok(all_stale(&partitions)),
@@ -139,7 +139,7 @@ pub(crate) async fn feed(
                     pause = (!deferred.is_empty()).then(|| started.elapsed() * STEP_PAUSE_FACTOR);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "replication could not take the metadata; again");
+                    tracing::warn!(%error, "replication could not apply the metadata; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }

@@ -238,7 +238,7 @@ impl BrokerSession {
                     self.update_status(|s| (s.local, s.fenced) = (Some(local), true));
                     return local;
                 }
-                Ok(other) => tracing::error!(?other, "unexpected answer to a registration"),
+                Ok(other) => tracing::error!(?other, "unexpected result of a registration"),
                 Err(error) => {
                     failures += 1;
                     refusals = match &error {
@@ -320,7 +320,9 @@ impl BrokerSession {
                     }
                 }
                 HeartbeatOutcome::StaleEpoch => {
-                    tracing::warn!("the controller does not know this registration; again");
+                    tracing::warn!(
+                        "the controller does not know this registration; registering again"
+                    );
                     self.update_status(|status| status.fenced = true);
                     // The process and its logs are unchanged, so only the losses already reported
                     // apply.
@@ -415,7 +417,7 @@ mod tests {
     use super::*;
     use crate::tests::builds::{Builds, registration};
 
-    /// Each refused registration would be an entry of the log, twenty in a second and for ever.
+    /// Otherwise the broker would add twenty refused registrations a second to the Raft log, forever.
     #[test]
     fn a_build_that_the_cluster_would_refuse_is_not_announced() {
         let mut builds = Builds::new();
@@ -437,7 +439,7 @@ mod tests {
         announcement(&registration(2, 2, 4), builds.state()).unwrap();
     }
 
-    /// Builds that do not know the command by which levels are told are in the cluster as well.
+    /// The cluster may contain builds that cannot decode the command that reports levels.
     #[test]
     fn this_build_reports_its_levels_only_if_they_differ_from_the_default() {
         let builds = Builds::new();

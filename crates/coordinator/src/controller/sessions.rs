@@ -262,7 +262,7 @@ mod tests {
         ));
         assert!(
             world.due(&sessions, 499, true).is_empty(),
-            "it was heard a moment ago"
+            "its last heartbeat is recent"
         );
         assert!(matches!(
             world.due(&sessions, 501, true)[..],
@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(reply, HeartbeatReply::StaleEpoch);
         assert!(
             world.due(&sessions, 100, false).is_empty(),
-            "the new life has not been heard of"
+            "the new node epoch has sent no heartbeat"
         );
         let other = NodeName::new("node-2").unwrap();
         let reply = sessions.heartbeat(at(100), &other, &world.heartbeat(), world.state());

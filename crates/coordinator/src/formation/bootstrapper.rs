@@ -397,14 +397,14 @@ impl Bootstrapper {
                     replies.insert(address, reply);
                 }
                 Ok((peer, reply)) => {
-                    tracing::warn!(%address, peer = %peer.name, said = %reply.node.name, "lying peer");
+                    tracing::warn!(%address, peer = %peer.name, claimed = %reply.node.name, "a probe reply names another node than the handshake did");
                 }
                 Err(error @ RpcError::Handshake { .. }) => {
                     tracing::warn!(%address, %error, "a member refuses this node");
                     errors.insert(address, error.to_string());
                 }
                 Err(error) => {
-                    tracing::debug!(%address, %error, "a member does not answer");
+                    tracing::debug!(%address, %error, "a member does not respond");
                     errors.insert(address, error.to_string());
                 }
             }
@@ -498,7 +498,7 @@ impl Bootstrapper {
             .clone();
         if named != ours {
             return Err(format!(
-                "{} does not want to form a cluster with these",
+                "{} has a different list of initial members",
                 self.own.name
             ));
         }
@@ -507,7 +507,7 @@ impl Bootstrapper {
         }
         let me = |v: &&MemberInfo| v.name == self.own.name && v.raft_id == self.own.raft_id;
         if !commit.voters.iter().any(|v| me(&v)) {
-            return Err(format!("{} has another raft id by now", self.own.name));
+            return Err(format!("{} now has another raft id", self.own.name));
         }
         match self.join_cluster(commit.cluster).await {
             Ok(()) => {

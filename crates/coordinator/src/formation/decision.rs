@@ -110,7 +110,7 @@ pub(crate) fn decide(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> 
             .as_ref()
             .map_or_else(|| address.to_string(), ToString::to_string);
         match replies.get(address) {
-            None => reasons.push(format!("{who} ({address}) does not answer")),
+            None => reasons.push(format!("{who} ({address}) does not respond")),
             Some(reply) => reasons.extend(objection(own, expected.as_ref(), names.as_ref(), reply)),
         }
     }
@@ -168,12 +168,12 @@ fn membership(own: &OwnView, replies: &BTreeMap<Address, ProbeReply>) -> Option<
     let mut clusters = replies.values().filter_map(of_cluster);
     let cluster = clusters.next()?;
     if clusters.any(|other| other != cluster) {
-        let text = "the members that answer belong to different clusters".to_owned();
+        let text = "the members that respond belong to different clusters".to_owned();
         return Some(Decision::Wait(vec![text]));
     }
     match own.formation {
         Formation::Announced(ours) | Formation::Member(ours) if ours != cluster => {
-            let text = format!("this node has been told to join cluster {ours}, not {cluster}");
+            let text = format!("this node has already accepted cluster {ours}, not {cluster}");
             Some(Decision::Wait(vec![text]))
         }
         _ => {
@@ -199,7 +199,7 @@ fn objection(
     match (reply.formation, own.formation) {
         (Formation::Announced(theirs), Formation::Announced(ours)) if theirs == ours => {}
         (Formation::Announced(cluster) | Formation::Member(cluster), _) => {
-            return Some(format!("{name} has been told to join cluster {cluster}"));
+            return Some(format!("{name} has already accepted cluster {cluster}"));
         }
         (Formation::Uninitialized, _) => {}
     }
@@ -282,7 +282,7 @@ mod tests {
         assert!(matches!(decide(&own(2, &[1, 3]), &replies), Decision::Wait(r) if r.len() == 1));
     }
 
-    /// A disk was replaced and its old life removed: a member that was away at the time still has it.
+    /// A disk was replaced and its old incarnation removed. A member that was down still lists it.
     #[test]
     fn a_peer_that_missed_a_removal_does_not_block_the_new_incarnation() {
         let known = |n: u8, incarnation: u8, removed| {
@@ -316,7 +316,7 @@ mod tests {
         assert!(reasons.iter().any(|r| r.contains(":9003")), "{reasons:?}");
     }
 
-    /// The first leader's level would stop the others, or theirs keep it from registering.
+    /// The first leader's level would stop the other nodes, or their level would keep it from registering.
     #[test]
     fn builds_that_begin_with_different_levels_form_no_cluster() {
         let mut replies = BTreeMap::from([uninitialized(2, &[1, 2])]);
@@ -340,7 +340,7 @@ mod tests {
         ));
     }
 
-    /// Builds of the first level neither say nor expect a word about levels.
+    /// Level 1 builds neither send nor expect levels.
     #[test]
     fn levels_are_sent_in_the_body_of_a_probe_reply() {
         let (_, mut reply) = uninitialized(2, &[1, 2]);
@@ -369,7 +369,7 @@ mod tests {
         let waits = |d: Decision| assert!(matches!(d, Decision::Wait(_)), "{d:?}");
         replies.get_mut(&address(3)).unwrap().formation = Formation::Announced(CLUSTER);
         waits(decide(&own(1, &[2, 3]), &replies));
-        // Whoever finds a cluster joins it, however many others are blank.
+        // A node that finds a cluster joins it, however many peers are uninitialized.
         replies.get_mut(&address(3)).unwrap().formation = Formation::Member(CLUSTER);
         let join = Decision::Join {
             cluster: CLUSTER,
@@ -379,7 +379,7 @@ mod tests {
         let mut announced = own(1, &[2, 3]);
         announced.formation = Formation::Announced(CLUSTER);
         assert_eq!(decide(&announced, &replies), join);
-        // Not if it has been told of another, and not one of two.
+        // It waits if it has accepted another cluster, or if it finds two.
         let other = ClusterId::from_bytes([8; 16]);
         announced.formation = Formation::Announced(other);
         waits(decide(&announced, &replies));

@@ -131,7 +131,7 @@ impl Members {
             Err(
                 error @ (RaftStoreError::MembershipRefused(_) | RaftStoreError::NotLeader { .. }),
             ) => {
-                tracing::debug!(%error, ?step, "not now");
+                tracing::debug!(%error, ?step, "the membership change is deferred");
             }
             Err(error) => tracing::warn!(%error, ?step, "cannot change the members"),
         }
@@ -226,7 +226,7 @@ impl Members {
     /// Adds a node as a learner. Runs on the leader.
     async fn admit(&self, node: MemberInfo) -> JoinReply {
         if !self.is_current().await {
-            let reason = format!("no quorum follows {} now", self.own.name);
+            let reason = format!("no quorum confirms {} as the leader", self.own.name);
             return JoinReply::Retry { reason };
         }
         let state = self.state.current();
@@ -304,7 +304,7 @@ impl Members {
                 RemoveReply::Removed => return Ok(()),
                 RemoveReply::Rejected(rejection) => return Err(rejection.into()),
                 RemoveReply::Unknown => {
-                    let text = format!("no node called {} is known", target.name);
+                    let text = format!("no node is named {}", target.name);
                     return Err(CoordinatorError::InvalidRequest(text));
                 }
                 RemoveReply::Retry { reason } => reason,
@@ -339,7 +339,10 @@ impl Members {
     async fn remove_here(&self, target: &RemoveTarget, deadline: Duration) -> RemoveReply {
         let retry = |reason: String| RemoveReply::Retry { reason };
         if !self.is_current().await {
-            return retry(format!("no quorum follows {} now", self.own.name));
+            return retry(format!(
+                "no quorum confirms {} as the leader",
+                self.own.name
+            ));
         }
         let state = self.state.current();
         let record = state.broker_by_name(&target.name);
@@ -417,8 +420,7 @@ impl Members {
             },
             Err(_) => RemoveReply::Retry {
                 reason:
-                    "the Raft groups of the metadata and of the consumer groups have not let it go \
-                         yet; each needs a majority of its voters"
+                    "the Raft groups have not removed it yet; each needs a majority of its voters"
                         .to_owned(),
             },
         }

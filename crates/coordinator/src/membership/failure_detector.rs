@@ -48,7 +48,7 @@ impl FailureDetector {
         Ok(async move {
             // SWIM keeps contacting the seeds, so an unreachable seed is not an error.
             if let Err(error) = swim.join(&seeds).await {
-                tracing::info!(%error, "no seed has answered yet");
+                tracing::info!(%error, "no seed has responded yet");
             }
         })
     }
@@ -68,7 +68,7 @@ impl FailureDetector {
         if let Some(swim) = self.swim.get()
             && let Err(error) = swim.leave().await
         {
-            tracing::debug!(%error, "nobody took note of the leave");
+            tracing::debug!(%error, "no member acknowledged the leave");
         }
     }
 }

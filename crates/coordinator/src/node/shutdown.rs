@@ -63,7 +63,7 @@ impl ClusterCoordinator {
             .await
             .is_err()
         {
-            tracing::warn!("no controller has taken the leaderships over; stopping all the same");
+            tracing::warn!("the controller has not moved the leaderships; stopping anyway");
         }
         tokio::time::sleep(CLIENT_GRACE).await;
     }

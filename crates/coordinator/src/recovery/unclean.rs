@@ -422,7 +422,7 @@ mod tests {
         BrokerId::new(i32::from(n))
     }
 
-    /// All replicas of both topics have lost power and some of their logs, and are back.
+    /// All replicas of both topics have lost records in a power failure, and have restarted.
     async fn after_power_loss(node: &LoneNode, topics: [(TopicId, [u8; 2]); 2], partitions: u32) {
         for n in 1..=5 {
             node.apply(&registration(n, 1, 1).into_command()).await;
@@ -463,7 +463,7 @@ mod tests {
         }
     }
 
-    /// Two of the brokers hang, and each write of the log takes its time.
+    /// Two of the brokers hang, and each write to the Raft log is slow.
     #[tokio::test(start_paused = true)]
     async fn many_partitions_recover_at_once_and_brokers_that_hang_cost_one_deadline() {
         let node = LoneNode::controller().await;
@@ -552,7 +552,7 @@ mod tests {
             last_epoch: Some(LeaderEpoch::new(epoch)),
             log_end: Offset::new(end).unwrap(),
         };
-        // Whether it is active, what it answers, and how many claims are proposed at first and in the end.
+        // Whether the broker is active, its reply, and the number of claims before and after the wait.
         for (is_active, broker_reply, proposed) in [
             (true, Some(Some((4, 9))), [Some(3), Some(3)]),
             (true, Some(Some((5, 9))), [Some(2), Some(2)]),
@@ -570,7 +570,7 @@ mod tests {
             let found = found.map(|claims| Some(claims?.len()));
             assert_eq!(found, proposed, "{is_active} {broker_reply:?}");
         }
-        // Members whose logs are empty, for having lost them or since retention has removed all before offset 1,000.
+        // Members with empty logs: either lost, or removed by retention up to offset 1,000.
         for (end, proposed) in [(0, 3), (1_000, 2)] {
             let empty = |n| ReplicaClaim {
                 last_epoch: None,

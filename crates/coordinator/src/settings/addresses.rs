@@ -30,7 +30,7 @@ impl ClusterConfig {
         let address = text.parse::<Address>();
         let address = address.map_err(|e| invalid(e.to_string()))?;
         if address.port() == 0 {
-            let reason = "port 0 cannot be told to others; choose a port";
+            let reason = "peers cannot connect to port 0; choose a port";
             return Err(invalid(reason.to_owned()));
         }
         Ok(address)

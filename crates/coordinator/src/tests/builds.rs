@@ -1,4 +1,4 @@
-//! For tests: the metadata of a cluster whose nodes run different builds.
+//! The metadata of a cluster whose nodes run different builds.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! For tests: one node, and peers that answer as the test says.
+//! One Raft node, and peers whose responses the test scripts.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) struct LoneNode {
     pub(crate) raft: RaftNode,
     pub(crate) state: StateWatch,
-    /// Sets the pace of its disk.
+    /// Sets the latency of the node's disk.
     pub(crate) scope: NodeScope,
 }
 
@@ -90,7 +90,7 @@ impl LoneNode {
 
 type Response = BoxFuture<'static, Result<RpcResponse, RpcError>>;
 
-/// Peers that answer as the function says.
+/// Peers whose responses come from `respond`.
 pub(crate) fn peers(
     respond: impl Fn(&NodeName, RpcRequest) -> Response + Send + Sync + 'static,
 ) -> Arc<dyn PeerRpc> {

@@ -1,4 +1,5 @@
-//! The rebalancer against the real state machine; replication is played by making everybody in sync.
+//! Runs the rebalancer against the real state machine. Replication is simulated by adding replicas
+//! to the ISR.
 
 use std::sync::Arc;
 
@@ -50,7 +51,7 @@ impl World {
         world
     }
 
-    /// A broker starts, in this rack.
+    /// Registers a broker in this rack.
     fn register(&mut self, n: u8, rack: Option<&str>) {
         let address: rivven_core_types::Address = "127.0.0.1:1".parse().unwrap();
         let name = NodeName::new(format!("node-{n}")).unwrap();
@@ -101,7 +102,7 @@ impl World {
         });
     }
 
-    /// Every active replica catches up.
+    /// Adds every active replica to its ISR.
     fn catch_up(&mut self) {
         let all: Vec<_> = self.state().partitions().cloned().collect();
         for partition in all {
@@ -140,7 +141,7 @@ impl World {
         })
     }
 
-    /// One round; whether there was anything to do.
+    /// Runs one round, and returns whether it had anything to do.
     fn round(&mut self, limits: &Limits) -> bool {
         let steps = self.steps(limits);
         let any = !steps.is_empty();

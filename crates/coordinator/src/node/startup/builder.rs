@@ -308,7 +308,11 @@ mod tests {
             builder.start()
         };
         let a = start("a", 17500).await.unwrap();
-        expect_not_ready(&a, &["a is not ready", "(127.0.0.1:17501) does not answer"]).await;
+        expect_not_ready(
+            &a,
+            &["a is not ready", "(127.0.0.1:17501) does not respond"],
+        )
+        .await;
         assert_eq!(a.state(), CoordinatorState::Starting);
         let b = start("b", 17501).await.unwrap();
         a.ready(DEADLINE).await.unwrap();

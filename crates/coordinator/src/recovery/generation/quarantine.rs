@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    /// What a node with this term and this much applied decides, given the reports of "a" and "b".
+    /// The decision of a node with this term and applied index, given the reports of "a" and "b".
     fn decide(
         state: &mut Quarantine,
         (term, index): (u64, u64),

@@ -1,4 +1,4 @@
-//! Preferred leaders: evened out, and brought back.
+//! Balancing and restoring preferred leaders.
 
 use super::*;
 
@@ -18,7 +18,7 @@ impl World {
         });
     }
 
-    /// As the controller does every half minute.
+    /// Does what the controller does every 30 seconds.
     fn leader_round(&mut self) -> bool {
         let even = even_leaders(self.state(), &PlacementConfig::default());
         let changed = !even.is_empty();
@@ -30,8 +30,8 @@ impl World {
     }
 }
 
-/// Whatever the history was, topics that the balanced strategy has placed are led evenly within a round,
-/// for which nothing is copied; the others count, and stay as they are.
+/// One round balances the leaders of topics placed by the balanced strategy, and copies no data.
+/// Other topics count towards the load but do not change.
 #[test]
 fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
     let mut world = World::new(3);
@@ -48,7 +48,7 @@ fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
     world.catch_up();
     assert!(world.leader_round());
     assert!(!world.leader_round(), "and then it is even");
-    // 24 leaders: 12 that stay with 1, and no more than the share of 8 with either of the others.
+    // Of 24 leaders, 12 stay on broker 1. Neither other broker gets more than its share of 8.
     let leaders: Vec<usize> = world.loads().iter().map(|load| load.1).collect();
     assert!(
         leaders[0] == 12 && leaders[1..].iter().all(|led| *led <= 8),
@@ -64,7 +64,7 @@ fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
             before.replicas
         );
     }
-    // The other topic goes, and so does what made these uneven.
+    // Deleting the other topic removes the reason for the imbalance.
     world.apply(&Command::DeleteTopic {
         name: TopicName::new("t").unwrap(),
     });
@@ -81,7 +81,7 @@ fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
         "{:?}",
         world.loads()
     );
-    // One that is kept empty, and later removed, keeps its mark: that is no reason to stop evening.
+    // A drained broker stays marked as draining, even after removal. That must not stop balancing.
     world.register(4, None);
     world.place(PlacementCommand::SetDraining {
         broker: b(4),
@@ -103,7 +103,7 @@ fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
     assert_eq!(leaders, [27, 27, 27, 0]);
 }
 
-/// A cluster that restarts node by node would else be led by the wrong ones for hours.
+/// Otherwise a rolling restart would leave the wrong leaders in place for hours.
 #[test]
 fn each_broker_is_given_leaders_back_at_its_own_pace() {
     let mut world = World::new(3);
@@ -133,7 +133,7 @@ fn each_broker_is_given_leaders_back_at_its_own_pace() {
     assert_eq!(led(&world), [150, 150, 0]);
 }
 
-/// It refused all records for its partitions, though others in sync could have taken them.
+/// Otherwise it would refuse all records that other in-sync replicas could accept.
 #[test]
 fn a_broker_with_a_full_disk_gives_up_its_leaderships() {
     let mut world = World::new(3);
@@ -153,12 +153,12 @@ fn a_broker_with_a_full_disk_gives_up_its_leaderships() {
     assert_eq!(leaders(&world), [b(3)].into());
     assert!(world.state().partitions().all(|p| p.isr.len() == 3));
     assert_eq!(leave_low_disks(world.state(), &low), []);
-    // With all of them full it is nobody's turn.
+    // If all disks are full, no leadership moves.
     let all = BTreeSet::from([b(1), b(2), b(3)]);
     assert_eq!(leave_low_disks(world.state(), &all), []);
 }
 
-/// Each took back what the other had done: the full one went on to lead, and refused all records.
+/// Otherwise the rebalance would return leaderships to the full broker, which refuses all records.
 #[test]
 fn a_rebalancing_gives_a_full_disk_neither_leaders_nor_replicas() {
     let mut world = World::new(4);
@@ -176,7 +176,7 @@ fn a_rebalancing_gives_a_full_disk_neither_leaders_nor_replicas() {
     assert_eq!((loads[0].1, loads[3].0), (0, 0), "{loads:?}");
     assert!(
         world.state().is_rebalancing(),
-        "it goes on when there is room"
+        "the rebalance continues when there is free space"
     );
     world.sizes.low_disks.clear();
     while world.round(&Limits::default()) {

@@ -32,7 +32,7 @@ fn a_rebalance_follows_a_new_node_and_a_change_of_rack() {
         6,
         "the new node shares the rack of the first"
     );
-    // The third joins the rack of the second, and a new one comes in its place.
+    // Broker 3 moves to the rack of broker 2, and a new broker joins its old rack.
     world.register(3, Some("b"));
     world.register(5, Some("c"));
     world.catch_up();
@@ -56,8 +56,8 @@ fn a_rebalance_follows_a_new_node_and_a_change_of_rack() {
     assert!(!world.state().is_rebalancing());
 }
 
-/// Partitions that are added are placed as the topic's record says, whatever the configuration, and
-/// evenly with those that it has.
+/// Added partitions use the topic's recorded strategy, not the configured one, and are balanced
+/// against its existing partitions.
 #[test]
 fn added_partitions_follow_the_strategy_of_their_topic() {
     use crate::topics::place_more;
@@ -90,7 +90,8 @@ fn added_partitions_follow_the_strategy_of_their_topic() {
     assert!(more.iter().all(|replicas| !replicas.contains(&b(4))));
 }
 
-/// A request that forbids another number of replicas is checked on the metadata whose epoch it names.
+/// A request that forbids changing the replication factor is checked against the metadata whose
+/// epoch it names.
 #[test]
 fn a_fixed_replication_factor_is_checked_against_the_target() {
     use crate::admin::reassignments::{ReassignTo, target};
@@ -122,7 +123,7 @@ fn a_fixed_replication_factor_is_checked_against_the_target() {
     assert_eq!(taken.partition_epoch, epoch);
 }
 
-/// A shrink that waits is no move that a wave counts, and is not redirected to even replicas out.
+/// A pending shrink does not count as a move in flight, and a rebalance does not redirect it.
 #[test]
 fn a_rebalance_does_not_undo_a_requested_reassignment() {
     let mut world = World::new(4);
@@ -140,7 +141,7 @@ fn a_rebalance_does_not_undo_a_requested_reassignment() {
     let before = world.state().reassignment(&id).cloned();
     assert!(before.is_some());
     assert!(steps(&world).is_empty(), "nor is it over");
-    // Draining is what somebody has asked for as well, and later.
+    // Draining is a later operator request, so it takes precedence.
     world.place(PlacementCommand::SetDraining {
         broker: b(3),
         draining: true,
@@ -155,7 +156,7 @@ fn a_rebalance_does_not_undo_a_requested_reassignment() {
     assert!(!steps(&world).is_empty(), "now they are evened out");
 }
 
-/// Nobody can say when a dead broker comes back: evening out ends without what waits for it.
+/// A dead broker may never return, so a rebalance does not wait for moves that depend on it.
 #[test]
 fn a_rebalance_ends_while_a_reassignment_waits_for_a_dead_broker() {
     let mut world = World::new(4);
@@ -187,7 +188,7 @@ fn a_rebalance_ends_while_a_reassignment_waits_for_a_dead_broker() {
     assert_eq!(world.loads(), [(6, 3); 4]);
 }
 
-/// The new replica counts beside the old one while it moves: there is no room for it.
+/// During a move both the old and the new replica count, which would exceed the limit.
 #[test]
 fn a_partition_at_the_replica_limit_is_reported_as_blocking() {
     let mut world = World::new(16);
@@ -216,7 +217,7 @@ fn a_partition_at_the_replica_limit_is_reported_as_blocking() {
     assert_eq!(shortage.example, Some(PartitionId::new(id, 0)));
 }
 
-/// An answer that was lost is made up for only by what the caller wanted, not by what others did.
+/// After a lost response, only the caller's own change counts as success.
 #[test]
 fn a_lost_response_is_distinguished_from_changes_by_others() {
     use crate::admin::reassignments::{ReassignTo, cancelled_since, is_grown};
@@ -291,7 +292,7 @@ fn a_drained_broker_is_emptied_and_a_dead_one_replaced() {
     assert_eq!(replicas, 36);
 }
 
-/// A replica on its way to a broker that dies for good is sent elsewhere.
+/// A move to a broker that is permanently lost is redirected.
 #[test]
 fn a_move_to_a_broker_that_is_given_up_is_redirected() {
     let mut world = World::new(5);
@@ -311,7 +312,7 @@ fn a_move_to_a_broker_that_is_given_up_is_redirected() {
     assert_eq!(world.state().partitions_of(target).count(), 0);
 }
 
-/// The other broker that it was to go to has it already, and is not waited for.
+/// The other target broker already has the replica, so the move does not wait for it.
 #[test]
 fn a_reassignment_to_two_brokers_of_which_one_is_given_up_is_redirected() {
     let mut world = World::new(5);
@@ -354,8 +355,8 @@ fn nothing_but_repair_begins_while_a_partition_is_under_its_min_isr() {
     assert!(!steps.is_empty(), "the lost replicas of 2 are replaced");
 }
 
-/// What leaders have told of their logs bounds the bytes under way, from round to round; a log of which
-/// nobody has told counts as much as may be under way and so is copied alone.
+/// The reported log sizes limit the bytes in flight, across rounds. A log without a report counts
+/// as the whole limit, and so is copied alone.
 #[test]
 fn bytes_in_flight_stay_within_their_limits() {
     let limits = Limits {
@@ -373,12 +374,9 @@ fn bytes_in_flight_stay_within_their_limits() {
     world.sizes.unknown = unknown_size(&limits);
     assert!(world.round(&limits));
     assert_eq!(in_flight(world.state(), &world.sizes).len(), 1);
-    assert!(
-        !world.round(&limits),
-        "the log under way may be of any length"
-    );
+    assert!(!world.round(&limits), "the log in flight may have any size");
 
-    // Now its leader tells: it has room beside it for one more of the same length.
+    // Its leader now reports the size, which leaves capacity for one more log of that size.
     world.sizes.known = world.state().partitions().map(|p| (p.id, 100)).collect();
     let mut rounds = 0;
     while world.round(&limits) || world.state().reassignments().next().is_some() {

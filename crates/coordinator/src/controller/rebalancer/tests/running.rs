@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::super::*;
 use crate::tests::lone_node::LoneNode;
 
-/// Tells the name of each task.
+/// Reports the name of each task.
 struct Watched(mpsc::UnboundedSender<String>);
 
 impl IoExecutor for Watched {
@@ -17,7 +17,7 @@ impl IoExecutor for Watched {
     }
 }
 
-/// On the thread of consensus and sessions a plan for a large cluster would cost the leadership.
+/// On the control runtime, planning a large cluster would delay Raft heartbeats and cause an election.
 #[tokio::test(start_paused = true)]
 async fn an_io_thread_makes_the_plans() {
     let node = LoneNode::controller().await;
