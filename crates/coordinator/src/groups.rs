@@ -14,7 +14,7 @@ use rivven_consumer_groups::{
 };
 use rivven_core_types::{
     BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, Proposer as _, RaftGroupId,
-    Reply, RpcKind, RpcRequest, RpcResponse, Term, UnixMillis, planted, watch,
+    Reply, RpcKind, RpcRequest, RpcResponse, Term, UnixMillis, watch,
 };
 use rivven_metadata::BrokerRecord;
 use rivven_raft_store::{RaftHandle, RaftState, RaftStatus};
@@ -370,10 +370,7 @@ impl GroupService {
     /// topic metadata must be current too. On a node that has just started, topics that it has not
     /// applied yet appear deleted, and their partitions would be revoked.
     async fn is_up_to_date(&self, metadata: &RaftHandle) -> bool {
-        let topics = async {
-            planted("coordinator.lead-groups-with-old-topics")
-                || metadata.read_barrier(CONFIRM_DEADLINE).await.is_ok()
-        };
+        let topics = async { metadata.read_barrier(CONFIRM_DEADLINE).await.is_ok() };
         let groups = async {
             let nothing = Batch {
                 at: UnixMillis(0),

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use rivven_core_types::{ProducerId, planted};
+use rivven_core_types::ProducerId;
 use rivven_isr::LocalBroker;
 use rivven_metadata::{Command, CommandResult};
 use tokio::sync::Mutex;
@@ -39,8 +39,7 @@ impl ProducerIds {
         match proposer.commit(&command, deadline).await?.result {
             CommandResult::ProducerIdBlock { first, len } => {
                 let first = first.get();
-                let taken = i64::from(!planted("coordinator.producer-id-given-twice"));
-                *block = first.saturating_add(taken)..first.saturating_add(i64::from(len));
+                *block = first.saturating_add(1)..first.saturating_add(i64::from(len));
                 Ok(ProducerId::new(first))
             }
             other => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),

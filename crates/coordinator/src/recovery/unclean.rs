@@ -26,7 +26,7 @@ use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
     BrokerId, FencedState, Lane, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
-    RpcKind, RpcRequest, limits, planted,
+    RpcKind, RpcRequest, limits,
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
@@ -335,9 +335,7 @@ fn report_offline_logs(
 
 fn is_ready(partition: &PartitionState, state: &ClusterState) -> bool {
     let members = &partition.last_known_isr;
-    let active = |broker: &BrokerId| {
-        state.is_active(*broker) || planted("metadata.recovers-without-everybody")
-    };
+    let active = |broker: &BrokerId| state.is_active(*broker);
     !members.is_empty() && members.iter().all(active)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rivven_core_types::{LogStore, PartitionId, planted};
+use rivven_core_types::{LogStore, PartitionId};
 use rivven_isr::LocalBroker;
 
 use super::after_lost_quorum;
@@ -29,7 +29,7 @@ pub(super) async fn register(
     let mut local = session.register(&unclean).await;
     // A broker is not elected before its first heartbeat, so it can still correct its registration.
     let missing = inventory.missing(local.id, &inner.context.state.current());
-    if !missing.is_empty() && !planted("coordinator.missing-log-not-told") {
+    if !missing.is_empty() {
         tracing::error!(
             logs = missing.len(),
             "logs that this broker should hold are gone"
