@@ -2,19 +2,15 @@
 #![deny(clippy::print_stdout)]
 
 mod apply;
-mod assignments;
 mod command;
-mod digest;
 mod election;
-mod feed;
-mod image;
 mod levels;
 mod machine;
-mod partition_table;
 mod placement;
 mod records;
 mod rejection;
 mod result;
+mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;

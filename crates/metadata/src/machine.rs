@@ -12,10 +12,10 @@ use rivven_core_types::{
 
 use crate::apply;
 use crate::command::Command;
-use crate::image;
 use crate::levels::{LevelCommand, LevelRange};
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
+use crate::snapshot;
 use crate::state::ClusterState;
 
 /// A callback that receives the state after each applied batch and each installed snapshot. It runs
@@ -137,11 +137,11 @@ impl StateMachine for MetadataStateMachine {
     }
 
     fn freeze(&self) -> Arc<dyn FrozenState> {
-        Arc::new(image::FrozenMetadata::new(self.state.clone()))
+        Arc::new(snapshot::FrozenMetadata::new(self.state.clone()))
     }
 
     fn restore(&self, image: &mut dyn io::Read) -> Result<Box<dyn StateMachine>, RestoreError> {
-        let state = image::read(image, self.supported)?;
+        let state = snapshot::read(image, self.supported)?;
         Ok(Box::new(Self {
             state,
             publisher: Arc::clone(&self.publisher),

@@ -1,5 +1,10 @@
 //! The cluster's metadata at one log index: an immutable value that is cheap to clone.
 
+mod assignments;
+mod digest;
+mod feed;
+mod partition_table;
+
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -10,12 +15,12 @@ use rivven_core_types::{
     RaftNodeId, TopicId, TopicName,
 };
 
-use crate::assignments::Assignments;
+use self::assignments::Assignments;
+use self::digest::{Kind, record_hash};
+use self::feed::ChangeFeed;
+use self::partition_table::PartitionTable;
 use crate::command::Command;
-use crate::digest::{Kind, record_hash};
-use crate::feed::ChangeFeed;
 use crate::levels::{self, LevelRange, MetadataLevel};
-use crate::partition_table::PartitionTable;
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::rejection::Rejection;

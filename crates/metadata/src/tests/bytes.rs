@@ -11,7 +11,7 @@ use rivven_core_types::{
 
 use super::levels::range;
 use super::support::{Cluster, b, ids, machine, registration, topic_id};
-use crate::image;
+use crate::snapshot;
 use crate::{ClusterState, Command, CommandResult, LevelRange, MetadataLevel, Reassignment};
 
 fn busy_cluster() -> Cluster {
@@ -107,7 +107,7 @@ fn a_cut_or_flipped_image_is_never_taken_for_a_whole_one() {
     let bytes = image_of(&c);
     for length in 0..bytes.len() {
         assert!(
-            image::read(&mut &bytes[..length], LevelRange::SUPPORTED).is_err(),
+            snapshot::read(&mut &bytes[..length], LevelRange::SUPPORTED).is_err(),
             "cut at {length}"
         );
     }
@@ -117,7 +117,7 @@ fn a_cut_or_flipped_image_is_never_taken_for_a_whole_one() {
         let mut flipped = bytes.clone();
         flipped[place] ^= 0x10;
         refused +=
-            usize::from(image::read(&mut flipped.as_slice(), LevelRange::SUPPORTED).is_err());
+            usize::from(snapshot::read(&mut flipped.as_slice(), LevelRange::SUPPORTED).is_err());
     }
     assert!(refused + 4 >= bytes.len(), "{refused} of {}", bytes.len());
 }
@@ -128,13 +128,13 @@ fn a_restored_state_tells_a_reader_from_before_the_image_only_what_is_new() {
     c.topic(1, &[1], 1);
     let earlier = c.state().clone();
     let new = c.topic(2, &[1], 1);
-    let restored = image::read(&mut image_of(&c).as_slice(), LevelRange::SUPPORTED).unwrap();
+    let restored = snapshot::read(&mut image_of(&c).as_slice(), LevelRange::SUPPORTED).unwrap();
     assert_eq!(restored.changed_since(&earlier), [new]);
 }
 
 #[track_caller]
 fn assert_malformed(mut bytes: &[u8], why: &str) {
-    let error = image::read(&mut bytes, LevelRange::SUPPORTED).unwrap_err();
+    let error = snapshot::read(&mut bytes, LevelRange::SUPPORTED).unwrap_err();
     assert!(
         matches!(&error, RestoreError::Malformed(what) if what.contains(why)),
         "{error}"
@@ -146,7 +146,7 @@ fn forged(change: impl FnOnce(&mut ClusterState)) -> Vec<u8> {
     let mut state = busy_cluster().state().clone();
     change(&mut state);
     let mut bytes = Vec::new();
-    image::FrozenMetadata::new(state)
+    snapshot::FrozenMetadata::new(state)
         .write_to(&mut bytes)
         .unwrap();
     bytes
@@ -229,7 +229,7 @@ fn a_record_beyond_the_limit_is_refused_before_it_is_read() {
         let mut bytes = length.to_le_bytes().to_vec();
         bytes.resize(4 + usize::try_from(length).unwrap(), 0);
         let mut rest = bytes.as_slice();
-        assert!(image::read(&mut rest, LevelRange::SUPPORTED).is_err());
+        assert!(snapshot::read(&mut rest, LevelRange::SUPPORTED).is_err());
         assert_eq!(rest.is_empty(), length == limit);
     }
 }
@@ -280,6 +280,6 @@ proptest! {
 
     #[test]
     fn an_arbitrary_image_is_refused(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        prop_assert!(image::read(&mut bytes.as_slice(), LevelRange::SUPPORTED).is_err());
+        prop_assert!(snapshot::read(&mut bytes.as_slice(), LevelRange::SUPPORTED).is_err());
     }
 }

@@ -62,7 +62,7 @@ fn options_change_one_by_one_survive_a_snapshot_and_go_with_their_topic() {
 
     let mut image = Vec::new();
     c.machine.freeze().write_to(&mut image).unwrap();
-    let restored = crate::image::read(&mut image.as_slice(), LevelRange::SUPPORTED).unwrap();
+    let restored = crate::snapshot::read(&mut image.as_slice(), LevelRange::SUPPORTED).unwrap();
     let both = [TimestampBeforeMaxMs(Some(7)), TimestampAfterMaxMs(Some(5))];
     assert_eq!(restored.topic_options(&id).overrides(), both);
 

@@ -3,7 +3,7 @@
 use rivven_core_types::{BrokerId, PartitionId};
 use rpds::RedBlackTreeMapSync;
 
-use crate::partition_table::PartitionTable;
+use super::partition_table::PartitionTable;
 
 /// The replicas of one broker.
 #[derive(Debug, Clone)]
