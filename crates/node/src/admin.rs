@@ -7,6 +7,7 @@
 //! cannot send without a CORS preflight.
 
 mod cluster;
+mod placement;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ use std::time::Duration;
 use rivven_cluster::coordinator::{ClusterCoordinator, HealthState};
 use rivven_cluster::metrics::PrometheusHandle;
 
-use crate::placement::{self, Refusal, Target};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use cluster::Parameters;
+use placement::{Refusal, Target};
 
 /// Maximum size of a request head, in bytes.
 const MAX_REQUEST_BYTES: usize = 8 * 1024;

@@ -1,5 +1,6 @@
 //! The command line of `rivven-node`.
 
+mod admin_client;
 pub mod cluster;
 pub mod group;
 pub mod placement;

@@ -7,11 +7,8 @@ pub mod cli;
 pub mod config;
 mod descriptors;
 mod error;
-mod group;
 pub mod logs;
 mod node;
-mod placement;
-mod remote;
 mod telemetry;
 
 pub use error::NodeError;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rivven_cluster::NodeName;
 use rivven_cluster::types::Address;
 
-use crate::remote::{self, Method};
+use super::admin_client::{self, Method};
 
 /// What `rivven-node cluster --help` prints.
 pub const HELP: &str = "\
@@ -152,7 +152,7 @@ pub fn run(command: &ClusterCommand) -> Result<String, String> {
         ),
         Action::Transfer { name } => (Method::Post, format!("/cluster/transfer?node={name}")),
     };
-    remote::ask(&admin, method, &path).map_err(|e| e.to_string())
+    admin_client::ask(&admin, method, &path).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

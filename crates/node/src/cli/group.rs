@@ -1,13 +1,19 @@
 //! `rivven-node group ...`: shows and changes consumer groups through the Kafka port of any node.
 
+mod change;
+mod client;
+mod describe;
+mod execute;
+mod output;
+mod positions;
+mod reset;
+
 use std::path::PathBuf;
 
 use rivven_cluster::consumer_groups::GroupPhase;
 use rivven_cluster::types::{Address, TopicName};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-
-use crate::group;
 
 /// What `rivven-node group --help` prints.
 pub const HELP: &str = "\
@@ -381,7 +387,7 @@ pub fn run(command: &GroupCommand) -> Result<Outcome, String> {
             vec![options.coordinator.node.client_addr]
         }
     };
-    group::run(bootstrap, &command.action, command.json).map_err(|e| e.to_string())
+    execute::run(bootstrap, &command.action, command.json).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use rivven_cluster::types::{Address, NodeName, TopicName};
 
-use crate::remote::{self, Method};
+use super::admin_client::{self, Method};
 
 /// A request to a running node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub fn run(call: &Call) -> Result<String, String> {
     } else {
         Method::Get
     };
-    remote::ask(&call.admin, method, &call.target).map_err(|error| error.to_string())
+    admin_client::ask(&call.admin, method, &call.target).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

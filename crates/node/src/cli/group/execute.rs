@@ -1,22 +1,13 @@
 //! Implements `rivven-node group` as a client of the Kafka port, so it sees the same state as any
 //! other Kafka tool.
 
-mod change;
-mod client;
-mod describe;
-mod output;
-mod positions;
-mod reset;
-
 use kafka_protocol::messages::ListGroupsRequest;
 use rivven_cluster::types::Address;
 use serde::Serialize;
 
-use crate::cli::group::{Action, Outcome};
-use client::{Client, check, text};
-use output::{Row, render};
-
-use client::Result;
+use super::client::{Client, Result, check, text};
+use super::output::{self, Row, render};
+use super::{Action, Outcome, change, describe, reset};
 
 const LIST_GROUPS_VERSION: i16 = 5;
 

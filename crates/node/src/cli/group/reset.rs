@@ -13,7 +13,7 @@ use super::client::{Client, GroupCommandError, Result, describe_code, text};
 use super::describe::{EMPTY, describe};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
-use crate::cli::group::{ResetTo, TopicChoice};
+use super::{ResetTo, TopicChoice};
 
 const OFFSET_COMMIT_VERSION: i16 = 8;
 /// The generation id of a commit that does not come from a member.

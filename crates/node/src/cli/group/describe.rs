@@ -13,10 +13,10 @@ use kafka_protocol::messages::{
 };
 use serde::Serialize;
 
+use super::Outcome;
 use super::client::{Client, GroupCommandError, Result, check, text};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
-use crate::cli::group::Outcome;
 
 const CONSUMER_DESCRIBE_VERSION: i16 = 1;
 const CLASSIC_DESCRIBE_VERSION: i16 = 5;

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::client::{Client, GroupCommandError, Result, check, describe_code, text};
 use super::positions::TopicPartition;
+use super::{TopicChoice, Who};
 use super::{output, positions};
-use crate::cli::group::{TopicChoice, Who};
 
 const DELETE_GROUPS_VERSION: i16 = 2;
 const OFFSET_DELETE_VERSION: i16 = 0;
