@@ -1,4 +1,11 @@
-//! The interface between the server and the node that it serves.
+//! The interface between the server and the node that it serves: the [`Broker`] trait, its errors,
+//! and the metadata and topic configs that clients see.
+
+pub(crate) mod error;
+pub(crate) mod error_mapping;
+pub(crate) mod groups;
+pub(crate) mod snapshot;
+pub(crate) mod topic_config;
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -12,9 +19,9 @@ use rivven_core_types::{
     ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
 };
 
-use crate::error::BrokerError;
-use crate::group_broker::GroupBroker;
-use crate::snapshot::ClusterSnapshot;
+use crate::broker::error::BrokerError;
+use crate::broker::groups::GroupBroker;
+use crate::broker::snapshot::ClusterSnapshot;
 
 /// The backend of a [`crate::KafkaServer`]. [`crate::CoordinatorBroker`] implements it for a Rivven
 /// cluster node.

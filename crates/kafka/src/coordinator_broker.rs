@@ -1,6 +1,5 @@
 //! The [`Broker`] implementation for a [`ClusterCoordinator`].
 
-mod errors;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -20,15 +19,15 @@ use rivven_core_types::{
     RecordBatch, TopicId, TopicName,
 };
 
+use crate::broker::error::BrokerError;
+use crate::broker::groups::GroupBroker;
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{
     Acks, Broker, CreateTopics, CreatedTopic, FetchRequest, Fetched, FetchedRecords, ListedOffset,
     MorePartitions, NewTopic, OffsetQuery, Produced, Reassigning, ReplicaChange, TopicFailure,
 };
-use crate::error::BrokerError;
-use crate::group_broker::GroupBroker;
-use crate::snapshot::ClusterSnapshot;
 
-use errors::{admin_failure, broker_error, partitions_failure, topic_error};
+use crate::broker::error_mapping::{admin_failure, broker_error, partitions_failure, topic_error};
 use snapshots::Snapshots;
 
 /// The deadline for allocating a producer id.

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::api::{ApiKey, Call, FixedHeader};
-use crate::requests::{
+use crate::protocol::api::{ApiKey, Call, FixedHeader};
+use crate::protocol::reader::DecodeError;
+use crate::protocol::requests::{
     AlterPartitionReassignmentsRequest, ApiVersionsRequest, ConsumerHeartbeatRequest,
     CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
     DescribeConfigsRequest, ElectLeadersRequest, FetchRequest, FindCoordinatorRequest,
@@ -12,7 +13,6 @@ use crate::requests::{
     ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest,
     OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest, SyncGroupRequest,
 };
-use crate::wire::DecodeError;
 
 /// Whether a request frame, without its length prefix, has an advertised version and can be
 /// decoded.

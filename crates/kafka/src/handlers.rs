@@ -4,22 +4,15 @@
 //! must keep that order, such as an append, happens before the handler returns. The remaining work
 //! happens when the connection's writer polls the future.
 
+mod admin;
 mod api_versions;
-mod configs;
-mod create_partitions;
-mod create_topics;
-mod delete_records;
-mod delete_topics;
-mod describe_configs;
-mod elect_leaders;
 mod fetch;
 mod groups;
 mod init_producer_id;
 mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
-mod produce;
-mod reassignments;
+pub(crate) mod produce;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -28,13 +21,13 @@ use std::time::Duration;
 
 use rivven_core_types::{BoxFuture, PartitionId};
 
-use crate::admission::Admission;
-use crate::api::{ApiKey, Call};
 use crate::broker::Broker;
-use crate::client::Client;
 use crate::config::KafkaConfig;
-use crate::frame::{EncodeError, Frame};
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::{ApiKey, Call};
+use crate::protocol::frame::{EncodeError, Frame};
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::resources::admission::Admission;
+use crate::resources::client::Client;
 
 pub(crate) use api_versions::unsupported_version;
 
@@ -153,16 +146,16 @@ pub(crate) async fn start(
         ApiKey::ListOffsets => list_offsets::start(context, call, reader),
         ApiKey::Metadata => metadata::start(context, call, reader),
         ApiKey::ApiVersions => api_versions::start(call, reader),
-        ApiKey::CreateTopics => create_topics::start(context, call, reader),
+        ApiKey::CreateTopics => admin::create_topics::start(context, call, reader),
         ApiKey::InitProducerId => init_producer_id::start(context, call, reader),
-        ApiKey::DeleteTopics => delete_topics::start(context, call, reader),
-        ApiKey::DeleteRecords => delete_records::start(context, call, reader),
-        ApiKey::DescribeConfigs => describe_configs::start(context, call, reader),
-        ApiKey::CreatePartitions => create_partitions::start(context, call, reader),
-        ApiKey::ElectLeaders => elect_leaders::start(context, call, reader),
-        ApiKey::AlterPartitionReassignments => reassignments::alter(context, call, reader),
-        ApiKey::ListPartitionReassignments => reassignments::list(context, call, reader),
-        ApiKey::IncrementalAlterConfigs => configs::start(context, call, reader),
+        ApiKey::DeleteTopics => admin::delete_topics::start(context, call, reader),
+        ApiKey::DeleteRecords => admin::delete_records::start(context, call, reader),
+        ApiKey::DescribeConfigs => admin::describe_configs::start(context, call, reader),
+        ApiKey::CreatePartitions => admin::create_partitions::start(context, call, reader),
+        ApiKey::ElectLeaders => admin::elect_leaders::start(context, call, reader),
+        ApiKey::AlterPartitionReassignments => admin::reassignments::alter(context, call, reader),
+        ApiKey::ListPartitionReassignments => admin::reassignments::list(context, call, reader),
+        ApiKey::IncrementalAlterConfigs => admin::alter_configs::start(context, call, reader),
         ApiKey::FindCoordinator => groups::find_coordinator(context, call, reader),
         ApiKey::JoinGroup => groups::join(context, call, reader),
         ApiKey::SyncGroup => groups::sync(context, call, reader),

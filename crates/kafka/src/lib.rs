@@ -1,36 +1,26 @@
 #![doc = include_str!("../README.md")]
 #![deny(clippy::print_stdout)]
 
-mod admission;
-mod api;
 mod broker;
-mod client;
-mod compression;
 mod config;
-mod connection;
 mod coordinator_broker;
-mod embedded;
 mod error;
-mod fetch_response;
-mod frame;
-mod frame_reader;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-mod group_broker;
 mod handlers;
-mod memory;
 mod metrics;
+mod protocol;
 mod quote;
-mod requests;
+mod resources;
 mod server;
-mod snapshot;
 #[cfg(test)]
 mod tests;
-mod timestamps;
-mod topic_config;
-mod wire;
 
+pub use broker::error::{BrokerError, CurrentLeader};
+pub use broker::groups::GroupBroker;
+pub use broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
+pub use broker::topic_config::TopicSettings;
 pub use broker::{
     Acks, Broker, CreateTopics, CreatedTopic, FetchPartition, FetchRequest, Fetched,
     FetchedRecords, ListedOffset, MorePartitions, NewTopic, OffsetQuery, Produced, Reassigning,
@@ -38,8 +28,7 @@ pub use broker::{
 };
 pub use config::KafkaConfig;
 pub use coordinator_broker::CoordinatorBroker;
-pub use error::{BrokerError, CurrentLeader, KafkaError};
-pub use group_broker::GroupBroker;
+pub use error::KafkaError;
 /// The cluster node, and the types of consumer groups and metadata that [`Broker`] uses.
 pub use rivven_coordinator as coordinator;
 pub use rivven_coordinator::ClusterCoordinator;
@@ -48,5 +37,3 @@ pub use rivven_core_types::{
     ProducerEpoch, ProducerId, RackId, RecordBatch, TopicId, TopicName,
 };
 pub use server::{KafkaServer, ReservedAddress};
-pub use snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-pub use topic_config::TopicSettings;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 
-use crate::api::ApiKey;
+use crate::protocol::api::ApiKey;
 
 /// Counts the requests of one connection. It caches the last metric handles, because a lookup by
 /// labels costs more than counting, and most requests have the same labels as the previous one.

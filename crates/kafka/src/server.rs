@@ -1,4 +1,9 @@
-//! The server's listener and lifecycle.
+//! The server's listener and lifecycle. The submodules serve one connection, and start a server for
+//! an embedded node.
+
+mod connection;
+mod embedded;
+pub(crate) mod frame_reader;
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,12 +14,12 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::admission::{Admission, LogGate};
+use self::connection::Shared;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
-use crate::connection::{self, Shared};
 use crate::error::KafkaError;
 use crate::metrics;
+use crate::resources::admission::{Admission, LogGate};
 
 /// Length of the kernel's queue of connections that have not been accepted yet.
 const BACKLOG: u32 = 1024;

@@ -8,8 +8,8 @@ use rivven_coordinator::ClusterCoordinator;
 use rivven_coordinator::metadata::{BrokerRecord, ClusterState, TopicRecord};
 use rivven_core_types::{BrokerId, FencedState, MonoTime, PartitionState, TopicId};
 
-use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-use crate::topic_config::TopicSettings;
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
+use crate::broker::topic_config::TopicSettings;
 
 /// How long a fenced broker stays in the broker list: the default `metadata.max.age.ms` of common
 /// clients. If a leader disappears from the list immediately, librdkafka takes up to a second

@@ -3,10 +3,10 @@ use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 
 use super::{Answer, Outcome, Pending};
-use crate::api::{ApiKey, Call};
-use crate::frame::{EncodeError, Frame};
-use crate::requests::ApiVersionsRequest;
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::{ApiKey, Call};
+use crate::protocol::frame::{EncodeError, Frame};
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::ApiVersionsRequest;
 
 pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeError> {
     let request = ApiVersionsRequest::decode(reader, call.version)?;

@@ -7,14 +7,14 @@ use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 use super::{Answer, Context, Outcome, Pending, SMALL_RESPONSE_BYTES, within};
-use crate::api::Call;
+use crate::broker::error::BrokerError;
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
 use crate::broker::{FetchPartition, FetchRequest as BrokerFetch, Fetched};
 use crate::config::KafkaConfig;
-use crate::error::BrokerError;
-use crate::fetch_response::{FetchResponse, PartitionAnswer, TopicAnswer};
-use crate::requests::{FetchRequest, FetchTopicRequest};
-use crate::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::Call;
+use crate::protocol::fetch_response::{FetchResponse, PartitionAnswer, TopicAnswer};
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{FetchRequest, FetchTopicRequest};
 
 /// The first version that names topics by id (KIP-516).
 const FIRST_WITH_IDS: i16 = 13;

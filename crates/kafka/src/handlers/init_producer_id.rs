@@ -2,11 +2,11 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::InitProducerIdResponse;
 
 use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, within};
-use crate::api::Call;
-use crate::error::BrokerError;
-use crate::frame::Frame;
-use crate::requests::InitProducerIdRequest;
-use crate::wire::{DecodeError, Reader};
+use crate::broker::error::BrokerError;
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::InitProducerIdRequest;
 
 /// The producer id in an error response.
 const NO_ID: i64 = -1;

@@ -6,13 +6,13 @@ use kafka_protocol::messages::list_offsets_response::{
 use rivven_core_types::{BoxFuture, LeaderEpoch, PartitionId};
 
 use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within, bounded_timeout};
-use crate::api::Call;
+use crate::broker::error::BrokerError;
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{Broker, ListedOffset, OffsetQuery};
-use crate::error::BrokerError;
-use crate::frame::Frame;
-use crate::requests::{ListOffsetsPartitionRequest, ListOffsetsRequest};
-use crate::snapshot::ClusterSnapshot;
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{ListOffsetsPartitionRequest, ListOffsetsRequest};
 
 type Listed = Result<Option<ListedOffset>, i16>;
 

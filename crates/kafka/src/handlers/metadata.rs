@@ -11,13 +11,13 @@ use rivven_core_types::{BrokerId, LogConfig, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, SMALL_RESPONSE_BYTES, within};
-use crate::api::Call;
+use crate::broker::error::BrokerError;
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::broker::{CreateTopics, NewTopic};
-use crate::error::BrokerError;
-use crate::frame::{EncodeError, Frame};
-use crate::requests::{MetadataRequest, MetadataTopicRequest};
-use crate::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::Call;
+use crate::protocol::frame::{EncodeError, Frame};
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{MetadataRequest, MetadataTopicRequest};
 
 /// Maximum number of topics that one Metadata request creates. Further topics stay unknown until
 /// they are requested again.

@@ -6,13 +6,13 @@ use rivven_core_types::{BoxFuture, EpochEnd, LeaderEpoch};
 
 use super::list_offsets::partition_id;
 use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within};
-use crate::api::Call;
 use crate::broker::Broker;
-use crate::error::BrokerError;
-use crate::frame::Frame;
-use crate::requests::{EpochPartition, OffsetForLeaderEpochRequest};
-use crate::snapshot::ClusterSnapshot;
-use crate::wire::{DecodeError, Reader};
+use crate::broker::error::BrokerError;
+use crate::broker::snapshot::ClusterSnapshot;
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{EpochPartition, OffsetForLeaderEpochRequest};
 
 type Found = Result<Option<EpochEnd>, BrokerError>;
 

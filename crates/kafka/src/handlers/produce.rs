@@ -1,3 +1,8 @@
+//! Produce: validates each batch, and queues its append.
+
+pub(crate) mod compression;
+mod timestamps;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,18 +14,18 @@ use kafka_protocol::messages::produce_response::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::{BatchError, BoxFuture, BrokerId, Compression, RecordBatch};
 
+use self::compression::{CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress};
+use self::timestamps::Timestamps;
 use super::list_offsets::partition_id;
 use super::{Answer, Context, Outcome, Pending, all_within, bounded_timeout};
-use crate::admission::Admission;
-use crate::api::Call;
+use crate::broker::error::{BrokerError, CurrentLeader};
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
 use crate::broker::{Acks, Produced};
-use crate::compression::{CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress};
-use crate::error::{BrokerError, CurrentLeader};
-use crate::frame::{EncodeError, Frame};
-use crate::requests::ProduceRequest;
-use crate::snapshot::{BrokerInfo, ClusterSnapshot};
-use crate::timestamps::Timestamps;
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::Call;
+use crate::protocol::frame::{EncodeError, Frame};
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::ProduceRequest;
+use crate::resources::admission::Admission;
 
 /// The first version that carries leader hints (KIP-951).
 const FIRST_WITH_LEADER: i16 = 10;

@@ -7,8 +7,10 @@ use rivven_core_types::{BatchBuilder, RecordBatch};
 
 use super::fake::{FakeBroker, TOPIC, call};
 use super::handlers::{fetch, produce_to, with_crc};
-use crate::api::ApiKey;
-use crate::compression::{CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress};
+use crate::handlers::produce::compression::{
+    CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress,
+};
+use crate::protocol::api::ApiKey;
 
 const GZIP: u16 = 1;
 const SNAPPY: u16 = 2;

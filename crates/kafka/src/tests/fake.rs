@@ -15,10 +15,10 @@ use rivven_core_types::{
 };
 use tokio::sync::watch;
 
-use crate::admission::Admission;
-use crate::api::{Call, FixedHeader};
-use crate::client::Client;
 use crate::handlers::{self, Answer, Context};
+use crate::protocol::api::{Call, FixedHeader};
+use crate::resources::admission::Admission;
+use crate::resources::client::Client;
 use crate::{
     Acks, Broker, BrokerError, BrokerInfo, ClusterSnapshot, CreateTopics, CreatedTopic,
     CurrentLeader, FetchRequest, Fetched, FetchedRecords, GroupBroker, KafkaConfig, ListedOffset,
@@ -532,7 +532,7 @@ pub(crate) fn open(frame: &Bytes) -> (Call, Bytes) {
     let mut rest = frame.clone();
     let header = FixedHeader::split_from(&mut rest).unwrap();
     let call = Call {
-        api: crate::api::ApiKey::from_key(header.key).unwrap(),
+        api: crate::protocol::api::ApiKey::from_key(header.key).unwrap(),
         version: header.version,
         correlation: header.correlation,
     };

@@ -13,13 +13,13 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::{BoxFuture, BrokerId};
 
 use super::fake::{FakeBroker, call, encode, open};
-use crate::api::ApiKey;
-use crate::group_broker::GroupBroker;
-use crate::requests::{
+use crate::broker::groups::GroupBroker;
+use crate::protocol::api::ApiKey;
+use crate::protocol::reader::Reader;
+use crate::protocol::requests::{
     ConsumerHeartbeatRequest, FindCoordinatorRequest, JoinGroupRequest, LeaveGroupRequest,
     OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
 };
-use crate::wire::Reader;
 
 /// Refuses groups called `bad`, has no time for those called `loading`, and answers all others as if everything went
 /// well.

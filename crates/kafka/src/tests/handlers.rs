@@ -13,7 +13,7 @@ use rivven_core_types::{
 use uuid::Uuid;
 
 use super::fake::{EPOCH, FakeBroker, LEADER, TOPIC, TOPIC_ID, answer, batch, call};
-use crate::api::ApiKey;
+use crate::protocol::api::ApiKey;
 use crate::{BrokerError, CurrentLeader};
 
 pub(super) fn text(text: &str) -> StrBytes {

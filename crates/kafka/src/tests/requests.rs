@@ -7,12 +7,12 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use uuid::Uuid;
 
 use super::fake::{encode, open};
-use crate::api::ApiKey;
-use crate::requests::{
+use crate::protocol::api::ApiKey;
+use crate::protocol::reader::Reader;
+use crate::protocol::requests::{
     ApiVersionsRequest, CreateTopicsRequest, FetchRequest, InitProducerIdRequest,
     ListOffsetsRequest, MetadataRequest, ProduceRequest,
 };
-use crate::wire::Reader;
 
 fn text(text: &'static str) -> StrBytes {
     StrBytes::from_static_str(text)

@@ -223,7 +223,10 @@ async fn an_unknown_version_of_api_versions_is_answered_as_version_0() {
         .await;
     let response = client.receive::<kp::ApiVersionsRequest>(0, 5).await;
     assert_eq!(response.error_code, 35);
-    assert_eq!(response.api_keys.len(), crate::api::ApiKey::ALL.len());
+    assert_eq!(
+        response.api_keys.len(),
+        crate::protocol::api::ApiKey::ALL.len()
+    );
     client.send(3, 6, &kp::ApiVersionsRequest::default()).await;
     let response = client.receive::<kp::ApiVersionsRequest>(3, 6).await;
     assert_eq!(response.error_code, 0);

@@ -13,11 +13,13 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::BoxFuture;
 
 use super::{client, done, fresh_id, group_id, instance_id, member_id, text};
-use crate::api::Call;
-use crate::frame::Frame;
 use crate::handlers::{Answer, Context, Outcome, Pending};
-use crate::requests::{HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest};
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{
+    HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
+};
 
 /// Maximum rebalance timeout, regardless of the member's request: one day.
 const MAX_REBALANCE_TIMEOUT_MS: u32 = 86_400_000;

@@ -9,12 +9,12 @@ use rivven_core_types::{PartitionId, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::{client, fresh_id, group_id, instance_id, member_id, text};
-use crate::api::Call;
-use crate::frame::Frame;
 use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::ConsumerHeartbeatRequest;
 use crate::quote::shorten;
-use crate::requests::ConsumerHeartbeatRequest;
-use crate::wire::{DecodeError, Reader};
 
 pub(in crate::handlers) fn heartbeat(
     context: &Context,

@@ -17,14 +17,14 @@ use rivven_coordinator::consumer_groups::{
 use uuid::Uuid;
 
 use super::{done, group_id, size_of_groups, text};
-use crate::api::Call;
-use crate::frame::Frame;
-use crate::group_broker::GroupBroker;
+use crate::broker::groups::GroupBroker;
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{GroupIdsRequest, ListGroupsRequest};
 use crate::quote::{Quoted, shorten};
-use crate::requests::{GroupIdsRequest, ListGroupsRequest};
-use crate::snapshot::ClusterSnapshot;
-use crate::wire::{DecodeError, Reader};
 
 /// The state reported for a group that does not exist.
 const DEAD: &str = "Dead";

@@ -5,11 +5,11 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::BrokerId;
 
 use super::text;
-use crate::api::Call;
-use crate::frame::Frame;
 use crate::handlers::{Answer, Context, Outcome, Pending};
-use crate::requests::FindCoordinatorRequest;
-use crate::wire::{DecodeError, Reader};
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::FindCoordinatorRequest;
 
 const GROUP: i8 = 0;
 const NO_BROKER: BrokerId = BrokerId::new(-1);

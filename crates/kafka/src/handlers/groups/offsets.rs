@@ -22,15 +22,15 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::{PartitionId, UnixMillis};
 
 use super::{done, group_id, instance_id, member_id, size_of_groups, text};
-use crate::api::Call;
-use crate::frame::Frame;
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Answer, Context, Outcome, Pending};
-use crate::requests::{
+use crate::protocol::api::Call;
+use crate::protocol::frame::Frame;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{
     CommitPartition, NamedPartitions, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
 };
-use crate::snapshot::ClusterSnapshot;
-use crate::wire::{DecodeError, Reader};
 
 pub(in crate::handlers) fn commit(
     context: &Context,

@@ -1,0 +1,157 @@
+//! The cluster metadata that clients are given.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::broker::topic_config::TopicSettings;
+use rivven_coordinator::metadata::TopicOptions;
+use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
+use rpds::RedBlackTreeMapSync;
+
+/// A broker that clients may connect to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerInfo {
+    /// The broker's id.
+    pub id: BrokerId,
+    /// The host advertised to clients.
+    pub host: String,
+    /// The port advertised to clients.
+    pub port: u16,
+    /// The broker's rack.
+    pub rack: Option<RackId>,
+}
+
+/// A topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicInfo {
+    /// The topic's name.
+    pub name: TopicName,
+    /// The topic's id.
+    pub id: TopicId,
+    /// The partitions, by index. Partitions with equal state may share one `Arc`.
+    pub partitions: Vec<Arc<PartitionInfo>>,
+    /// The topic's configuration.
+    pub settings: TopicSettings,
+}
+
+/// A partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionInfo {
+    /// The leader, if there is one.
+    pub leader: Option<BrokerId>,
+    /// The leader epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// Assigned replicas, the preferred leader first.
+    pub replicas: Vec<BrokerId>,
+    /// In-sync replicas.
+    pub isr: Vec<BrokerId>,
+    /// Replicas that are not available.
+    pub offline_replicas: Vec<BrokerId>,
+}
+
+/// A snapshot of the cluster metadata, with topics indexed by name and by id.
+///
+/// A fenced broker should stay in the broker list until all its leaderships have moved. Clients
+/// take up to 1.5 s longer to fail over if a leader disappears from the list first. The server
+/// never names a leader that is not in the list.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterSnapshot {
+    cluster_id: String,
+    controller: Option<BrokerId>,
+    brokers: BTreeMap<BrokerId, BrokerInfo>,
+    // These maps are persistent, so the next snapshot's cost is proportional to the changed topics.
+    topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
+    ids: RedBlackTreeMapSync<TopicId, Arc<TopicInfo>>,
+    options: RedBlackTreeMapSync<TopicId, TopicOptions>,
+}
+
+impl ClusterSnapshot {
+    /// Creates a snapshot. Topics are passed as `Arc`s, so that a newer snapshot can reuse the
+    /// unchanged ones.
+    pub fn new(
+        cluster_id: impl Into<String>,
+        controller: Option<BrokerId>,
+        brokers: impl IntoIterator<Item = BrokerInfo>,
+        topics: impl IntoIterator<Item = Arc<TopicInfo>>,
+    ) -> Self {
+        let mut snapshot = Self::default();
+        snapshot.set_brokers(cluster_id.into(), controller, brokers);
+        for topic in topics {
+            snapshot.put_topic(topic, TopicOptions::default());
+        }
+        snapshot
+    }
+
+    pub(crate) fn set_brokers(
+        &mut self,
+        cluster_id: String,
+        controller: Option<BrokerId>,
+        brokers: impl IntoIterator<Item = BrokerInfo>,
+    ) {
+        self.cluster_id = cluster_id;
+        self.controller = controller;
+        self.brokers = brokers.into_iter().map(|b| (b.id, b)).collect();
+    }
+
+    /// Adds a topic, replacing any topic with the same id or name.
+    pub fn put_topic(&mut self, topic: Arc<TopicInfo>, options: TopicOptions) {
+        let namesake = self.topic(topic.name.as_str()).map(|old| old.id);
+        for id in namesake.into_iter().chain([topic.id]) {
+            self.remove_topic(&id);
+        }
+        if options != TopicOptions::default() {
+            self.options.insert_mut(topic.id, options);
+        }
+        self.ids.insert_mut(topic.id, Arc::clone(&topic));
+        self.topics
+            .insert_mut(Box::from(topic.name.as_str()), topic);
+    }
+
+    pub(crate) fn remove_topic(&mut self, id: &TopicId) {
+        if let Some(topic) = self.ids.get(id) {
+            self.topics.remove_mut(topic.name.as_str());
+            self.ids.remove_mut(id);
+            self.options.remove_mut(id);
+        }
+    }
+
+    /// The options of the topic with `id`.
+    pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
+        self.options.get(id).copied().unwrap_or_default()
+    }
+
+    /// The cluster's id as clients see it.
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    /// The controller, if it is known and among the brokers.
+    pub fn controller(&self) -> Option<BrokerId> {
+        self.controller.filter(|id| self.brokers.contains_key(id))
+    }
+
+    /// The broker `id`.
+    pub fn broker(&self, id: BrokerId) -> Option<&BrokerInfo> {
+        self.brokers.get(&id)
+    }
+
+    /// All brokers, by id.
+    pub fn brokers(&self) -> impl Iterator<Item = &BrokerInfo> {
+        self.brokers.values()
+    }
+
+    /// The topic `name`.
+    pub fn topic(&self, name: &str) -> Option<&Arc<TopicInfo>> {
+        self.topics.get(name)
+    }
+
+    /// The topic with `id`.
+    pub fn topic_by_id(&self, id: &TopicId) -> Option<&Arc<TopicInfo>> {
+        self.ids.get(id)
+    }
+
+    /// All topics, by name.
+    pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicInfo>> {
+        self.topics.values()
+    }
+}

@@ -1,0 +1,220 @@
+//! The limits that all connections share, and rate limiting for rejection log messages.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::config::KafkaConfig;
+use crate::metrics::OpenConnection;
+use crate::resources::memory::MemoryPool;
+
+/// Why a connection was rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refused {
+    Total,
+    Source,
+}
+
+impl Refused {
+    /// The reason as a metric label.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Total => "connections",
+            Self::Source => "connections_per_source",
+        }
+    }
+}
+
+/// The response memory pool is this many times as large as the request pool.
+const RESPONSE_MEMORY_FACTOR: usize = 4;
+/// Lower bound on a client's share of record bytes per fetch.
+const LEAST_FETCHED_BYTES: usize = 64 * 1024;
+
+/// Counts connections, in total and per source address. The map holds only addresses with an open
+/// connection, so its size is bounded by the number of connections.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    max: usize,
+    max_per_source: usize,
+    open: Mutex<Open>,
+    /// One permit per CPU.
+    decompressors: Arc<Semaphore>,
+    /// Allows one large response to be built at a time.
+    builder: Arc<Semaphore>,
+    pub(crate) requests: Arc<MemoryPool>,
+    pub(crate) responses: Arc<MemoryPool>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    total: usize,
+    sources: BTreeMap<IpAddr, usize>,
+}
+
+impl Admission {
+    pub(crate) fn new(config: &KafkaConfig) -> Self {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            decompressors: Arc::new(Semaphore::new(processors)),
+            builder: Arc::new(Semaphore::new(1)),
+            requests: MemoryPool::new(config.request_memory_bytes),
+            responses: MemoryPool::new(
+                config
+                    .request_memory_bytes
+                    .saturating_mul(RESPONSE_MEMORY_FACTOR),
+            ),
+            max: config.max_connections,
+            max_per_source: config.max_connections_per_source,
+            open: Mutex::default(),
+        }
+    }
+
+    /// Maximum number of record bytes in one Fetch response: an equal share of the response pool.
+    /// After an outage, all lagging consumers fetch at once and read slowly, each holding one
+    /// response in memory. A single larger batch is still sent in full.
+    pub(crate) fn fetch_share(&self, max_fetch_bytes: usize) -> usize {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let share = self.responses.capacity() / open.total.max(1);
+        share.clamp(LEAST_FETCHED_BYTES, max_fetch_bytes)
+    }
+
+    /// Waits for a permit to decompress a large batch, which occupies a thread and memory for the
+    /// output.
+    pub(crate) async fn decompressor(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.decompressors).acquire_owned().await.ok()
+    }
+
+    /// Waits for the permit to build a large response, and for memory to hold it.
+    pub(crate) async fn builder(&self) -> Option<OwnedSemaphorePermit> {
+        let turn = Arc::clone(&self.builder).acquire_owned().await.ok();
+        self.responses.wait_for_space().await;
+        turn
+    }
+
+    /// Admits a connection. It counts until the ticket is dropped.
+    pub(crate) fn admit(self: &Arc<Self>, source: IpAddr) -> Result<Ticket, Refused> {
+        // On a dual-stack listener, an IPv4 address and its IPv6-mapped form are the same source.
+        let source = source.to_canonical();
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if open.total >= self.max {
+            return Err(Refused::Total);
+        }
+        let count = open.sources.entry(source).or_default();
+        if *count >= self.max_per_source {
+            return Err(Refused::Source);
+        }
+        *count += 1;
+        open.total += 1;
+        drop(open);
+        Ok(Ticket {
+            admission: Arc::clone(self),
+            source,
+            _gauge: OpenConnection::new(),
+        })
+    }
+}
+
+/// One admitted connection.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    admission: Arc<Admission>,
+    source: IpAddr,
+    _gauge: OpenConnection,
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut open = self
+            .admission
+            .open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        open.total = open.total.saturating_sub(1);
+        if let Some(count) = open.sources.get_mut(&self.source) {
+            *count -= 1;
+            if *count == 0 {
+                open.sources.remove(&self.source);
+            }
+        }
+    }
+}
+
+/// Allows one log message per interval and counts the others. Rejected clients reconnect
+/// immediately, tens of times per second.
+#[derive(Debug, Default)]
+pub(crate) struct LogGate {
+    state: Mutex<(Option<Instant>, u64)>,
+}
+
+/// Minimum time between two messages.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+impl LogGate {
+    /// If a message may be logged now, returns the number of messages suppressed since the last
+    /// one.
+    pub(crate) fn pass(&self) -> Option<u64> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if state.0.is_some_and(|last| now - last < LOG_INTERVAL) {
+            state.1 += 1;
+            return None;
+        }
+        let suppressed = state.1;
+        *state = (Some(now), 0);
+        Some(suppressed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admission(max: usize, max_per_source: usize) -> Arc<Admission> {
+        Arc::new(Admission::new(&KafkaConfig {
+            max_connections: max,
+            max_connections_per_source: max_per_source,
+            ..KafkaConfig::default()
+        }))
+    }
+
+    #[test]
+    fn connections_are_bounded_in_all_and_per_source_and_places_come_back() {
+        let admission = admission(3, 2);
+        let source = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let first = admission.admit(source(1)).unwrap();
+        let _second = admission.admit(source(1)).unwrap();
+        assert_eq!(admission.admit(source(1)).err(), Some(Refused::Source));
+        let _third = admission.admit(source(2)).unwrap();
+        assert_eq!(admission.admit(source(3)).err(), Some(Refused::Total));
+        drop(first);
+        assert!(admission.admit(source(1)).is_ok());
+    }
+
+    #[test]
+    fn the_more_clients_there_are_the_less_each_is_sent_at_a_time() {
+        let admission = admission(100_000, 100_000);
+        let max = KafkaConfig::default().max_fetch_bytes;
+        let mut open = Vec::new();
+        let mut share = |clients: usize| {
+            open.resize_with(clients, || admission.admit(IpAddr::from([10, 0, 0, 1])));
+            admission.fetch_share(max)
+        };
+        assert_eq!((share(0), share(64)), (max, max));
+        assert_eq!(share(1024), 1024 * 1024);
+        assert_eq!(share(100_000), LEAST_FETCHED_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_is_logged_once_a_second() {
+        let gate = LogGate::default();
+        assert_eq!(gate.pass(), Some(0));
+        assert_eq!(gate.pass(), None);
+        assert_eq!(gate.pass(), None);
+        tokio::time::advance(LOG_INTERVAL).await;
+        assert_eq!(gate.pass(), Some(2));
+    }
+}

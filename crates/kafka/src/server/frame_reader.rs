@@ -1,0 +1,186 @@
+//! Reads request frames from a socket.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::config::KafkaConfig;
+use crate::metrics::Moved;
+use crate::protocol::api::FIXED_HEADER_BYTES;
+use crate::resources::memory::{Account, Grant, Progress};
+
+/// Size of a frame's length prefix.
+const LENGTH_BYTES: usize = 4;
+/// The buffer's initial growth step, and the maximum read-ahead beyond a frame. Small pipelined
+/// requests then arrive in one read.
+const CHUNK_BYTES: usize = 16 * 1024;
+
+/// Why no further request can be read from a connection.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("the client closed the connection")]
+    Closed,
+    #[error("no request for {0:?}")]
+    Idle(Duration),
+    #[error("the frame was not whole after {0:?}")]
+    Slow(Duration),
+    #[error("a frame of {length} bytes; allowed are {FIXED_HEADER_BYTES}..={max}")]
+    Length { length: i32, max: usize },
+    #[error("the memory for requests is used up")]
+    Memory,
+    #[error("the client stalls within a frame while other clients wait for memory")]
+    Evicted,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// A request frame without its length prefix, and the memory granted to it.
+#[derive(Debug)]
+pub(crate) struct RequestFrame {
+    pub(crate) bytes: Bytes,
+    pub(crate) memory: Grant,
+}
+
+/// Splits a byte stream into frames.
+#[derive(Debug)]
+pub(crate) struct FrameReader<R> {
+    io: R,
+    buffer: BytesMut,
+    config: Arc<KafkaConfig>,
+    memory: Arc<Account>,
+    waits_for_memory: bool,
+    /// Length of the previous frame, whose bytes were actually received.
+    last_frame: usize,
+    moved: Moved,
+}
+
+impl<R: AsyncRead + Unpin> FrameReader<R> {
+    pub(crate) fn new(io: R, config: Arc<KafkaConfig>, memory: Arc<Account>) -> Self {
+        Self {
+            io,
+            buffer: BytesMut::new(),
+            config,
+            memory,
+            waits_for_memory: false,
+            last_frame: 0,
+            moved: Moved::new("in"),
+        }
+    }
+
+    /// Reads the next frame. `busy` reports whether requests are in flight, in which case the
+    /// connection is not idle.
+    pub(crate) async fn next(
+        &mut self,
+        busy: impl Fn() -> bool,
+    ) -> Result<RequestFrame, ReadError> {
+        let idle = self.config.idle_timeout;
+        while self.buffer.is_empty() {
+            match timeout(idle, self.read_some(LENGTH_BYTES)).await {
+                Ok(read) => drop(read?),
+                Err(_) if busy() => {}
+                Err(_) => return Err(ReadError::Idle(idle)),
+            }
+        }
+        self.memory.wait_for_share().await;
+        // A frame's deadline starts at its first byte. This limits how long a client can hold
+        // memory by sending one byte at a time.
+        let limit = self.config.frame_timeout;
+        timeout_at(Instant::now() + limit, self.rest_of_frame())
+            .await
+            .unwrap_or_else(|_| Err(self.late(limit)))
+    }
+
+    /// Returns the error for a frame that missed its deadline. A wait for memory is not the
+    /// client's fault.
+    const fn late(&self, limit: Duration) -> ReadError {
+        if self.waits_for_memory {
+            ReadError::Memory
+        } else {
+            ReadError::Slow(limit)
+        }
+    }
+
+    async fn rest_of_frame(&mut self) -> Result<RequestFrame, ReadError> {
+        while self.buffer.len() < LENGTH_BYTES {
+            self.read_some(LENGTH_BYTES).await?;
+        }
+        let max = self.config.max_frame_bytes;
+        let length = self
+            .buffer
+            .first_chunk()
+            .map_or(0, |b| i32::from_be_bytes(*b));
+        let size = usize::try_from(length)
+            .ok()
+            .filter(|size| (FIXED_HEADER_BYTES..=max).contains(size))
+            .ok_or(ReadError::Length { length, max })?;
+        self.buffer.advance(LENGTH_BYTES);
+        let mut memory = self.memory.charge(size.min(CHUNK_BYTES));
+        if self.buffer.len() < size {
+            self.receive(size, &mut memory).await?;
+        }
+        memory.add(size - memory.bytes());
+        let bytes = self.buffer.split_to(size).freeze();
+        if size > CHUNK_BYTES {
+            // Copy the remainder. It shares the frame's allocation, and would keep that alive on an
+            // idle connection.
+            self.buffer = BytesMut::from(self.buffer.as_ref());
+        }
+        self.last_frame = size;
+        self.moved.by(LENGTH_BYTES + size);
+        Ok(RequestFrame { bytes, memory })
+    }
+
+    /// Reads until the buffer holds `size` bytes. The grant and the buffer grow in steps no larger
+    /// than what has arrived of this frame or the previous one. A forged length therefore costs no
+    /// memory, while a stream of large frames is not copied between buffers.
+    async fn receive(&mut self, size: usize, memory: &mut Grant) -> Result<(), ReadError> {
+        let account = Arc::clone(&self.memory);
+        let mut progress = Progress::new();
+        while self.buffer.len() < size {
+            let received = self.buffer.len();
+            let step = received.max(self.last_frame).max(CHUNK_BYTES);
+            let target = size.min(received + step);
+            if target > memory.bytes() {
+                self.waits_for_memory = true;
+                let asked = Instant::now();
+                memory.grow(target - memory.bytes()).await;
+                progress.pause(asked.elapsed());
+                self.waits_for_memory = false;
+            }
+            while self.buffer.len() < target {
+                let missing = target - self.buffer.len();
+                let read = tokio::select! {
+                    biased;
+                    read = self.read_some(missing) => read?,
+                    () = progress.evicted(|| account.blocks_others()) => return Err(ReadError::Evicted),
+                };
+                progress.moved(read);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads once, with space for at least `missing` bytes, and returns the number of bytes read.
+    /// It reads at most `missing` bytes or one chunk, because no more memory has been granted.
+    async fn read_some(&mut self, missing: usize) -> Result<usize, ReadError> {
+        let limit = missing.max(CHUNK_BYTES);
+        if self.buffer.capacity() - self.buffer.len() < missing {
+            self.buffer.reserve(limit);
+        }
+        let mut io = (&mut self.io).take(u64::try_from(limit).unwrap_or(u64::MAX));
+        match io.read_buf(&mut self.buffer).await? {
+            0 => Err(ReadError::Closed),
+            read => Ok(read),
+        }
+    }
+
+    /// How much memory the buffer holds, in bytes.
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+}

@@ -1,0 +1,17 @@
+//! Tests of the server as a whole, mostly against the in-memory broker in `fake`.
+
+mod compression;
+mod embedded;
+mod fake;
+mod fetch_response;
+mod frame_reader;
+mod groups;
+mod handlers;
+mod malformed;
+mod overload;
+mod reassignments;
+mod requests;
+mod server;
+mod timestamps;
+mod topic_changes;
+mod topic_creation;

@@ -1,0 +1,164 @@
+//! Our Fetch writer lays out the same bytes as the generated encoder, at every advertised version.
+
+use bytes::{Buf, Bytes, BytesMut};
+use kafka_protocol::messages as kp;
+use kafka_protocol::messages::fetch_response as kpf;
+use kafka_protocol::protocol::{Encodable, StrBytes};
+use proptest::prelude::*;
+use uuid::Uuid;
+
+use super::fake::broker_info;
+use crate::broker::error::CurrentLeader;
+use crate::protocol::api::{ApiKey, Call};
+use crate::protocol::fetch_response::{FetchResponse, PartitionAnswer, TopicAnswer};
+use crate::protocol::frame::{Frame, put_header};
+
+fn generated(call: Call, ours: &FetchResponse) -> Bytes {
+    let partition = |ours: &PartitionAnswer| {
+        let mut partition = kpf::PartitionData::default()
+            .with_partition_index(ours.index)
+            .with_error_code(ours.error)
+            .with_high_watermark(ours.high_watermark)
+            .with_last_stable_offset(ours.high_watermark)
+            .with_log_start_offset(ours.log_start)
+            .with_aborted_transactions(ours_committed(ours, call).then(Vec::new))
+            .with_records(Some(ours.records.clone()));
+        if let Some(leader) = ours.leader.filter(|_| call.version >= 12) {
+            partition.current_leader = kpf::LeaderIdAndEpoch::default()
+                .with_leader_id(leader.broker.get().into())
+                .with_leader_epoch(leader.epoch.get());
+        }
+        if let Some(replica) = ours.preferred_read_replica.filter(|_| call.version >= 11) {
+            partition.preferred_read_replica = replica.get().into();
+        }
+        partition
+    };
+    let topic = |ours: &TopicAnswer| {
+        kpf::FetchableTopicResponse::default()
+            .with_topic(ours.name.clone().into())
+            .with_topic_id(Uuid::from_bytes(ours.id))
+            .with_partitions(ours.partitions.iter().map(partition).collect())
+    };
+    let endpoint = |broker: &crate::BrokerInfo| {
+        kpf::NodeEndpoint::default()
+            .with_node_id(broker.id.get().into())
+            .with_host(StrBytes::from_string(broker.host.clone()))
+            .with_port(i32::from(broker.port))
+            .with_rack(
+                broker
+                    .rack
+                    .as_ref()
+                    .map(|r| StrBytes::from_string(r.to_string())),
+            )
+    };
+    let mut response = kp::FetchResponse::default()
+        .with_error_code(ours.error)
+        .with_responses(ours.topics.iter().map(topic).collect());
+    if call.version >= 16 {
+        response.node_endpoints = ours.endpoints.iter().map(endpoint).collect();
+    }
+    let mut bytes = BytesMut::new();
+    put_header(&mut bytes, call);
+    response.encode(&mut bytes, call.version).unwrap();
+    bytes.freeze()
+}
+
+/// The generated structure has the aborted transactions per partition, ours one flag; the tests mark
+/// committed reads by an even correlation id.
+const fn ours_committed(_: &PartitionAnswer, call: Call) -> bool {
+    call.correlation % 2 == 0
+}
+
+fn flat(mut frame: Frame) -> Bytes {
+    let announced = usize::try_from(frame.get_i32()).unwrap();
+    assert_eq!(announced, frame.remaining());
+    frame.copy_to_bytes(frame.remaining())
+}
+
+prop_compose! {
+    fn partitions()(
+        index in any::<i32>(),
+        error in any::<i16>(),
+        high_watermark in any::<i64>(),
+        log_start in any::<i64>(),
+        // The generated encoder leaves the default (-1, -1) out, which ours never holds.
+        leader in prop::option::of((0i32..9, 0i32..1000)),
+        replica in prop::option::of(0i32..9),
+        records in prop::collection::vec(any::<u8>(), 0..300),
+    ) -> PartitionAnswer {
+        let leader = leader.map(|(broker, epoch)| CurrentLeader {
+            broker: rivven_core_types::BrokerId::new(broker),
+            epoch: rivven_core_types::LeaderEpoch::new(epoch),
+        });
+        PartitionAnswer {
+            index,
+            error,
+            high_watermark,
+            log_start,
+            leader,
+            preferred_read_replica: replica.map(rivven_core_types::BrokerId::new),
+            records: records.into(),
+        }
+    }
+}
+
+prop_compose! {
+    fn responses()(
+        error in any::<i16>(),
+        read_committed in any::<bool>(),
+        topics in prop::collection::vec(
+            ("[a-z]{0,200}", any::<[u8; 16]>(), prop::collection::vec(partitions(), 0..4)), 0..4),
+        endpoints in prop::collection::vec(1i32..4, 0..3),
+    ) -> FetchResponse {
+        let topics = topics.into_iter().map(|(name, id, partitions)| TopicAnswer {
+            name: StrBytes::from_string(name), id, partitions,
+        });
+        FetchResponse {
+            error,
+            read_committed,
+            topics: topics.collect(),
+            endpoints: endpoints.into_iter().map(broker_info).collect(),
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn fetch_responses_are_those_of_the_generated_encoder(response in responses()) {
+        for version in ApiKey::Fetch.versions() {
+            let correlation = if response.read_committed { 2 } else { 1 };
+            let call = Call { api: ApiKey::Fetch, version, correlation };
+            let want = generated(call, &response);
+            prop_assert_eq!(flat(response.clone().write(call).unwrap()), want, "version {}", version);
+        }
+    }
+}
+
+#[test]
+fn records_are_written_from_where_they_are() {
+    let records = Bytes::from(vec![1u8; 4096]);
+    let response = FetchResponse {
+        topics: vec![TopicAnswer {
+            name: StrBytes::default(),
+            id: [1; 16],
+            partitions: vec![PartitionAnswer {
+                records: records.clone(),
+                ..PartitionAnswer::failed(0, 0, None)
+            }],
+        }],
+        ..FetchResponse::default()
+    };
+    let call = Call {
+        api: ApiKey::Fetch,
+        version: 16,
+        correlation: 1,
+    };
+    let frame = response.write(call).unwrap();
+    let mut slices = [std::io::IoSlice::new(&[]); 8];
+    let filled = frame.chunks_vectored(&mut slices);
+    let same = slices[..filled]
+        .iter()
+        .filter(|s| s.as_ptr() == records.as_ptr());
+    assert_eq!(same.count(), 1);
+}
