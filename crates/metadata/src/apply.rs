@@ -129,7 +129,7 @@ fn form_cluster(
 }
 
 /// Returns the broker's record if `node_epoch` is its current node epoch (KIP-841, KIP-903).
-fn current_life(
+fn current_registration(
     state: &ClusterState,
     broker: BrokerId,
     node_epoch: NodeEpoch,
@@ -157,7 +157,7 @@ fn allocate_producer_ids(
     broker: BrokerId,
     node_epoch: NodeEpoch,
 ) -> Result<CommandResult, Rejection> {
-    current_life(state, broker, node_epoch)?;
+    current_registration(state, broker, node_epoch)?;
     let first = state.next_producer_id();
     let next = first
         .get()

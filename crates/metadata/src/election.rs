@@ -38,8 +38,8 @@ pub(crate) fn change_isr(
         new.elr.retain(|broker| *broker != lost);
     }
     elect(&mut new, &is_active);
-    settle(old, &mut new);
-    finish(old, new)
+    update_elr(old, &mut new);
+    bump_epochs(old, new)
 }
 
 /// Makes `leader` the only ISR member, even though it may lack committed records. All other
@@ -59,9 +59,9 @@ pub(crate) fn install_leader(
         // needs to report.
         new.last_known_isr = vec![leader];
     } else {
-        settle(old, &mut new);
+        update_elr(old, &mut new);
     }
-    finish(old, new).unwrap_or_else(|| old.clone())
+    bump_epochs(old, new).unwrap_or_else(|| old.clone())
 }
 
 /// Applies new topic settings to a partition.
@@ -77,7 +77,7 @@ pub(crate) fn change_settings(
     let mut new = old.clone();
     new.min_isr = min_isr;
     new.durability = durability;
-    settle(old, &mut new);
+    update_elr(old, &mut new);
     new.partition_epoch = old.partition_epoch.next().unwrap_or(old.partition_epoch);
     new
 }
@@ -87,7 +87,7 @@ pub(crate) fn change_settings(
 /// The leader must not count unflushed records on a follower that does not know the new setting:
 /// after a power loss, that follower would assume that its log is complete. Fetches with the old
 /// leader epoch are fenced, and a fetch with the new one proves that the follower has the setting.
-pub(crate) fn begin_laxer(old: &PartitionState, new: &mut PartitionState) {
+pub(crate) fn bump_epoch_if_durability_relaxed(old: &PartitionState, new: &mut PartitionState) {
     if (old.durability, new.durability) == (Durability::Fsync, Durability::Replicated) {
         new.leader_epoch = old.leader_epoch.next().unwrap_or(old.leader_epoch);
     }
@@ -116,7 +116,7 @@ pub(crate) fn replace_replicas(
     new.last_known_isr = keep(&old.last_known_isr);
     new.leader = old.leader.filter(|leader| replicas.contains(leader));
     elect(&mut new, &is_active);
-    finish(old, new).unwrap_or_else(|| old.clone())
+    bump_epochs(old, new).unwrap_or_else(|| old.clone())
 }
 
 /// Makes the preferred replica the leader, if it is in sync and active.
@@ -130,7 +130,7 @@ pub(crate) fn prefer(
     }
     let mut new = old.clone();
     new.leader = Some(first);
-    finish(old, new)
+    bump_epochs(old, new)
 }
 
 /// Returns the replicas that `keep` selects, in replica order, so that equal sets are equal lists.
@@ -151,7 +151,7 @@ fn elect(new: &mut PartitionState, is_active: &impl Fn(BrokerId) -> bool) {
 }
 
 /// Updates the ELR and the last known ISR to match the ISR.
-fn settle(old: &PartitionState, new: &mut PartitionState) {
+fn update_elr(old: &PartitionState, new: &mut PartitionState) {
     if new.is_under_min_isr() {
         let isr = &new.isr;
         new.elr.retain(|broker| !isr.contains(broker));
@@ -176,13 +176,13 @@ fn settle(old: &PartitionState, new: &mut PartitionState) {
 ///
 /// An epoch saturates at its maximum, because a fenced leader must be replaced regardless. That
 /// takes 2^31 changes of one partition. ISR proposals are rejected before then (see `apply`).
-fn finish(old: &PartitionState, mut new: PartitionState) -> Option<PartitionState> {
+fn bump_epochs(old: &PartitionState, mut new: PartitionState) -> Option<PartitionState> {
     if new == *old {
         return None;
     }
-    let has_gone = |replica: &BrokerId| !new.replicas.contains(replica);
-    let is_new_reign = new.leader != old.leader || old.replicas.iter().any(has_gone);
-    if is_new_reign && !planted("metadata.election-keeps-the-epoch") {
+    let is_removed = |replica: &BrokerId| !new.replicas.contains(replica);
+    let needs_new_leader_epoch = new.leader != old.leader || old.replicas.iter().any(is_removed);
+    if needs_new_leader_epoch && !planted("metadata.election-keeps-the-epoch") {
         new.leader_epoch = old.leader_epoch.next().unwrap_or(old.leader_epoch);
     }
     new.partition_epoch = old.partition_epoch.next().unwrap_or(old.partition_epoch);

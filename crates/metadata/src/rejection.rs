@@ -53,7 +53,7 @@ pub enum Rejection {
     },
     /// Another broker, or another incarnation of this one, has this Raft id.
     /// (DUPLICATE_BROKER_REGISTRATION)
-    #[error("raft id {raft_id} belongs to broker {owner} in another life")]
+    #[error("raft id {raft_id} is in use by broker {owner}, which has another name or incarnation")]
     RaftIdInUse {
         /// The Raft id.
         raft_id: RaftNodeId,
@@ -164,14 +164,14 @@ pub enum Rejection {
     },
     /// A replica that holds all committed records may still return. Wait for it, or request an
     /// unclean election. Retriable. (ELIGIBLE_LEADERS_NOT_AVAILABLE)
-    #[error("broker {broker} holds every committed record and is awaited")]
+    #[error("broker {broker} holds every committed record and is expected to return")]
     AwaitingEligibleReplica {
         /// The first such replica.
         broker: BrokerId,
     },
     /// A replica whose claim is required has no valid claim, or is not active. Retriable.
     /// (ELIGIBLE_LEADERS_NOT_AVAILABLE)
-    #[error("no valid claim of broker {broker}, which must report")]
+    #[error("broker {broker} must report its log, but has no valid claim")]
     MissingClaim {
         /// The replica.
         broker: BrokerId,
@@ -263,7 +263,7 @@ pub enum Rejection {
         levels: LevelRange,
     },
     /// The active metadata level has changed, or the command would lower it.
-    #[error("metadata level {active} is active, not {found}; it never falls")]
+    #[error("metadata level {active} is active, not {found}; a level cannot be lowered")]
     StaleLevel {
         /// The level that the command expected to be active.
         found: MetadataLevel,

@@ -19,13 +19,13 @@ use crate::topic_options::{TopicOption, TopicOptions};
 
 /// Version of the snapshot format. Version 2 added a topic's placement strategy. Version 3 added a
 /// partition's list of replicas that lost their disks.
-const IMAGE_VERSION: u8 = 3;
+const SNAPSHOT_VERSION: u8 = 3;
 /// Maximum size of a snapshot record, in bytes. It is many times the size of a broker with the
 /// longest names.
-const MAX_IMAGE_RECORD_BYTES: usize = 64 * 1024;
+const MAX_SNAPSHOT_RECORD_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
-enum ImageRecord {
+enum SnapshotRecord {
     Header {
         cluster_id: Option<ClusterId>,
         applied: LogIndex,
@@ -67,7 +67,7 @@ fn count(n: usize) -> u64 {
 impl FrozenState for FrozenMetadata {
     fn write_to(&self, sink: &mut dyn Write) -> io::Result<()> {
         let state = &self.state;
-        let header = ImageRecord::Header {
+        let header = SnapshotRecord::Header {
             cluster_id: state.cluster_id(),
             applied: state.applied(),
             next_producer_id: state.next_producer_id(),
@@ -75,35 +75,35 @@ impl FrozenState for FrozenMetadata {
         write_record(sink, &header)?;
         // The level precedes every record that only builds of this level can decode.
         if state.level() != MetadataLevel::FIRST {
-            write_record(sink, &ImageRecord::Level(state.level()))?;
+            write_record(sink, &SnapshotRecord::Level(state.level()))?;
         }
         for broker in state.brokers() {
-            write_record(sink, &ImageRecord::Broker(broker.clone()))?;
+            write_record(sink, &SnapshotRecord::Broker(broker.clone()))?;
         }
         for topic in state.topics() {
-            write_record(sink, &ImageRecord::Topic(topic.clone()))?;
+            write_record(sink, &SnapshotRecord::Topic(topic.clone()))?;
             let options = state.topic_options(&topic.id).overrides();
             if !options.is_empty() {
-                write_record(sink, &ImageRecord::TopicOptions(topic.id, options))?;
+                write_record(sink, &SnapshotRecord::TopicOptions(topic.id, options))?;
             }
         }
         for entry in state.partition_entries() {
-            write_record(sink, &ImageRecord::Partition(entry.clone()))?;
+            write_record(sink, &SnapshotRecord::Partition(entry.clone()))?;
         }
         for (id, reassignment) in state.reassignments() {
-            let record = ImageRecord::Reassignment(*id, reassignment.clone());
+            let record = SnapshotRecord::Reassignment(*id, reassignment.clone());
             write_record(sink, &record)?;
         }
         for broker in state.draining() {
-            write_record(sink, &ImageRecord::Draining(*broker))?;
+            write_record(sink, &SnapshotRecord::Draining(*broker))?;
         }
         if state.is_rebalancing() {
-            write_record(sink, &ImageRecord::Rebalancing)?;
+            write_record(sink, &SnapshotRecord::Rebalancing)?;
         }
         for (broker, levels) in state.levels() {
-            write_record(sink, &ImageRecord::Levels(*broker, *levels))?;
+            write_record(sink, &SnapshotRecord::Levels(*broker, *levels))?;
         }
-        let end = ImageRecord::End {
+        let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
             topics: count(state.topic_count()),
             partitions: count(state.partition_count()),
@@ -113,8 +113,8 @@ impl FrozenState for FrozenMetadata {
     }
 }
 
-fn write_record(sink: &mut dyn Write, record: &ImageRecord) -> io::Result<()> {
-    let bytes = wire::encode(IMAGE_VERSION, record, MAX_IMAGE_RECORD_BYTES)
+fn write_record(sink: &mut dyn Write, record: &SnapshotRecord) -> io::Result<()> {
+    let bytes = wire::encode(SNAPSHOT_VERSION, record, MAX_SNAPSHOT_RECORD_BYTES)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let length = u32::try_from(bytes.len())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -122,18 +122,22 @@ fn write_record(sink: &mut dyn Write, record: &ImageRecord) -> io::Result<()> {
     sink.write_all(&bytes)
 }
 
-fn read_record(image: &mut dyn Read) -> Result<ImageRecord, RestoreError> {
+fn read_record(source: &mut dyn Read) -> Result<SnapshotRecord, RestoreError> {
     let mut length = [0u8; 4];
-    image.read_exact(&mut length)?;
+    source.read_exact(&mut length)?;
     let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
-    if length > MAX_IMAGE_RECORD_BYTES {
+    if length > MAX_SNAPSHOT_RECORD_BYTES {
         return Err(malformed(format!(
-            "a record of {length} bytes exceeds the limit of {MAX_IMAGE_RECORD_BYTES}"
+            "a record of {length} bytes exceeds the limit of {MAX_SNAPSHOT_RECORD_BYTES}"
         )));
     }
     let mut bytes = vec![0u8; length];
-    image.read_exact(&mut bytes)?;
-    Ok(wire::decode(IMAGE_VERSION, &bytes, MAX_IMAGE_RECORD_BYTES)?)
+    source.read_exact(&mut bytes)?;
+    Ok(wire::decode(
+        SNAPSHOT_VERSION,
+        &bytes,
+        MAX_SNAPSHOT_RECORD_BYTES,
+    )?)
 }
 
 const fn malformed(what: String) -> RestoreError {
@@ -144,17 +148,19 @@ const fn malformed(what: String) -> RestoreError {
 /// references and matches the stored hash. A level above `supported` fails with
 /// [`RestoreError::Unsupported`].
 pub(crate) fn read(
-    image: &mut dyn Read,
+    source: &mut dyn Read,
     supported: LevelRange,
 ) -> Result<ClusterState, RestoreError> {
     let mut state = ClusterState::default();
-    let ImageRecord::Header {
+    let SnapshotRecord::Header {
         cluster_id,
         applied,
         next_producer_id,
-    } = read_record(image)?
+    } = read_record(source)?
     else {
-        return Err(malformed("the image does not begin with a header".into()));
+        return Err(malformed(
+            "the snapshot does not begin with a header".into(),
+        ));
     };
     if let Some(id) = cluster_id {
         state.set_cluster_id(id);
@@ -162,26 +168,28 @@ pub(crate) fn read(
     state.begin_at(applied);
     state.set_next_producer_id(next_producer_id);
     loop {
-        match read_record(image)? {
-            ImageRecord::Header { .. } => return Err(malformed("a second header".into())),
-            ImageRecord::Broker(record) => add_broker(&mut state, record)?,
-            ImageRecord::Topic(record) => add_topic(&mut state, record)?,
-            ImageRecord::TopicOptions(id, options) => add_options(&mut state, id, &options)?,
-            ImageRecord::Partition(entry) => add_partition(&mut state, entry)?,
-            ImageRecord::Reassignment(id, reassignment) => {
+        match read_record(source)? {
+            SnapshotRecord::Header { .. } => return Err(malformed("a second header".into())),
+            SnapshotRecord::Broker(record) => add_broker(&mut state, record)?,
+            SnapshotRecord::Topic(record) => add_topic(&mut state, record)?,
+            SnapshotRecord::TopicOptions(id, options) => add_options(&mut state, id, &options)?,
+            SnapshotRecord::Partition(entry) => add_partition(&mut state, entry)?,
+            SnapshotRecord::Reassignment(id, reassignment) => {
                 if state.partition(&id).is_none() || state.reassignment(&id).is_some() {
-                    return Err(malformed(format!("a reassignment of partition {id}")));
+                    return Err(malformed(format!(
+                        "the reassignment of partition {id} is a duplicate, or the partition is unknown"
+                    )));
                 }
                 state.set_reassignment(id, Some(reassignment));
             }
-            ImageRecord::Draining(broker) => {
+            SnapshotRecord::Draining(broker) => {
                 if state.broker(broker).is_none() {
                     return Err(malformed(format!("broker {broker} is drained but unknown")));
                 }
                 state.set_draining(broker, true);
             }
-            ImageRecord::Rebalancing => state.set_rebalancing(true),
-            ImageRecord::Level(level) => {
+            SnapshotRecord::Rebalancing => state.set_rebalancing(true),
+            SnapshotRecord::Level(level) => {
                 if level < MetadataLevel::FIRST {
                     return Err(malformed(format!("metadata level {level}")));
                 }
@@ -190,13 +198,13 @@ pub(crate) fn read(
                     .map_err(RestoreError::Unsupported)?;
                 state.set_level(level);
             }
-            ImageRecord::Levels(broker, levels) => {
+            SnapshotRecord::Levels(broker, levels) => {
                 if state.broker(broker).is_none() || !levels.is_valid() {
                     return Err(malformed(format!("levels {levels} of broker {broker}")));
                 }
                 state.set_levels(broker, levels);
             }
-            ImageRecord::End {
+            SnapshotRecord::End {
                 brokers,
                 topics,
                 partitions,
@@ -211,8 +219,8 @@ pub(crate) fn read(
                 if found != (brokers, topics, partitions, hash) {
                     return Err(malformed("counts or hash do not match the records".into()));
                 }
-                let promised = state.topics().map(|topic| u64::from(topic.partitions));
-                if promised.sum::<u64>() != state.partition_count() as u64 {
+                let expected = state.topics().map(|topic| u64::from(topic.partitions));
+                if expected.sum::<u64>() != state.partition_count() as u64 {
                     return Err(malformed("a topic lacks partitions".into()));
                 }
                 return Ok(state);
@@ -226,7 +234,7 @@ fn add_broker(state: &mut ClusterState, record: BrokerRecord) -> Result<(), Rest
         || state.broker_by_name(&record.info.name).is_some()
         || state.broker_by_raft_id(record.raft_id).is_some();
     if known {
-        return Err(malformed(format!("broker {} twice", record.id)));
+        return Err(malformed(format!("broker {} appears twice", record.id)));
     }
     state.put_broker(record);
     Ok(())
@@ -234,7 +242,7 @@ fn add_broker(state: &mut ClusterState, record: BrokerRecord) -> Result<(), Rest
 
 fn add_topic(state: &mut ClusterState, record: TopicRecord) -> Result<(), RestoreError> {
     if state.topic_by_id(&record.id).is_some() || state.topic(&record.name).is_some() {
-        return Err(malformed(format!("topic {} twice", record.name)));
+        return Err(malformed(format!("topic {} appears twice", record.name)));
     }
     if record.partitions == 0 {
         let name = record.name;
@@ -262,14 +270,16 @@ fn add_partition(state: &mut ClusterState, entry: PartitionEntry) -> Result<(), 
         .topic_by_id(&id.topic)
         .is_some_and(|topic| id.index.get() < topic.partitions);
     if !in_topic {
-        return Err(malformed(format!("partition {id} of no topic")));
+        return Err(malformed(format!("partition {id} belongs to no topic")));
     }
     if state.partition(&id).is_some() {
-        return Err(malformed(format!("partition {id} twice")));
+        return Err(malformed(format!("partition {id} appears twice")));
     }
     let is_member = |b: &BrokerId| entry.state.last_known_isr.contains(b);
     if !entry.lost.iter().all(is_member) {
-        return Err(malformed(format!("partition {id} misses a stranger")));
+        return Err(malformed(format!(
+            "partition {id}: a replica that is marked as having lost records is not in the last known ISR"
+        )));
     }
     state.put_entry(entry);
     Ok(())

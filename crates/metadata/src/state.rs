@@ -306,8 +306,8 @@ impl ClusterState {
     /// Returns the target replicas of the partition's reassignment, or its current replicas if
     /// there is none.
     pub fn settled_replicas<'a>(&'a self, partition: &'a PartitionState) -> &'a [BrokerId] {
-        let under_way = self.reassignment(&partition.id);
-        under_way.map_or(&partition.replicas, |r| &r.target)
+        let in_progress = self.reassignment(&partition.id);
+        in_progress.map_or(&partition.replicas, |r| &r.target)
     }
 
     /// Returns the replication factor for the topic's new partitions. As in Kafka, this is the
@@ -527,7 +527,8 @@ impl ClusterState {
     fn put(&mut self, state: Arc<PartitionState>, changed: LogIndex, lost: Option<Vec<BrokerId>>) {
         let id = state.id;
         let old = self.partitions.get(&id);
-        let is_news = lost.is_none() && old.is_none_or(|old| old.changed != changed);
+        let is_first_change_at_index =
+            lost.is_none() && old.is_none_or(|old| old.changed != changed);
         let lost = lost.unwrap_or_else(|| {
             let matters = |b: &BrokerId| state.last_known_isr.contains(b) && !state.isr.contains(b);
             let lost = old.map_or(&[][..], |old| old.lost.as_slice()).iter();
@@ -548,7 +549,7 @@ impl ClusterState {
             (true, true) | (false, false) => {}
         }
         self.hash = rehashed(self.hash, Kind::Partition, old, Some(&entry));
-        if is_news {
+        if is_first_change_at_index {
             self.changes.note(changed, id);
         }
         self.partitions.insert(id, entry);

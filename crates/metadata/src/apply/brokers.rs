@@ -7,7 +7,7 @@ use rivven_core_types::{
 };
 
 use super::placement::complete;
-use super::{clamp, current_life};
+use super::{clamp, current_registration};
 use crate::election::{IsrChange, change_isr};
 use crate::levels::{MetadataLevel, Registration};
 use crate::records::BrokerRecord;
@@ -46,7 +46,7 @@ pub(super) fn register(
     }
     let id = match earlier {
         Some(earlier) if is_removed(earlier) && state.level() >= MetadataLevel::SECOND => {
-            check_room(state)?;
+            check_broker_limit(state)?;
             earlier.id
         }
         Some(earlier) => earlier.id,
@@ -66,7 +66,7 @@ pub(super) fn register(
     });
     state.set_levels(id, levels);
     let lossy: BTreeSet<PartitionId> = lossy.into_iter().collect();
-    retire(state, index, id, |partition| {
+    remove_from_isrs(state, index, id, |partition| {
         (all_lost || lossy.contains(partition)) && !planted("metadata.lossy-stays-eligible")
     });
     if all_lost {
@@ -79,7 +79,7 @@ pub(super) fn register(
 }
 
 /// Checks the broker limit. At the first metadata level, removed brokers count too.
-fn check_room(state: &ClusterState) -> Result<(), Rejection> {
+fn check_broker_limit(state: &ClusterState) -> Result<(), Rejection> {
     let removed = if state.level() >= MetadataLevel::SECOND {
         state.brokers().filter(|record| is_removed(record)).count()
     } else {
@@ -96,7 +96,7 @@ fn check_room(state: &ClusterState) -> Result<(), Rejection> {
 /// Returns the next broker id. Ids increase from 1 and are never reused, because broker records are
 /// never deleted.
 fn next_broker_id(state: &ClusterState) -> Result<BrokerId, Rejection> {
-    check_room(state)?;
+    check_broker_limit(state)?;
     let last = state.last_broker_id().map_or(0, BrokerId::get);
     let next = last.checked_add(1).map(BrokerId::new);
     next.ok_or_else(|| Rejection::TooManyBrokers {
@@ -110,7 +110,7 @@ pub(super) fn unfence(
     broker: BrokerId,
     node_epoch: NodeEpoch,
 ) -> Result<CommandResult, Rejection> {
-    let mut record = current_life(state, broker, node_epoch)?.clone();
+    let mut record = current_registration(state, broker, node_epoch)?.clone();
     if is_removed(&record) {
         return Err(Rejection::BrokerRemoved { broker });
     }
@@ -137,7 +137,7 @@ pub(super) fn fence(
     broker: BrokerId,
     node_epoch: NodeEpoch,
 ) -> Result<CommandResult, Rejection> {
-    let mut record = current_life(state, broker, node_epoch)?.clone();
+    let mut record = current_registration(state, broker, node_epoch)?.clone();
     if is_removed(&record) {
         return Err(Rejection::BrokerRemoved { broker });
     }
@@ -146,7 +146,7 @@ pub(super) fn fence(
     }
     record.state = FencedState::Fenced;
     state.put_broker(record);
-    let count = retire(state, index, broker, |_| false);
+    let count = remove_from_isrs(state, index, broker, |_| false);
     Ok(changed(broker, FencedState::Fenced, count))
 }
 
@@ -156,7 +156,7 @@ pub(super) fn begin_shutdown(
     broker: BrokerId,
     node_epoch: NodeEpoch,
 ) -> Result<CommandResult, Rejection> {
-    let mut record = current_life(state, broker, node_epoch)?.clone();
+    let mut record = current_registration(state, broker, node_epoch)?.clone();
     if is_removed(&record) {
         return Err(Rejection::BrokerRemoved { broker });
     }
@@ -169,7 +169,7 @@ pub(super) fn begin_shutdown(
     }
     let now = record.state;
     state.put_broker(record);
-    let count = retire(state, index, broker, |_| false);
+    let count = remove_from_isrs(state, index, broker, |_| false);
     Ok(changed(broker, now, count))
 }
 
@@ -180,7 +180,7 @@ pub(super) fn remove(
     (broker, node_epoch): (BrokerId, NodeEpoch),
     accept_loss: bool,
 ) -> Result<CommandResult, Rejection> {
-    let mut record = current_life(state, broker, node_epoch)?.clone();
+    let mut record = current_registration(state, broker, node_epoch)?.clone();
     if is_removed(&record) {
         return Ok(changed(broker, FencedState::Removed, 0));
     }
@@ -203,7 +203,7 @@ pub(super) fn remove(
     }
     record.state = FencedState::Removed;
     state.put_broker(record);
-    let count = retire(state, index, broker, |_| true);
+    let count = remove_from_isrs(state, index, broker, |_| true);
     Ok(changed(broker, FencedState::Removed, count))
 }
 
@@ -239,7 +239,7 @@ fn mark_lost(state: &mut ClusterState, broker: BrokerId) {
 ///
 /// Each command handles one broker and sees the state after the previous command (KAFKA-13173). The
 /// changes to different partitions are independent.
-fn retire(
+fn remove_from_isrs(
     state: &mut ClusterState,
     index: LogIndex,
     broker: BrokerId,

@@ -7,7 +7,7 @@ use rivven_core_types::{
 };
 
 use super::placement::complete;
-use super::{clamp, current_life};
+use super::{clamp, current_registration};
 use crate::command::ReplicaClaim;
 use crate::election::{IsrChange, change_isr, install_leader};
 use crate::rejection::Rejection;
@@ -20,7 +20,7 @@ pub(super) fn alter(
     (broker, node_epoch): (BrokerId, NodeEpoch),
     proposals: &[AlterPartitionProposal],
 ) -> Result<CommandResult, Rejection> {
-    current_life(state, broker, node_epoch)?;
+    current_registration(state, broker, node_epoch)?;
     if proposals.len() > limits::MAX_PARTITIONS_PER_REQUEST {
         return Err(Rejection::TooManyItems {
             found: clamp(proposals.len()),
@@ -88,8 +88,8 @@ fn validate(
     }
     let members = &proposal.new_isr;
     let is_set_of_replicas = members.len() <= old.replicas.len()
-        && members.iter().enumerate().all(|(place, member)| {
-            let earlier = members.iter().take(place);
+        && members.iter().enumerate().all(|(position, member)| {
+            let earlier = members.iter().take(position);
             old.is_replica(member.broker) && earlier.clone().all(|m| m.broker != member.broker)
         });
     let recovering = proposal.recovery == RecoveryState::Recovering;
@@ -103,9 +103,9 @@ fn validate(
     }
     let eligible = members.iter().all(|member| {
         state.broker(member.broker).is_some_and(|b| {
-            let same_life =
+            let has_current_epoch =
                 b.node_epoch == member.node_epoch || planted("metadata.another-life-may-join");
-            b.is_active() && same_life
+            b.is_active() && has_current_epoch
         })
     });
     if !eligible {
@@ -190,24 +190,24 @@ fn longest_log(
             max: clamp(limits::MAX_REPLICATION_FACTOR),
         });
     }
-    for (place, claim) in claims.iter().enumerate() {
+    for (position, claim) in claims.iter().enumerate() {
         let broker = claim.broker;
-        let twice = claims.iter().take(place).any(|c| c.broker == broker);
+        let twice = claims.iter().take(position).any(|c| c.broker == broker);
         let from_the_future = claim.last_epoch > Some(partition.leader_epoch);
         if twice || from_the_future || !partition.is_replica(broker) {
             return Err(Rejection::InvalidClaim { broker });
         }
-        if !current_life(state, broker, claim.node_epoch)?.is_active() {
+        if !current_registration(state, broker, claim.node_epoch)?.is_active() {
             return Err(Rejection::MissingClaim { broker });
         }
     }
     let claim_of = |broker: &BrokerId| claims.iter().find(|claim| claim.broker == *broker);
     // A broker whose disk was replaced has a log, but not the one that held the committed records.
     let lost = state.lost_members(&partition.id);
-    let silent = must_report
+    let missing = must_report
         .iter()
         .find(|b| claim_of(b).is_none() || lost.contains(b));
-    if let Some(broker) = silent.filter(|_| !planted("metadata.recovers-without-everybody")) {
+    if let Some(broker) = missing.filter(|_| !planted("metadata.recovers-without-everybody")) {
         return Err(Rejection::MissingClaim { broker: *broker });
     }
     let mut best: Option<&ReplicaClaim> = None;

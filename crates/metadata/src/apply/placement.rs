@@ -97,17 +97,17 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
             current: old.partition_epoch,
         });
     }
-    let under_way = state.reassignment(&id);
-    let original = under_way.map_or(&old.replicas, |r| &r.original).clone();
-    let (target, cancels) = match (change.target, under_way) {
+    let in_progress = state.reassignment(&id);
+    let original = in_progress.map_or(&old.replicas, |r| &r.original).clone();
+    let (target, cancels) = match (change.target, in_progress) {
         (Some(target), _) => (target, false),
-        (None, Some(under_way)) => (under_way.original.clone(), true),
+        (None, Some(in_progress)) => (in_progress.original.clone(), true),
         (None, None) => return Err(Rejection::NoReassignment { partition: id }),
     };
     let distinct = target
         .iter()
         .enumerate()
-        .all(|(place, broker)| !target.iter().take(place).any(|other| other == broker));
+        .all(|(position, broker)| !target.iter().take(position).any(|other| other == broker));
     let known = target.iter().all(|broker| state.broker(*broker).is_some());
     let invalid = Rejection::InvalidTarget { partition: id };
     if target.is_empty() || !distinct || !known {
@@ -150,8 +150,8 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
 /// required ISR size never drops below its value before the reassignment, only a replica from the
 /// ISR can lead, and the target takes over only when all of it is in sync. For the same reason, a
 /// smaller target does not lower the requirement.
-pub(super) fn min_isr_during(min_isr: u32, under_way: Option<&Reassignment>) -> u32 {
-    under_way.map_or(min_isr, |r| min_isr.min(clamp(r.original.len())))
+pub(super) fn min_isr_during(min_isr: u32, in_progress: Option<&Reassignment>) -> u32 {
+    in_progress.map_or(min_isr, |r| min_isr.min(clamp(r.original.len())))
 }
 
 /// Allows removing a replica that holds committed records only if enough in-sync replicas remain.
@@ -177,15 +177,15 @@ pub(super) fn complete(
     index: LogIndex,
     id: &PartitionId,
 ) -> Option<PartitionState> {
-    let under_way = state.reassignment(id)?;
+    let in_progress = state.reassignment(id)?;
     let partition = state.partition(id)?;
-    let in_sync = under_way.target.iter().all(|b| partition.isr.contains(b));
+    let in_sync = in_progress.target.iter().all(|b| partition.isr.contains(b));
     if !in_sync || partition.recovery == RecoveryState::Recovering {
         return None;
     }
     let topic = state.topic_by_id(&id.topic);
     let min_isr = topic.map_or(partition.min_isr, |topic| topic.min_isr);
-    let target = &under_way.target;
+    let target = &in_progress.target;
     let mut new = replace_replicas(partition, target, min_isr, |b| state.is_active(b));
     // The ISR change and the completion count as one change of the record.
     if state.partition_changed_at(id) == Some(index) {
@@ -223,16 +223,17 @@ fn add_partitions(
     let unknown = || Rejection::UnknownTopic { name: name.clone() };
     let record = state.topic(name).cloned().ok_or_else(unknown)?;
     let found = clamp(replicas.len());
-    let max = topics::room(state).min(limits::MAX_PARTITIONS_PER_TOPIC - record.partitions);
+    let max =
+        topics::free_partitions(state).min(limits::MAX_PARTITIONS_PER_TOPIC - record.partitions);
     if record.partitions != partitions_now || found == 0 || found > max {
         return Err(Rejection::InvalidPartitionCount { found, max });
     }
     let factor = usize::try_from(state.replication_factor(&record)).unwrap_or(usize::MAX);
-    for (place, replicas) in (partitions_now..).zip(&replicas) {
-        topics::validate_replicas(state, place, replicas, factor)?;
+    for (position, replicas) in (partitions_now..).zip(&replicas) {
+        topics::validate_replicas(state, position, replicas, factor)?;
     }
-    for (place, replicas) in (partitions_now..).zip(replicas) {
-        let id = PartitionId::new(record.id, place);
+    for (position, replicas) in (partitions_now..).zip(replicas) {
+        let id = PartitionId::new(record.id, position);
         let new = topics::first_record(state, &record, id, replicas);
         state.put_partition(new, index);
     }

@@ -8,7 +8,7 @@ use rivven_core_types::{
 use super::clamp;
 use super::placement::min_isr_during;
 use crate::command::{TopicAction, TopicChange, TopicSpec};
-use crate::election::{begin_laxer, change_settings};
+use crate::election::{bump_epoch_if_durability_relaxed, change_settings};
 use crate::levels::MetadataLevel;
 use crate::placement::MAX_STRATEGY_BYTES;
 use crate::records::TopicRecord;
@@ -35,7 +35,7 @@ pub(super) fn create(
 }
 
 /// Returns how many partitions can still be added to the cluster.
-pub(super) fn room(state: &ClusterState) -> u32 {
+pub(super) fn free_partitions(state: &ClusterState) -> u32 {
     MAX_PARTITIONS.saturating_sub(clamp(state.partition_count()))
 }
 
@@ -51,7 +51,7 @@ fn validate(state: &ClusterState, topic: &TopicSpec) -> Result<TopicRecord, Reje
         });
     }
     let found = clamp(topic.replicas.len());
-    let max = room(state).min(limits::MAX_PARTITIONS_PER_TOPIC);
+    let max = free_partitions(state).min(limits::MAX_PARTITIONS_PER_TOPIC);
     if found == 0 || found > max {
         return Err(Rejection::InvalidPartitionCount { found, max });
     }
@@ -156,7 +156,7 @@ pub(super) fn alter(
             let min_isr = min_isr_during(new.min_isr, state.reassignment(&partition));
             let mut after = change_settings(before, min_isr, new.durability);
             if state.level() >= MetadataLevel::SECOND {
-                begin_laxer(before, &mut after);
+                bump_epoch_if_durability_relaxed(before, &mut after);
             }
             state.put_partition(after, index);
         }
@@ -181,8 +181,8 @@ pub(super) fn validate_replicas(
             max: clamp(limits::MAX_REPLICATION_FACTOR),
         });
     }
-    for (place, broker) in replicas.iter().enumerate() {
-        if replicas.iter().take(place).any(|other| other == broker) {
+    for (position, broker) in replicas.iter().enumerate() {
+        if replicas.iter().take(position).any(|other| other == broker) {
             return Err(Rejection::DuplicateReplica {
                 index,
                 broker: *broker,

@@ -6,13 +6,13 @@ use rpds::RedBlackTreeMapSync;
 
 /// The number of changes to retain. A reader is normally a few commands behind. One that is further
 /// behind scans all partitions.
-const MAX_REMEMBERED: usize = 65_536;
+const MAX_RETAINED: usize = 65_536;
 
 /// The latest changes. Cloning is O(1).
 #[derive(Debug, Clone)]
 pub(crate) struct ChangeFeed {
     by_index: RedBlackTreeMapSync<LogIndex, Vec<PartitionId>>,
-    remembered: usize,
+    retained: usize,
     /// The feed has every change after this index.
     complete_after: LogIndex,
 }
@@ -28,7 +28,7 @@ impl ChangeFeed {
     pub(crate) fn complete_after(index: LogIndex) -> Self {
         Self {
             by_index: RedBlackTreeMapSync::new_sync(),
-            remembered: 0,
+            retained: 0,
             complete_after: index,
         }
     }
@@ -39,20 +39,20 @@ impl ChangeFeed {
             Some(ids) => ids.push(id),
             None => self.by_index.insert_mut(index, vec![id]),
         }
-        self.remembered += 1;
-        self.forget_oldest();
+        self.retained += 1;
+        self.drop_oldest();
     }
 
     /// Drops the oldest changes above the limit. The changes of one index are kept or dropped
     /// together.
-    fn forget_oldest(&mut self) {
-        while self.remembered > MAX_REMEMBERED && self.by_index.size() > 1 {
+    fn drop_oldest(&mut self) {
+        while self.retained > MAX_RETAINED && self.by_index.size() > 1 {
             let Some((index, ids)) = self.by_index.first() else {
                 return;
             };
             let (index, count) = (*index, ids.len());
             self.by_index.remove_mut(&index);
-            self.remembered -= count;
+            self.retained -= count;
             self.complete_after = index;
         }
     }
@@ -81,19 +81,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_forgotten_is_said_to_be() {
+    fn the_feed_reports_when_it_has_dropped_changes() {
         let mut feed = ChangeFeed::default();
         let id = |n: u32| PartitionId::new(TopicId::from_bytes([1; 16]), n);
         let at = LogIndex::new;
-        let half = u32::try_from(MAX_REMEMBERED / 2).unwrap();
+        let half = u32::try_from(MAX_RETAINED / 2).unwrap();
         for n in 0..half {
             feed.note(at(1), id(n));
             feed.note(at(2), id(half - n));
         }
-        assert_eq!(feed.after(at(0)).unwrap().len(), MAX_REMEMBERED);
+        assert_eq!(feed.after(at(0)).unwrap().len(), MAX_RETAINED);
         assert_eq!(feed.after(at(1)).unwrap().first(), Some(&(at(2), id(1))));
         feed.note(at(3), id(7));
-        assert_eq!(feed.after(at(0)), None, "the first half has gone");
+        assert_eq!(feed.after(at(0)), None, "the first half was dropped");
         assert!(feed.after(at(1)).is_some(), "and no more than that");
         assert_eq!(feed.after(at(2)), Some(vec![(at(3), id(7))]));
         assert_eq!(feed.after(at(9)), Some(Vec::new()));
@@ -101,7 +101,11 @@ mod tests {
             feed.note(at(4), id(n));
         }
         let last = feed.after(at(3)).unwrap();
-        assert_eq!(last.len(), MAX_REMEMBERED + 1, "one index is never parted");
+        assert_eq!(
+            last.len(),
+            MAX_RETAINED + 1,
+            "the changes of one index stay together"
+        );
         assert_eq!(feed.after(at(2)), None);
     }
 }

@@ -7,7 +7,7 @@ use crate::{Command, CommandResult, PRODUCER_ID_BLOCK, Rejection};
 
 #[test]
 fn nothing_happens_before_the_cluster_is_formed_and_it_is_formed_once() {
-    let mut c = Cluster::blank();
+    let mut c = Cluster::unformed();
     assert_eq!(c.refused(&registration(1, 1, &[])), Rejection::NotFormed);
     let [ours, theirs] = [[1; 16], [2; 16]].map(ClusterId::from_bytes);
     c.ok(&Command::FormCluster { cluster_id: ours });
@@ -44,11 +44,11 @@ fn a_broker_keeps_its_number_and_gets_the_log_index_as_node_epoch() {
 }
 
 #[test]
-fn a_raft_id_is_never_shared_nor_reused_in_another_life() {
+fn a_raft_id_is_never_shared_nor_reused_by_another_incarnation() {
     let mut c = Cluster::with_brokers(2);
     let taken = c.state().broker(b(1)).unwrap().raft_id;
-    for (n, life) in [(2, 1), (1, 2)] {
-        let mut command = registration(n, life, &[]);
+    for (n, incarnation_no) in [(2, 1), (1, 2)] {
+        let mut command = registration(n, incarnation_no, &[]);
         if let Command::RegisterBroker { raft_id, .. } = &mut command {
             *raft_id = taken;
         }
@@ -78,7 +78,7 @@ fn b15_kafka_18106_an_unclean_registration_moves_leadership_and_epoch_at_once() 
 }
 
 #[test]
-fn b15_kafka_18106_a_lossy_replica_is_never_elected_in_the_step_that_registers_it() {
+fn b15_kafka_18106_a_replica_that_lost_records_is_not_elected_when_it_registers() {
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 2);
     let q = c.topic(2, &[1, 2], 2);
@@ -133,7 +133,7 @@ fn b27_kafka_13173_two_brokers_fenced_together_each_act_on_what_the_other_left()
 }
 
 #[test]
-fn a_controlled_shutdown_hands_over_and_is_final_for_that_life() {
+fn a_controlled_shutdown_hands_over_and_is_final_for_that_node_epoch() {
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 1);
     let node_epoch = c.epoch(1);
@@ -175,7 +175,7 @@ fn a_shutdown_with_nobody_to_hand_over_to_leaves_an_eligible_leader_behind() {
 }
 
 #[test]
-fn fencing_again_and_fencing_another_life_change_nothing() {
+fn fencing_again_or_with_another_node_epoch_changes_nothing() {
     let mut c = Cluster::with_brokers(2);
     c.topic(1, &[1, 2], 1);
     let old = c.epoch(1);

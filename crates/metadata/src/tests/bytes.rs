@@ -75,10 +75,10 @@ fn an_image_gives_back_the_state_and_its_behaviour() {
     assert_eq!(state.applied(), c.state().applied());
     assert!(state.changed_since(c.state()).is_empty());
     // It has not seen the changes, only when each partition changed last.
-    let blank = ClusterState::default();
-    let changed = c.state().changed_since(&blank);
+    let unformed = ClusterState::default();
+    let changed = c.state().changed_since(&unformed);
     assert_eq!(changed.len(), c.state().partition_count());
-    assert_eq!(state.changed_since(&blank), changed);
+    assert_eq!(state.changed_since(&unformed), changed);
     let command = registration(1, 2, &[]);
     let entry = super::support::entry(c.index + 1, &command);
     let theirs = restored.apply(std::slice::from_ref(&entry));
@@ -102,13 +102,13 @@ fn a_frozen_image_does_not_move_with_the_state() {
 }
 
 #[test]
-fn a_cut_or_flipped_image_is_never_taken_for_a_whole_one() {
+fn a_truncated_or_corrupt_snapshot_is_rejected() {
     let c = busy_cluster();
     let bytes = image_of(&c);
     for length in 0..bytes.len() {
         assert!(
             snapshot::read(&mut &bytes[..length], LevelRange::SUPPORTED).is_err(),
-            "cut at {length}"
+            "truncated to {length} bytes"
         );
     }
     // The applied index and the end record's own hash aside, every bit counts in the hash.
@@ -123,7 +123,7 @@ fn a_cut_or_flipped_image_is_never_taken_for_a_whole_one() {
 }
 
 #[test]
-fn a_restored_state_tells_a_reader_from_before_the_image_only_what_is_new() {
+fn a_restored_state_reports_only_new_changes_to_an_earlier_reader() {
     let mut c = Cluster::with_brokers(1);
     c.topic(1, &[1], 1);
     let earlier = c.state().clone();

@@ -7,7 +7,7 @@
 use rivven_core_types::StateMachine;
 use rivven_core_types::test_util::golden::{self, hex, unhex};
 
-use super::levels::{blank, later_command, raise, upgrade};
+use super::levels::{later_command, raise, unformed, upgrade};
 use super::support::{Cluster, b, ids, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
@@ -63,7 +63,7 @@ pub(super) const COMMANDS: usize = 25;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = blank(1, 3);
+    let mut c = unformed(1, 3);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -231,7 +231,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
 /// Reading is the other half: the golden bytes, applied and restored, give the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = blank(1, 3);
+    let mut c = unformed(1, 3);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

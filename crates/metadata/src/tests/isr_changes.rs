@@ -125,7 +125,7 @@ fn b9_kip_841_kafka_13916_a_fenced_or_leaving_follower_cannot_join_the_isr() {
 }
 
 #[test]
-fn b10_kip_903_kafka_14139_a_delayed_expansion_with_an_earlier_life_is_refused() {
+fn b10_kip_903_kafka_14139_a_delayed_expansion_with_a_stale_node_epoch_is_refused() {
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 1);
     c.alter(p, &[1]);
@@ -146,14 +146,14 @@ fn b12_leaving_and_rejoining_shows_in_the_epochs_even_if_seen_as_one_change() {
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 1);
     let seen = c.partition(p);
-    let life = c.epoch(2);
+    let incarnation_no = c.epoch(2);
     c.register(2, 1, &[]);
     c.unfence(2);
     c.alter(p, &[1, 2]);
     let now = c.partition(p);
     assert_eq!((&seen.isr, seen.leader), (&now.isr, now.leader));
     assert_eq!(now.partition_epoch.get(), seen.partition_epoch.get() + 2);
-    assert!(c.epoch(2) > life);
+    assert!(c.epoch(2) > incarnation_no);
     // The same for the leader: it is never the leader of one epoch in two lives.
     c.alter(p, &[1]);
     let seen = c.partition(p);
@@ -201,7 +201,7 @@ fn the_same_isr_again_moves_the_partition_epoch_and_so_voids_every_other_copy() 
 }
 
 #[test]
-fn a_sender_of_an_earlier_life_is_refused_whole() {
+fn a_stale_node_epoch_rejects_all_of_a_senders_changes() {
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 1);
     let proposal = c.proposal(p, &[1]);

@@ -14,14 +14,14 @@ pub(super) fn range(min: u16, max: u16) -> LevelRange {
 }
 
 /// Registers broker `n` with a build that understands the levels `min` to `max`.
-pub(super) fn upgrade(n: i32, life: u8, min: u16, max: u16) -> Command {
+pub(super) fn upgrade(n: i32, incarnation_no: u8, min: u16, max: u16) -> Command {
     let Command::RegisterBroker {
         info,
         incarnation,
         raft_id,
         log_dir,
         lossy,
-    } = registration(n, life, &[])
+    } = registration(n, incarnation_no, &[])
     else {
         unreachable!("it is a registration");
     };
@@ -41,8 +41,8 @@ pub(super) fn raise(from: u16, to: u16) -> Command {
 }
 
 /// A cluster whose every node runs a build that understands these levels.
-pub(super) fn blank(min: u16, max: u16) -> Cluster {
-    let mut c = Cluster::blank();
+pub(super) fn unformed(min: u16, max: u16) -> Cluster {
+    let mut c = Cluster::unformed();
     let (fresh, published) = machine();
     c.machine = Box::new(fresh.supporting(range(min, max)));
     c.published = published;
@@ -60,7 +60,7 @@ pub(super) fn later_command() -> Command {
 
 /// Such a cluster, formed.
 fn cluster(min: u16, max: u16) -> Cluster {
-    let mut c = blank(min, max);
+    let mut c = unformed(min, max);
     c.ok(&Command::FormCluster {
         cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
     });
@@ -72,7 +72,7 @@ fn cluster(min: u16, max: u16) -> Cluster {
 #[test]
 fn the_level_rises_once_every_registered_broker_understands_it() {
     let mut c = cluster(1, 3);
-    assert_eq!(c.state().next_level(), None, "nobody is registered");
+    assert_eq!(c.state().next_level(), None, "no broker is registered");
     c.ok(&upgrade(1, 1, 1, 2));
     c.ok(&upgrade(2, 1, 1, 3));
     // A build that does not say understands the first level.
@@ -239,7 +239,7 @@ fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
 
 /// What such a level has added would otherwise be met first and be taken for damage.
 #[test]
-fn an_image_of_a_later_level_is_told_from_a_damaged_one_before_its_other_records() {
+fn a_snapshot_of_a_later_level_is_unsupported_and_not_corrupt() {
     let mut c = cluster(1, 2);
     c.ok(&upgrade(1, 1, 1, 2));
     c.ok(&raise(1, 2));
@@ -256,8 +256,8 @@ fn an_image_of_a_later_level_is_told_from_a_damaged_one_before_its_other_records
     // To a build of the level it is damaged.
     image[after_level + 4] = 3;
     let same = machine().0.supporting(range(1, 2));
-    let damaged = same.restore(&mut image.as_slice()).err().unwrap();
-    assert!(matches!(damaged, RestoreError::Malformed(_)), "{damaged}");
+    let corrupt = same.restore(&mut image.as_slice()).err().unwrap();
+    assert!(matches!(corrupt, RestoreError::Malformed(_)), "{corrupt}");
 }
 
 /// Every node begins with the first level, in its first image as in its log: a build that is beyond it
@@ -265,7 +265,7 @@ fn an_image_of_a_later_level_is_told_from_a_damaged_one_before_its_other_records
 #[test]
 fn a_build_beyond_the_first_level_reads_the_log_and_the_images_of_before() {
     let mut c = cluster(1, 3);
-    let genesis = image(&blank(1, 3));
+    let genesis = image(&unformed(1, 3));
     c.ok(&upgrade(1, 1, 1, 3));
     let early = image(&c);
     c.ok(&raise(1, 2));

@@ -44,7 +44,7 @@ impl Draw<'_> {
     }
 
     /// Its current life, or now and then another one.
-    fn life_of(&mut self, broker: BrokerId) -> NodeEpoch {
+    fn node_epoch_of(&mut self, broker: BrokerId) -> NodeEpoch {
         let record = self.cluster.state().broker(broker);
         let current = record.map_or(NodeEpoch::new(0), |record| record.node_epoch);
         if self.chance(5) {
@@ -84,13 +84,13 @@ impl Draw<'_> {
 
     fn of_a_broker(&mut self) -> Command {
         let broker = self.broker();
-        let node_epoch = self.life_of(broker);
+        let node_epoch = self.node_epoch_of(broker);
         // Mostly the same disk, which may have lost some.
-        let life = if self.chance(85) { 1 } else { 2 };
+        let incarnation_no = if self.chance(85) { 1 } else { 2 };
         let number = broker.get();
         match self.rng.below(12) {
-            0 | 1 if self.chance(50) => registration(number, life, &[self.partition()]),
-            0 | 1 => upgrade(number, life, 1, 3),
+            0 | 1 if self.chance(50) => registration(number, incarnation_no, &[self.partition()]),
+            0 | 1 => upgrade(number, incarnation_no, 1, 3),
             2..=6 => Command::UnfenceBroker { broker, node_epoch },
             7 => Command::FenceBroker { broker, node_epoch },
             8 => Command::BeginControlledShutdown { broker, node_epoch },
@@ -181,7 +181,7 @@ impl Draw<'_> {
                 let isr: Vec<i32> = isr.filter(known).map(BrokerId::get).collect();
                 Command::AlterPartitions {
                     broker: leader,
-                    node_epoch: self.life_of(leader),
+                    node_epoch: self.node_epoch_of(leader),
                     proposals: vec![self.cluster.proposal(partition, &isr)],
                 }
             }
@@ -196,7 +196,7 @@ impl Draw<'_> {
                 let members = members.iter();
                 let claims = members.map(|broker| ReplicaClaim {
                     broker: *broker,
-                    node_epoch: self.life_of(*broker),
+                    node_epoch: self.node_epoch_of(*broker),
                     last_epoch: Some(record.leader_epoch),
                     log_end: Offset::new(7).unwrap(),
                 });
@@ -257,7 +257,7 @@ impl Draw<'_> {
 
 /// Runs what is drawn; returns which commands were accepted. [`Cluster::run`] checks after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::blank(1, 3);
+    let mut cluster = super::levels::unformed(1, 3);
     cluster.ok(&Command::FormCluster {
         cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
     });

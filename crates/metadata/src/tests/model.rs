@@ -48,7 +48,7 @@ impl Model {
         };
         for n in 1..=BROKERS {
             let process = Process {
-                life: 1,
+                incarnation_no: 1,
                 node_epoch: Some(model.cluster.epoch(n)),
                 lossy: BTreeSet::new(),
                 wiped: false,
@@ -187,7 +187,7 @@ impl Model {
             78 if self.world.chance(30) => {
                 self.world.crash(broker, usize::MAX - 1);
                 let process = self.world.processes.get_mut(&broker).unwrap();
-                process.life += 1;
+                process.incarnation_no += 1;
                 process.wiped = true;
             }
             79..91 => self.register(broker),
@@ -255,7 +255,7 @@ impl Model {
         } else {
             process.lossy.iter().copied().collect()
         };
-        let command = registration(broker.get(), process.life, &lossy);
+        let command = registration(broker.get(), process.incarnation_no, &lossy);
         let CommandResult::Registered { node_epoch, .. } = self.run(&command) else {
             panic!("registration refused");
         };
@@ -285,11 +285,11 @@ impl Model {
         self.tally.recoveries += 1;
         // If anybody had everything, then so has the one that was chosen.
         let holders = |broker: &&BrokerId| self.world.holds_or_lost(**broker, id);
-        let somebody = partition.last_known_isr.iter().find(holders);
+        let complete = partition.last_known_isr.iter().find(holders);
         let chosen = new.leader.unwrap();
         assert!(
-            somebody.is_none() || self.world.holds_or_lost(chosen, id),
-            "{somebody:?} had all, {chosen} was chosen: {partition:?}"
+            complete.is_none() || self.world.holds_or_lost(chosen, id),
+            "{complete:?} had all, {chosen} was chosen: {partition:?}"
         );
         // And where all have lost some, nobody's log goes on in a later epoch.
         let last = |claim: &ReplicaClaim| (claim.last_epoch, claim.log_end);

@@ -54,7 +54,7 @@ pub(super) struct Replicas {
 
 /// One broker process and its disk.
 pub(super) struct Process {
-    pub(super) life: u8,
+    pub(super) incarnation_no: u8,
     /// Its epoch, while it runs and is registered.
     pub(super) node_epoch: Option<NodeEpoch>,
     /// Lost records that the controller has not been told of.

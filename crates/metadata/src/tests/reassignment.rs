@@ -60,7 +60,11 @@ fn a_leader_that_stays_goes_on_leading_in_a_new_epoch_once_a_replica_has_gone() 
     let p = c.topic(1, &[1, 2, 3], 2);
     let epoch = c.partition(p).leader_epoch;
     reassign(&mut c, p, &[1, 2, 4]);
-    assert_eq!(c.partition(p).leader_epoch, epoch, "one more is no harm");
+    assert_eq!(
+        c.partition(p).leader_epoch,
+        epoch,
+        "an added replica keeps the leader epoch"
+    );
     c.alter(p, &[1, 2, 3, 4]);
     c.expect(p, Some(1), &[1, 2, 4], &[], &[1, 2, 4]);
     assert_eq!(c.partition(p).leader_epoch, epoch.next().unwrap());
@@ -197,7 +201,7 @@ fn a_partition_is_given_more_replicas_than_its_topic_was_made_with() {
     assert_eq!(c.partition(p).replicas, ids(&[1, 2, 3, 4]));
     assert!(
         c.state().reassignment(&p).is_some(),
-        "nobody new is in sync"
+        "no added replica is in sync"
     );
     c.expect(p, Some(1), &[1, 2], &[], &[1, 2]);
     c.alter(p, &[1, 2, 3, 4]);
@@ -488,7 +492,7 @@ fn restored(c: &Cluster) -> u64 {
 }
 
 #[test]
-fn an_image_holds_everything_that_is_under_way() {
+fn a_snapshot_holds_all_placement_changes_in_progress() {
     let mut c = Cluster::with_brokers(4);
     let p = c.topic(1, &[1, 2, 3], 2);
     let quiet: fn(&ClusterState) -> bool = |s| s.reassignments().next().is_none();
@@ -531,7 +535,7 @@ fn random_histories_of_reassignment_keep_the_invariants() {
             .wrapping_add(1_442_695_040_888_963_407);
         i32::try_from((state >> 33) % below).unwrap()
     };
-    let (mut begun, mut ended) = (0, 0);
+    let (mut started, mut ended) = (0, 0);
     let mut sizes = BTreeSet::new();
     for _ in 0..60 {
         let mut c = Cluster::with_brokers(6);
@@ -555,7 +559,7 @@ fn random_histories_of_reassignment_keep_the_invariants() {
                     } else {
                         target(&c, p, Some(&to))
                     };
-                    begun += u32::from(c.run(&command).into_result().is_ok());
+                    started += u32::from(c.run(&command).into_result().is_ok());
                 }
                 _ => {
                     let Some(leader) = before.leader else {
@@ -583,15 +587,15 @@ fn random_histories_of_reassignment_keep_the_invariants() {
                     .chain(&before.elr)
                     .any(|m| after.isr.contains(m) || after.elr.contains(m));
             assert!(held, "{before:?} -> {after:?}");
-            if let Some(under_way) = c.state().reassignment(&p) {
-                let is_done = under_way.target.iter().all(|r| after.isr.contains(r));
+            if let Some(in_progress) = c.state().reassignment(&p) {
+                let is_done = in_progress.target.iter().all(|r| after.isr.contains(r));
                 assert!(!is_done || after.recovery == RecoveryState::Recovering);
-                assert_eq!(after.effective_min_isr(), under_way.original.len().min(2));
+                assert_eq!(after.effective_min_isr(), in_progress.original.len().min(2));
                 assert!(
-                    under_way
+                    in_progress
                         .target
                         .iter()
-                        .chain(&under_way.original)
+                        .chain(&in_progress.original)
                         .all(|r| after.is_replica(*r))
                 );
             } else {
@@ -599,6 +603,6 @@ fn random_histories_of_reassignment_keep_the_invariants() {
             }
         }
     }
-    assert!(begun > 300 && ended > 60, "{begun} {ended}");
+    assert!(started > 300 && ended > 60, "{started} {ended}");
     assert_eq!(sizes.into_iter().collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
 }

@@ -82,7 +82,7 @@ fn the_last_epoch_counts_before_the_length_and_replica_order_breaks_ties() {
 }
 
 #[test]
-fn claims_of_strangers_other_lives_twins_or_the_future_are_refused() {
+fn foreign_stale_duplicate_and_future_claims_are_refused() {
     let (mut c, p) = after_power_loss();
     for n in 1..=3 {
         c.unfence(n);
@@ -157,13 +157,16 @@ fn a_member_that_lost_its_disk_does_not_report_for_the_one_it_was() {
     c.register(3, 2, &[]);
     c.unfence(3);
     c.expect(p, None, &[], &[], &[3]);
-    let blank = recover(&c, p, vec![claim(&c, 3, -1, 0)]);
-    assert_eq!(c.refused(&blank), Rejection::MissingClaim { broker: b(3) });
+    let unformed = recover(&c, p, vec![claim(&c, 3, -1, 0)]);
+    assert_eq!(
+        c.refused(&unformed),
+        Rejection::MissingClaim { broker: b(3) }
+    );
     // Nor is it proposed again and again.
     assert_eq!(c.state().needing_recovery().count(), 0);
     // Nor does it report when its new life ends well, or after another disk.
-    for life in [2, 3] {
-        c.register(3, life, &[]);
+    for incarnation_no in [2, 3] {
+        c.register(3, incarnation_no, &[]);
         c.unfence(3);
         let later = recover(&c, p, vec![claim(&c, 3, 0, 9)]);
         assert_eq!(c.refused(&later), Rejection::MissingClaim { broker: b(3) });
@@ -176,7 +179,7 @@ fn a_member_that_lost_its_disk_does_not_report_for_the_one_it_was() {
 }
 
 #[test]
-fn a_disk_lost_after_the_log_was_cut_counts_until_the_member_is_in_sync_again() {
+fn a_disk_lost_after_a_truncation_counts_until_the_member_is_in_sync_again() {
     let (mut c, p) = after_power_loss();
     // Out of ISR and ELR by now, and wiped only then.
     c.register(3, 2, &[]);
@@ -238,7 +241,7 @@ fn b17_an_unclean_election_happens_only_when_asked_for_and_is_recorded() {
 }
 
 #[test]
-fn an_unclean_election_needs_somebody_and_prefers_who_was_in_sync() {
+fn an_unclean_election_needs_an_active_replica_and_prefers_the_last_known_isr() {
     let mut c = Cluster::with_brokers(3);
     let p = c.topic(1, &[1, 2, 3], 1);
     c.alter(p, &[1, 3]);

@@ -15,7 +15,7 @@ fn removal(c: &Cluster, broker: i32, accept_loss: bool) -> Command {
 }
 
 #[test]
-fn a_removed_life_never_comes_back_and_another_takes_its_replicas_over() {
+fn a_removed_incarnation_never_returns_and_a_new_one_takes_over_its_replicas() {
     let mut c = Cluster::with_brokers(3);
     let p = c.topic(1, &[3, 1, 2], 2);
     c.fence(3);
@@ -98,7 +98,7 @@ fn the_last_electable_replica_goes_only_if_the_loss_is_accepted() {
 }
 
 #[test]
-fn a_removal_meant_for_an_earlier_life_is_refused() {
+fn a_removal_with_a_stale_node_epoch_is_refused() {
     let mut c = Cluster::with_brokers(2);
     let stale = removal(&c, 2, true);
     c.register(2, 1, &[]);

@@ -57,9 +57,9 @@ pub(super) fn entry(index: u64, command: &Command) -> CommittedEntry {
 }
 
 /// The registration of broker `n` in a given life of its data directory.
-pub(super) fn registration(n: i32, life: u8, lossy: &[PartitionId]) -> Command {
+pub(super) fn registration(n: i32, incarnation_no: u8, lossy: &[PartitionId]) -> Command {
     let name = NodeName::new(format!("node-{n}")).unwrap();
-    let incarnation = Incarnation::from_bytes([life; 16]);
+    let incarnation = Incarnation::from_bytes([incarnation_no; 16]);
     let raft_id = RaftNodeId::derive(&name, &incarnation);
     let address = "127.0.0.1:9092".parse().unwrap();
     let peer = "127.0.0.1:9093".parse().unwrap();
@@ -67,13 +67,13 @@ pub(super) fn registration(n: i32, life: u8, lossy: &[PartitionId]) -> Command {
         info: NodeInfo::new(name, address, peer),
         incarnation,
         raft_id,
-        log_dir: LogDirId::from_bytes([life; 16]),
+        log_dir: LogDirId::from_bytes([incarnation_no; 16]),
         lossy: lossy.to_vec(),
     }
 }
 
 impl Cluster {
-    pub(super) fn blank() -> Self {
+    pub(super) fn unformed() -> Self {
         let (machine, published) = machine();
         Self {
             machine: Box::new(machine),
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// A formed cluster with brokers 1 to `n`, all active.
     pub(super) fn with_brokers(n: i32) -> Self {
-        let mut cluster = Self::blank();
+        let mut cluster = Self::unformed();
         cluster.ok(&Command::FormCluster {
             cluster_id: ClusterId::from_bytes([1; 16]),
         });
@@ -130,8 +130,13 @@ impl Cluster {
         self.state().broker(b(broker)).unwrap().node_epoch
     }
 
-    pub(super) fn register(&mut self, n: i32, life: u8, lossy: &[PartitionId]) -> NodeEpoch {
-        let result = self.ok(&registration(n, life, lossy));
+    pub(super) fn register(
+        &mut self,
+        n: i32,
+        incarnation_no: u8,
+        lossy: &[PartitionId],
+    ) -> NodeEpoch {
+        let result = self.ok(&registration(n, incarnation_no, lossy));
         let CommandResult::Registered { broker, node_epoch } = result else {
             panic!("{result:?}");
         };
@@ -288,16 +293,16 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState) {
             i32::from(p != old),
             "{old:?} -> {p:?}"
         );
-        let has_gone = |replica: &BrokerId| !p.replicas.contains(replica);
+        let is_removed = |replica: &BrokerId| !p.replicas.contains(replica);
         let is_laxer =
             (old.durability, p.durability) == (Durability::Fsync, Durability::Replicated);
-        let is_new_reign = p.leader != old.leader
-            || old.replicas.iter().any(has_gone)
+        let needs_new_leader_epoch = p.leader != old.leader
+            || old.replicas.iter().any(is_removed)
             || is_laxer && before.level() >= MetadataLevel::SECOND;
         // One command may exchange a member and end the reassignment with it.
         let raised = p.leader_epoch.get() - old.leader_epoch.get();
         assert!(
-            (raised > 0) == is_new_reign && (0..=2).contains(&raised),
+            (raised > 0) == needs_new_leader_epoch && (0..=2).contains(&raised),
             "{old:?} -> {p:?}"
         );
         let is_in_feed = after.partition_changed_at(&p.id) > Some(before.applied());

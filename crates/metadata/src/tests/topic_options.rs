@@ -2,7 +2,7 @@
 
 use rivven_core_types::{ClusterId, Durability, LogConfig, PartitionId, StateMachine};
 
-use super::levels::{blank, raise, upgrade};
+use super::levels::{raise, unformed, upgrade};
 use super::support::{Cluster, ids, topic_id, topic_name};
 use crate::TopicOption::{TimestampAfterMaxMs, TimestampBeforeMaxMs};
 use crate::{
@@ -31,7 +31,7 @@ pub(super) fn configure(n: u8, option: TopicOption) -> Command {
 }
 
 fn cluster(level: u16) -> Cluster {
-    let mut c = blank(1, 3);
+    let mut c = unformed(1, 3);
     let cluster_id = ClusterId::from_bytes([1; 16]);
     c.ok(&Command::FormCluster { cluster_id });
     c.ok(&upgrade(1, 1, 1, 3));

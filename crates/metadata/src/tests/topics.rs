@@ -194,8 +194,8 @@ fn the_change_feed_names_what_changed_and_what_went() {
         3,
         "an earlier state never changes"
     );
-    let blank = crate::ClusterState::default();
-    assert_eq!(c.state().changed_since(&blank), [p, r]);
+    let unformed = crate::ClusterState::default();
+    assert_eq!(c.state().changed_since(&unformed), [p, r]);
     assert_eq!(
         c.state().leaderless().map(|p| p.id).collect::<Vec<_>>(),
         [r]
