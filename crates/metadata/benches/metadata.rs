@@ -1,6 +1,6 @@
-//! The metadata of a great cluster: how long its snapshot takes to build and to restore, how much memory it
-//! needs, and whether applying waits for a snapshot that is being built. Prints one JSON object for each
-//! figure; `cargo xtask bench metadata` collects them.
+//! Measures the metadata of a large cluster: the time to build and restore a snapshot, the memory
+//! used, and whether applying commands waits for a snapshot that is being built. Prints one JSON
+//! object per figure; `cargo xtask bench metadata` collects them.
 
 #![allow(
     clippy::panic,
@@ -37,7 +37,7 @@ fn print(metric: &str, value: f64, unit: &str, most: f64) {
     .print();
 }
 
-/// Resident memory of this process, in bytes, as Linux tells it; the peak if asked for.
+/// The current or peak resident memory of this process in bytes, as Linux reports it.
 fn memory(line: &str) -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let kib = status
@@ -108,7 +108,7 @@ impl Run {
 }
 
 fn main() {
-    // As in a node: whoever reads holds the newest state, and the one before it is dropped elsewhere.
+    // As in a node, a reader holds the newest state, and the previous one is dropped elsewhere.
     let newest = Arc::new(std::sync::Mutex::new(None));
     let publish = Arc::clone(&newest);
     let machine = MetadataStateMachine::new(Arc::new(move |state| {

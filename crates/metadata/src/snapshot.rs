@@ -177,7 +177,7 @@ pub(crate) fn read(
             SnapshotRecord::Reassignment(id, reassignment) => {
                 if state.partition(&id).is_none() || state.reassignment(&id).is_some() {
                     return Err(malformed(format!(
-                        "the reassignment of partition {id} is a duplicate, or the partition is unknown"
+                        "a reassignment of partition {id} is a duplicate, or the partition is unknown"
                     )));
                 }
                 state.set_reassignment(id, Some(reassignment));
@@ -234,7 +234,10 @@ fn add_broker(state: &mut ClusterState, record: BrokerRecord) -> Result<(), Rest
         || state.broker_by_name(&record.info.name).is_some()
         || state.broker_by_raft_id(record.raft_id).is_some();
     if known {
-        return Err(malformed(format!("broker {} appears twice", record.id)));
+        return Err(malformed(format!(
+            "the snapshot has broker {} twice",
+            record.id
+        )));
     }
     state.put_broker(record);
     Ok(())
@@ -242,7 +245,10 @@ fn add_broker(state: &mut ClusterState, record: BrokerRecord) -> Result<(), Rest
 
 fn add_topic(state: &mut ClusterState, record: TopicRecord) -> Result<(), RestoreError> {
     if state.topic_by_id(&record.id).is_some() || state.topic(&record.name).is_some() {
-        return Err(malformed(format!("topic {} appears twice", record.name)));
+        return Err(malformed(format!(
+            "the snapshot has topic {} twice",
+            record.name
+        )));
     }
     if record.partitions == 0 {
         let name = record.name;
@@ -270,10 +276,10 @@ fn add_partition(state: &mut ClusterState, entry: PartitionEntry) -> Result<(), 
         .topic_by_id(&id.topic)
         .is_some_and(|topic| id.index.get() < topic.partitions);
     if !in_topic {
-        return Err(malformed(format!("partition {id} belongs to no topic")));
+        return Err(malformed(format!("partition {id} is part of no topic")));
     }
     if state.partition(&id).is_some() {
-        return Err(malformed(format!("partition {id} appears twice")));
+        return Err(malformed(format!("the snapshot has partition {id} twice")));
     }
     let is_member = |b: &BrokerId| entry.state.last_known_isr.contains(b);
     if !entry.lost.iter().all(is_member) {

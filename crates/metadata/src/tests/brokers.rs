@@ -1,4 +1,4 @@
-//! Registration, fencing, shutdown, producer ids, the formation of the cluster.
+//! Registration, fencing, shutdown, producer ids and cluster formation.
 
 use rivven_core_types::{ClusterId, FencedState, NodeEpoch, PartitionId, RaftNodeId};
 
@@ -68,7 +68,7 @@ fn b15_kafka_18106_an_unclean_registration_moves_leadership_and_epoch_at_once() 
     let mut c = Cluster::with_brokers(3);
     let p = c.topic(1, &[1, 2, 3], 2);
     let q = c.topic(2, &[1, 2, 3], 2);
-    // The controller has not noticed that number 1 died; it comes back having lost records.
+    // Broker 1 restarts with lost records before the controller has noticed its failure.
     c.register(1, 1, &[p]);
     for id in [p, q] {
         c.expect(id, Some(2), &[2, 3], &[], &[2, 3]);
@@ -127,7 +127,8 @@ fn b27_kafka_13173_two_brokers_fenced_together_each_act_on_what_the_other_left()
     for command in &commands {
         c.ok(command);
     }
-    // Computed from one old state, the second would have put the fenced first in charge.
+    // If both commands were computed from one old state, the second would elect the broker that the
+    // first has fenced.
     c.expect(p, Some(3), &[3], &[2], &[2, 3]);
     c.expect(q, Some(3), &[3], &[2], &[2, 3]);
 }

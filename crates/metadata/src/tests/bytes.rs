@@ -1,4 +1,4 @@
-//! Whatever the bytes, of a command or of an image, the answer is a refusal and never a panic.
+//! Arbitrary bytes in a command or a snapshot cause an error, never a panic.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ fn an_image_gives_back_the_state_and_its_behaviour() {
     let state = Arc::clone(&published.lock().unwrap()[0]);
     assert_eq!(state.applied(), c.state().applied());
     assert!(state.changed_since(c.state()).is_empty());
-    // It has not seen the changes, only when each partition changed last.
+    // The restored state has no change feed, only the index of each partition's last change.
     let unformed = ClusterState::default();
     let changed = c.state().changed_since(&unformed);
     assert_eq!(changed.len(), c.state().partition_count());
@@ -111,7 +111,7 @@ fn a_truncated_or_corrupt_snapshot_is_rejected() {
             "truncated to {length} bytes"
         );
     }
-    // The applied index and the end record's own hash aside, every bit counts in the hash.
+    // Every bit counts in the hash, except the applied index and the hash in the end record.
     let mut refused = 0usize;
     for place in 0..bytes.len() {
         let mut flipped = bytes.clone();
@@ -141,7 +141,7 @@ fn assert_malformed(mut bytes: &[u8], why: &str) {
     );
 }
 
-/// The image of a state that no commands lead to. Its counts and its hash are right.
+/// The snapshot of a state that no commands can produce. Its counts and its hash are correct.
 fn forged(change: impl FnOnce(&mut ClusterState)) -> Vec<u8> {
     let mut state = busy_cluster().state().clone();
     change(&mut state);
@@ -221,7 +221,7 @@ fn an_image_in_which_two_topics_share_a_name_is_refused() {
     assert_malformed(&bytes, "topic-1 twice");
 }
 
-/// A damaged length must not decide how much memory is taken.
+/// A corrupt length must not determine how much memory is allocated.
 #[test]
 fn a_record_beyond_the_limit_is_refused_before_it_is_read() {
     let limit = 64 * 1024u32;
@@ -234,7 +234,7 @@ fn a_record_beyond_the_limit_is_refused_before_it_is_read() {
     }
 }
 
-/// Applies bytes as a command; whether they changed nothing.
+/// Applies `bytes` as a command, and returns whether the state is unchanged.
 fn apply_raw(c: &mut Cluster, bytes: Vec<u8>) -> bool {
     c.index += 1;
     let admitted = (c.machine.admission())(&bytes);

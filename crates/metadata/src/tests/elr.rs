@@ -1,4 +1,4 @@
-//! The transitions of ISR and ELR (KIP-966), min ISR 2 of three replicas unless said otherwise.
+//! The transitions of the ISR and the ELR (KIP-966). The default is three replicas with min ISR 2.
 
 use super::support::{Cluster, b, topic_name};
 use crate::{Command, TopicChange};
@@ -21,7 +21,8 @@ fn kip_966_members_that_leave_below_min_isr_become_eligible() {
     c.expect(p, Some(1), &[1], &[2], &[1, 2]);
     let mut c = Cluster::with_brokers(3);
     let p = c.topic(1, &[1, 2, 3], 2);
-    // The leader drops both at once: all three held what was committed until then.
+    // The leader drops both followers at once. All three replicas hold the records committed so
+    // far.
     c.alter(p, &[1]);
     c.expect(p, Some(1), &[1], &[2, 3], &[1, 2, 3]);
 }
@@ -34,7 +35,7 @@ fn kip_966_the_elr_grows_while_the_isr_stays_below_min_isr() {
     c.expect(p, Some(1), &[1, 2], &[3, 4], &[1, 2, 3, 4]);
     c.alter(p, &[1]);
     c.expect(p, Some(1), &[1], &[2, 3, 4], &[1, 2, 3, 4]);
-    // One comes back and the ISR is still too small: the others stay eligible.
+    // One broker returns and the ISR is still too small, so the others stay eligible.
     c.alter(p, &[1, 4]);
     c.expect(p, Some(1), &[1, 4], &[2, 3], &[1, 2, 3, 4]);
 }
@@ -49,7 +50,7 @@ fn kip_966_an_isr_back_at_min_isr_clears_the_elr() {
     c.expect(p, Some(1), &[1], &[2], &[1, 2]);
     c.alter(p, &[1, 3]);
     c.expect(p, Some(1), &[1, 3], &[], &[1, 3]);
-    // Number 2 may lack what those two have committed since: it must not lead.
+    // Broker 2 may lack records that the other two have committed since, so it must not lead.
     c.unfence(2);
     c.fence(1);
     c.fence(3);
@@ -89,7 +90,7 @@ fn kip_966_an_eligible_leader_is_elected_only_when_the_isr_is_empty() {
     c.alter(p, &[1, 3]);
     c.expect(p, Some(1), &[1, 3], &[2, 4], &[1, 2, 3, 4]);
     c.fence(1);
-    // Number 2 comes first in replica order, but 3 is in sync.
+    // Broker 2 comes first in replica order, but broker 3 is in sync.
     c.expect(p, Some(3), &[3], &[1, 2, 4], &[1, 2, 3, 4]);
     c.fence(3);
     c.expect(p, Some(2), &[2], &[1, 3, 4], &[1, 2, 3, 4]);
@@ -155,7 +156,7 @@ fn kip_966_a_lower_min_isr_clears_the_elr() {
     c.fence(3);
     c.fence(2);
     c.expect(p, Some(1), &[1], &[2], &[1, 2]);
-    // Number 1 commits alone from here on: number 2 may lack what it does.
+    // From here on broker 1 commits alone, so broker 2 may lack committed records.
     c.ok(&Command::AlterTopic {
         name: topic_name("topic-1"),
         change: TopicChange {

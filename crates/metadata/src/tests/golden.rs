@@ -1,8 +1,8 @@
-//! The bytes of every command, of its result and of an image, as released: a build that writes or reads
-//! others would part from the nodes that run this one.
+//! The released encoding of every command, its result, and a snapshot. A build that encodes them
+//! differently would diverge from nodes that run the release.
 //!
-//! After a change that only adds, `UPDATE_GOLDEN=1 cargo test -p rivven-metadata golden` writes the file
-//! anew; a line that was there before must not change.
+//! After a change that only adds, `UPDATE_GOLDEN=1 cargo test -p rivven-metadata golden` rewrites
+//! the file. Existing lines must not change.
 
 use rivven_core_types::StateMachine;
 use rivven_core_types::test_util::golden::{self, hex, unhex};
@@ -19,7 +19,7 @@ use rivven_core_types::{ClusterId, Durability, LeaderEpoch, Offset};
 const GOLDEN: &str = include_str!("golden.txt");
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/golden.txt");
 
-/// Exhaustive on purpose: a new command needs its bytes here.
+/// The match is deliberately exhaustive, so that a new command must be added to the golden file.
 pub(super) const fn name(command: &Command) -> &'static str {
     match command {
         Command::FormCluster { .. } => "FormCluster",
@@ -135,14 +135,14 @@ fn history() -> Cluster {
     c
 }
 
-/// What came after: brokers that say which levels they understand.
+/// Brokers that register their supported metadata levels.
 fn later(c: &mut Cluster) {
     c.ok(&upgrade(3, 1, 1, 1));
     c.ok(&upgrade(5, 1, 1, 2));
     c.run(&raise(1, 2));
 }
 
-/// And then the level: what is refused before it and after it, and who.
+/// Raising the level, with the commands and brokers that are rejected before and after.
 fn raised(c: &mut Cluster) {
     c.run(&later_command());
     for broker in 2..=4 {
@@ -157,7 +157,7 @@ fn raised(c: &mut Cluster) {
     c.run(&upgrade(6, 1, 3, 4));
 }
 
-/// Topics by their ids, and what else the second level does.
+/// Topic commands by id, and the other features of the second level.
 fn second(c: &mut Cluster) {
     let topic = |n: u8, action| Command::Topic {
         name: topic_name(&format!("topic-{n}")),
@@ -228,7 +228,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
     golden::hold(&text, GOLDEN, PATH).unwrap();
 }
 
-/// Reading is the other half: the golden bytes, applied and restored, give the golden state.
+/// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
     let mut c = unformed(1, 3);

@@ -1,4 +1,4 @@
-//! AlterPartition: the checks, their order, and the bugs that they hold off.
+//! AlterPartition: the checks, their order, and the bugs that they prevent.
 
 use rivven_core_types::{
     AlterPartitionError, LeaderEpoch, NodeEpoch, PartitionEpoch, PartitionId, RecoveryState,
@@ -10,7 +10,7 @@ use crate::{Command, Rejection};
 fn led_by_one() -> (Cluster, PartitionId) {
     let mut c = Cluster::with_brokers(4);
     let p = c.topic(1, &[1, 2, 3], 2);
-    // Two leader changes, so that there are lower epochs to come with.
+    // Change the leader twice, so that stale epochs exist.
     c.fence(1);
     c.unfence(1);
     c.fence(2);
@@ -38,7 +38,7 @@ fn the_checks_come_in_kafkas_order_kip_497() {
         Err(AlterPartitionError::UnknownPartition)
     );
 
-    // A higher epoch comes before everything else, even before a lower one.
+    // An epoch that is too high is reported first, even if the other epoch is too low.
     let mut ahead = good.clone();
     ahead.partition_epoch = PartitionEpoch::new(good.partition_epoch.get() + 1);
     ahead.leader_epoch = LeaderEpoch::new(0);
@@ -98,7 +98,7 @@ fn b28_kafka_14154_a_proposal_ahead_of_the_controller_is_not_its_to_judge() {
         let mut proposal = c.proposal(p, &[1, 2]);
         proposal.leader_epoch = LeaderEpoch::new(leader_epoch);
         proposal.partition_epoch = PartitionEpoch::new(partition_epoch);
-        // The sender does not even lead here: it does elsewhere, in a later state.
+        // The sender is not the leader in this state, only in a later one.
         assert_eq!(
             c.propose(2, proposal),
             Err(AlterPartitionError::NotController)
@@ -129,7 +129,7 @@ fn b10_kip_903_kafka_14139_a_delayed_expansion_with_a_stale_node_epoch_is_refuse
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 1);
     c.alter(p, &[1]);
-    // Number 2 is caught up and about to be let in. Its disk is replaced meanwhile.
+    // Broker 2 has caught up and is about to join the ISR. Meanwhile its disk is replaced.
     let delayed = c.proposal(p, &[1, 2]);
     c.register(2, 2, &[]);
     c.unfence(2);
@@ -154,7 +154,7 @@ fn b12_leaving_and_rejoining_shows_in_the_epochs_even_if_seen_as_one_change() {
     assert_eq!((&seen.isr, seen.leader), (&now.isr, now.leader));
     assert_eq!(now.partition_epoch.get(), seen.partition_epoch.get() + 2);
     assert!(c.epoch(2) > incarnation_no);
-    // The same for the leader: it is never the leader of one epoch in two lives.
+    // The same holds for the leader: one leader epoch never spans two of its node epochs.
     c.alter(p, &[1]);
     let seen = c.partition(p);
     c.register(1, 1, &[]);

@@ -1,4 +1,4 @@
-//! Nodes of several builds in one cluster: which level is active, and who may be in it.
+//! Clusters with several builds: which metadata level is active, and which brokers may register.
 
 use rivven_core_types::{ApplyStop, Durability, RestoreError, StateMachine};
 
@@ -58,7 +58,7 @@ pub(super) fn later_command() -> Command {
     }
 }
 
-/// Such a cluster, formed.
+/// A formed cluster whose nodes all support these levels.
 fn cluster(min: u16, max: u16) -> Cluster {
     let mut c = unformed(min, max);
     c.ok(&Command::FormCluster {
@@ -67,15 +67,14 @@ fn cluster(min: u16, max: u16) -> Cluster {
     c
 }
 
-/// With one broker of an older build in the cluster, a raised level would stop that one at the first
-/// new command.
+/// If the level were raised, a broker with an older build would stop at the first new command.
 #[test]
 fn the_level_rises_once_every_registered_broker_understands_it() {
     let mut c = cluster(1, 3);
     assert_eq!(c.state().next_level(), None, "no broker is registered");
     c.ok(&upgrade(1, 1, 1, 2));
     c.ok(&upgrade(2, 1, 1, 3));
-    // A build that does not say understands the first level.
+    // A build that states no levels supports only the first.
     c.register(3, 1, &[]);
     assert_eq!(c.state().next_level(), None);
     assert_eq!(
@@ -86,7 +85,7 @@ fn the_level_rises_once_every_registered_broker_understands_it() {
             levels: LevelRange::UNSAID,
         }
     );
-    // It is restarted with the new build.
+    // The broker restarts with the new build.
     c.ok(&upgrade(3, 1, 1, 2));
     assert_eq!(c.state().next_level(), Some(MetadataLevel::new(2)));
     assert!(matches!(
@@ -116,7 +115,8 @@ fn the_level_never_falls_and_builds_on_the_one_that_is_active() {
     c.ok(&raise(5, 6));
 }
 
-/// Its leaderships would move to nobody's use: it must not even take the place of its earlier life.
+/// The broker must not replace its earlier registration, because its leaderships would move for
+/// nothing.
 #[test]
 fn a_build_that_does_not_understand_the_active_level_is_not_registered() {
     let mut c = cluster(1, 9);
@@ -165,7 +165,7 @@ fn a_removed_broker_holds_no_level_back() {
     c.ok(&raise(1, 2));
 }
 
-/// Applied any earlier, it would stop the nodes that do not know it.
+/// If it were applied earlier, the command would stop the nodes that do not know it.
 #[test]
 fn commands_of_a_later_level_are_refused_until_it_is_active() {
     let mut c = cluster(1, 2);
@@ -181,8 +181,8 @@ fn commands_of_a_later_level_are_refused_until_it_is_active() {
     assert_eq!(c.refused(&later_command()), unknown, "it is executed");
 }
 
-/// A build of the first level alone has nothing to say: it must not say it by a command that the builds
-/// without levels do not know, and which would stop them.
+/// A build that supports only the first level must register with the old command. The new one would
+/// stop builds that have no levels.
 #[test]
 fn a_build_of_the_first_level_registers_as_those_without_levels_do() {
     let said = |levels| {
@@ -210,7 +210,8 @@ fn image(c: &Cluster) -> Vec<u8> {
     image
 }
 
-/// The builds of a cluster differ: the older one meets the level in the log or in a snapshot.
+/// In a cluster with mixed builds, the older build encounters the level in the log or in a
+/// snapshot.
 #[test]
 fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
     let mut c = cluster(1, 2);
@@ -237,7 +238,7 @@ fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
     assert_eq!(restored.hash(), c.machine.hash());
 }
 
-/// What such a level has added would otherwise be met first and be taken for damage.
+/// The level comes first. Otherwise the records that it has added would be mistaken for corruption.
 #[test]
 fn a_snapshot_of_a_later_level_is_unsupported_and_not_corrupt() {
     let mut c = cluster(1, 2);
@@ -253,15 +254,15 @@ fn a_snapshot_of_a_later_level_is_unsupported_and_not_corrupt() {
     let older = machine().0.supporting(LevelRange::UNSAID);
     let older = older.restore(&mut image.as_slice()).err().unwrap();
     assert!(matches!(older, RestoreError::Unsupported(_)), "{older}");
-    // To a build of the level it is damaged.
+    // A build that supports the level reports the snapshot as corrupt.
     image[after_level + 4] = 3;
     let same = machine().0.supporting(range(1, 2));
     let corrupt = same.restore(&mut image.as_slice()).err().unwrap();
     assert!(matches!(corrupt, RestoreError::Malformed(_)), "{corrupt}");
 }
 
-/// Every node begins with the first level, in its first image as in its log: a build that is beyond it
-/// goes through what was raised since.
+/// Every node's log and first snapshot start at the first level. A build whose minimum level is
+/// higher replays the raises since then.
 #[test]
 fn a_build_beyond_the_first_level_reads_the_log_and_the_images_of_before() {
     let mut c = cluster(1, 3);
@@ -320,7 +321,8 @@ fn a_topic_is_addressed_by_name_at_the_first_level_and_by_id_from_the_second_on(
     }
 }
 
-/// A deletion whose answer was lost is proposed once more: it took the records of whoever had made the topic anew.
+/// A deletion whose response was lost is proposed again. It must not delete a new topic of the same
+/// name.
 #[test]
 fn what_was_meant_for_a_topic_does_nothing_to_another_that_has_its_name_since() {
     let mut c = brokers(1, 2);
@@ -351,8 +353,9 @@ fn what_was_meant_for_a_topic_does_nothing_to_another_that_has_its_name_since() 
     c.ok(&of(topic_id(2), TopicAction::Delete));
 }
 
-/// The leader counted what a follower had in its page cache, while that one, which had not heard of the new setting,
-/// took its log for whole after a power loss.
+/// Without a new leader epoch, the leader could count records in a follower's page cache before the
+/// follower knows the new setting. After a power loss, that follower would assume that its log is
+/// complete.
 #[test]
 fn a_topic_that_becomes_replicated_begins_a_new_leader_epoch_from_the_second_level_on() {
     for level in [1, 2] {
@@ -377,7 +380,8 @@ fn a_topic_that_becomes_replicated_begins_a_new_leader_epoch_from_the_second_lev
     }
 }
 
-/// Where nodes come and go under new names, after a thousand of them none could register any more.
+/// Removed brokers must not count. Otherwise a cluster whose nodes get new names would reach the
+/// limit after a thousand replacements.
 #[test]
 fn removed_brokers_do_not_count_against_the_most_from_the_second_level_on() {
     let most = i32::try_from(rivven_core_types::limits::MAX_BROKERS).unwrap();
@@ -394,7 +398,7 @@ fn removed_brokers_do_not_count_against_the_most_from_the_second_level_on() {
         });
         let accepted = c.run(&upgrade(most + 1, 1, 1, 2)).into_result().is_ok();
         assert_eq!(accepted, level > 1);
-        // Nor does one more come in by taking the place of the one that was removed.
+        // Reusing a removed broker's name does not bypass the limit either.
         let returns = c.run(&upgrade(7, 2, 1, 2)).into_result().is_ok();
         assert_eq!(returns, level == 1);
     }

@@ -20,7 +20,7 @@ use crate::{
 const BROKERS: u64 = 5;
 const TOPICS: u64 = 4;
 
-/// Draws commands that mostly fit what there is.
+/// Generates commands that are mostly valid for the current state.
 struct Draw<'a> {
     cluster: &'a Cluster,
     rng: Rng,
@@ -43,7 +43,7 @@ impl Draw<'_> {
         b(1 + self.number(BROKERS))
     }
 
-    /// Its current life, or now and then another one.
+    /// The broker's current node epoch, or occasionally another one.
     fn node_epoch_of(&mut self, broker: BrokerId) -> NodeEpoch {
         let record = self.cluster.state().broker(broker);
         let current = record.map_or(NodeEpoch::new(0), |record| record.node_epoch);
@@ -85,7 +85,7 @@ impl Draw<'_> {
     fn of_a_broker(&mut self) -> Command {
         let broker = self.broker();
         let node_epoch = self.node_epoch_of(broker);
-        // Mostly the same disk, which may have lost some.
+        // Usually the same disk, which may have lost records.
         let incarnation_no = if self.chance(85) { 1 } else { 2 };
         let number = broker.get();
         match self.rng.below(12) {
@@ -161,7 +161,7 @@ impl Draw<'_> {
         }
     }
 
-    /// The id of the topic, or one that it had before.
+    /// The topic's current id, or an earlier one.
     fn id_of(&mut self, name: &TopicName) -> TopicId {
         let known = self.cluster.state().topic(name).map(|topic| topic.id);
         known
@@ -255,7 +255,8 @@ impl Draw<'_> {
     }
 }
 
-/// Runs what is drawn; returns which commands were accepted. [`Cluster::run`] checks after each.
+/// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
+/// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
     let mut cluster = super::levels::unformed(1, 3);
     cluster.ok(&Command::FormCluster {

@@ -1,8 +1,8 @@
-//! The model test: random histories in a world that replicates, crashes and loses, with the safety
-//! of the committed records checked after every command.
+//! The model test: random histories in which brokers replicate, crash and lose records. The safety
+//! of committed records is checked after every command.
 //!
-//! It also holds the rule chosen for the last member standing: when fenced it leaves the ISR and is
-//! eligible, and leads again when it comes back without loss.
+//! It also covers the rule for the last ISR member: when fenced, it moves from the ISR to the ELR,
+//! and it leads again if it returns without losing records.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{ClusterState, Command, CommandResult, ReplicaClaim, TopicChange};
 
 const BROKERS: i32 = 5;
 
-/// What happened, so that a test cannot pass because nothing did.
+/// Counts events, so that a test cannot pass because nothing happened.
 #[derive(Debug, Default)]
 struct Tally {
     commands: u64,
@@ -107,7 +107,7 @@ impl Model {
         self.tally.altered += 1;
     }
 
-    /// Runs a command that must keep every promise.
+    /// Runs a command that must preserve all committed records.
     fn run(&mut self, command: &Command) -> CommandResult {
         let before = self.cluster.state().clone();
         let result = self.cluster.run(command);
@@ -147,7 +147,7 @@ impl Model {
         };
         if new.is_under_min_isr() {
             let gone = |m: &&BrokerId| eligible(old, m) && !eligible(new, m);
-            // One that leaves a sufficient ISR may go; from a small one nobody does.
+            // Below min ISR, every member of the ISR or the ELR must stay eligible.
             let dropped = old.isr.iter().chain(&old.elr).find(gone);
             assert_eq!(dropped, None, "{old:?} -> {new:?}");
         }
@@ -179,7 +179,7 @@ impl Model {
             75..78 => {
                 let loss = if self.world.chance(40) { 5 } else { 0 };
                 self.world.crash(broker, loss);
-                // Now and then the power goes everywhere.
+                // Occasionally all brokers lose power.
                 if self.world.chance(10) {
                     (1..=BROKERS).for_each(|n| self.world.crash(b(n), 5));
                 }
@@ -203,7 +203,7 @@ impl Model {
         }
     }
 
-    /// A burst of what brokers do among themselves.
+    /// A burst of replication between the brokers.
     fn replicate(&mut self, id: PartitionId) {
         for _ in 0..24 {
             let current = self.cluster.partition(id);
@@ -249,7 +249,7 @@ impl Model {
             return;
         }
         let process = &self.world.processes[&broker];
-        // One that was wiped has no idea of what it lost: its incarnation tells.
+        // A wiped broker does not know what it lost. Its new incarnation shows the loss.
         let lossy: Vec<PartitionId> = if process.wiped {
             Vec::new()
         } else {
@@ -283,7 +283,7 @@ impl Model {
             return;
         };
         self.tally.recoveries += 1;
-        // If anybody had everything, then so has the one that was chosen.
+        // If any replica had all committed records, the elected one has them too.
         let holders = |broker: &&BrokerId| self.world.holds_or_lost(**broker, id);
         let complete = partition.last_known_isr.iter().find(holders);
         let chosen = new.leader.unwrap();
@@ -291,7 +291,7 @@ impl Model {
             complete.is_none() || self.world.holds_or_lost(chosen, id),
             "{complete:?} had all, {chosen} was chosen: {partition:?}"
         );
-        // And where all have lost some, nobody's log goes on in a later epoch.
+        // Even if all replicas lost records, no log is more up to date than the elected one.
         let last = |claim: &ReplicaClaim| (claim.last_epoch, claim.log_end);
         let of_chosen = claims.iter().find(|claim| claim.broker == chosen).map(last);
         assert_eq!(of_chosen, claims.iter().map(last).max(), "{claims:?}");
@@ -309,7 +309,7 @@ impl Model {
     }
 }
 
-/// One history.
+/// Runs one history.
 fn run(seed: u64) -> Model {
     let mut model = Model::new(seed);
     for _ in 0..6000 {
@@ -377,7 +377,7 @@ fn equal_histories_give_equal_hashes_results_and_images_on_every_node() {
         assert_eq!(results, model.cluster.results);
         assert_eq!(follower.hash(), original.hash());
 
-        // Another one gets an image half-way and goes on from there.
+        // Another node installs a snapshot half-way, and applies the remaining commands.
         let (first, second) = model
             .cluster
             .history

@@ -1,6 +1,6 @@
-//! The world around the state machine, for the model test: brokers with logs that they replicate,
-//! crash, lose and wipe, leaders that commit by what they know of the ISR (which may be old), and a
-//! record of what was committed.
+//! The environment of the state machine in the model test. Brokers replicate their logs, crash,
+//! lose records and are wiped. Leaders commit according to their view of the ISR, which may be
+//! stale. The model tracks which records were committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,35 +12,35 @@ use rivven_core_types::{
 use super::support::Cluster;
 use crate::{Command, CommandResult, ReplicaClaim};
 
-/// A record: the epoch in which it was written, and a number of its own.
+/// A record: the leader epoch in which it was written, and a unique number.
 pub(super) type Record = (LeaderEpoch, u64);
 
-/// Longest log; a topic is mostly deleted before it is reached.
+/// Maximum length of a log. A topic is usually deleted before it is reached.
 const MAX_LOG: usize = 300;
-/// Most records of one fetch: less than comes in at times, so that followers fall behind.
+/// Maximum number of records per fetch. Writes are sometimes faster, so that followers lag.
 const MAX_FETCH: usize = 8;
 
-/// What a leader knows, while it believes it leads.
+/// The state of a broker that believes it is the leader.
 pub(super) struct Leadership {
     pub(super) epoch: LeaderEpoch,
-    /// The log end when it took office.
+    /// The log end offset when it became the leader.
     start: usize,
     /// The last ISR that it knows to be committed.
     seen: PartitionState,
-    /// What may be the ISR besides, while a proposal is under way.
+    /// The proposed ISR, while a proposal is in flight.
     pending: Option<Vec<BrokerId>>,
     progress: BTreeMap<BrokerId, (NodeEpoch, usize)>,
     high_watermark: usize,
 }
 
-/// A proposal on its way to the controller.
+/// A proposal in flight to the controller.
 struct InFlight {
     sender: BrokerId,
     node_epoch: NodeEpoch,
     proposal: AlterPartitionProposal,
 }
 
-/// One partition as it is out there.
+/// The actual state of one partition on the brokers.
 #[derive(Default)]
 pub(super) struct Replicas {
     pub(super) logs: BTreeMap<BrokerId, Vec<Record>>,
@@ -48,18 +48,19 @@ pub(super) struct Replicas {
     pub(super) leaders: BTreeMap<BrokerId, Leadership>,
     in_flight: Vec<InFlight>,
     pub(super) committed: Vec<Record>,
-    /// Leaders of earlier epochs are beyond what was promised: records were given up since.
+    /// Leaders of earlier epochs are exempt from the guarantee, because records have since been
+    /// given up.
     given_up_before: LeaderEpoch,
 }
 
 /// One broker process and its disk.
 pub(super) struct Process {
     pub(super) incarnation_no: u8,
-    /// Its epoch, while it runs and is registered.
+    /// The node epoch, while the broker runs and is registered.
     pub(super) node_epoch: Option<NodeEpoch>,
-    /// Lost records that the controller has not been told of.
+    /// The record losses that have not been reported to the controller.
     pub(super) lossy: BTreeSet<PartitionId>,
-    /// Its disk is a new one.
+    /// Whether the disk has been replaced.
     pub(super) wiped: bool,
 }
 
@@ -103,14 +104,14 @@ impl World {
         self.processes[&broker].node_epoch.is_some()
     }
 
-    /// Whether the replica has all committed records, or is known to itself alone to have lost some.
+    /// Whether the replica has all committed records, or has lost some and not reported that yet.
     pub(super) fn holds_or_lost(&self, broker: BrokerId, id: PartitionId) -> bool {
         let replicas = &self.replicas[&id];
         let log = replicas.logs.get(&broker).map_or(&[][..], Vec::as_slice);
         log.starts_with(&replicas.committed) || self.processes[&broker].lossy.contains(&id)
     }
 
-    /// The process stops; with `loss`, up to that many of the last records of each log are gone.
+    /// Stops the process. Each log loses up to `loss` records at its end.
     pub(super) fn crash(&mut self, broker: BrokerId, loss: usize) {
         for (id, replicas) in &mut self.replicas {
             replicas.leaders.remove(&broker);
@@ -129,7 +130,7 @@ impl World {
         self.processes.get_mut(&broker).unwrap().node_epoch = None;
     }
 
-    /// The broker applies the partition's current record, and takes office if it leads.
+    /// The broker applies the partition's current record, and becomes the leader if it is named.
     pub(super) fn learn(&mut self, broker: BrokerId, current: &PartitionState) {
         if !self.is_up(broker) {
             return;
@@ -159,8 +160,8 @@ impl World {
             leadership.high_watermark = 0;
             leadership.pending = None;
         }
-        // News of the same partition epoch says nothing about a proposal under way, which may yet be
-        // accepted: only a later epoch does away with it.
+        // An update with the same partition epoch does not resolve a proposal in flight, which may
+        // still be accepted. Only a later epoch does.
         if leadership.pending.is_none() || current.partition_epoch > leadership.seen.partition_epoch
         {
             leadership.seen = current.clone();
@@ -182,7 +183,7 @@ impl World {
         }
     }
 
-    /// The follower drops what the leader does not have and copies some of what it lacks.
+    /// The follower truncates what the leader does not have, and copies some of what it lacks.
     pub(super) fn fetch(&mut self, follower: BrokerId, leader: BrokerId, id: PartitionId) {
         let Some(node_epoch) = self.processes[&follower].node_epoch else {
             return;
@@ -209,7 +210,7 @@ impl World {
             .insert(follower, (node_epoch, log.len()));
     }
 
-    /// Moves the high watermark: over the maximal ISR, and only if the committed one is large enough.
+    /// Advances the high watermark over the maximal ISR, if the committed ISR is large enough.
     pub(super) fn commit(&mut self, leader: BrokerId, id: PartitionId) {
         let replicas = self.replicas.get_mut(&id).unwrap();
         let Some(leadership) = replicas.leaders.get_mut(&leader) else {
@@ -240,7 +241,7 @@ impl World {
         }
     }
 
-    /// The leader proposes to let a follower in that has caught up, or to drop one.
+    /// The leader proposes to add a follower that has caught up, or to remove one.
     pub(super) fn propose(&mut self, leader: BrokerId, id: PartitionId) {
         let Some(node_epoch) = self.processes[&leader].node_epoch else {
             return;
@@ -304,7 +305,8 @@ impl World {
         });
     }
 
-    /// A proposal arrives at the controller, sooner or later, perhaps twice; its answer may be lost.
+    /// Delivers a proposal to the controller. It may be delayed or duplicated, and its response may
+    /// be lost.
     pub(super) fn deliver(&mut self, cluster: &mut Cluster, id: PartitionId) {
         let count = self.replicas[&id].in_flight.len();
         if count == 0 {
@@ -341,14 +343,15 @@ impl World {
                     leadership.pending = None;
                 }
             }
-            // A copy of it that is still under way may be accepted once the replica is eligible: a
-            // leader that has sent a proposal more than once must not give it up on a refusal.
+            // A duplicate that is still in flight may be accepted once the replica is eligible. A
+            // leader that has sent a proposal more than once must therefore keep it after a
+            // rejection.
             Err(AlterPartitionError::IneligibleReplica) if !twice => leadership.pending = None,
             Err(_) => {}
         }
     }
 
-    /// What the running members would claim.
+    /// The claims that the running replicas would send.
     pub(super) fn claims(&self, partition: &PartitionState) -> Vec<ReplicaClaim> {
         let logs = &self.replicas[&partition.id].logs;
         let claim = |broker: &BrokerId| {
@@ -364,7 +367,8 @@ impl World {
         partition.replicas.iter().filter_map(claim).collect()
     }
 
-    /// A leader was installed that may lack committed records: from now on its log is the truth.
+    /// Records the election of a leader that may lack committed records. Its log now defines what
+    /// is committed.
     pub(super) fn give_up(&mut self, new: &PartitionState) {
         let replicas = self.replicas.get_mut(&new.id).unwrap();
         let leader = new.leader.unwrap();

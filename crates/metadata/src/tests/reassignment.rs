@@ -1,4 +1,4 @@
-//! Reassignment (KIP-455), preferred leaders, draining, more partitions.
+//! Reassignment (KIP-455), preferred leaders, draining, and adding partitions.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ fn the_target_takes_over_in_the_step_in_which_all_of_it_is_in_sync() {
     assert_eq!(c.state().partitions_of(b(4)).count(), 1);
     c.alter(p, &[1, 2, 3, 4]);
     assert!(c.state().reassignment(&p).is_some());
-    // The old leader proposes the last one, and is no replica in the answer.
+    // The old leader proposes the last target replica, and is no longer a replica in the response.
     let after = c.alter(p, &[1, 2, 3, 4, 5]);
     assert_eq!(after.replicas, ids(&[4, 2, 5]));
     c.expect(p, Some(4), &[4, 2, 5], &[], &[4, 2, 5]);
@@ -52,8 +52,8 @@ fn the_target_takes_over_in_the_step_in_which_all_of_it_is_in_sync() {
     assert_eq!(c.state().partitions_of(b(4)).count(), 1);
 }
 
-/// In a new epoch: should the replica that has gone come back with an empty log, no fetch that it sent
-/// before may speak for that one.
+/// The leader epoch increases. If the removed replica returns with an empty log, its earlier
+/// fetches must not count.
 #[test]
 fn a_leader_that_stays_goes_on_leading_in_a_new_epoch_once_a_replica_has_gone() {
     let mut c = Cluster::with_brokers(4);
@@ -104,14 +104,14 @@ fn a_dead_target_is_exchanged_and_a_dead_original_replaced() {
     assert_eq!(c.state().partitions_of(b(3)).count(), 0);
 }
 
-/// The committed records must not hang on replicas that are dropped.
+/// Committed records must not depend on replicas that are being removed.
 #[test]
 fn holders_of_committed_records_are_not_dropped_while_too_few_others_are_in_sync() {
     let mut c = Cluster::with_brokers(4);
     let p = c.topic(1, &[1, 2, 3], 2);
     reassign(&mut c, p, &[4, 2, 3]);
     c.alter(p, &[1, 4]);
-    // 2 and 3 fell out of sync; without 4 only 1 has everything.
+    // Brokers 2 and 3 are out of sync. Without broker 4, only broker 1 has all records.
     let cancel = target(&c, p, None);
     assert_eq!(
         c.refused(&cancel),
@@ -192,7 +192,7 @@ fn the_step_that_ends_a_reassignment_is_in_the_change_feed_once() {
     assert_eq!(c.state().changed_since(&earlier), [p]);
 }
 
-/// More replicas: those that come are replicas at once, and it is done when all of them are in sync.
+/// Added replicas are assigned at once, and the reassignment completes when all are in sync.
 #[test]
 fn a_partition_is_given_more_replicas_than_its_topic_was_made_with() {
     let mut c = Cluster::with_brokers(4);
@@ -209,15 +209,15 @@ fn a_partition_is_given_more_replicas_than_its_topic_was_made_with() {
     assert_eq!(c.state().reassignment(&p), None);
 }
 
-/// Fewer replicas than min ISR: all of them are what is needed (`min(min ISR, replicas)`), and nobody who
-/// was eligible to lead stays so.
+/// With fewer replicas than min ISR, all of them are required (`min(min ISR, replicas)`), and the
+/// ELR is cleared.
 #[test]
 fn a_partition_with_fewer_replicas_than_min_isr_needs_all_of_them() {
     let mut c = Cluster::with_brokers(3);
     let p = c.topic(1, &[1, 2, 3], 2);
     c.alter(p, &[1]);
     assert!(c.partition(p).is_under_min_isr() && !c.partition(p).elr.is_empty());
-    // The one that is to stay is not in sync: nothing is dropped before it is.
+    // The replica that is to stay is not in sync, so no other is removed yet.
     reassign(&mut c, p, &[3]);
     assert_eq!(c.partition(p).replicas, ids(&[1, 2, 3]));
     assert!(c.state().reassignment(&p).is_some());
@@ -225,7 +225,7 @@ fn a_partition_with_fewer_replicas_than_min_isr_needs_all_of_them() {
     assert_eq!(c.partition(p).replicas, ids(&[3]));
     c.expect(p, Some(3), &[3], &[], &[3]);
     assert!(!c.partition(p).is_under_min_isr());
-    // Its only replica goes: it is offline until that one is back.
+    // The only replica fails, and the partition is offline until it returns.
     c.fence(3);
     assert_eq!(c.partition(p).leader, None);
     c.unfence(3);
@@ -250,8 +250,9 @@ fn a_cancelled_change_of_the_number_of_replicas_leaves_what_was() {
     c.expect(p, Some(1), &[1, 2], &[], &[1, 2]);
 }
 
-/// An election may bring all of the target into sync as well as a proposal does: of an eligible leader
-/// when the only member fails or when it comes back, and of the longest log.
+/// Like a proposal, an election can bring the whole target into sync. This covers the election of
+/// an ELR member, when the only ISR member fails or when the ELR member returns, and that of the
+/// longest log.
 #[test]
 fn an_election_that_makes_the_target_the_in_sync_set_ends_the_reassignment() {
     let lagging = || {
@@ -316,8 +317,8 @@ fn alter_min_isr(min_isr: Option<u32>) -> Command {
     }
 }
 
-/// A partition with fewer replicas than min ISR moves, grows and shrinks without refusing a write: what it
-/// needs rises only once the data is there.
+/// A partition with fewer replicas than min ISR moves, grows and shrinks without rejecting a write.
+/// The required ISR size rises only after the data has been copied.
 #[test]
 fn min_isr_does_not_rise_before_the_data_is_copied() {
     let mut c = Cluster::with_brokers(4);
@@ -348,7 +349,7 @@ fn min_isr_does_not_rise_before_the_data_is_copied() {
     needs(&c, 1);
     c.alter(p, &[2, 3, 4]);
     needs(&c, 3);
-    // One that is taken back leaves what was needed before, also if it was redirected.
+    // Canceling a reassignment restores the earlier requirement, even if its target was changed.
     c.ok(&alter_min_isr(Some(2)));
     reassign(&mut c, p, &[1]);
     needs(&c, 2);
@@ -360,8 +361,8 @@ fn min_isr_does_not_rise_before_the_data_is_copied() {
     assert_eq!(c.partition(p).min_isr, 2);
 }
 
-/// As in Kafka, new partitions have as many replicas as the first one is to have, and min ISR is at most
-/// that.
+/// As in Kafka, the target size of the first partition is the replication factor of new partitions,
+/// and the upper bound of min ISR.
 #[test]
 fn new_partitions_have_as_many_replicas_as_the_first() {
     let mut c = Cluster::with_brokers(3);
@@ -394,7 +395,7 @@ fn new_partitions_have_as_many_replicas_as_the_first() {
             replication_factor: 1
         }
     ));
-    // What it was set to before is no reason to refuse other settings, nor to refuse it said again.
+    // An existing min ISR that is now too high does not block other settings, and may be set again.
     c.ok(&alter_min_isr(None));
     c.ok(&alter_min_isr(Some(3)));
     c.ok(&alter_min_isr(Some(1)));
@@ -423,7 +424,7 @@ fn leaders_return_to_the_preferred_replica_when_it_is_in_sync() {
     );
     c.expect(p, Some(1), &[1, 2, 3], &[], &[1, 2, 3]);
     assert_eq!(c.ok(&elect), nothing);
-    // Another order is another preferred leader, at once.
+    // Reordering the replicas changes the preferred leader immediately.
     reassign(&mut c, p, &[3, 1, 2]);
     assert_eq!(c.partition(p).replicas, ids(&[3, 1, 2]));
     assert_eq!(
@@ -478,7 +479,8 @@ fn the_partitions_that_a_topic_has_count_against_the_most() {
         max: 99_999,
     };
     assert_eq!(c.refused(&add(100_000)), too_many);
-    // Making that many takes long: it is enough that the check goes on to their replicas.
+    // Creating that many partitions is slow. It is enough that validation proceeds to their
+    // replicas.
     assert!(matches!(
         c.refused(&add(99_999)),
         Rejection::InvalidReplicationFactor { .. }
@@ -524,8 +526,9 @@ fn a_snapshot_holds_all_placement_changes_in_progress() {
     assert_eq!(restored(&c), c.state().hash());
 }
 
-/// Anything may happen between the steps of a reassignment: the invariants, which the harness checks
-/// after each command, hold, and nobody who holds all committed records is dropped for one who does not.
+/// Runs random events between the steps of a reassignment. The harness checks the invariants after
+/// each command. A replica with all committed records is never dropped in favor of one that lacks
+/// some.
 #[test]
 fn random_histories_of_reassignment_keep_the_invariants() {
     let mut state = 9u64;
@@ -550,7 +553,8 @@ fn random_histories_of_reassignment_keep_the_invariants() {
                 1 | 2 => c.unfence(broker),
                 3 => {
                     let start = random(6);
-                    // Mostly three, as many as the topic was made with, else one to five.
+                    // Usually three replicas, the topic's original number, and otherwise one to
+                    // five.
                     let count = if random(3) == 0 { 1 + random(5) } else { 3 };
                     let step = [1, 5, 2][usize::try_from(random(3)).unwrap()];
                     let to: Vec<i32> = (0..count).map(|i| 1 + (start + i * step) % 6).collect();
@@ -579,7 +583,8 @@ fn random_histories_of_reassignment_keep_the_invariants() {
                 }
             }
             let after = c.partition(p);
-            // Who a leader proposes has everything; whatever else happens, somebody who had it stays.
+            // A replica that the leader proposes has all records. After any other event, at least
+            // one such replica remains.
             let held = proposed
                 || before
                     .isr

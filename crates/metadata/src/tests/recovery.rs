@@ -1,4 +1,5 @@
-//! When nobody electable is left: recovery by claims, and the operator's unclean election.
+//! Partitions without an electable replica: recovery by claims, and the operator's unclean
+//! election.
 
 use rivven_core_types::{LeaderEpoch, Offset, PartitionId, RecoveryState};
 
@@ -45,7 +46,7 @@ fn kip_966_recovery_waits_for_every_last_known_member() {
     c.expect(p, None, &[], &[], &[2, 3]);
     let some = recover(&c, p, vec![claim(&c, 1, 0, 9), claim(&c, 2, 0, 5)]);
     assert_eq!(c.refused(&some), Rejection::MissingClaim { broker: b(3) });
-    // It has registered, but does not serve yet.
+    // The broker has registered, but is still fenced.
     let all = recover(&c, p, vec![claim(&c, 2, 0, 5), claim(&c, 3, 0, 7)]);
     let rejection = c.refused(&all);
     assert_eq!(rejection, Rejection::MissingClaim { broker: b(3) });
@@ -148,7 +149,8 @@ fn recovery_builds_on_the_partition_epoch_and_waits_for_eligible_leaders() {
     ));
 }
 
-/// A blank log is not a report: the records that only the old disk held would be given up silently.
+/// The claim of a replaced disk does not count. Otherwise records that only the old disk held would
+/// be lost silently.
 #[test]
 fn a_member_that_lost_its_disk_does_not_report_for_the_one_it_was() {
     let mut c = Cluster::with_brokers(3);
@@ -162,9 +164,9 @@ fn a_member_that_lost_its_disk_does_not_report_for_the_one_it_was() {
         c.refused(&unformed),
         Rejection::MissingClaim { broker: b(3) }
     );
-    // Nor is it proposed again and again.
+    // The recovery is not proposed repeatedly either.
     assert_eq!(c.state().needing_recovery().count(), 0);
-    // Nor does it report when its new life ends well, or after another disk.
+    // The claim still does not count after a clean restart, or after another disk replacement.
     for incarnation_no in [2, 3] {
         c.register(3, incarnation_no, &[]);
         c.unfence(3);
@@ -172,7 +174,7 @@ fn a_member_that_lost_its_disk_does_not_report_for_the_one_it_was() {
         assert_eq!(c.refused(&later), Rejection::MissingClaim { broker: b(3) });
     }
     assert_eq!(c.state().lost_members(&p), [b(3)]);
-    // An operator who accepts the loss is the way out.
+    // Only an operator who accepts the loss can recover the partition.
     c.ok(&Command::ElectUnclean { partition: p });
     c.expect(p, Some(3), &[3], &[], &[3]);
     assert!(c.state().lost_members(&p).is_empty());
@@ -181,19 +183,19 @@ fn a_member_that_lost_its_disk_does_not_report_for_the_one_it_was() {
 #[test]
 fn a_disk_lost_after_a_truncation_counts_until_the_member_is_in_sync_again() {
     let (mut c, p) = after_power_loss();
-    // Out of ISR and ELR by now, and wiped only then.
+    // The broker is wiped only after it has left the ISR and the ELR.
     c.register(3, 2, &[]);
     for n in 1..=3 {
         c.unfence(n);
     }
     let all = recover(&c, p, vec![claim(&c, 2, 0, 5), claim(&c, 3, 0, 7)]);
     assert_eq!(c.refused(&all), Rejection::MissingClaim { broker: b(3) });
-    // Number 3 is asked last: number 2 has what is left.
+    // Broker 3 is the last choice, because broker 2 has the remaining records.
     c.ok(&Command::ElectUnclean { partition: p });
     c.expect(p, Some(2), &[2], &[], &[2]);
     assert!(c.state().lost_members(&p).is_empty());
 
-    // While a leader is left it leads, and the member that has caught up counts again.
+    // A remaining leader keeps leading, and a replica counts again once it has caught up.
     let mut c = Cluster::with_brokers(2);
     let p = c.topic(1, &[1, 2], 2);
     c.register(2, 2, &[]);
@@ -227,7 +229,7 @@ fn b17_an_unclean_election_happens_only_when_asked_for_and_is_recorded() {
     );
     c.alter(p, &[1]);
     c.fence(1);
-    // Numbers 2 and 3 are alive but lack records: they do not lead by themselves.
+    // Brokers 2 and 3 are alive but lack records, so they are not elected automatically.
     c.expect(p, None, &[], &[1], &[1]);
     let before = c.partition(p);
     c.ok(&command);

@@ -1,4 +1,4 @@
-//! Removing a broker for good, and what another life of its name takes over.
+//! Permanent removal of a broker, and what a new incarnation with its name takes over.
 
 use rivven_core_types::FencedState;
 
@@ -63,7 +63,7 @@ fn an_active_broker_with_replicas_is_not_removed() {
         replicas: 2,
     };
     assert_eq!(c.refused(&removal(&c, 1, true)), in_use);
-    // One without replicas goes, active or not.
+    // A broker without replicas can be removed even while it is active.
     let done = c.run(&removal(&c, 3, false));
     assert!(matches!(
         done,
@@ -81,7 +81,8 @@ fn the_last_electable_replica_goes_only_if_the_loss_is_accepted() {
     c.fence(2);
     c.fence(1);
     c.expect(p, None, &[], &[1, 2], &[1, 2]);
-    // Either may go, since the other holds every committed record; then no more.
+    // Either broker can be removed, because the other holds every committed record. The last one
+    // cannot.
     c.ok(&removal(&c, 2, false));
     c.expect(p, None, &[], &[1], &[1, 2]);
     let refused = c.refused(&removal(&c, 1, false));
@@ -108,11 +109,11 @@ fn a_removal_with_a_stale_node_epoch_is_refused() {
     ));
 }
 
-/// Without its claim the partition could only go on by an unclean election.
+/// Without this broker's claim, only an unclean election could recover the partition.
 #[test]
 fn a_replica_that_a_recovery_waits_for_goes_only_if_the_loss_is_accepted() {
     let (mut c, p) = after_power_loss();
-    // Number 1 was not in the last ISR.
+    // Broker 1 was not in the last known ISR.
     c.ok(&removal(&c, 1, false));
     let awaited = Rejection::LastElectableReplica {
         broker: b(2),

@@ -1,4 +1,4 @@
-//! A state machine with short-hands, which checks the invariants after every command.
+//! A state machine with test helpers. It checks the invariants after every command.
 
 use std::sync::{Arc, Mutex};
 
@@ -56,7 +56,7 @@ pub(super) fn entry(index: u64, command: &Command) -> CommittedEntry {
     }
 }
 
-/// The registration of broker `n` in a given life of its data directory.
+/// The registration of broker `n` with the given incarnation of its data directory.
 pub(super) fn registration(n: i32, incarnation_no: u8, lossy: &[PartitionId]) -> Command {
     let name = NodeName::new(format!("node-{n}")).unwrap();
     let incarnation = Incarnation::from_bytes([incarnation_no; 16]);
@@ -299,7 +299,7 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState) {
         let needs_new_leader_epoch = p.leader != old.leader
             || old.replicas.iter().any(is_removed)
             || is_laxer && before.level() >= MetadataLevel::SECOND;
-        // One command may exchange a member and end the reassignment with it.
+        // One command may both replace an ISR member and complete the reassignment.
         let raised = p.leader_epoch.get() - old.leader_epoch.get();
         assert!(
             (raised > 0) == needs_new_leader_epoch && (0..=2).contains(&raised),

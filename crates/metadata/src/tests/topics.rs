@@ -55,7 +55,7 @@ fn replicas_that_are_not_active_start_out_of_sync() {
     assert!(rejection.is_retriable());
 }
 
-/// The peer took rf mismatches, doubled and foreign replicas without a word.
+/// Unequal replication factors, duplicate replicas and unknown brokers are all rejected.
 #[test]
 fn peer_10_a_senseless_placement_is_refused_whole() {
     let mut c = Cluster::with_brokers(3);
@@ -132,7 +132,7 @@ fn too_many_partitions_are_refused() {
     ));
 }
 
-/// Making that many takes long: it is enough that the check goes on to their replicas.
+/// Creating that many partitions is slow. It is enough that validation proceeds to their replicas.
 #[test]
 fn the_most_partitions_of_a_topic_are_not_too_many() {
     let mut c = Cluster::with_brokers(1);
