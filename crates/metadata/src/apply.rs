@@ -4,6 +4,7 @@ mod brokers;
 mod levels;
 mod partitions;
 mod placement;
+pub(crate) mod topic_validation;
 mod topics;
 
 use rivven_core_types::{BrokerId, ClusterId, LogIndex, NodeEpoch, ProducerId, planted};

@@ -36,6 +36,9 @@ pub use rivven_core_types::{
 pub use state::{ClusterState, MAX_PARTITIONS};
 pub use topic_options::{TopicOption, TopicOptions};
 
+// Lets the coordinator and the Kafka server check a topic before it is placed.
+#[doc(hidden)]
+pub use apply::topic_validation::TopicLayout;
 // An internal limit of the encoding.
 #[doc(hidden)]
 pub use result::MAX_RESULT_BYTES;

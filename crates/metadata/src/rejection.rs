@@ -101,7 +101,8 @@ pub enum Rejection {
     /// Too few or too many replicas, or not the same number in every partition.
     /// (INVALID_REPLICATION_FACTOR)
     #[error(
-        "partition {index} has {found} replicas; every partition needs {expected}, in 1..={max}"
+        "partition {index} has {found} replicas; each partition needs 1 to {max}, and as many as \
+         partition 0 ({expected})"
     )]
     InvalidReplicationFactor {
         /// The partition's index.

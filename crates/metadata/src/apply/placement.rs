@@ -4,6 +4,7 @@ use rivven_core_types::{
     BrokerId, LogIndex, PartitionId, PartitionState, RecoveryState, TopicName, limits,
 };
 
+use super::topic_validation::{free_partitions, validate_replicas};
 use super::{clamp, topics};
 use crate::election::{prefer, replace_replicas};
 use crate::placement::{PlacementCommand, Reassignment, ReplicaTarget};
@@ -223,14 +224,13 @@ fn add_partitions(
     let unknown = || Rejection::UnknownTopic { name: name.clone() };
     let record = state.topic(name).cloned().ok_or_else(unknown)?;
     let found = clamp(replicas.len());
-    let max =
-        topics::free_partitions(state).min(limits::MAX_PARTITIONS_PER_TOPIC - record.partitions);
+    let max = free_partitions(state).min(limits::MAX_PARTITIONS_PER_TOPIC - record.partitions);
     if record.partitions != partitions_now || found == 0 || found > max {
         return Err(Rejection::InvalidPartitionCount { found, max });
     }
-    let factor = usize::try_from(state.replication_factor(&record)).unwrap_or(usize::MAX);
+    let factor = state.replication_factor(&record);
     for (position, replicas) in (partitions_now..).zip(&replicas) {
-        topics::validate_replicas(state, position, replicas, factor)?;
+        validate_replicas(Some(state), position, replicas, factor)?;
     }
     for (position, replicas) in (partitions_now..).zip(replicas) {
         let id = PartitionId::new(record.id, position);
