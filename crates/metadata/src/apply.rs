@@ -7,7 +7,7 @@ mod placement;
 pub(crate) mod topic_validation;
 mod topics;
 
-use rivven_core_types::{BrokerId, ClusterId, LogIndex, NodeEpoch, ProducerId, planted};
+use rivven_core_types::{BrokerId, ClusterId, LogIndex, NodeEpoch, ProducerId};
 
 use crate::command::{Command, TopicSpec};
 use crate::levels::{LevelRange, Registration};
@@ -164,9 +164,7 @@ fn allocate_producer_ids(
         .get()
         .checked_add(i64::from(PRODUCER_ID_BLOCK))
         .ok_or(Rejection::ProducerIdsExhausted)?;
-    if !planted("metadata.producer-ids-twice") {
-        state.set_next_producer_id(ProducerId::new(next));
-    }
+    state.set_next_producer_id(ProducerId::new(next));
     Ok(CommandResult::ProducerIdBlock {
         first,
         len: PRODUCER_ID_BLOCK,

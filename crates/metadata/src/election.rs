@@ -1,7 +1,7 @@
 //! The controller's rules for one partition, as pure functions. They determine the ISR, the
 //! eligible leader replicas (ELR, KIP-966), the leader and the epochs.
 
-use rivven_core_types::{BrokerId, Durability, PartitionState, RecoveryState, planted};
+use rivven_core_types::{BrokerId, Durability, PartitionState, RecoveryState};
 
 /// A change of one partition's ISR.
 pub(crate) struct IsrChange<'a> {
@@ -162,9 +162,7 @@ fn update_elr(old: &PartitionState, new: &mut PartitionState) {
                 || isr.contains(broker)
         });
     } else {
-        if !planted("metadata.eligible-for-ever") {
-            new.elr = Vec::new();
-        }
+        new.elr = Vec::new();
         new.last_known_isr = new.isr.clone();
     }
 }
@@ -182,7 +180,7 @@ fn bump_epochs(old: &PartitionState, mut new: PartitionState) -> Option<Partitio
     }
     let is_removed = |replica: &BrokerId| !new.replicas.contains(replica);
     let needs_new_leader_epoch = new.leader != old.leader || old.replicas.iter().any(is_removed);
-    if needs_new_leader_epoch && !planted("metadata.election-keeps-the-epoch") {
+    if needs_new_leader_epoch {
         new.leader_epoch = old.leader_epoch.next().unwrap_or(old.leader_epoch);
     }
     new.partition_epoch = old.partition_epoch.next().unwrap_or(old.partition_epoch);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_core_types::{
-    BrokerId, FencedState, LogIndex, NodeEpoch, PartitionId, PartitionState, limits, planted,
+    BrokerId, FencedState, LogIndex, NodeEpoch, PartitionId, PartitionState, limits,
 };
 
 use super::placement::complete;
@@ -67,7 +67,7 @@ pub(super) fn register(
     state.set_levels(id, levels);
     let lossy: BTreeSet<PartitionId> = lossy.into_iter().collect();
     remove_from_isrs(state, index, id, |partition| {
-        (all_lost || lossy.contains(partition)) && !planted("metadata.lossy-stays-eligible")
+        all_lost || lossy.contains(partition)
     });
     if all_lost {
         mark_lost(state, id);

@@ -3,7 +3,7 @@
 
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BrokerId, LogIndex,
-    NodeEpoch, PartitionEpoch, PartitionId, PartitionState, RecoveryState, limits, planted,
+    NodeEpoch, PartitionEpoch, PartitionId, PartitionState, RecoveryState, limits,
 };
 
 use super::placement::complete;
@@ -81,9 +81,7 @@ fn validate(
     if old.leader != Some(sender) {
         return Err(AlterPartitionError::InvalidRequest);
     }
-    if proposal.partition_epoch < old.partition_epoch
-        && !planted("metadata.takes-an-old-in-sync-set")
-    {
+    if proposal.partition_epoch < old.partition_epoch {
         return Err(AlterPartitionError::InvalidUpdateVersion);
     }
     let members = &proposal.new_isr;
@@ -102,11 +100,8 @@ fn validate(
         return Err(AlterPartitionError::InvalidRequest);
     }
     let eligible = members.iter().all(|member| {
-        state.broker(member.broker).is_some_and(|b| {
-            let has_current_epoch =
-                b.node_epoch == member.node_epoch || planted("metadata.another-life-may-join");
-            b.is_active() && has_current_epoch
-        })
+        let record = state.broker(member.broker);
+        record.is_some_and(|b| b.is_active() && b.node_epoch == member.node_epoch)
     });
     if !eligible {
         return Err(AlterPartitionError::IneligibleReplica);
@@ -207,17 +202,12 @@ fn longest_log(
     let missing = must_report
         .iter()
         .find(|b| claim_of(b).is_none() || lost.contains(b));
-    if let Some(broker) = missing.filter(|_| !planted("metadata.recovers-without-everybody")) {
+    if let Some(broker) = missing {
         return Err(Rejection::MissingClaim { broker: *broker });
     }
     let mut best: Option<&ReplicaClaim> = None;
     for claim in partition.replicas.iter().filter_map(claim_of) {
-        let length = |c: &ReplicaClaim| {
-            let epoch = c
-                .last_epoch
-                .filter(|_| !planted("metadata.recovers-by-length-alone"));
-            (epoch, c.log_end)
-        };
+        let length = |c: &ReplicaClaim| (c.last_epoch, c.log_end);
         if best.is_none_or(|best| length(claim) > length(best)) {
             best = Some(claim);
         }

@@ -319,6 +319,7 @@ fn run(seed: u64) -> Model {
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn the_model_finds_mistakes_planted_in_the_rules() {
     const FINDS: [&str; 6] = [
         "metadata.another-life-may-join",
