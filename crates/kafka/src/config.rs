@@ -110,7 +110,7 @@ impl KafkaConfig {
         check(
             self.request_memory_bytes <= tokio::sync::Semaphore::MAX_PERMITS,
             "request_memory_bytes",
-            "is beyond what can be counted",
+            "is too large",
         )?;
         check(
             (1..=10_000).contains(&self.max_in_flight),

@@ -33,7 +33,7 @@ use snapshots::Snapshots;
 /// The deadline for allocating a producer id.
 const PRODUCER_ID_DEADLINE: Duration = Duration::from_secs(5);
 /// Minimum timeout of an admin operation, regardless of the client's request.
-const MIN_CREATE_DEADLINE: Duration = Duration::from_secs(1);
+const MIN_ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The [`Broker`] that serves Kafka clients from a [`ClusterCoordinator`].
 #[derive(Debug)]
@@ -157,18 +157,18 @@ impl Broker for CoordinatorBroker {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
             let fetched = replication.fetch(fetch).await;
-            let answers = fetched.into_iter().map(|answer| Fetched {
-                result: match answer.result {
+            let results = fetched.into_iter().map(|reply| Fetched {
+                result: match reply.result {
                     Ok(records) => Ok(FetchedRecords {
                         high_watermark: records.high_watermark,
                         log_start: records.log_start,
                         preferred_read_replica: records.preferred_read_replica,
                         records: records.bytes,
                     }),
-                    Err(e) => Err(broker_error(e, answer.partition, &coordinator)),
+                    Err(e) => Err(broker_error(e, reply.partition, &coordinator)),
                 },
             });
-            answers.collect()
+            results.collect()
         })
     }
 
@@ -186,7 +186,7 @@ impl Broker for CoordinatorBroker {
             OffsetQuery::MaxTimestamp => OffsetSpec::MaxTimestamp,
             OffsetQuery::AtOrAfter(timestamp) => OffsetSpec::Timestamp(timestamp),
         };
-        let of_a_record = matches!(query, OffsetQuery::MaxTimestamp | OffsetQuery::AtOrAfter(_));
+        let has_timestamp = matches!(query, OffsetQuery::MaxTimestamp | OffsetQuery::AtOrAfter(_));
         Box::pin(async move {
             let found = replication?
                 .list_offset(partition, spec, current_leader_epoch)
@@ -194,7 +194,7 @@ impl Broker for CoordinatorBroker {
             let found = found.map_err(|e| broker_error(e, partition, &coordinator))?;
             Ok(found.map(|found| ListedOffset {
                 offset: found.offset,
-                timestamp: of_a_record.then_some(found.timestamp),
+                timestamp: has_timestamp.then_some(found.timestamp),
                 leader_epoch: Some(found.epoch),
             }))
         })
@@ -224,7 +224,7 @@ impl Broker for CoordinatorBroker {
             match coordinator.next_producer_id(PRODUCER_ID_DEADLINE).await {
                 Ok(id) => Ok((id, ProducerEpoch::new(0))),
                 Err(error) => {
-                    tracing::warn!(%error, "no producer id to be had");
+                    tracing::warn!(%error, "cannot allocate a producer id");
                     Err(BrokerError::Unavailable)
                 }
             }
@@ -248,10 +248,10 @@ impl Broker for CoordinatorBroker {
         Box::pin(async move {
             // All topics share one deadline, because the server waits only slightly longer than the
             // client.
-            let deadline = coordinator.now() + request.timeout.max(MIN_CREATE_DEADLINE);
+            let deadline = coordinator.now() + request.timeout.max(MIN_ADMIN_TIMEOUT);
             let left = || deadline.since(coordinator.now());
             let topics = request.topics.into_iter().zip(options).collect();
-            let results = in_turn(topics, left, |(topic, options), left| {
+            let results = in_sequence(topics, left, |(topic, options), left| {
                 create(&coordinator, topic, options, request.validate_only, left)
             });
             let failure = |error: CoordinatorError| TopicFailure {
@@ -274,7 +274,7 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let deadline = timeout.max(MIN_CREATE_DEADLINE);
+            let deadline = timeout.max(MIN_ADMIN_TIMEOUT);
             let deleted = coordinator.delete_topic(&name, id, deadline).await;
             deleted.map_err(|e| admin_failure(&e))
         })
@@ -330,14 +330,14 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let deadline = coordinator.now() + timeout.max(MIN_CREATE_DEADLINE);
+            let deadline = coordinator.now() + timeout.max(MIN_ADMIN_TIMEOUT);
             let left = || deadline.since(coordinator.now());
-            let results = in_turn(topics, left, |more, left| {
+            let results = in_sequence(topics, left, |more, left| {
                 add(coordinator.clone(), more, validate_only, left)
             });
             let results = results.await.into_iter();
-            let answers = results.map(|added| added.map_err(|e| partitions_failure(&e)));
-            answers.collect()
+            let admin_results = results.map(|added| added.map_err(|e| partitions_failure(&e)));
+            admin_results.collect()
         })
     }
 
@@ -348,33 +348,33 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let deadline = timeout.max(MIN_CREATE_DEADLINE);
+            let deadline = timeout.max(MIN_ADMIN_TIMEOUT);
             let change = |c: ReplicaChange| ReassignTo {
                 partition: c.partition,
                 target: c.target,
                 may_change_count: c.may_change_count,
             };
             let changes: Vec<ReassignTo> = changes.into_iter().map(change).collect();
-            answers(coordinator.reassign_partitions(&changes, deadline).await)
+            admin_results(coordinator.reassign_partitions(&changes, deadline).await)
         })
     }
 
     fn reassignments(&self) -> BTreeMap<PartitionId, Reassigning> {
         let state = self.coordinator.cluster_state();
-        let under_way = state.reassignments().filter_map(|(id, under_way)| {
+        let in_progress = state.reassignments().filter_map(|(id, in_progress)| {
             let replicas = state.partition(id)?.replicas.clone();
             let missing = |of: &[BrokerId], all: &[BrokerId]| {
                 let missing = all.iter().filter(|broker| !of.contains(broker));
                 missing.copied().collect()
             };
             let reassigning = Reassigning {
-                adding: missing(&under_way.original, &under_way.target),
-                removing: missing(&under_way.target, &replicas),
+                adding: missing(&in_progress.original, &in_progress.target),
+                removing: missing(&in_progress.target, &replicas),
                 replicas,
             };
             Some((*id, reassigning))
         });
-        under_way.collect()
+        in_progress.collect()
     }
 
     fn elect_preferred(
@@ -384,9 +384,9 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let deadline = timeout.max(MIN_CREATE_DEADLINE);
+            let deadline = timeout.max(MIN_ADMIN_TIMEOUT);
             let elected = coordinator.elect_preferred_of(&partitions, deadline);
-            answers(elected.await)
+            admin_results(elected.await)
         })
     }
 
@@ -397,7 +397,7 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Result<(), TopicFailure>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            let deadline = timeout.max(MIN_CREATE_DEADLINE);
+            let deadline = timeout.max(MIN_ADMIN_TIMEOUT);
             let elected = coordinator.elect_unclean(partition, deadline).await;
             elected.map(|_record| ()).map_err(|e| admin_failure(&e))
         })
@@ -441,7 +441,7 @@ async fn within<T>(
 
 /// Processes `items` in sequence, giving each the remaining time. Items are not started once the
 /// time has run out.
-async fn in_turn<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
+async fn in_sequence<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
     items: Vec<T>,
     left: impl Fn() -> Duration,
     mut one: impl FnMut(T, Duration) -> F,
@@ -461,9 +461,9 @@ async fn in_turn<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
     results
 }
 
-fn answers(results: Vec<Result<(), CoordinatorError>>) -> Vec<Result<(), TopicFailure>> {
-    let answer = |result: Result<(), CoordinatorError>| result.map_err(|e| admin_failure(&e));
-    results.into_iter().map(answer).collect()
+fn admin_results(results: Vec<Result<(), CoordinatorError>>) -> Vec<Result<(), TopicFailure>> {
+    let reply = |result: Result<(), CoordinatorError>| result.map_err(|e| admin_failure(&e));
+    results.into_iter().map(reply).collect()
 }
 
 /// The coordinator's consumer groups.

@@ -65,7 +65,7 @@ impl Outcome {
 
 /// The result of handling a request.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Reply {
     /// The response to write, or `None` for `acks=0`.
     pub(crate) frame: Option<Frame>,
     pub(crate) outcome: Outcome,
@@ -74,7 +74,7 @@ pub(crate) struct Answer {
     pub(crate) close: bool,
 }
 
-impl Answer {
+impl Reply {
     pub(crate) const fn write(frame: Frame, outcome: Outcome) -> Self {
         Self {
             frame: Some(frame),
@@ -84,7 +84,7 @@ impl Answer {
     }
 
     /// Closes the connection without a response.
-    pub(crate) const fn hang_up() -> Self {
+    pub(crate) const fn close_connection() -> Self {
         Self {
             frame: None,
             outcome: Outcome::Error,
@@ -94,7 +94,7 @@ impl Answer {
 }
 
 /// The future result of a request.
-pub(crate) type Pending = BoxFuture<'static, Result<Answer, EncodeError>>;
+pub(crate) type Pending = BoxFuture<'static, Result<Reply, EncodeError>>;
 
 /// The state that handlers use.
 #[derive(Clone)]
@@ -112,15 +112,15 @@ impl Context {
     async fn respond(
         &self,
         bytes: usize,
-        build: impl FnOnce() -> Result<Answer, EncodeError> + Send + 'static,
-    ) -> Result<Answer, EncodeError> {
+        build: impl FnOnce() -> Result<Reply, EncodeError> + Send + 'static,
+    ) -> Result<Reply, EncodeError> {
         if bytes <= SMALL_RESPONSE_BYTES {
             return build();
         }
-        let turn = self.admission.builder().await;
+        let permit = self.admission.builder().await;
         // Return the permit with the response, so that the next builder sees this response's memory
         // charged.
-        let built = tokio::task::spawn_blocking(move || (build(), turn)).await;
+        let built = tokio::task::spawn_blocking(move || (build(), permit)).await;
         built
             .map_err(|error| EncodeError::Message(error.to_string()))?
             .0
@@ -211,7 +211,7 @@ async fn all_within<T: Clone + Send + 'static>(
     });
     // After a timeout, the slots that still hold futures become `late` below.
     if within(limit, all).await.is_none() {
-        tracing::warn!(?limit, "the broker did not answer in time");
+        tracing::warn!(?limit, "the broker did not respond in time");
     }
     slots
         .into_iter()

@@ -35,15 +35,15 @@ impl Requests {
 
 /// Counts bytes on the wire in one direction.
 #[derive(Debug)]
-pub(crate) struct Moved(Counter);
+pub(crate) struct ByteCounter(Counter);
 
-impl Moved {
+impl ByteCounter {
     /// `direction` is `in` or `out`.
     pub(crate) fn new(direction: &'static str) -> Self {
         Self(counter!("rivven_kafka_bytes_total", "direction" => direction))
     }
 
-    pub(crate) fn by(&self, count: usize) {
+    pub(crate) fn add(&self, count: usize) {
         self.0.increment(u64::try_from(count).unwrap_or(u64::MAX));
     }
 }

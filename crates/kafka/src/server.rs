@@ -109,7 +109,7 @@ impl KafkaServer {
             config: Arc::new(config),
             gate: Arc::default(),
         };
-        tracing::info!(%local_addr, "the Kafka port listens");
+        tracing::info!(%local_addr, "listening for Kafka clients");
         Ok(Self {
             local_addr,
             stop,
@@ -155,7 +155,7 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    take(&shared, &gate, &mut connections, (stream, peer), &stopped);
+                    admit(&shared, &gate, &mut connections, (stream, peer), &stopped);
                 }
                 Err(error) => {
                     metrics::rejected("accept");
@@ -171,12 +171,15 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
     let limit = shared.config.shutdown_grace + STOP_MARGIN;
     let all = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(limit, all).await.is_err() {
-        tracing::warn!(left = connections.len(), "cut off Kafka connections");
+        tracing::warn!(
+            left = connections.len(),
+            "aborted Kafka connections that did not close in time"
+        );
     }
     connections.shutdown().await;
 }
 
-fn take(
+fn admit(
     shared: &Shared,
     gate: &LogGate,
     connections: &mut JoinSet<()>,

@@ -105,7 +105,7 @@ pub enum BrokerError {
     #[error("invalid request")]
     InvalidRequest,
     /// Not every broker runs a version that supports the request. Nothing changed.
-    #[error("not before all brokers are upgraded")]
+    #[error("not supported until all brokers are upgraded")]
     UnsupportedVersion,
     /// This broker is not the controller and could not reach it. Nothing changed; retriable.
     #[error("not the controller")]

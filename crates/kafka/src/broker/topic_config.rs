@@ -51,7 +51,7 @@ pub(crate) enum ValueType {
 
 /// One config, as DescribeConfigs reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Shown {
+pub(crate) struct ConfigEntry {
     pub(crate) name: &'static str,
     pub(crate) value: String,
     pub(crate) read_only: bool,
@@ -130,7 +130,7 @@ fn fixed(key: &str, value: Option<&str>) -> Result<(), String> {
             ];
             let known = known.join(", ");
             Err(format!(
-                "unknown topic configuration {}; known are {known}",
+                "unknown topic configuration {}; the supported ones are {known}",
                 Quoted(key)
             ))
         }
@@ -167,8 +167,8 @@ fn timestamp_limit(key: &str, value: Option<&str>) -> Result<Option<u64>, String
 }
 
 /// Describes the configs that are stored as [`TopicOptions`].
-pub(crate) fn show_options(options: &TopicOptions) -> [Shown; 2] {
-    let shown = |name, limit: Option<u64>, documentation| Shown {
+pub(crate) fn describe_options(options: &TopicOptions) -> [ConfigEntry; 2] {
+    let entry = |name, limit: Option<u64>, documentation| ConfigEntry {
         name,
         value: limit.unwrap_or(NO_TIMESTAMP_LIMIT).to_string(),
         read_only: false,
@@ -177,12 +177,12 @@ pub(crate) fn show_options(options: &TopicOptions) -> [Shown; 2] {
         documentation,
     };
     [
-        shown(
+        entry(
             TIMESTAMP_BEFORE_MAX_MS,
             options.timestamp_before_max_ms,
             "How far a record's timestamp may lie before the broker's time, in milliseconds.",
         ),
-        shown(
+        entry(
             TIMESTAMP_AFTER_MAX_MS,
             options.timestamp_after_max_ms,
             "How far a record's timestamp may lie after the broker's time, in milliseconds.",
@@ -191,8 +191,8 @@ pub(crate) fn show_options(options: &TopicOptions) -> [Shown; 2] {
 }
 
 /// Describes the configs that are stored as [`TopicSettings`], and the fixed ones.
-pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown> {
-    let shown = |name, value: String, default: String, value_type, documentation| Shown {
+pub(crate) fn describe(settings: &TopicSettings, default_min_isr: u32) -> Vec<ConfigEntry> {
+    let entry = |name, value: String, default: String, value_type, documentation| ConfigEntry {
         name,
         is_default: value == default,
         value,
@@ -207,14 +207,14 @@ pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown>
     let limit = |limit: Option<u64>| limit.map_or_else(|| UNLIMITED.to_owned(), |l| l.to_string());
     let (log, default) = (&settings.log, LogConfig::default());
     let mut all = vec![
-        shown(
+        entry(
             MIN_ISR,
             settings.min_isr.to_string(),
             default_min_isr.to_string(),
             ValueType::Int,
             "How many in-sync replicas a write with acks=all needs.",
         ),
-        shown(
+        entry(
             DURABILITY,
             durability(settings.durability),
             durability(Durability::default()),
@@ -222,14 +222,14 @@ pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown>
             "When a record counts as stored: on stable storage (fsync) or in the page cache \
              (replicated).",
         ),
-        shown(
+        entry(
             RETENTION_MS,
             limit(log.retention_ms),
             limit(default.retention_ms),
             ValueType::Long,
             "A segment is deleted once its newest record is older, in milliseconds; -1 keeps it.",
         ),
-        shown(
+        entry(
             RETENTION_BYTES,
             limit(log.retention_bytes),
             limit(default.retention_bytes),
@@ -237,14 +237,14 @@ pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown>
             "The oldest segments are deleted while the rest of the partition is as long as this, \
              in bytes; -1 keeps them.",
         ),
-        shown(
+        entry(
             SEGMENT_BYTES,
             log.segment_bytes.to_string(),
             default.segment_bytes.to_string(),
             ValueType::Int,
             "A segment is closed before it would grow beyond this, in bytes.",
         ),
-        shown(
+        entry(
             SEGMENT_MS,
             log.segment_ms.to_string(),
             default.segment_ms.to_string(),
@@ -252,7 +252,7 @@ pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown>
             "A segment is closed once its first record is older, in milliseconds.",
         ),
     ];
-    let constant = |name, value: &str, value_type| Shown {
+    let constant = |name, value: &str, value_type| ConfigEntry {
         name,
         value: value.to_owned(),
         read_only: true,
@@ -261,8 +261,8 @@ pub(crate) fn show(settings: &TopicSettings, default_min_isr: u32) -> Vec<Shown>
         documentation: "The only supported value.",
     };
     all.extend(FIXED.map(|(name, value)| constant(name, value, ValueType::String)));
-    let most = MAX_RECORD_BATCH_BYTES.to_string();
-    all.push(constant("max.message.bytes", &most, ValueType::Int));
+    let max_bytes = MAX_RECORD_BATCH_BYTES.to_string();
+    all.push(constant("max.message.bytes", &max_bytes, ValueType::Int));
     all
 }
 
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_set_and_gives_the_same() {
+    fn described_configs_can_be_set_to_the_same_values() {
         let settings = TopicSettings {
             min_isr: 3,
             durability: Durability::Replicated,
@@ -291,27 +291,27 @@ mod tests {
             TopicOption::TimestampBeforeMaxMs(Some(0)),
             TopicOption::TimestampAfterMaxMs(Some(7)),
         ];
-        let mut all = show(&settings, 2);
-        all.extend(show_options(&TopicOptions::default().with(&options)));
+        let mut all = describe(&settings, 2);
+        all.extend(describe_options(&TopicOptions::default().with(&options)));
         let mut change = Default::default();
-        for shown in all.iter().filter(|shown| !shown.read_only) {
-            assert!(!shown.is_default);
-            set(&mut change, shown.name, Some(&shown.value), 2).unwrap();
+        for entry in all.iter().filter(|entry| !entry.read_only) {
+            assert!(!entry.is_default);
+            set(&mut change, entry.name, Some(&entry.value), 2).unwrap();
         }
         let (change, read_options) = change;
         assert_eq!(read_options, options);
         assert_eq!(change.min_isr, Some(3));
         assert_eq!(change.durability, Some(Durability::Replicated));
         assert_eq!(change.apply_to(LogConfig::default()), settings.log);
-        for shown in show(&settings, 2) {
-            if shown.name != "max.message.bytes" {
-                read(shown.name, None).unwrap();
+        for entry in describe(&settings, 2) {
+            if entry.name != "max.message.bytes" {
+                read(entry.name, None).unwrap();
             }
         }
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn an_error_names_the_config() {
         for (key, value) in [
             ("retention.ms", "-2"),
             ("retention.ms", "soon"),

@@ -14,7 +14,7 @@ use crate::broker::topic_config::TopicSettings;
 /// How long a fenced broker stays in the broker list: the default `metadata.max.age.ms` of common
 /// clients. If a leader disappears from the list immediately, librdkafka takes up to a second
 /// longer to fail over, and kafka-python hangs.
-const FENCED_STAYS_LISTED: Duration = Duration::from_secs(300);
+const FENCED_LISTING_TIME: Duration = Duration::from_secs(300);
 
 /// Keeps a snapshot up to date with a coordinator.
 #[derive(Debug)]
@@ -22,15 +22,15 @@ pub(super) struct Snapshots {
     coordinator: ClusterCoordinator,
     published: Mutex<Published>,
     /// This lock is only held briefly.
-    snapshot: Mutex<Seen>,
+    snapshot: Mutex<CachedSnapshot>,
 }
 
 /// A copy of the snapshot in [`Published`], for callers that arrive while it is being rebuilt.
 #[derive(Debug, Default)]
-struct Seen {
+struct CachedSnapshot {
     cluster: Arc<ClusterSnapshot>,
     /// When the snapshot was last known to be current.
-    seen_at: MonoTime,
+    checked_at: MonoTime,
 }
 
 /// At most `1 / SNAPSHOT_SHARE` of the time is spent building snapshots. With tens of thousands of
@@ -44,9 +44,9 @@ const MAX_SNAPSHOT_AGE: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 struct Published {
     state: Option<Arc<ClusterState>>,
-    made_at: MonoTime,
+    built_at: MonoTime,
     /// How long the snapshot took to build.
-    took: Duration,
+    build_time: Duration,
     controller: Option<BrokerId>,
     fenced_since: BTreeMap<BrokerId, MonoTime>,
     snapshot: Arc<ClusterSnapshot>,
@@ -65,8 +65,8 @@ impl Snapshots {
 
     /// A snapshot at most [`MAX_SNAPSHOT_AGE`] old.
     pub(super) fn recent(&self) -> Arc<ClusterSnapshot> {
-        let seen_at = self.snapshot().seen_at;
-        let age = self.coordinator.now().since(seen_at);
+        let checked_at = self.snapshot().checked_at;
+        let age = self.coordinator.now().since(checked_at);
         self.refresh(age > MAX_SNAPSHOT_AGE);
         Arc::clone(&self.snapshot().cluster)
     }
@@ -80,7 +80,7 @@ impl Snapshots {
     /// Builds a new snapshot if the metadata has changed. Unless `latest` is set, it does nothing
     /// while another caller is building one, or too soon after the last build.
     fn refresh(&self, latest: bool) {
-        let asked = self.coordinator.now();
+        let called_at = self.coordinator.now();
         let mut published = if latest {
             self.published
                 .lock()
@@ -92,26 +92,26 @@ impl Snapshots {
                 Err(TryLockError::WouldBlock) => return,
             }
         };
-        if latest && self.snapshot().seen_at > asked {
+        if latest && self.snapshot().checked_at > called_at {
             // The previous lock holder built a snapshot after this call started.
             return;
         }
         let now = self.coordinator.now();
-        let pause = published.took * (SNAPSHOT_SHARE - 1);
-        if !latest && now.since(published.made_at) < pause {
+        let pause = published.build_time * (SNAPSHOT_SHARE - 1);
+        if !latest && now.since(published.built_at) < pause {
             return;
         }
         let state = self.coordinator.cluster_state();
         let controller = self.coordinator.controller();
         if published.refresh(&state, controller, now) {
-            published.took = self.coordinator.now().since(now);
+            published.build_time = self.coordinator.now().since(now);
             let mut snapshot = self.snapshot();
             snapshot.cluster.clone_from(&published.snapshot);
         }
-        self.snapshot().seen_at = now;
+        self.snapshot().checked_at = now;
     }
 
-    fn snapshot(&self) -> MutexGuard<'_, Seen> {
+    fn snapshot(&self) -> MutexGuard<'_, CachedSnapshot> {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,7 +129,7 @@ impl Published {
             .as_ref()
             .is_some_and(|before| Arc::ptr_eq(before, state));
         // A fenced broker's time in the list can expire without any metadata change.
-        let aged = now.since(self.made_at) > FENCED_STAYS_LISTED / 10;
+        let aged = now.since(self.built_at) > FENCED_LISTING_TIME / 10;
         if same_state && self.controller == controller && !aged {
             return false;
         }
@@ -138,7 +138,7 @@ impl Published {
         let brokers: Vec<BrokerInfo> = state
             .brokers()
             .filter(|b| self.is_listed(b, now))
-            .map(info_of)
+            .map(broker_info)
             .collect();
         let cluster_id = state
             .cluster_id()
@@ -148,7 +148,7 @@ impl Published {
         self.snapshot = Arc::new(snapshot);
         self.state = Some(Arc::clone(state));
         self.controller = controller;
-        self.made_at = now;
+        self.built_at = now;
         true
     }
 
@@ -191,11 +191,11 @@ impl Published {
             Some(_) => self.snapshot.broker(broker.id).is_some(),
         };
         let since = *self.fenced_since.entry(broker.id).or_insert(now);
-        was_listed && now.since(since) < FENCED_STAYS_LISTED
+        was_listed && now.since(since) < FENCED_LISTING_TIME
     }
 }
 
-fn info_of(broker: &BrokerRecord) -> BrokerInfo {
+fn broker_info(broker: &BrokerRecord) -> BrokerInfo {
     BrokerInfo {
         id: broker.id,
         host: broker.info.client_addr.host().to_owned(),
@@ -218,9 +218,9 @@ fn topic_info(topic: &TopicRecord, state: &ClusterState) -> TopicInfo {
             .collect(),
     };
     // Share equal states. Thousands of partitions on a few brokers have few distinct ones.
-    let mut alike = BTreeMap::new();
+    let mut distinct = BTreeMap::new();
     let partitions = state.partitions_of_topic(topic.id).map(|p| {
-        let known = alike.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));
+        let known = distinct.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));
         Arc::clone(known.or_insert_with(|| Arc::new(partition(p))))
     });
     TopicInfo {

@@ -5,7 +5,7 @@ use super::*;
 
 /// Each sees what those before it have done, gets the time that is left, and lets others run.
 #[tokio::test]
-async fn what_is_done_in_turn_ends_at_the_deadline_and_yields() {
+async fn sequential_work_yields_and_stops_at_the_deadline() {
     let (left, seen) = (Cell::new(3), RefCell::new(Vec::new()));
     let others = Arc::new(Mutex::new(0));
     let counter = Arc::clone(&others);
@@ -15,7 +15,7 @@ async fn what_is_done_in_turn_ends_at_the_deadline_and_yields() {
             tokio::task::yield_now().await;
         }
     });
-    let results = in_turn(
+    let results = in_sequence(
         vec!["a", "b", "c", "d", "e"],
         || Duration::from_secs(left.get()),
         |name, given| {

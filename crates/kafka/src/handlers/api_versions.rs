@@ -2,7 +2,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 
-use super::{Answer, Outcome, Pending};
+use super::{Outcome, Pending, Reply};
 use crate::protocol::api::{ApiKey, Call};
 use crate::protocol::frame::{EncodeError, Frame};
 use crate::protocol::reader::{DecodeError, Reader};
@@ -13,10 +13,10 @@ pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeEr
     tracing::debug!(
         client = %request.client_software_name,
         version = %request.client_software_version,
-        "a Kafka client introduced itself"
+        "received ApiVersions from a Kafka client"
     );
     Ok(Box::pin(async move {
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response(0))?,
             Outcome::Ok,
         ))
@@ -26,14 +26,14 @@ pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeEr
 /// The response to an ApiVersions request with an unsupported version. It has `UNSUPPORTED_VERSION`
 /// (35) and all version ranges, in the version 0 format, so that the client can choose another
 /// version (KIP-511).
-pub(crate) fn unsupported_version(correlation: i32) -> Result<Answer, EncodeError> {
+pub(crate) fn unsupported_version(correlation: i32) -> Result<Reply, EncodeError> {
     let call = Call {
         api: ApiKey::ApiVersions,
         version: 0,
         correlation,
     };
     let response = response(ResponseError::UnsupportedVersion.code());
-    Ok(Answer::write(
+    Ok(Reply::write(
         Frame::encode(call, &response)?,
         Outcome::Error,
     ))

@@ -6,13 +6,13 @@ use kafka_protocol::ResponseError as Kafka;
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::{Answer, Context, Outcome, Pending, SMALL_RESPONSE_BYTES, within};
+use super::{Context, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, within};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
 use crate::broker::{FetchPartition, FetchRequest as BrokerFetch, Fetched};
 use crate::config::KafkaConfig;
 use crate::protocol::api::Call;
-use crate::protocol::fetch_response::{FetchResponse, PartitionAnswer, TopicAnswer};
+use crate::protocol::fetch_response::{FetchResponse, PartitionResponse, TopicResponse};
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{FetchRequest, FetchTopicRequest};
 
@@ -46,19 +46,20 @@ pub(super) fn start(
                 error: Kafka::FetchSessionIdNotFound.code(),
                 ..FetchResponse::default()
             };
-            return Ok(Answer::write(response.write(call)?, Outcome::Error));
+            return Ok(Reply::write(response.write(call)?, Outcome::Error));
         }
-        let (slots, mut ask) = plan(&context.broker.cluster(), &context.config, call, &request);
+        let (slots, mut fetch_request) =
+            plan(&context.broker.cluster(), &context.config, call, &request);
         let share = context
             .admission
             .fetch_share(context.config.max_fetch_bytes);
-        ask.max_bytes = ask.max_bytes.min(share);
-        let fetched = read(&context, ask).await;
+        fetch_request.max_bytes = fetch_request.max_bytes.min(share);
+        let fetched = read(&context, fetch_request).await;
         let cluster = context.broker.cluster();
         let response = assemble(&cluster, call, request, slots, fetched);
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let outcome = Outcome::of(partitions.clone().any(|partition| partition.error != 0));
-        Ok(Answer::write(response.write(call)?, outcome))
+        Ok(Reply::write(response.write(call)?, outcome))
     }))
 }
 
@@ -71,37 +72,45 @@ fn record_bytes(fetched: &Fetched) -> usize {
 ///
 /// Records are otherwise charged only when they are written, so many lagging consumers could all
 /// read before any of them is charged.
-async fn read_backlog(context: &Context, ask: &BrokerFetch) -> Option<Vec<Fetched>> {
+async fn read_backlog(context: &Context, fetch_request: &BrokerFetch) -> Option<Vec<Fetched>> {
     let memory = &context.client.responses;
     memory.pool().wait_for_space().await;
-    let _reserved = memory.charge(ask.max_bytes.max(MAX_RECORD_BATCH_BYTES));
+    let _reserved = memory.charge(fetch_request.max_bytes.max(MAX_RECORD_BATCH_BYTES));
     let at_once = BrokerFetch {
         max_wait: Duration::ZERO,
-        ..ask.clone()
+        ..fetch_request.clone()
     };
-    let fetched = within(ask.max_wait, context.broker.fetch(at_once)).await;
+    let fetched = within(fetch_request.max_wait, context.broker.fetch(at_once)).await;
     let fetched = fetched.unwrap_or_default();
-    let is_enough = fetched.iter().map(record_bytes).sum::<usize>() >= ask.min_bytes;
-    (is_enough || ask.max_wait.is_zero()).then_some(fetched)
+    let is_enough = fetched.iter().map(record_bytes).sum::<usize>() >= fetch_request.min_bytes;
+    (is_enough || fetch_request.max_wait.is_zero()).then_some(fetched)
 }
 
-async fn read(context: &Context, ask: BrokerFetch) -> Vec<Fetched> {
-    if ask.partitions.is_empty() {
+async fn read(context: &Context, fetch_request: BrokerFetch) -> Vec<Fetched> {
+    if fetch_request.partitions.is_empty() {
         return Vec::new();
     }
-    let partitions: Vec<PartitionId> = ask.partitions.iter().map(|p| p.partition).collect();
+    let partitions: Vec<PartitionId> = fetch_request
+        .partitions
+        .iter()
+        .map(|p| p.partition)
+        .collect();
     let mut fetched = None;
     if !context.client.is_caught_up() {
-        fetched = read_backlog(context, &ask).await;
+        fetched = read_backlog(context, &fetch_request).await;
     }
     // A long poll reserves no memory, because it returns as soon as a few records are available.
     if fetched.is_none() {
-        fetched = within(ask.max_wait, context.broker.fetch(ask)).await;
+        fetched = within(fetch_request.max_wait, context.broker.fetch(fetch_request)).await;
     }
     let fetched = fetched.unwrap_or_default();
     if fetched.len() != partitions.len() {
-        let (asked, answered) = (partitions.len(), fetched.len());
-        tracing::warn!(asked, answered, "the broker left a fetch unanswered");
+        let (requested, received) = (partitions.len(), fetched.len());
+        tracing::warn!(
+            requested,
+            received,
+            "the broker returned too few fetch results"
+        );
     }
     let bytes: usize = fetched.iter().map(record_bytes).sum();
     context.client.set_caught_up(bytes <= SMALL_RESPONSE_BYTES);
@@ -204,23 +213,23 @@ fn assemble(
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for (asked, slot) in topic.partitions.iter().zip(&mut slots) {
-            let answer = match slot {
-                Err(code) => PartitionAnswer::failed(asked.index, code, None),
+            let reply = match slot {
+                Err(code) => PartitionResponse::failed(asked.index, code, None),
                 Ok(()) => {
                     let late = || Fetched {
                         result: Err(BrokerError::TimedOut),
                     };
                     let fetched = fetched.next().unwrap_or_else(late);
-                    answer(cluster, call.version, asked.index, fetched)
+                    reply(cluster, call.version, asked.index, fetched)
                 }
             };
-            let leader = answer.leader.and_then(|l| cluster.broker(l.broker));
+            let leader = reply.leader.and_then(|l| cluster.broker(l.broker));
             if let Some(broker) = leader {
                 leaders.insert(broker.id, broker.clone());
             }
-            partitions.push(answer);
+            partitions.push(reply);
         }
-        topics.push(TopicAnswer {
+        topics.push(TopicResponse {
             name: topic.name,
             id: topic.id,
             partitions,
@@ -234,14 +243,14 @@ fn assemble(
     }
 }
 
-fn answer(
+fn reply(
     cluster: &ClusterSnapshot,
     version: i16,
     index: i32,
     fetched: Fetched,
-) -> PartitionAnswer {
+) -> PartitionResponse {
     match fetched.result {
-        Ok(read) => PartitionAnswer {
+        Ok(read) => PartitionResponse {
             index,
             error: 0,
             high_watermark: read.high_watermark.get(),
@@ -256,7 +265,7 @@ fn answer(
             let leader = error
                 .current_leader()
                 .filter(|leader| cluster.broker(leader.broker).is_some());
-            PartitionAnswer::failed(index, code, leader)
+            PartitionResponse::failed(index, code, leader)
         }
     }
 }

@@ -70,7 +70,8 @@ fn fresh_id(client: &ClientInfo, random: [u8; 16]) -> MemberId {
         write!(text, "{byte:02x}").unwrap_or_default();
     }
     // The text is never empty, and the client id is far below the length limit.
-    MemberId::new(&text).expect("a client id is shorter than a member id may be")
+    MemberId::new(&text)
+        .expect("a client id with its suffix is within the length limit of a member id")
 }
 
 fn text(text: &str) -> StrBytes {

@@ -1,7 +1,7 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::InitProducerIdResponse;
 
-use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, within};
+use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, within};
 use crate::broker::error::BrokerError;
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
@@ -42,6 +42,6 @@ pub(super) fn start(
                 .with_producer_epoch(-1),
         };
         let outcome = Outcome::of(response.error_code != 0);
-        Ok(Answer::write(Frame::encode(call, &response)?, outcome))
+        Ok(Reply::write(Frame::encode(call, &response)?, outcome))
     }))
 }

@@ -5,7 +5,7 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use rivven_core_types::{BoxFuture, LeaderEpoch, PartitionId};
 
-use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within, bounded_timeout};
+use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{Broker, ListedOffset, OffsetQuery};
@@ -40,19 +40,24 @@ pub(super) fn start(
             for partition in &topic.partitions {
                 let id = partition_id(&cluster, &topic.name, partition.index);
                 context.redirect_if_isolated(id.into_iter());
-                asked.push(ask(context.broker.as_ref(), call.version, id, partition));
+                asked.push(look_up(
+                    context.broker.as_ref(),
+                    call.version,
+                    id,
+                    partition,
+                ));
             }
         }
         drop(cluster);
         let late = BrokerError::TimedOut.list_offsets_code(call.version);
-        let mut answers = all_within(limit, asked, Err(late)).await.into_iter();
+        let mut replies = all_within(limit, asked, Err(late)).await.into_iter();
         let mut failed = false;
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for (partition, answer) in topic.partitions.iter().zip(&mut answers) {
-                failed |= answer.is_err();
-                partitions.push(response(call.version, partition.index, answer));
+            for (partition, reply) in topic.partitions.iter().zip(&mut replies) {
+                failed |= reply.is_err();
+                partitions.push(response(call.version, partition.index, reply));
             }
             topics.push(
                 ListOffsetsTopicResponse::default()
@@ -61,7 +66,7 @@ pub(super) fn start(
             );
         }
         let response = ListOffsetsResponse::default().with_topics(topics);
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))
@@ -80,7 +85,7 @@ pub(super) fn partition_id(
     Some(PartitionId::new(topic.id, index))
 }
 
-fn ask(
+fn look_up(
     broker: &dyn Broker,
     version: i16,
     id: Option<PartitionId>,
@@ -90,7 +95,7 @@ fn ask(
         return Box::pin(async { Err(BrokerError::UnknownPartition.code()) });
     };
     let query = match query(version, partition.timestamp) {
-        Query::Ask(query) => query,
+        Query::Lookup(query) => query,
         Query::Nothing => return Box::pin(async { Ok(None) }),
         Query::Unsupported => {
             return Box::pin(async { Err(ResponseError::UnsupportedVersion.code()) });
@@ -103,7 +108,7 @@ fn ask(
 }
 
 enum Query {
-    Ask(OffsetQuery),
+    Lookup(OffsetQuery),
     Nothing,
     Unsupported,
 }
@@ -113,19 +118,19 @@ enum Query {
 /// there is no latest tiered offset.
 const fn query(version: i16, timestamp: i64) -> Query {
     match timestamp {
-        0.. => Query::Ask(OffsetQuery::AtOrAfter(timestamp)),
-        -1 => Query::Ask(OffsetQuery::Latest),
-        -2 => Query::Ask(OffsetQuery::Earliest),
-        -3 if version >= 7 => Query::Ask(OffsetQuery::MaxTimestamp),
-        -4 if version >= 8 => Query::Ask(OffsetQuery::Earliest),
+        0.. => Query::Lookup(OffsetQuery::AtOrAfter(timestamp)),
+        -1 => Query::Lookup(OffsetQuery::Latest),
+        -2 => Query::Lookup(OffsetQuery::Earliest),
+        -3 if version >= 7 => Query::Lookup(OffsetQuery::MaxTimestamp),
+        -4 if version >= 8 => Query::Lookup(OffsetQuery::Earliest),
         -5 if version >= 9 => Query::Nothing,
         _ => Query::Unsupported,
     }
 }
 
-fn response(version: i16, index: i32, answer: Listed) -> ListOffsetsPartitionResponse {
+fn response(version: i16, index: i32, reply: Listed) -> ListOffsetsPartitionResponse {
     let response = ListOffsetsPartitionResponse::default().with_partition_index(index);
-    match answer {
+    match reply {
         Err(code) => response.with_error_code(code),
         Ok(None) => response,
         Ok(Some(found)) => {

@@ -10,7 +10,7 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::{BrokerId, LogConfig, TopicId, TopicName};
 use uuid::Uuid;
 
-use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, SMALL_RESPONSE_BYTES, within};
+use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, within};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::broker::{CreateTopics, NewTopic};
@@ -69,7 +69,7 @@ fn respond(
     cluster: &ClusterSnapshot,
     request: &MetadataRequest,
     failures: &[(StrBytes, i16)],
-) -> Result<Answer, EncodeError> {
+) -> Result<Reply, EncodeError> {
     let topics = match &request.topics {
         None => cluster.topics().map(|t| describe(cluster, t)).collect(),
         Some(asked) => lookup(cluster, call.version, asked, failures),
@@ -82,7 +82,7 @@ fn respond(
         .with_controller_id(controller.into())
         .with_topics(topics);
     let frame = Frame::encode(call, &response)?;
-    Ok(Answer::write(frame, Outcome::of(failed)))
+    Ok(Reply::write(frame, Outcome::of(failed)))
 }
 
 /// Creates the requested topics that are unknown, if auto-creation is allowed. Returns an error
@@ -122,7 +122,7 @@ async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBy
         .iter()
         .map(|name| {
             let code = match results.next() {
-                Some(Err(failure)) if !may_come(failure.error) => failure.error.code(),
+                Some(Err(failure)) if !may_exist_later(failure.error) => failure.error.code(),
                 _ => ResponseError::LeaderNotAvailable.code(),
             };
             (text(name.as_str()), code)
@@ -130,7 +130,7 @@ async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBy
         .collect()
 }
 
-const fn may_come(error: BrokerError) -> bool {
+const fn may_exist_later(error: BrokerError) -> bool {
     error.is_retriable() || matches!(error, BrokerError::TopicExists)
 }
 
@@ -164,15 +164,15 @@ fn lookup(
             topics.extend(described.insert(found.id).then(|| describe(cluster, found)));
             continue;
         }
-        let answer = match &topic.name {
+        let reply = match &topic.name {
             _ if is_by_id(version, topic) => unknown_id(topic.id),
             Some(name) => unknown_name(name, failures),
             // Before version 12, the response cannot have a null name.
             None => MetadataResponseTopic::default()
                 .with_error_code(ResponseError::InvalidRequest.code()),
         };
-        if unknown.insert((answer.name.clone(), *answer.topic_id.as_bytes())) {
-            topics.push(answer);
+        if unknown.insert((reply.name.clone(), *reply.topic_id.as_bytes())) {
+            topics.push(reply);
         }
     }
     topics

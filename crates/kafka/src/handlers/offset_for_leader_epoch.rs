@@ -5,7 +5,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 use rivven_core_types::{BoxFuture, EpochEnd, LeaderEpoch};
 
 use super::list_offsets::partition_id;
-use super::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within};
+use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within};
 use crate::broker::Broker;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
@@ -28,20 +28,20 @@ pub(super) fn start(
     Ok(Box::pin(async move {
         let cluster = context.broker.cluster();
         let asked = request.topics.iter().flat_map(|(name, partitions)| {
-            let one = |p| ask(context.broker.as_ref(), &cluster, name, p);
+            let one = |p| look_up(context.broker.as_ref(), &cluster, name, p);
             partitions.iter().map(one).collect::<Vec<_>>()
         });
         let asked = asked.collect();
         drop(cluster);
         let late = Err(BrokerError::TimedOut);
-        let mut answers = all_within(DEFAULT_TIMEOUT, asked, late).await.into_iter();
+        let mut replies = all_within(DEFAULT_TIMEOUT, asked, late).await.into_iter();
         let mut failed = false;
         let mut topics = Vec::with_capacity(request.topics.len());
         for (name, partitions) in request.topics {
             let mut results = Vec::with_capacity(partitions.len());
-            for (partition, answer) in partitions.iter().zip(&mut answers) {
-                failed |= answer.is_err();
-                results.push(result(partition.index, answer));
+            for (partition, reply) in partitions.iter().zip(&mut replies) {
+                failed |= reply.is_err();
+                results.push(result(partition.index, reply));
             }
             topics.push(
                 OffsetForLeaderTopicResult::default()
@@ -50,14 +50,14 @@ pub(super) fn start(
             );
         }
         let response = OffsetForLeaderEpochResponse::default().with_topics(topics);
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))
     }))
 }
 
-fn ask(
+fn look_up(
     broker: &dyn Broker,
     cluster: &ClusterSnapshot,
     name: &str,
@@ -75,9 +75,9 @@ fn ask(
     broker.epoch_end(id, LeaderEpoch::new(partition.asked), current)
 }
 
-fn result(index: i32, answer: Found) -> EpochEndOffset {
+fn result(index: i32, reply: Found) -> EpochEndOffset {
     let result = EpochEndOffset::default().with_partition(index);
-    match answer {
+    match reply {
         // Consumers handle the same codes here as in Fetch.
         Err(error) => result.with_error_code(error.fetch_code(false)),
         Ok(None) => result,

@@ -14,10 +14,12 @@ use kafka_protocol::messages::produce_response::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::{BatchError, BoxFuture, BrokerId, Compression, RecordBatch};
 
-use self::compression::{CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress};
+use self::compression::{
+    CompressionError, MAX_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_REQUEST_BYTES, decompress,
+};
 use self::timestamps::Timestamps;
 use super::list_offsets::partition_id;
-use super::{Answer, Context, Outcome, Pending, all_within, bounded_timeout};
+use super::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::broker::error::{BrokerError, CurrentLeader};
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
 use crate::broker::{Acks, Produced};
@@ -37,10 +39,10 @@ const MAGIC_AT: usize = 16;
 const LOG_APPEND_TIME: u16 = 0x08;
 /// Maximum number of bytes decompressed inline, on the threads that also serve the partitions and
 /// the other connections.
-const INLINE_PLAIN_BYTES: usize = 1024 * 1024;
+const MAX_INLINE_DECOMPRESSED_BYTES: usize = 1024 * 1024;
 /// Decompressing this many bytes consumes one of the 128 units of tokio's cooperative scheduling
 /// budget.
-const PLAIN_BYTES_PER_OPERATION: usize = INLINE_PLAIN_BYTES / 128;
+const DECOMPRESSED_BYTES_PER_BUDGET_UNIT: usize = MAX_INLINE_DECOMPRESSED_BYTES / 128;
 
 /// Why one partition's records were rejected.
 #[derive(Debug, Clone)]
@@ -103,7 +105,7 @@ impl From<CompressionError> for Refusal {
     fn from(error: CompressionError) -> Self {
         let kind = match error {
             CompressionError::UnknownCodec(_) => Kafka::UnsupportedCompressionType,
-            CompressionError::Broken(_) => Kafka::InvalidRecord,
+            CompressionError::Corrupt(_) => Kafka::InvalidRecord,
             // Producers react to this code by splitting the batch (KIP-126).
             CompressionError::TooLong(_) => Kafka::MessageTooLarge,
         };
@@ -115,7 +117,7 @@ impl From<CompressionError> for Refusal {
     }
 }
 
-type Taken = Result<Produced, Refusal>;
+type AppendResult = Result<Produced, Refusal>;
 
 /// Starts a Produce request. The appends are queued before this returns, which keeps a connection's
 /// records in order.
@@ -128,8 +130,8 @@ pub(super) async fn start(
     let timeout = bounded_timeout(request.timeout_ms);
     let cluster = context.broker.cluster();
     let acks = check_request(&request);
-    let mut plain_left = MAX_PLAIN_REQUEST_BYTES;
-    let mut queued: Vec<BoxFuture<'static, Taken>> = Vec::new();
+    let mut decompress_budget = MAX_DECOMPRESSED_REQUEST_BYTES;
+    let mut queued: Vec<BoxFuture<'static, AppendResult>> = Vec::new();
     let mut written = Vec::new();
     let mut pauses = Vec::new();
     let mut shape = Vec::with_capacity(request.topics.len());
@@ -142,7 +144,8 @@ pub(super) async fn start(
                 let id = partition_id(&cluster, &topic.name, partition.index);
                 let id = id.ok_or(BrokerError::UnknownPartition)?;
                 let batch = check_batch(partition.records.unwrap_or_default(), call.version)?;
-                let timestamps = check_records(&batch, &mut plain_left, &context.admission).await?;
+                let timestamps =
+                    check_records(&batch, &mut decompress_budget, &context.admission).await?;
                 timestamps
                     .check(&cluster.topic_options(&id.topic))
                     .map_err(Refusal::invalid_timestamp)?;
@@ -169,13 +172,13 @@ pub(super) async fn start(
     let context = context.clone();
     Ok(Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
-        let taken = all_within(timeout, queued, late).await;
-        let outcome = Outcome::of(taken.iter().any(Result::is_err));
+        let results = all_within(timeout, queued, late).await;
+        let outcome = Outcome::of(results.iter().any(Result::is_err));
         if outcome == Outcome::Error {
             context.redirect_if_isolated(written.into_iter());
         }
         if silent {
-            return Ok(Answer {
+            return Ok(Reply {
                 frame: None,
                 outcome,
                 close: outcome == Outcome::Error,
@@ -186,8 +189,8 @@ pub(super) async fn start(
             Outcome::Ok => cluster,
             Outcome::Error => context.broker.cluster(),
         };
-        let frame = respond(call, &cluster, shape, taken)?;
-        Ok(Answer::write(frame, outcome))
+        let frame = respond(call, &cluster, shape, results)?;
+        Ok(Reply::write(frame, outcome))
     }))
 }
 
@@ -258,41 +261,42 @@ fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal>
 }
 
 /// Checks the records against their batch's header and returns the range of their timestamps. Decompressed
-/// bytes are charged to `plain_left`. Large batches are decompressed on another thread, so that other
+/// bytes are charged to `decompress_budget`. Large batches are decompressed on another thread, so that other
 /// connections do not wait.
 async fn check_records(
     batch: &RecordBatch,
-    plain_left: &mut usize,
+    decompress_budget: &mut usize,
     admission: &Admission,
 ) -> Result<Timestamps, Refusal> {
     if batch.header().compression() == Compression::None {
         return Ok(Timestamps::of(batch.records())?);
     }
-    let most = MAX_PLAIN_BYTES.min(*plain_left);
-    let mut checked = check_plain(batch, most.min(INLINE_PLAIN_BYTES));
-    if matches!(checked, Err(CompressionError::TooLong(tried)) if tried < most) {
-        let (batch, turn) = (batch.clone(), admission.decompressor().await);
-        let aside = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            check_plain(&batch, most)
+    let max_bytes = MAX_DECOMPRESSED_BYTES.min(*decompress_budget);
+    let mut checked = check_decompressed(batch, max_bytes.min(MAX_INLINE_DECOMPRESSED_BYTES));
+    if matches!(checked, Err(CompressionError::TooLong(tried)) if tried < max_bytes) {
+        let (batch, permit) = (batch.clone(), admission.decompressor().await);
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            check_decompressed(&batch, max_bytes)
         });
-        checked = aside.await.map_err(|_| BrokerError::Unavailable)?;
+        checked = task.await.map_err(|_| BrokerError::Unavailable)?;
     }
-    let plain_bytes = checked.as_ref().map_or(most, |(length, _)| *length);
-    *plain_left -= plain_bytes;
-    for _ in 0..=plain_bytes.min(INLINE_PLAIN_BYTES) / PLAIN_BYTES_PER_OPERATION {
+    let plain_bytes = checked.as_ref().map_or(max_bytes, |(length, _)| *length);
+    *decompress_budget -= plain_bytes;
+    for _ in 0..=plain_bytes.min(MAX_INLINE_DECOMPRESSED_BYTES) / DECOMPRESSED_BYTES_PER_BUDGET_UNIT
+    {
         tokio::task::coop::consume_budget().await;
     }
-    let (_, verdict) = checked?;
-    Ok(verdict?)
+    let (_, timestamps) = checked?;
+    Ok(timestamps?)
 }
 
 /// Returns the decompressed size of the records, and their timestamps if they are valid.
-fn check_plain(
+fn check_decompressed(
     batch: &RecordBatch,
-    most: usize,
+    max_bytes: usize,
 ) -> Result<(usize, Result<Timestamps, BatchError>), CompressionError> {
-    let plain = decompress(batch, most)?;
+    let plain = decompress(batch, max_bytes)?;
     Ok((plain.len(), Timestamps::of(batch.records_of(&plain))))
 }
 
@@ -300,16 +304,16 @@ fn respond(
     call: Call,
     cluster: &ClusterSnapshot,
     shape: Vec<(StrBytes, Vec<i32>)>,
-    taken: Vec<Taken>,
+    results: Vec<AppendResult>,
 ) -> Result<Frame, EncodeError> {
-    let mut taken = taken.into_iter();
+    let mut results = results.into_iter();
     let mut leaders: BTreeMap<BrokerId, &BrokerInfo> = BTreeMap::new();
     let mut topics = Vec::with_capacity(shape.len());
     for (name, indexes) in shape {
         let mut partitions = Vec::with_capacity(indexes.len());
-        for (index, taken) in indexes.into_iter().zip(&mut taken) {
-            let mut response = partition_response(index, &taken);
-            let leader = taken.err().and_then(|refusal| refusal.leader);
+        for (index, result) in indexes.into_iter().zip(&mut results) {
+            let mut response = partition_response(index, &result);
+            let leader = result.err().and_then(|refusal| refusal.leader);
             let broker = leader.and_then(|leader| cluster.broker(leader.broker));
             if let (Some(leader), Some(broker)) = (leader, broker)
                 && call.version >= FIRST_WITH_LEADER
@@ -333,9 +337,9 @@ fn respond(
     Frame::encode(call, &response)
 }
 
-fn partition_response(index: i32, taken: &Taken) -> PartitionProduceResponse {
+fn partition_response(index: i32, result: &AppendResult) -> PartitionProduceResponse {
     let response = PartitionProduceResponse::default().with_index(index);
-    match taken {
+    match result {
         Ok(produced) => response
             .with_base_offset(produced.base_offset.get())
             .with_log_append_time_ms(produced.log_append_time.unwrap_or(-1))

@@ -21,7 +21,7 @@ const NO_BROKER: i32 = -1;
 
 /// The response for one partition.
 #[derive(Debug, Clone)]
-pub(crate) struct PartitionAnswer {
+pub(crate) struct PartitionResponse {
     pub(crate) index: i32,
     pub(crate) error: i16,
     pub(crate) high_watermark: i64,
@@ -32,7 +32,7 @@ pub(crate) struct PartitionAnswer {
     pub(crate) records: Bytes,
 }
 
-impl PartitionAnswer {
+impl PartitionResponse {
     /// The response for a partition that could not be read.
     pub(crate) const fn failed(index: i32, error: i16, leader: Option<CurrentLeader>) -> Self {
         Self {
@@ -49,10 +49,10 @@ impl PartitionAnswer {
 
 /// The response for one topic, identified by name up to version 12 and by id from version 13.
 #[derive(Debug, Clone)]
-pub(crate) struct TopicAnswer {
+pub(crate) struct TopicResponse {
     pub(crate) name: StrBytes,
     pub(crate) id: [u8; 16],
-    pub(crate) partitions: Vec<PartitionAnswer>,
+    pub(crate) partitions: Vec<PartitionResponse>,
 }
 
 /// A Fetch response. The session id is always 0, because the server keeps no fetch sessions.
@@ -61,7 +61,7 @@ pub(crate) struct TopicAnswer {
 pub(crate) struct FetchResponse {
     pub(crate) error: i16,
     pub(crate) read_committed: bool,
-    pub(crate) topics: Vec<TopicAnswer>,
+    pub(crate) topics: Vec<TopicResponse>,
     /// The addresses of the leaders named in `topics` (KIP-951).
     pub(crate) endpoints: Vec<BrokerInfo>,
 }
@@ -81,7 +81,7 @@ impl FetchResponse {
             mut parts, head, ..
         } = writer;
         parts.push_back(head.freeze());
-        Frame::seal(parts)
+        Frame::with_length_prefix(parts)
     }
 }
 
@@ -126,14 +126,18 @@ impl Writer {
         Ok(())
     }
 
-    fn partition(&mut self, answer: PartitionAnswer, committed: bool) -> Result<(), EncodeError> {
-        self.head.put_i32(answer.index);
-        self.head.put_i16(answer.error);
-        self.head.put_i64(answer.high_watermark);
+    fn partition(
+        &mut self,
+        response: PartitionResponse,
+        committed: bool,
+    ) -> Result<(), EncodeError> {
+        self.head.put_i32(response.index);
+        self.head.put_i16(response.error);
+        self.head.put_i64(response.high_watermark);
         // Without transactions the last stable offset is the high watermark.
-        self.head.put_i64(answer.high_watermark);
+        self.head.put_i64(response.high_watermark);
         if self.version >= 5 {
-            self.head.put_i64(answer.log_start);
+            self.head.put_i64(response.log_start);
         }
         // Aborted transactions: an empty array for `read_committed`, and null otherwise.
         match (committed, self.flexible) {
@@ -143,15 +147,15 @@ impl Writer {
             (false, false) => self.head.put_i32(-1),
         }
         if self.version >= 11 {
-            let replica = answer.preferred_read_replica;
+            let replica = response.preferred_read_replica;
             self.head.put_i32(replica.map_or(NO_BROKER, BrokerId::get));
         }
-        self.array_length(answer.records.len())?;
-        if !answer.records.is_empty() {
+        self.array_length(response.records.len())?;
+        if !response.records.is_empty() {
             self.parts.push_back(self.head.split().freeze());
-            self.parts.push_back(answer.records);
+            self.parts.push_back(response.records);
         }
-        match answer.leader.filter(|_| self.version >= 12) {
+        match response.leader.filter(|_| self.version >= 12) {
             Some(leader) => {
                 let mut tagged = self.nested();
                 tagged.head.put_i32(leader.broker.get());

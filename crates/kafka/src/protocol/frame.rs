@@ -16,7 +16,7 @@ const LENGTH_BYTES: usize = 4;
 pub(crate) enum EncodeError {
     #[error("{0}")]
     Message(String),
-    #[error("the response has {0} bytes, more than a frame can announce")]
+    #[error("the response has {0} bytes, more than the length prefix allows")]
     TooLong(usize),
 }
 
@@ -38,7 +38,7 @@ impl Frame {
         message
             .encode(&mut bytes, call.version)
             .map_err(|error| EncodeError::Message(error.to_string()))?;
-        let length = announced(bytes.len() - LENGTH_BYTES)?;
+        let length = length_prefix(bytes.len() - LENGTH_BYTES)?;
         if let Some(prefix) = bytes.first_chunk_mut() {
             *prefix = length;
         }
@@ -48,14 +48,14 @@ impl Frame {
     }
 
     /// Adds the length prefix to `parts`, which start with the response header.
-    pub(crate) fn seal(mut parts: VecDeque<Bytes>) -> Result<Self, EncodeError> {
+    pub(crate) fn with_length_prefix(mut parts: VecDeque<Bytes>) -> Result<Self, EncodeError> {
         let length: usize = parts.iter().map(Bytes::len).sum();
-        parts.push_front(Bytes::copy_from_slice(&announced(length)?));
+        parts.push_front(Bytes::copy_from_slice(&length_prefix(length)?));
         Ok(Self { parts })
     }
 }
 
-fn announced(length: usize) -> Result<[u8; LENGTH_BYTES], EncodeError> {
+fn length_prefix(length: usize) -> Result<[u8; LENGTH_BYTES], EncodeError> {
     i32::try_from(length)
         .map(i32::to_be_bytes)
         .map_err(|_| EncodeError::TooLong(length))

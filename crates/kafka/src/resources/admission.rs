@@ -32,7 +32,7 @@ impl Refused {
 /// The response memory pool is this many times as large as the request pool.
 const RESPONSE_MEMORY_FACTOR: usize = 4;
 /// Lower bound on a client's share of record bytes per fetch.
-const LEAST_FETCHED_BYTES: usize = 64 * 1024;
+const MIN_FETCH_SHARE_BYTES: usize = 64 * 1024;
 
 /// Counts connections, in total and per source address. The map holds only addresses with an open
 /// connection, so its size is bounded by the number of connections.
@@ -79,7 +79,7 @@ impl Admission {
     pub(crate) fn fetch_share(&self, max_fetch_bytes: usize) -> usize {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let share = self.responses.capacity() / open.total.max(1);
-        share.clamp(LEAST_FETCHED_BYTES, max_fetch_bytes)
+        share.clamp(MIN_FETCH_SHARE_BYTES, max_fetch_bytes)
     }
 
     /// Waits for a permit to decompress a large batch, which occupies a thread and memory for the
@@ -90,9 +90,9 @@ impl Admission {
 
     /// Waits for the permit to build a large response, and for memory to hold it.
     pub(crate) async fn builder(&self) -> Option<OwnedSemaphorePermit> {
-        let turn = Arc::clone(&self.builder).acquire_owned().await.ok();
+        let permit = Arc::clone(&self.builder).acquire_owned().await.ok();
         self.responses.wait_for_space().await;
-        turn
+        permit
     }
 
     /// Admits a connection. It counts until the ticket is dropped.
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_bounded_in_all_and_per_source_and_places_come_back() {
+    fn connections_are_limited_in_total_and_per_source() {
         let admission = admission(3, 2);
         let source = |last: u8| IpAddr::from([10, 0, 0, last]);
         let first = admission.admit(source(1)).unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_clients_there_are_the_less_each_is_sent_at_a_time() {
+    fn the_fetch_share_shrinks_as_clients_connect() {
         let admission = admission(100_000, 100_000);
         let max = KafkaConfig::default().max_fetch_bytes;
         let mut open = Vec::new();
@@ -205,7 +205,7 @@ mod tests {
         };
         assert_eq!((share(0), share(64)), (max, max));
         assert_eq!(share(1024), 1024 * 1024);
-        assert_eq!(share(100_000), LEAST_FETCHED_BYTES);
+        assert_eq!(share(100_000), MIN_FETCH_SHARE_BYTES);
     }
 
     #[tokio::test(start_paused = true)]

@@ -91,7 +91,7 @@ impl MemoryPool {
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
-        let _turn = self.queue.lock().await;
+        let _guard = self.queue.lock().await;
         self.wait_until(|| self.free() > 0).await;
     }
 }
@@ -191,18 +191,21 @@ impl Drop for Grant {
 #[derive(Debug)]
 pub(crate) struct Progress {
     since: Instant,
-    moved: usize,
+    transferred: usize,
 }
 
 impl Progress {
     pub(crate) fn new() -> Self {
         let since = Instant::now();
-        Self { since, moved: 0 }
+        Self {
+            since,
+            transferred: 0,
+        }
     }
 
-    pub(crate) fn moved(&mut self, bytes: usize) {
-        self.moved += bytes;
-        if self.moved >= MIN_PROGRESS_BYTES {
+    pub(crate) fn advance(&mut self, bytes: usize) {
+        self.transferred += bytes;
+        if self.transferred >= MIN_PROGRESS_BYTES {
             *self = Self::new();
         }
     }

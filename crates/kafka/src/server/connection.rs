@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::handlers::{self, Context, Pending};
-use crate::metrics::{self, Moved, Requests};
+use crate::metrics::{self, ByteCounter, Requests};
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::frame::{EncodeError, Frame};
 use crate::protocol::reader::DecodeError;
@@ -29,10 +29,10 @@ use crate::resources::memory::{Grant, Progress};
 use crate::server::frame_reader::{FrameReader, ReadError, RequestFrame};
 
 /// Up to this many bytes of responses are buffered while the next response is already available.
-const HELD_BYTES: usize = 16 * 1024;
+const MAX_BUFFERED_BYTES: usize = 16 * 1024;
 /// A request takes one extra in-flight permit per this many bytes, so that one connection cannot
 /// exhaust the shared memory budget by pipelining large requests.
-const PLACE_BYTES: usize = 128 * 1024;
+const BYTES_PER_PERMIT: usize = 128 * 1024;
 /// Estimated memory of one decoded array item, charged in addition to the bytes of its request.
 const ITEM_BYTES: usize = 128;
 
@@ -48,9 +48,9 @@ pub(crate) enum Close {
     },
     #[error("version {version} of API {key} is not supported")]
     Unsupported { key: i16, version: i16 },
-    #[error("a request failed for which there is no answer")]
+    #[error("a request failed, and the error can only be reported by closing the connection")]
     Unacknowledged,
-    #[error("the client takes no response for {0:?}")]
+    #[error("the client has not read its responses for {0:?}")]
     SlowReader(Duration),
     #[error("the connection makes no progress while other clients wait for its memory")]
     Evicted,
@@ -63,9 +63,9 @@ pub(crate) enum Close {
         api: &'static str,
         error: EncodeError,
     },
-    #[error("the server shuts down")]
+    #[error("the server is shutting down")]
     Shutdown,
-    #[error("all requests are answered")]
+    #[error("all responses have been sent")]
     Drained,
 }
 
@@ -110,9 +110,9 @@ pub(crate) struct Shared {
 struct Started {
     api: ApiKey,
     at: Instant,
-    answer: Pending,
+    reply: Pending,
     _memory: Grant,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Waits until the server is shut down or dropped.
@@ -160,7 +160,7 @@ async fn run(context: &Context, stream: TcpStream, stop: watch::Receiver<bool>) 
         }
     };
     if close.drains() && timeout(config.shutdown_grace, writer).await.is_err() {
-        tracing::debug!("requests in flight were given up");
+        tracing::debug!("abandoned the requests in flight");
     }
     close
 }
@@ -173,7 +173,7 @@ async fn read(
     mut stop: watch::Receiver<bool>,
 ) -> Close {
     let config = &context.config;
-    let places = Arc::new(Semaphore::new(config.max_in_flight));
+    let permits = Arc::new(Semaphore::new(config.max_in_flight));
     let mut frames = FrameReader::new(
         input,
         Arc::clone(config),
@@ -184,16 +184,16 @@ async fn read(
     loop {
         let next = async {
             // The socket is not read while all permits are taken, which applies backpressure.
-            let place = Arc::clone(&places).acquire_owned().await;
-            let mut place = place.map_err(|_| Close::Shutdown)?;
-            let busy = || places.available_permits() + 1 < config.max_in_flight;
+            let permit = Arc::clone(&permits).acquire_owned().await;
+            let mut permit = permit.map_err(|_| Close::Shutdown)?;
+            let busy = || permits.available_permits() + 1 < config.max_in_flight;
             let frame = frames.next(busy).await?;
-            let more = (frame.bytes.len() / PLACE_BYTES).min(config.max_in_flight - 1);
+            let more = (frame.bytes.len() / BYTES_PER_PERMIT).min(config.max_in_flight - 1);
             if let Ok(more @ 1..) = u32::try_from(more) {
-                let more = Arc::clone(&places).acquire_many_owned(more).await;
-                place.merge(more.map_err(|_| Close::Shutdown)?);
+                let more = Arc::clone(&permits).acquire_many_owned(more).await;
+                permit.merge(more.map_err(|_| Close::Shutdown)?);
             }
-            start(context, frame, place).await
+            start(context, frame, permit).await
         };
         let started = tokio::select! {
             biased;
@@ -217,7 +217,7 @@ async fn read(
 async fn start(
     context: &Context,
     frame: RequestFrame,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> Result<Started, Close> {
     let at = Instant::now();
     let (mut rest, mut memory) = (frame.bytes, frame.memory);
@@ -232,7 +232,7 @@ async fn start(
     } = header;
     let unsupported = Close::Unsupported { key, version };
     let api = ApiKey::from_key(key).ok_or(unsupported)?;
-    let answer = if api.versions().contains(&version) {
+    let reply = if api.versions().contains(&version) {
         let call = Call {
             api,
             version,
@@ -243,9 +243,9 @@ async fn start(
             error,
         };
         let mut reader = call.open(rest).map_err(malformed)?;
-        let answer = handlers::start(context, call, &mut reader).await;
+        let reply = handlers::start(context, call, &mut reader).await;
         memory.add(reader.items_read() * ITEM_BYTES);
-        answer.map_err(malformed)?
+        reply.map_err(malformed)?
     } else if api == ApiKey::ApiVersions {
         Box::pin(async move { handlers::unsupported_version(correlation) })
     } else {
@@ -254,9 +254,9 @@ async fn start(
     Ok(Started {
         api,
         at,
-        answer,
+        reply,
         _memory: memory,
-        _place: place,
+        _permit: permit,
     })
 }
 
@@ -270,8 +270,8 @@ async fn write<W: AsyncWrite + Unpin>(
 ) -> Close {
     let mut output = Output {
         io: output,
-        held: BytesMut::new(),
-        moved: Moved::new("out"),
+        buffered: BytesMut::new(),
+        counter: ByteCounter::new("out"),
         timeout: context.config.write_timeout,
         client: &context.client,
     };
@@ -288,7 +288,7 @@ async fn write<W: AsyncWrite + Unpin>(
         let Some(started) = next else {
             break;
         };
-        if let Err(close) = answer(started, &mut output, &mut requests).await {
+        if let Err(close) = reply(started, &mut output, &mut requests).await {
             return close;
         }
     }
@@ -301,7 +301,7 @@ async fn write<W: AsyncWrite + Unpin>(
 }
 
 /// Awaits one response and sends it.
-async fn answer<W: AsyncWrite + Unpin>(
+async fn reply<W: AsyncWrite + Unpin>(
     mut started: Started,
     output: &mut Output<'_, W>,
     requests: &mut Requests,
@@ -309,11 +309,11 @@ async fn answer<W: AsyncWrite + Unpin>(
     let api = started.api;
     let ready = tokio::select! {
         biased;
-        answer = &mut started.answer => Some(answer),
+        reply = &mut started.reply => Some(reply),
         () = std::future::ready(()) => None,
     };
-    let answer = if let Some(answer) = ready {
-        answer
+    let reply = if let Some(reply) = ready {
+        reply
     } else {
         output.flush().await?;
         // A produce is never evicted here, because it waits for the cluster. A long poll or a join
@@ -321,28 +321,28 @@ async fn answer<W: AsyncWrite + Unpin>(
         let (progress, requests) = (Progress::new(), &output.client.requests);
         tokio::select! {
             biased;
-            answer = &mut started.answer => answer,
+            reply = &mut started.reply => reply,
             () = progress.evicted(|| requests.blocks_others()), if api != ApiKey::Produce => {
                 return Err(Close::Evicted);
             }
         }
     };
-    let outcome = answer
+    let outcome = reply
         .as_ref()
-        .map_or("failed", |answer| answer.outcome.name());
+        .map_or("failed", |reply| reply.outcome.name());
     requests.done(api, outcome, started.at.elapsed());
-    let answer = match answer {
-        Ok(answer) => answer,
+    let reply = match reply {
+        Ok(reply) => reply,
         Err(error) => {
             output.flush().await?;
             let api = api.name();
             return Err(Close::Encode { api, error });
         }
     };
-    if let Some(frame) = answer.frame {
+    if let Some(frame) = reply.frame {
         output.send(frame).await?;
     }
-    if answer.close {
+    if reply.close {
         output.flush().await?;
         return Err(Close::Unacknowledged);
     }
@@ -353,8 +353,8 @@ async fn answer<W: AsyncWrite + Unpin>(
 struct Output<'a, W> {
     io: W,
     /// Small responses that have not been written yet.
-    held: BytesMut,
-    moved: Moved,
+    buffered: BytesMut,
+    counter: ByteCounter,
     /// How long the client may go without accepting any bytes.
     timeout: Duration,
     client: &'a Client,
@@ -363,8 +363,8 @@ struct Output<'a, W> {
 impl<W: AsyncWrite + Unpin> Output<'_, W> {
     async fn send(&mut self, mut frame: Frame) -> Result<(), Close> {
         let bytes = frame.remaining();
-        if self.held.len() + bytes <= HELD_BYTES {
-            self.held.put(frame);
+        if self.buffered.len() + bytes <= MAX_BUFFERED_BYTES {
+            self.buffered.put(frame);
             return Ok(());
         }
         let _memory = self.client.responses.charge(bytes);
@@ -373,17 +373,17 @@ impl<W: AsyncWrite + Unpin> Output<'_, W> {
     }
 
     async fn flush(&mut self) -> Result<(), Close> {
-        if self.held.is_empty() {
+        if self.buffered.is_empty() {
             return Ok(());
         }
-        let mut held = std::mem::take(&mut self.held);
-        let written = self.write(&mut held).await;
-        self.held = held;
+        let mut buffered = std::mem::take(&mut self.buffered);
+        let written = self.write(&mut buffered).await;
+        self.buffered = buffered;
         written
     }
 
     async fn write(&mut self, bytes: &mut impl Buf) -> Result<(), Close> {
-        self.moved.by(bytes.remaining());
+        self.counter.add(bytes.remaining());
         let mut progress = Progress::new();
         while bytes.has_remaining() {
             let written = tokio::select! {
@@ -397,7 +397,7 @@ impl<W: AsyncWrite + Unpin> Output<'_, W> {
             if written == 0 {
                 return Err(Close::Write(std::io::ErrorKind::WriteZero.into()));
             }
-            progress.moved(written);
+            progress.advance(written);
         }
         Ok(())
     }

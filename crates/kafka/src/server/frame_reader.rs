@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::KafkaConfig;
-use crate::metrics::Moved;
+use crate::metrics::ByteCounter;
 use crate::protocol::api::FIXED_HEADER_BYTES;
 use crate::resources::memory::{Account, Grant, Progress};
 
@@ -26,7 +26,7 @@ pub(crate) enum ReadError {
     Closed,
     #[error("no request for {0:?}")]
     Idle(Duration),
-    #[error("the frame was not whole after {0:?}")]
+    #[error("the frame was still incomplete after {0:?}")]
     Slow(Duration),
     #[error("a frame of {length} bytes; allowed are {FIXED_HEADER_BYTES}..={max}")]
     Length { length: i32, max: usize },
@@ -55,7 +55,7 @@ pub(crate) struct FrameReader<R> {
     waits_for_memory: bool,
     /// Length of the previous frame, whose bytes were actually received.
     last_frame: usize,
-    moved: Moved,
+    counter: ByteCounter,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -67,7 +67,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             memory,
             waits_for_memory: false,
             last_frame: 0,
-            moved: Moved::new("in"),
+            counter: ByteCounter::new("in"),
         }
     }
 
@@ -130,7 +130,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.buffer = BytesMut::from(self.buffer.as_ref());
         }
         self.last_frame = size;
-        self.moved.by(LENGTH_BYTES + size);
+        self.counter.add(LENGTH_BYTES + size);
         Ok(RequestFrame { bytes, memory })
     }
 
@@ -158,7 +158,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     read = self.read_some(missing) => read?,
                     () = progress.evicted(|| account.blocks_others()) => return Err(ReadError::Evicted),
                 };
-                progress.moved(read);
+                progress.advance(read);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use rivven_core_types::{BatchBuilder, RecordBatch};
 use super::fake::{FakeBroker, TOPIC, call};
 use super::handlers::{fetch, produce_to, with_crc};
 use crate::handlers::produce::compression::{
-    CompressionError, MAX_PLAIN_BYTES, MAX_PLAIN_REQUEST_BYTES, decompress,
+    CompressionError, MAX_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_REQUEST_BYTES, decompress,
 };
 use crate::protocol::api::ApiKey;
 
@@ -70,7 +70,7 @@ fn plain_of(codec: u16, payload: &[u8]) -> Result<Vec<u8>, CompressionError> {
     let bytes = with_payload(&many(), codec, payload);
     decompress(
         &RecordBatch::split_from(&mut { bytes }).unwrap(),
-        MAX_PLAIN_BYTES,
+        MAX_DECOMPRESSED_BYTES,
     )
 }
 
@@ -166,9 +166,9 @@ fn what_no_codec_wrote_is_broken() {
         (LZ4, "lz4", lz4(&plain)),
         (ZSTD, "zstd", zstd(&plain)),
     ] {
-        let broken = Err(CompressionError::Broken(name));
+        let broken = Err(CompressionError::Corrupt(name));
         let cut = &payload[..payload.len() - 1];
-        assert_eq!(plain_of(codec, cut), broken, "{name} cut short");
+        assert_eq!(plain_of(codec, cut), broken, "{name} truncated");
         let more = [&payload[..], b"more"].concat();
         assert_eq!(plain_of(codec, &more), broken, "{name} and more");
         assert_eq!(plain_of(codec, &plain), broken, "not {name}");
@@ -178,10 +178,10 @@ fn what_no_codec_wrote_is_broken() {
 
 #[tokio::test]
 async fn a_decompression_bomb_is_cut_off_at_its_bound() {
-    let bomb = vec![0; MAX_PLAIN_BYTES + 1];
+    let bomb = vec![0; MAX_DECOMPRESSED_BYTES + 1];
     let once = zstd(&bomb);
     assert!(once.len() < 10_000);
-    let too_long = Err(CompressionError::TooLong(MAX_PLAIN_BYTES));
+    let too_long = Err(CompressionError::TooLong(MAX_DECOMPRESSED_BYTES));
     assert_eq!(plain_of(ZSTD, &once), too_long);
     assert_eq!(plain_of(GZIP, &gzip(&bomb)), too_long);
     assert_eq!(plain_of(LZ4, &lz4(&bomb)), too_long);
@@ -189,7 +189,7 @@ async fn a_decompression_bomb_is_cut_off_at_its_bound() {
     let claim = [0xff, 0xff, 0xff, 0xff, 0x0f];
     assert_eq!(
         plain_of(SNAPPY, &claim),
-        Err(CompressionError::Broken("snappy"))
+        Err(CompressionError::Corrupt("snappy"))
     );
     assert_eq!(code(9, with_payload(&many(), ZSTD, &once)).await, 10);
 }
@@ -210,15 +210,15 @@ async fn others_are_served_while_records_are_decompressed() {
 
 #[tokio::test]
 async fn many_bombs_in_one_request_share_its_bound() {
-    let bomb = with_payload(&many(), ZSTD, &zstd(&vec![0; MAX_PLAIN_BYTES]));
+    let bomb = with_payload(&many(), ZSTD, &zstd(&vec![0; MAX_DECOMPRESSED_BYTES]));
     let mut request = produce_to(TOPIC, 0, bomb, -1);
     let partitions = &mut request.topic_data[0].partition_data;
-    let fit = MAX_PLAIN_REQUEST_BYTES / MAX_PLAIN_BYTES;
+    let fit = MAX_DECOMPRESSED_REQUEST_BYTES / MAX_DECOMPRESSED_BYTES;
     let one = partitions[0].clone();
     partitions.resize(fit + 2, one);
     let response = call(&FakeBroker::new(), 9, &request).await;
-    let answers = response.responses[0].partition_responses.iter();
-    let codes: Vec<i16> = answers.map(|partition| partition.error_code).collect();
+    let replies = response.responses[0].partition_responses.iter();
+    let codes: Vec<i16> = replies.map(|partition| partition.error_code).collect();
     // Zeros are no records; those that do not fit are not even looked at.
     assert_eq!(codes[..fit], vec![87; fit]);
     assert_eq!(codes[fit..], [10, 10]);

@@ -15,7 +15,7 @@ use rivven_core_types::{
 };
 use tokio::sync::watch;
 
-use crate::handlers::{self, Answer, Context};
+use crate::handlers::{self, Context, Reply};
 use crate::protocol::api::{Call, FixedHeader};
 use crate::resources::admission::Admission;
 use crate::resources::client::Client;
@@ -135,7 +135,7 @@ impl FakeBroker {
         self.with(|state| state.auto_create = true);
     }
 
-    pub(crate) fn never_answer(&self) {
+    pub(crate) fn never_respond(&self) {
         self.with(|state| state.never_answers = true);
     }
 
@@ -157,19 +157,19 @@ impl FakeBroker {
         self.with(|state| std::mem::take(&mut state.asked))
     }
 
-    pub(crate) fn set_reassignments(&self, under_way: BTreeMap<PartitionId, Reassigning>) {
-        self.with(|state| state.reassignments = under_way);
+    pub(crate) fn set_reassignments(&self, in_progress: BTreeMap<PartitionId, Reassigning>) {
+        self.with(|state| state.reassignments = in_progress);
     }
 
     /// The same answer for each of several wishes.
     fn asked_all(&self, wishes: Vec<String>) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>> {
         let asked: Vec<_> = wishes.into_iter().map(|wish| self.asked(wish)).collect();
         Box::pin(async move {
-            let mut answers = Vec::new();
+            let mut replies = Vec::new();
             for one in asked {
-                answers.push(one.await);
+                replies.push(one.await);
             }
-            answers
+            replies
         })
     }
 
@@ -540,7 +540,7 @@ pub(crate) fn open(frame: &Bytes) -> (Call, Bytes) {
 }
 
 /// What the handlers answer to a request of a client.
-pub(crate) async fn answer<M: Request>(broker: &Arc<FakeBroker>, version: i16, m: &M) -> Answer {
+pub(crate) async fn reply<M: Request>(broker: &Arc<FakeBroker>, version: i16, m: &M) -> Reply {
     let (call, rest) = open(&encode(version, 42, m));
     let mut reader = call.open(rest).unwrap();
     let pending = handlers::start(&context(broker), call, &mut reader)
@@ -549,13 +549,13 @@ pub(crate) async fn answer<M: Request>(broker: &Arc<FakeBroker>, version: i16, m
     pending.await.unwrap()
 }
 
-/// As [`answer`], decoded as a client does.
+/// As [`reply`], decoded as a client does.
 pub(crate) async fn call<M: Request>(
     broker: &Arc<FakeBroker>,
     version: i16,
     message: &M,
 ) -> M::Response {
-    let mut frame = answer(broker, version, message).await.frame.unwrap();
+    let mut frame = reply(broker, version, message).await.frame.unwrap();
     let announced = usize::try_from(frame.get_i32()).unwrap();
     let bytes = frame.copy_to_bytes(frame.remaining());
     assert_eq!(announced, bytes.len());

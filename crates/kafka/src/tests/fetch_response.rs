@@ -10,11 +10,11 @@ use uuid::Uuid;
 use super::fake::broker_info;
 use crate::broker::error::CurrentLeader;
 use crate::protocol::api::{ApiKey, Call};
-use crate::protocol::fetch_response::{FetchResponse, PartitionAnswer, TopicAnswer};
+use crate::protocol::fetch_response::{FetchResponse, PartitionResponse, TopicResponse};
 use crate::protocol::frame::{Frame, put_header};
 
 fn generated(call: Call, ours: &FetchResponse) -> Bytes {
-    let partition = |ours: &PartitionAnswer| {
+    let partition = |ours: &PartitionResponse| {
         let mut partition = kpf::PartitionData::default()
             .with_partition_index(ours.index)
             .with_error_code(ours.error)
@@ -33,7 +33,7 @@ fn generated(call: Call, ours: &FetchResponse) -> Bytes {
         }
         partition
     };
-    let topic = |ours: &TopicAnswer| {
+    let topic = |ours: &TopicResponse| {
         kpf::FetchableTopicResponse::default()
             .with_topic(ours.name.clone().into())
             .with_topic_id(Uuid::from_bytes(ours.id))
@@ -65,7 +65,7 @@ fn generated(call: Call, ours: &FetchResponse) -> Bytes {
 
 /// The generated structure has the aborted transactions per partition, ours one flag; the tests mark
 /// committed reads by an even correlation id.
-const fn ours_committed(_: &PartitionAnswer, call: Call) -> bool {
+const fn ours_committed(_: &PartitionResponse, call: Call) -> bool {
     call.correlation % 2 == 0
 }
 
@@ -85,12 +85,12 @@ prop_compose! {
         leader in prop::option::of((0i32..9, 0i32..1000)),
         replica in prop::option::of(0i32..9),
         records in prop::collection::vec(any::<u8>(), 0..300),
-    ) -> PartitionAnswer {
+    ) -> PartitionResponse {
         let leader = leader.map(|(broker, epoch)| CurrentLeader {
             broker: rivven_core_types::BrokerId::new(broker),
             epoch: rivven_core_types::LeaderEpoch::new(epoch),
         });
-        PartitionAnswer {
+        PartitionResponse {
             index,
             error,
             high_watermark,
@@ -110,7 +110,7 @@ prop_compose! {
             ("[a-z]{0,200}", any::<[u8; 16]>(), prop::collection::vec(partitions(), 0..4)), 0..4),
         endpoints in prop::collection::vec(1i32..4, 0..3),
     ) -> FetchResponse {
-        let topics = topics.into_iter().map(|(name, id, partitions)| TopicAnswer {
+        let topics = topics.into_iter().map(|(name, id, partitions)| TopicResponse {
             name: StrBytes::from_string(name), id, partitions,
         });
         FetchResponse {
@@ -139,12 +139,12 @@ proptest! {
 fn records_are_written_from_where_they_are() {
     let records = Bytes::from(vec![1u8; 4096]);
     let response = FetchResponse {
-        topics: vec![TopicAnswer {
+        topics: vec![TopicResponse {
             name: StrBytes::default(),
             id: [1; 16],
-            partitions: vec![PartitionAnswer {
+            partitions: vec![PartitionResponse {
                 records: records.clone(),
-                ..PartitionAnswer::failed(0, 0, None)
+                ..PartitionResponse::failed(0, 0, None)
             }],
         }],
         ..FetchResponse::default()

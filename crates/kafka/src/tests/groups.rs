@@ -52,7 +52,7 @@ impl GroupBroker for FakeGroups {
             protocol: "range".to_owned(),
             assignment: Bytes::from_static(b"mine"),
         };
-        let answer = HeartbeatAnswer {
+        let reply = HeartbeatAnswer {
             member: id("a"),
             epoch: Default::default(),
             interval_ms: 1_000,
@@ -72,7 +72,7 @@ impl GroupBroker for FakeGroups {
             Request::Leave(l) if l.group.as_str() == BAD => Response::Left(Err(unknown)),
             Request::Leave(l) => Response::Left(Ok(vec![Ok(()); l.members.len()])),
             Request::Heartbeat(h) if h.group.as_str() == BAD => Response::Heartbeat(Err(unknown)),
-            Request::Heartbeat(_) => Response::Heartbeat(Ok(answer)),
+            Request::Heartbeat(_) => Response::Heartbeat(Ok(reply)),
             Request::ClassicHeartbeat(h) if h.group.as_str() == BAD => Response::Done(Err(unknown)),
             Request::Propose(Op::Commit { offsets, .. }) if offsets.is_empty() => {
                 panic!("a commit of nothing is not for the log")
@@ -227,8 +227,8 @@ async fn offsets() {
                 .with_topics(vec![topic.clone()]);
             let got = OffsetCommitRequest::decode(&mut reader(version, &sent), version).unwrap();
             assert_eq!(got.topics[0].1[1].index, 99);
-            let answer = call(&FakeBroker::new(), version, &sent).await;
-            let codes: Vec<i16> = answer.topics[0]
+            let reply = call(&FakeBroker::new(), version, &sent).await;
+            let codes: Vec<i16> = reply.topics[0]
                 .partitions
                 .iter()
                 .map(|p| p.error_code)
@@ -240,18 +240,18 @@ async fn offsets() {
         let sent = kp::OffsetCommitRequest::default()
             .with_group_id(text("g").into())
             .with_topics(vec![nowhere]);
-        let answer = call(&FakeBroker::new(), version, &sent).await;
-        assert_eq!(answer.topics[0].partitions[0].error_code, 3);
+        let reply = call(&FakeBroker::new(), version, &sent).await;
+        assert_eq!(reply.topics[0].partitions[0].error_code, 3);
     }
     for version in ApiKey::OffsetFetch.versions() {
         let sent = offset_fetch(version);
         let got = OffsetFetchRequest::decode(&mut reader(version, &sent), version).unwrap();
         assert_eq!(got.groups.len(), 1);
-        let answer = call(&FakeBroker::new(), version, &sent).await;
+        let reply = call(&FakeBroker::new(), version, &sent).await;
         let offset = if version < 8 {
-            answer.topics[0].partitions[0].committed_offset
+            reply.topics[0].partitions[0].committed_offset
         } else {
-            answer.groups[0].topics[0].partitions[0].committed_offset
+            reply.groups[0].topics[0].partitions[0].committed_offset
         };
         assert_eq!(offset, -1);
     }
@@ -284,18 +284,18 @@ async fn offsets_that_cannot_be_read_do_not_look_like_none() {
     broker.without_groups(GroupError::LoadInProgress);
     let loading = GroupError::LoadInProgress.code();
     for version in ApiKey::OffsetFetch.versions() {
-        let answer = call(&broker, version, &offset_fetch(version)).await;
+        let reply = call(&broker, version, &offset_fetch(version)).await;
         let code = match version {
-            ..2 => answer.topics[0].partitions[0].error_code,
-            2..8 => answer.error_code,
-            _ => answer.groups[0].error_code,
+            ..2 => reply.topics[0].partitions[0].error_code,
+            2..8 => reply.error_code,
+            _ => reply.groups[0].error_code,
         };
         assert_eq!(code, loading, "version {version}");
     }
     broker.without_groups(GroupError::NotCoordinator);
     for version in ApiKey::OffsetFetch.versions() {
-        let answer = super::fake::answer(&broker, version, &offset_fetch(version)).await;
-        assert!(answer.frame.is_none() && answer.close);
+        let reply = super::fake::reply(&broker, version, &offset_fetch(version)).await;
+        assert!(reply.frame.is_none() && reply.close);
     }
 }
 
@@ -309,41 +309,41 @@ async fn what_tools_ask() {
         };
         let got = FindCoordinatorRequest::decode(&mut reader(version, &sent), version).unwrap();
         assert_eq!(got.keys[0].as_str(), "g");
-        let answer = call(&FakeBroker::new(), version, &sent).await;
+        let reply = call(&FakeBroker::new(), version, &sent).await;
         let node = if version < 4 {
-            answer.node_id
+            reply.node_id
         } else {
-            answer.coordinators[0].node_id
+            reply.coordinators[0].node_id
         };
         assert_eq!(node.0, 2);
     }
     for version in ApiKey::ListGroups.versions() {
-        let answer = call(
+        let reply = call(
             &FakeBroker::new(),
             version,
             &kp::ListGroupsRequest::default(),
         )
         .await;
-        assert!(answer.groups.is_empty());
+        assert!(reply.groups.is_empty());
     }
     for version in ApiKey::DescribeGroups.versions() {
         let sent = kp::DescribeGroupsRequest::default().with_groups(vec![text("g").into()]);
-        let answer = call(&FakeBroker::new(), version, &sent).await;
+        let reply = call(&FakeBroker::new(), version, &sent).await;
         let code = if version < 6 { 0 } else { 69 };
-        assert_eq!(answer.groups[0].error_code, code);
-        assert_eq!(answer.groups[0].group_state.as_str(), "Dead");
+        assert_eq!(reply.groups[0].error_code, code);
+        assert_eq!(reply.groups[0].group_state.as_str(), "Dead");
     }
     for version in ApiKey::ConsumerGroupDescribe.versions() {
         let sent =
             kp::ConsumerGroupDescribeRequest::default().with_group_ids(vec![text("g").into()]);
-        let answer = call(&FakeBroker::new(), version, &sent).await;
-        assert_eq!(answer.groups[0].error_code, 69);
+        let reply = call(&FakeBroker::new(), version, &sent).await;
+        assert_eq!(reply.groups[0].error_code, 69);
     }
     for version in ApiKey::DeleteGroups.versions() {
         let names = ["g", BAD].map(|name| text(name).into()).to_vec();
         let sent = kp::DeleteGroupsRequest::default().with_groups_names(names);
-        let answer = call(&FakeBroker::new(), version, &sent).await;
-        let codes: Vec<i16> = answer.results.iter().map(|r| r.error_code).collect();
+        let reply = call(&FakeBroker::new(), version, &sent).await;
+        let codes: Vec<i16> = reply.results.iter().map(|r| r.error_code).collect();
         assert_eq!(codes, [0, 25]);
     }
     let sent = kp::OffsetDeleteRequest::default().with_group_id(text("g").into());
@@ -352,15 +352,15 @@ async fn what_tools_ask() {
 
 /// Forty kilobytes asked for all offsets of a group ten thousand times.
 #[tokio::test]
-async fn what_is_asked_for_again_and_again_is_answered_once() {
+async fn a_group_that_is_named_repeatedly_is_described_once() {
     let broker = FakeBroker::new();
     let mut request = offset_fetch(8);
     request.groups[0].topics.as_mut().unwrap()[0].partition_indexes = vec![0, 1, 0, 0, 1];
     let all = request.groups[0].clone().with_topics(None);
     request.groups.extend(vec![all; 9_999]);
-    let answer = call(&broker, 8, &request).await;
-    assert_eq!(answer.groups.len(), 2);
-    assert_eq!(answer.groups[0].topics[0].partitions.len(), 2);
+    let reply = call(&broker, 8, &request).await;
+    assert_eq!(reply.groups.len(), 2);
+    assert_eq!(reply.groups[0].topics[0].partitions.len(), 2);
     let request = kp::DescribeGroupsRequest::default().with_groups(vec![text("g").into(); 10_000]);
     assert_eq!(call(&broker, 5, &request).await.groups.len(), 1);
 }

@@ -12,7 +12,7 @@ use rivven_core_types::{
 };
 use uuid::Uuid;
 
-use super::fake::{EPOCH, FakeBroker, LEADER, TOPIC, TOPIC_ID, answer, batch, call};
+use super::fake::{EPOCH, FakeBroker, LEADER, TOPIC, TOPIC_ID, batch, call, reply};
 use crate::protocol::api::ApiKey;
 use crate::{BrokerError, CurrentLeader};
 
@@ -104,7 +104,7 @@ async fn produce_answers_success_at_every_version() {
 }
 
 #[tokio::test]
-async fn produce_answers_every_error_at_every_version_and_never_with_a_deadly_code() {
+async fn produce_answers_every_error_at_every_version_and_never_with_a_fatal_code() {
     let broker = FakeBroker::new();
     for version in ApiKey::Produce.versions() {
         for error in errors() {
@@ -190,12 +190,12 @@ async fn produce_refuses_batches_that_lie_or_that_it_does_not_serve() {
     assert_eq!(
         produce_code(good.bytes().slice(..60)).await,
         87,
-        "cut in the header"
+        "truncated in the header"
     );
     assert_eq!(
         produce_code(good.bytes().slice(..65)).await,
         87,
-        "cut in the records"
+        "truncated in the records"
     );
     let mut flipped = good.bytes().to_vec();
     *flipped.last_mut().unwrap() ^= 1;
@@ -242,17 +242,17 @@ async fn produce_refuses_unknown_partitions_acks_and_transactions_for_each_parti
 #[tokio::test]
 async fn acks_0_is_never_answered_and_closes_the_connection_when_it_fails() {
     let broker = FakeBroker::new();
-    let done = answer(&broker, 9, &produce("v", 0)).await;
+    let done = reply(&broker, 9, &produce("v", 0)).await;
     assert!(done.frame.is_none() && !done.close);
     broker.fail(Some(BrokerError::NotLeader { leader: None }));
-    let failed = answer(&broker, 9, &produce("v", 0)).await;
+    let failed = reply(&broker, 9, &produce("v", 0)).await;
     assert!(failed.frame.is_none() && failed.close);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broker_that_never_answers_is_answered_for() {
+async fn the_server_responds_if_the_broker_hangs() {
     let broker = FakeBroker::new();
-    broker.never_answer();
+    broker.never_respond();
     let response = call(&broker, 9, &produce("v", -1)).await;
     assert_eq!(response.responses[0].partition_responses[0].error_code, 7);
 }
@@ -352,8 +352,8 @@ async fn fetch_refuses_unknown_topics_by_name_with_3_and_by_id_with_100_without_
         request.topics.push(fetch(version, -5, 0).topics.remove(0));
         request.topics.push(fetch(version, 0, 0).topics.remove(0));
         let broker = FakeBroker::new();
-        let answered = call(&broker, version, &request);
-        let response = tokio::time::timeout(Duration::from_secs(5), answered)
+        let received = call(&broker, version, &request);
+        let response = tokio::time::timeout(Duration::from_secs(5), received)
             .await
             .unwrap();
         let codes: Vec<_> = response

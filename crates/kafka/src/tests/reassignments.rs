@@ -240,7 +240,7 @@ async fn replicas_are_moved_and_moves_cancelled() {
 }
 
 #[tokio::test]
-async fn moves_under_way_are_listed_all_or_those_that_are_named() {
+async fn all_or_the_named_reassignments_are_listed() {
     let broker = FakeBroker::new();
     let ids = |ids: &[i32]| ids.iter().map(|id| BrokerId::new(*id)).collect();
     let reassigning = Reassigning {
@@ -249,8 +249,8 @@ async fn moves_under_way_are_listed_all_or_those_that_are_named() {
         removing: ids(&[9]),
     };
     let deleted = PartitionId::new(TopicId::from_bytes([8; 16]), 0);
-    let under_way = [partition(1), deleted].map(|id| (id, reassigning.clone()));
-    broker.set_reassignments(BTreeMap::from(under_way));
+    let in_progress = [partition(1), deleted].map(|id| (id, reassigning.clone()));
+    broker.set_reassignments(BTreeMap::from(in_progress));
     for version in ApiKey::ListPartitionReassignments.versions() {
         let listed = async |topics: Option<Vec<(&str, Vec<i32>)>>| -> Vec<(String, i32)> {
             let of = |(name, indexes): (&str, Vec<i32>)| {

@@ -198,7 +198,7 @@ async fn three_are_in_flight(max_in_flight: usize, value: &str) {
         ..KafkaConfig::default()
     };
     let (broker, server) = serve(config).await;
-    broker.never_answer();
+    broker.never_respond();
     let mut client = Client::connect(&server).await;
     for correlation in 0..4 {
         client.send(9, correlation, &produce(value, -1)).await;

@@ -83,7 +83,7 @@ async fn records_are_deleted_below_an_offset_or_all_that_are_committed() {
         ]);
         broker.fail(None);
         let response = call(&broker, version, &request).await;
-        let answers: Vec<_> = response
+        let replies: Vec<_> = response
             .topics
             .iter()
             .flat_map(|topic| &topic.partitions)
@@ -97,7 +97,7 @@ async fn records_are_deleted_below_an_offset_or_all_that_are_committed() {
             (-1, -1, 3),
             (0, -1, 3),
         ];
-        assert_eq!(answers, wanted, "version {version}");
+        assert_eq!(replies, wanted, "version {version}");
         for error in errors() {
             broker.fail(Some(error));
             let response = call(&broker, version, &request).await;
@@ -193,9 +193,9 @@ async fn configurations_change_one_by_one() {
         };
         let code = async |resource: kp::incremental_alter_configs_request::AlterConfigsResource| {
             let response = call(&broker, version, &request(resource, false)).await;
-            let answer = &response.responses[0];
-            assert_eq!(answer.error_code != 0, answer.error_message.is_some());
-            answer.error_code
+            let reply = &response.responses[0];
+            assert_eq!(reply.error_code != 0, reply.error_message.is_some());
+            reply.error_code
         };
         let checked = call(&broker, version, &request(good.clone(), true)).await;
         assert_eq!(checked.responses[0].error_code, 0);
@@ -248,7 +248,7 @@ async fn configurations_change_one_by_one() {
 }
 
 #[tokio::test]
-async fn an_operator_is_answered_even_if_the_cluster_is_not() {
+async fn admin_requests_time_out_if_the_broker_hangs() {
     let broker = FakeBroker::new();
     broker.fail(Some(BrokerError::TimedOut));
     let request = kp::DeleteTopicsRequest::default().with_topic_names(vec![text(TOPIC).into()]);

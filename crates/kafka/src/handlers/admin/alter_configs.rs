@@ -12,7 +12,7 @@ use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::topic_config;
 use crate::broker::{Reassigning, TopicFailure};
-use crate::handlers::{Answer, Context, DEFAULT_TIMEOUT, Outcome, Pending, all_within};
+use crate::handlers::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -44,12 +44,12 @@ pub(in crate::handlers) fn start(
         }
         // Use the latest metadata, because a topic that was just recreated has a new id.
         let cluster = context.broker.latest_cluster();
-        let under_way = context.broker.reassignments();
+        let in_progress = context.broker.reassignments();
         let mut changes: Vec<BoxFuture<'static, Result<(), TopicFailure>>> = Vec::new();
         for resource in &request.resources {
             let once = repeats.get(&(resource.kind, resource.name.as_str())) == Some(&1);
             let default_min_isr = context.broker.default_min_isr();
-            let topics = (&*cluster, &under_way);
+            let topics = (&*cluster, &in_progress);
             changes.push(match read(topics, resource, once, default_min_isr) {
                 Ok(_) if request.validate_only => Box::pin(async { Ok(()) }),
                 Ok(((name, id), change)) => {
@@ -61,7 +61,7 @@ pub(in crate::handlers) fn start(
             });
         }
         drop(cluster);
-        let late = TopicFailure::new(BrokerError::TimedOut, "the cluster did not answer in time");
+        let late = TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time");
         let results = all_within(DEFAULT_TIMEOUT, changes, Err(late)).await;
         let failed = results.iter().any(Result::is_err);
         let resources = request.resources.iter().zip(results);
@@ -78,7 +78,7 @@ pub(in crate::handlers) fn start(
         });
         let responses = responses.collect();
         let response = IncrementalAlterConfigsResponse::default().with_responses(responses);
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))
@@ -87,7 +87,7 @@ pub(in crate::handlers) fn start(
 
 /// Validates and parses the changes to one resource.
 fn read(
-    (cluster, under_way): (&ClusterSnapshot, &BTreeMap<PartitionId, Reassigning>),
+    (cluster, in_progress): (&ClusterSnapshot, &BTreeMap<PartitionId, Reassigning>),
     resource: &AlterResource,
     once: bool,
     default_min_isr: u32,
@@ -97,7 +97,8 @@ fn read(
         return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
     }
     if resource.kind != TOPIC {
-        let message = "only topics can be configured by request; brokers have a file";
+        let message =
+            "only topics can be configured by request; brokers use their configuration file";
         return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
     }
     let Some(topic) = cluster.topic(&resource.name) else {
@@ -105,7 +106,7 @@ fn read(
         return Err(TopicFailure::new(BrokerError::UnknownPartition, message));
     };
     let first = PartitionId::new(topic.id, 0);
-    let replicas = settled_count(cluster, under_way, &first).unwrap_or(0);
+    let replicas = settled_count(cluster, in_progress, &first).unwrap_or(0);
     let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
     let mut change = Change::default();
     for (key, operation, value) in &resource.changes {
@@ -118,7 +119,7 @@ fn read(
             (DELETE, _) => None,
             (other, _) => {
                 let message = format!(
-                    "operation {other} is for lists; {} is none",
+                    "operation {other} applies only to lists, and {} is not a list",
                     Quoted(key.as_str())
                 );
                 return Err(TopicFailure::new(BrokerError::InvalidConfig, message));
@@ -147,10 +148,10 @@ fn read(
 /// A partition's number of replicas, after any reassignment in progress has completed.
 fn settled_count(
     cluster: &ClusterSnapshot,
-    under_way: &BTreeMap<PartitionId, Reassigning>,
+    in_progress: &BTreeMap<PartitionId, Reassigning>,
     id: &PartitionId,
 ) -> Option<usize> {
-    if let Some(r) = under_way.get(id) {
+    if let Some(r) = in_progress.get(id) {
         return Some(r.replicas.len().saturating_sub(r.removing.len()));
     }
     let index = usize::try_from(id.index.get()).ok()?;

@@ -8,7 +8,7 @@ use rivven_core_types::BrokerId;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{MorePartitions, TopicFailure};
-use crate::handlers::{Answer, Context, Outcome, Pending, bounded_timeout, within};
+use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -50,7 +50,7 @@ pub(in crate::handlers) fn start(
         let mut results = Vec::with_capacity(slots.len());
         for (topic, slot) in request.topics.into_iter().zip(slots) {
             let late =
-                || TopicFailure::new(BrokerError::TimedOut, "the cluster did not answer in time");
+                || TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time");
             let result = slot.and_then(|()| added.next().unwrap_or_else(|| Err(late())));
             failed |= result.is_err();
             let response = CreatePartitionsTopicResult::default().with_name(topic.name.into());
@@ -62,7 +62,7 @@ pub(in crate::handlers) fn start(
             });
         }
         let response = CreatePartitionsResponse::default().with_results(results);
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))
@@ -87,7 +87,7 @@ fn check(
     })?;
     // Reject only a negative count. The cluster compares it with the current number of partitions.
     let total = u32::try_from(topic.count).map_err(|_| {
-        let message = format!("{} is no number of partitions", topic.count);
+        let message = format!("{} is not a valid number of partitions", topic.count);
         TopicFailure::new(BrokerError::InvalidPartitions, message)
     })?;
     let ids = |brokers: &Vec<i32>| brokers.iter().map(|id| BrokerId::new(*id)).collect();

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::broker::error::BrokerError;
 use crate::broker::topic_config;
 use crate::broker::{CreateTopics, CreatedTopic, NewTopic, TopicFailure};
-use crate::handlers::{Answer, Context, Outcome, Pending, bounded_timeout, within};
+use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -63,13 +63,13 @@ pub(in crate::handlers) fn start(
         let mut results = Vec::with_capacity(slots.len());
         for (topic, slot) in request.topics.into_iter().zip(slots) {
             let late =
-                || TopicFailure::new(BrokerError::TimedOut, "the cluster did not answer in time");
+                || TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time");
             let result = slot.and_then(|()| created.next().unwrap_or_else(|| Err(late())));
             failed |= result.is_err();
             results.push(respond(topic.name, result));
         }
         let response = CreateTopicsResponse::default().with_topics(results);
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))

@@ -6,7 +6,7 @@ use rivven_core_types::{BoxFuture, Offset};
 
 use crate::broker::error::BrokerError;
 use crate::handlers::list_offsets::partition_id;
-use crate::handlers::{Answer, Context, Outcome, Pending, all_within, bounded_timeout};
+use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -69,7 +69,7 @@ pub(in crate::handlers) fn start(
             );
         }
         let response = DeleteRecordsResponse::default().with_topics(topics);
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))

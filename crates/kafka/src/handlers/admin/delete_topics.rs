@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
-use crate::handlers::{Answer, Context, Outcome, Pending, all_within, bounded_timeout};
+use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -49,7 +49,7 @@ pub(in crate::handlers) fn start(
         drop(cluster);
         let late = (
             BrokerError::TimedOut.code(),
-            "the cluster did not answer in time".to_owned(),
+            "the cluster did not respond in time".to_owned(),
         );
         let results = all_within(timeout, deletions, Err(late)).await;
         let failed = results.iter().any(Result::is_err);
@@ -65,7 +65,7 @@ pub(in crate::handlers) fn start(
             }
         });
         let response = DeleteTopicsResponse::default().with_responses(responses.collect());
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))

@@ -6,8 +6,8 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::alter_configs::{BROKER, TOPIC};
 use crate::broker::error::BrokerError;
-use crate::broker::topic_config::{self, Shown};
-use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::broker::topic_config::{self, ConfigEntry};
+use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -37,7 +37,7 @@ pub(in crate::handlers) fn start(
         let failed = results.iter().any(|result| result.error_code != 0);
         let response = DescribeConfigsResponse::default().with_results(results);
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        Ok(Reply::write(frame, Outcome::of(failed)))
     };
     Ok(Box::pin(async move { context.respond(bytes, build).await }))
 }
@@ -69,29 +69,29 @@ fn describe(
         let message = format!("there is no topic {}", Quoted(resource.name.as_str()));
         return refused(BrokerError::UnknownPartition, message);
     };
-    let wanted = |shown: &Shown| {
+    let wanted = |entry: &ConfigEntry| {
         let keys = resource.keys.as_ref();
-        keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == shown.name))
+        keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == entry.name))
     };
-    let mut shown = topic_config::show(&topic.settings, context.broker.default_min_isr());
-    shown.extend(topic_config::show_options(
+    let mut entries = topic_config::describe(&topic.settings, context.broker.default_min_isr());
+    entries.extend(topic_config::describe_options(
         &cluster.topic_options(&topic.id),
     ));
-    let configs = shown.into_iter().filter(wanted);
+    let configs = entries.into_iter().filter(wanted);
     result
         .with_error_message(None)
-        .with_configs(configs.map(|shown| respond(request, shown)).collect())
+        .with_configs(configs.map(|entry| respond(request, entry)).collect())
 }
 
-fn respond(request: &DescribeConfigsRequest, shown: Shown) -> DescribeConfigsResourceResult {
-    let source = if shown.is_default {
+fn respond(request: &DescribeConfigsRequest, entry: ConfigEntry) -> DescribeConfigsResourceResult {
+    let source = if entry.is_default {
         DEFAULT_CONFIG
     } else {
         DYNAMIC_TOPIC_CONFIG
     };
-    let name = StrBytes::from_static_str(shown.name);
-    let value = Some(StrBytes::from_string(shown.value));
-    let documentation = StrBytes::from_static_str(shown.documentation);
+    let name = StrBytes::from_static_str(entry.name);
+    let value = Some(StrBytes::from_string(entry.value));
+    let documentation = StrBytes::from_static_str(entry.documentation);
     let synonym = DescribeConfigsSynonym::default()
         .with_name(name.clone())
         .with_value(value.clone())
@@ -99,7 +99,7 @@ fn respond(request: &DescribeConfigsRequest, shown: Shown) -> DescribeConfigsRes
     DescribeConfigsResourceResult::default()
         .with_name(name)
         .with_value(value)
-        .with_read_only(shown.read_only)
+        .with_read_only(entry.read_only)
         .with_config_source(source)
         .with_synonyms(
             request
@@ -108,6 +108,6 @@ fn respond(request: &DescribeConfigsRequest, shown: Shown) -> DescribeConfigsRes
                 .into_iter()
                 .collect(),
         )
-        .with_config_type(shown.value_type as i8)
+        .with_config_type(entry.value_type as i8)
         .with_documentation(request.include_documentation.then_some(documentation))
 }

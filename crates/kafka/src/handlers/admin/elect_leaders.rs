@@ -12,7 +12,7 @@ use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::handlers::list_offsets::partition_id;
-use crate::handlers::{Answer, Context, Outcome, Pending, all_within, bounded_timeout, within};
+use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout, within};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -76,7 +76,7 @@ pub(in crate::handlers) fn start(
         }
         let mut results = elect(&context, election, &ids, timeout).await.into_iter();
         let mut failed = false;
-        let mut answers = Vec::with_capacity(topics.len());
+        let mut replies = Vec::with_capacity(topics.len());
         for (name, partitions) in topics {
             let mut elected = Vec::with_capacity(partitions.len());
             for (index, result) in partitions.iter().zip(&mut results) {
@@ -89,11 +89,11 @@ pub(in crate::handlers) fn start(
                         .with_error_message(Some(StrBytes::from_string(failure.message))),
                 });
             }
-            let answer = ReplicaElectionResult::default().with_topic(name.into());
-            answers.push(answer.with_partition_result(elected));
+            let reply = ReplicaElectionResult::default().with_topic(name.into());
+            replies.push(reply.with_partition_result(elected));
         }
-        let response = ElectLeadersResponse::default().with_replica_election_results(answers);
-        Ok(Answer::write(
+        let response = ElectLeadersResponse::default().with_replica_election_results(replies);
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))
@@ -102,12 +102,12 @@ pub(in crate::handlers) fn start(
 
 /// The response for an unknown election type or too many partitions. Version 0 has no top-level
 /// error code.
-fn refuse(call: Call) -> Result<Answer, crate::protocol::frame::EncodeError> {
+fn refuse(call: Call) -> Result<Reply, crate::protocol::frame::EncodeError> {
     let mut response = ElectLeadersResponse::default();
     if call.version >= 1 {
         response.error_code = ResponseError::InvalidRequest.code();
     }
-    Ok(Answer::write(
+    Ok(Reply::write(
         Frame::encode(call, &response)?,
         Outcome::Error,
     ))
@@ -125,7 +125,7 @@ async fn elect(
         message: message.to_owned(),
     };
     let unknown = failure(BrokerError::UnknownPartition, "there is no such partition");
-    let late = failure(BrokerError::TimedOut, "the cluster did not answer in time");
+    let late = failure(BrokerError::TimedOut, "the cluster did not respond in time");
     let known: Vec<PartitionId> = ids.iter().copied().flatten().collect();
     let elected = match election {
         Election::Preferred if known.is_empty() => Vec::new(),

@@ -18,7 +18,7 @@ use rivven_core_types::{BrokerId, PartitionId, TopicId};
 use crate::broker::error::BrokerError;
 use crate::broker::{Reassigning, ReplicaChange, TopicFailure};
 use crate::handlers::list_offsets::partition_id;
-use crate::handlers::{Answer, Context, Outcome, Pending, bounded_timeout, within};
+use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -47,7 +47,7 @@ pub(in crate::handlers) fn alter(
                 .with_error_code(BrokerError::InvalidRequest.code())
                 .with_error_message(Some(StrBytes::from_string(message)));
             let frame = Frame::encode(call, &response)?;
-            return Ok(Answer::write(frame, Outcome::Error));
+            return Ok(Reply::write(frame, Outcome::Error));
         }
         let cluster = context.broker.cluster();
         let repeated = repeated(&request);
@@ -64,22 +64,22 @@ pub(in crate::handlers) fn alter(
         }
         drop(cluster);
         let timeout = bounded_timeout(request.timeout_ms);
-        let answered = if changes.is_empty() {
+        let received = if changes.is_empty() {
             Vec::new()
         } else {
-            let answered = within(timeout, context.broker.reassign(changes, timeout)).await;
-            answered.unwrap_or_default()
+            let received = within(timeout, context.broker.reassign(changes, timeout)).await;
+            received.unwrap_or_default()
         };
-        let mut answered = answered.into_iter();
+        let mut received = received.into_iter();
         let mut slots = slots.into_iter();
         let mut failed = false;
         for (name, partitions) in request.topics {
             let mut results = Vec::with_capacity(partitions.len());
             for ((index, _), slot) in partitions.iter().zip(&mut slots) {
                 let late = || {
-                    TopicFailure::new(BrokerError::TimedOut, "the cluster did not answer in time")
+                    TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time")
                 };
-                let result = slot.and_then(|()| answered.next().unwrap_or_else(|| Err(late())));
+                let result = slot.and_then(|()| received.next().unwrap_or_else(|| Err(late())));
                 failed |= result.is_err();
                 let result_of =
                     ReassignablePartitionResponse::default().with_partition_index(*index);
@@ -93,7 +93,7 @@ pub(in crate::handlers) fn alter(
             let topic = ReassignableTopicResponse::default().with_name(name.into());
             response.responses.push(topic.with_partitions(results));
         }
-        Ok(Answer::write(
+        Ok(Reply::write(
             Frame::encode(call, &response)?,
             Outcome::of(failed),
         ))
@@ -155,7 +155,7 @@ pub(in crate::handlers) fn list(
     let context = context.clone();
     Ok(Box::pin(async move {
         let cluster = context.broker.cluster();
-        let under_way = context.broker.reassignments();
+        let in_progress = context.broker.reassignments();
         // As in Kafka, omit partitions that do not exist or are not being reassigned.
         let wanted: Option<BTreeSet<PartitionId>> = request.topics.map(|topics| {
             let ids = topics.iter().flat_map(|(name, indexes)| {
@@ -165,21 +165,21 @@ pub(in crate::handlers) fn list(
             ids.collect()
         });
         let mut topics: BTreeMap<TopicId, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
-        for (id, reassigning) in under_way {
+        for (id, reassigning) in in_progress {
             if wanted.as_ref().is_none_or(|wanted| wanted.contains(&id)) {
                 let ongoing = topics.entry(id.topic).or_default();
                 ongoing.push(ongoing_of(id, &reassigning));
             }
         }
-        let answers = topics.into_iter().filter_map(|(id, partitions)| {
+        let replies = topics.into_iter().filter_map(|(id, partitions)| {
             let name = StrBytes::from_string(cluster.topic_by_id(&id)?.name.to_string());
             let topic = OngoingTopicReassignment::default().with_name(name.into());
             Some(topic.with_partitions(partitions))
         });
         let response = ListPartitionReassignmentsResponse::default()
             .with_error_message(None)
-            .with_topics(answers.collect());
-        Ok(Answer::write(Frame::encode(call, &response)?, Outcome::Ok))
+            .with_topics(replies.collect());
+        Ok(Reply::write(Frame::encode(call, &response)?, Outcome::Ok))
     }))
 }
 

@@ -13,7 +13,7 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::BoxFuture;
 
 use super::{client, done, fresh_id, group_id, instance_id, member_id, text};
-use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -25,7 +25,7 @@ use crate::protocol::requests::{
 const MAX_REBALANCE_TIMEOUT_MS: u32 = 86_400_000;
 
 /// Sends a valid request to the coordinator, or passes on its validation error.
-fn call_or_refuse(
+fn call_if_valid(
     context: &Context,
     request: Result<Request, GroupError>,
 ) -> Result<BoxFuture<'static, Response>, GroupError> {
@@ -38,23 +38,23 @@ pub(in crate::handlers) fn join(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = JoinGroupRequest::decode(reader, call.version)?;
-    let said = request.member.clone();
+    let requested_member = request.member.clone();
     let random = context.broker.groups().random_id();
     let asked =
         join_request(request, client(context, reader), random, call.version).map(Request::Join);
-    let answer = call_or_refuse(context, asked);
+    let reply = call_if_valid(context, asked);
     Ok(Box::pin(async move {
-        let outcome = match answer {
+        let outcome = match reply {
             Err(error) => Err(error),
-            Ok(answer) => match answer.await {
+            Ok(reply) => match reply.await {
                 Response::Joined(outcome) => outcome,
                 _ => Err(GroupError::LoadInProgress),
             },
         };
         let failed = outcome.is_err();
-        let response = join_response(call.version, said, outcome);
+        let response = join_response(call.version, requested_member, outcome);
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        Ok(Reply::write(frame, Outcome::of(failed)))
     }))
 }
 
@@ -83,7 +83,7 @@ fn join_request(
 
 fn join_response(
     version: i16,
-    said: StrBytes,
+    requested_member: StrBytes,
     outcome: Result<Joined, GroupError>,
 ) -> JoinGroupResponse {
     let response = JoinGroupResponse::default();
@@ -119,7 +119,7 @@ fn join_response(
         Err(error) => {
             let member = match &error {
                 GroupError::MemberIdRequired(id) => text(id.as_str()),
-                _ => said,
+                _ => requested_member,
             };
             // Before version 7 the name must not be null.
             response
@@ -138,11 +138,11 @@ pub(in crate::handlers) fn sync(
 ) -> Result<Pending, DecodeError> {
     let request = SyncGroupRequest::decode(reader, call.version)?;
     let asked = sync_request(request).map(Request::Sync);
-    let answer = call_or_refuse(context, asked);
+    let reply = call_if_valid(context, asked);
     Ok(Box::pin(async move {
-        let outcome = match answer {
+        let outcome = match reply {
             Err(error) => Err(error),
-            Ok(answer) => match answer.await {
+            Ok(reply) => match reply.await {
                 Response::Synced(outcome) => outcome,
                 _ => Err(GroupError::LoadInProgress),
             },
@@ -150,7 +150,7 @@ pub(in crate::handlers) fn sync(
         let failed = outcome.is_err();
         let response = sync_response(call.version, outcome);
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        Ok(Reply::write(frame, Outcome::of(failed)))
     }))
 }
 
@@ -206,16 +206,16 @@ pub(in crate::handlers) fn heartbeat(
             generation: Epoch::new(request.generation),
         }))
     };
-    let answer = call_or_refuse(context, asked());
+    let reply = call_if_valid(context, asked());
     Ok(Box::pin(async move {
-        let outcome = match answer {
+        let outcome = match reply {
             Err(error) => Err(error),
-            Ok(answer) => done(answer.await),
+            Ok(reply) => done(reply.await),
         };
         let code = outcome.as_ref().map_or_else(GroupError::code, |()| 0);
         let response = HeartbeatResponse::default().with_error_code(code);
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(code != 0)))
+        Ok(Reply::write(frame, Outcome::of(code != 0)))
     }))
 }
 
@@ -239,11 +239,11 @@ pub(in crate::handlers) fn leave(
             members: members?,
         }))
     };
-    let answer = call_or_refuse(context, asked());
+    let reply = call_if_valid(context, asked());
     Ok(Box::pin(async move {
-        let outcome = match answer {
+        let outcome = match reply {
             Err(error) => Err(error),
-            Ok(answer) => match answer.await {
+            Ok(reply) => match reply.await {
                 Response::Left(outcome) => outcome,
                 _ => Err(GroupError::LoadInProgress),
             },
@@ -270,6 +270,6 @@ pub(in crate::handlers) fn leave(
         };
         let failed = outcome.is_err();
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        Ok(Reply::write(frame, Outcome::of(failed)))
     }))
 }

@@ -9,7 +9,7 @@ use rivven_core_types::{PartitionId, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::{client, fresh_id, group_id, instance_id, member_id, text};
-use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -24,18 +24,18 @@ pub(in crate::handlers) fn heartbeat(
     let request = ConsumerHeartbeatRequest::decode(reader, call.version)?;
     let groups = context.broker.groups();
     let asked = heartbeat_request(request, client(context, reader), groups.random_id());
-    let answer = asked.map(|beat| groups.call(Request::Heartbeat(Box::new(beat))));
+    let reply = asked.map(|beat| groups.call(Request::Heartbeat(Box::new(beat))));
     Ok(Box::pin(async move {
-        let outcome = match answer {
+        let outcome = match reply {
             Err(error) => Err(error),
-            Ok(answer) => match answer.await {
+            Ok(reply) => match reply.await {
                 Response::Heartbeat(outcome) => outcome,
                 _ => Err(GroupError::LoadInProgress),
             },
         };
         let failed = outcome.is_err();
         let frame = Frame::encode(call, &response(outcome))?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        Ok(Reply::write(frame, Outcome::of(failed)))
     }))
 }
 
@@ -87,9 +87,9 @@ fn response(outcome: Result<HeartbeatAnswer, GroupError>) -> ConsumerGroupHeartb
         Err(error) => response
             .with_error_code(error.code())
             .with_error_message(Some(text(shorten(&error.to_string())))),
-        Ok(answer) => {
-            let interval = i32::try_from(answer.interval_ms).unwrap_or(i32::MAX);
-            let assignment = answer.assignment.map(|partitions| {
+        Ok(reply) => {
+            let interval = i32::try_from(reply.interval_ms).unwrap_or(i32::MAX);
+            let assignment = reply.assignment.map(|partitions| {
                 let topics = partitions.by_topic().into_iter().map(|(topic, indexes)| {
                     let indexes = indexes.into_iter().filter_map(|i| i32::try_from(i).ok());
                     TopicPartitions::default()
@@ -99,8 +99,8 @@ fn response(outcome: Result<HeartbeatAnswer, GroupError>) -> ConsumerGroupHeartb
                 Assignment::default().with_topic_partitions(topics.collect())
             });
             response
-                .with_member_id(Some(text(answer.member.as_str())))
-                .with_member_epoch(answer.epoch.get())
+                .with_member_id(Some(text(reply.member.as_str())))
+                .with_member_epoch(reply.epoch.get())
                 .with_heartbeat_interval_ms(interval)
                 .with_assignment(assignment)
         }

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{done, group_id, size_of_groups, text};
 use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
-use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -74,7 +74,7 @@ pub(in crate::handlers) fn list(
             };
             let failed = response.error_code != 0;
             let frame = Frame::encode(call, &response)?;
-            Ok(Answer::write(frame, Outcome::of(failed)))
+            Ok(Reply::write(frame, Outcome::of(failed)))
         };
         context.respond(bytes, build).await
     }))
@@ -125,7 +125,7 @@ pub(in crate::handlers) fn describe(
             let response = DescribeGroupsResponse::default().with_groups(described.collect());
             let failed = response.groups.iter().any(|g| g.error_code != 0);
             let frame = Frame::encode(call, &response)?;
-            Ok(Answer::write(frame, Outcome::of(failed)))
+            Ok(Reply::write(frame, Outcome::of(failed)))
         };
         context.respond(bytes, build).await
     }))
@@ -217,7 +217,7 @@ pub(in crate::handlers) fn consumer_describe(
                 ConsumerGroupDescribeResponse::default().with_groups(described.collect());
             let failed = response.groups.iter().any(|g| g.error_code != 0);
             let frame = Frame::encode(call, &response)?;
-            Ok(Answer::write(frame, Outcome::of(failed)))
+            Ok(Reply::write(frame, Outcome::of(failed)))
         };
         context.respond(bytes, build).await
     }))
@@ -313,6 +313,6 @@ pub(in crate::handlers) fn delete(
         let failed = results.iter().any(|r| r.error_code != 0);
         let response = DeleteGroupsResponse::default().with_results(results);
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(failed)))
+        Ok(Reply::write(frame, Outcome::of(failed)))
     }))
 }

@@ -5,7 +5,7 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::BrokerId;
 
 use super::text;
-use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -60,6 +60,6 @@ pub(in crate::handlers) fn start(
                 .with_error_code(code)
         };
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(code != 0)))
+        Ok(Reply::write(frame, Outcome::of(code != 0)))
     }))
 }

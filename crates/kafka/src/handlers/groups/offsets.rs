@@ -24,7 +24,7 @@ use rivven_core_types::{PartitionId, UnixMillis};
 use super::{done, group_id, instance_id, member_id, size_of_groups, text};
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::list_offsets::partition_id;
-use crate::handlers::{Answer, Context, Outcome, Pending};
+use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -80,12 +80,12 @@ pub(in crate::handlers) fn commit(
         Ok(Request::Propose(Op::Commit { group, by, offsets }))
     };
     let call_group = |request| (!is_empty).then(|| context.broker.groups().call(request));
-    let answer = asked().map(call_group);
+    let reply = asked().map(call_group);
     Ok(Box::pin(async move {
-        let outcome = match answer {
+        let outcome = match reply {
             Err(error) => Err(error),
             Ok(None) => Ok(()),
-            Ok(Some(answer)) => done(answer.await),
+            Ok(Some(reply)) => done(reply.await),
         };
         let code = match &outcome {
             Ok(()) => 0,
@@ -109,7 +109,7 @@ pub(in crate::handlers) fn commit(
         });
         let response = OffsetCommitResponse::default().with_topics(topics.collect());
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(outcome.is_err())))
+        Ok(Reply::write(frame, Outcome::of(outcome.is_err())))
     }))
 }
 
@@ -133,7 +133,7 @@ pub(in crate::handlers) fn fetch(
             // No error code makes every client look up the coordinator again, and clients outside a
             // group have no heartbeat that would. They would retry here forever. Closing the
             // connection makes all of them look it up.
-            return Ok(Answer::hang_up());
+            return Ok(Reply::close_connection());
         }
         let cluster = context.broker.latest_cluster();
         // Never use codes 15 or 16, or a partition-level error, because librdkafka then never
@@ -156,7 +156,7 @@ pub(in crate::handlers) fn fetch(
             });
             let response = fetch_response(call.version, found.collect(), code);
             let frame = Frame::encode(call, &response)?;
-            Ok(Answer::write(frame, Outcome::of(code != 0)))
+            Ok(Reply::write(frame, Outcome::of(code != 0)))
         };
         context.respond(bytes, build).await
     }))
@@ -326,6 +326,6 @@ pub(in crate::handlers) fn delete(
             response
         };
         let frame = Frame::encode(call, &response)?;
-        Ok(Answer::write(frame, Outcome::of(code != 0)))
+        Ok(Reply::write(frame, Outcome::of(code != 0)))
     }))
 }

@@ -10,10 +10,10 @@ use rivven_core_types::{Compression, RecordBatch};
 
 /// Maximum decompressed size of a batch, in bytes: 32 times the maximum batch size. Producers also
 /// limit the uncompressed size, to their maximum request size, which is 1 MiB by default.
-pub(crate) const MAX_PLAIN_BYTES: usize = 32 * 1024 * 1024;
+pub(crate) const MAX_DECOMPRESSED_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum total decompressed size of one request, in bytes. Its batches are decompressed one at a
 /// time.
-pub(crate) const MAX_PLAIN_REQUEST_BYTES: usize = 8 * MAX_PLAIN_BYTES;
+pub(crate) const MAX_DECOMPRESSED_REQUEST_BYTES: usize = 8 * MAX_DECOMPRESSED_BYTES;
 
 /// The magic bytes of xerial's Snappy framing. Java clients write this header and then several
 /// blocks. librdkafka writes a single block without it.
@@ -27,34 +27,39 @@ const MAX_SNAPPY_RATIO: usize = 22;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CompressionError {
     /// A codec number that no Kafka version defines.
-    #[error("compression codec {0} is unknown; there are gzip, snappy, lz4 and zstd")]
+    #[error(
+        "compression codec {0} is unknown; the supported codecs are gzip, snappy, lz4 and zstd"
+    )]
     UnknownCodec(u8),
     /// The bytes are not valid for the codec.
     #[error("the records are not valid {0}")]
-    Broken(&'static str),
+    Corrupt(&'static str),
     /// The decompressed size exceeds the limit.
-    #[error("decompressed, the records are longer than the {0} bytes that there is room for")]
+    #[error("the decompressed records exceed the limit of {0} bytes")]
     TooLong(usize),
 }
 
-/// Decompresses a batch's records, up to `most` bytes.
-pub(crate) fn decompress(batch: &RecordBatch, most: usize) -> Result<Vec<u8>, CompressionError> {
+/// Decompresses a batch's records, up to `max_bytes` bytes.
+pub(crate) fn decompress(
+    batch: &RecordBatch,
+    max_bytes: usize,
+) -> Result<Vec<u8>, CompressionError> {
     let compressed = batch.payload();
     match batch.header().compression() {
         Compression::None => Ok(compressed.to_vec()),
         Compression::Gzip => read(
             flate2::bufread::MultiGzDecoder::new(compressed),
             "gzip",
-            most,
+            max_bytes,
         ),
-        Compression::Snappy => snappy(compressed, most),
-        Compression::Lz4 => lz4(compressed, most),
+        Compression::Snappy => snappy(compressed, max_bytes),
+        Compression::Lz4 => lz4(compressed, max_bytes),
         Compression::Zstd => {
             let decoder = zstd::stream::read::Decoder::with_buffer(compressed);
             read(
-                decoder.map_err(|_| CompressionError::Broken("zstd"))?,
+                decoder.map_err(|_| CompressionError::Corrupt("zstd"))?,
                 "zstd",
-                most,
+                max_bytes,
             )
         }
         Compression::Unknown(codec) => Err(CompressionError::UnknownCodec(codec)),
@@ -64,14 +69,14 @@ pub(crate) fn decompress(batch: &RecordBatch, most: usize) -> Result<Vec<u8>, Co
 fn read(
     decoder: impl std::io::Read,
     codec: &'static str,
-    most: usize,
+    max_bytes: usize,
 ) -> Result<Vec<u8>, CompressionError> {
     let mut plain = Vec::new();
-    let limit = most as u64 + 1;
+    let limit = max_bytes as u64 + 1;
     let read = decoder.take(limit).read_to_end(&mut plain);
-    read.map_err(|_| CompressionError::Broken(codec))?;
-    if plain.len() > most {
-        return Err(CompressionError::TooLong(most));
+    read.map_err(|_| CompressionError::Corrupt(codec))?;
+    if plain.len() > max_bytes {
+        return Err(CompressionError::TooLong(max_bytes));
     }
     Ok(plain)
 }
@@ -79,47 +84,55 @@ fn read(
 /// Decompresses an LZ4 frame and rejects a truncated one. Unlike other decoders, `lz4_flex` accepts
 /// the end of input as the end of a frame. An impossible block length is therefore appended to the
 /// input. The decoder reaches it only if the frame is incomplete.
-fn lz4(compressed: &[u8], most: usize) -> Result<Vec<u8>, CompressionError> {
+fn lz4(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, CompressionError> {
     let mut input = compressed.chain(&[0xff; 4][..]);
-    let plain = read(lz4_flex::frame::FrameDecoder::new(&mut input), "lz4", most)?;
-    let is_whole = input.get_ref().0.is_empty();
-    is_whole
+    let plain = read(
+        lz4_flex::frame::FrameDecoder::new(&mut input),
+        "lz4",
+        max_bytes,
+    )?;
+    let is_complete = input.get_ref().0.is_empty();
+    is_complete
         .then_some(plain)
-        .ok_or(CompressionError::Broken("lz4"))
+        .ok_or(CompressionError::Corrupt("lz4"))
 }
 
-fn snappy(compressed: &[u8], most: usize) -> Result<Vec<u8>, CompressionError> {
-    const BROKEN: CompressionError = CompressionError::Broken("snappy");
+fn snappy(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, CompressionError> {
+    const CORRUPT: CompressionError = CompressionError::Corrupt("snappy");
     let mut plain = Vec::new();
     if !compressed.starts_with(XERIAL_MAGIC) {
-        snappy_block(compressed, &mut plain, most)?;
+        snappy_block(compressed, &mut plain, max_bytes)?;
         return Ok(plain);
     }
-    let mut rest = compressed.get(XERIAL_HEADER_BYTES..).ok_or(BROKEN)?;
-    while !rest.is_empty() {
-        let (length, behind) = rest.split_first_chunk().ok_or(BROKEN)?;
-        let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| BROKEN)?;
-        let (block, behind) = behind.split_at_checked(length).ok_or(BROKEN)?;
-        snappy_block(block, &mut plain, most)?;
-        rest = behind;
+    let mut remaining = compressed.get(XERIAL_HEADER_BYTES..).ok_or(CORRUPT)?;
+    while !remaining.is_empty() {
+        let (length, after) = remaining.split_first_chunk().ok_or(CORRUPT)?;
+        let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| CORRUPT)?;
+        let (block, after) = after.split_at_checked(length).ok_or(CORRUPT)?;
+        snappy_block(block, &mut plain, max_bytes)?;
+        remaining = after;
     }
     Ok(plain)
 }
 
 /// Decompresses one block and appends it to `plain`. The block's declared length is allocated only
 /// if a block of this size can expand to it.
-fn snappy_block(block: &[u8], plain: &mut Vec<u8>, most: usize) -> Result<(), CompressionError> {
-    const BROKEN: CompressionError = CompressionError::Broken("snappy");
-    let length = snap::raw::decompress_len(block).map_err(|_| BROKEN)?;
+fn snappy_block(
+    block: &[u8],
+    plain: &mut Vec<u8>,
+    max_bytes: usize,
+) -> Result<(), CompressionError> {
+    const CORRUPT: CompressionError = CompressionError::Corrupt("snappy");
+    let length = snap::raw::decompress_len(block).map_err(|_| CORRUPT)?;
     if length > block.len().saturating_mul(MAX_SNAPPY_RATIO) {
-        return Err(BROKEN);
+        return Err(CORRUPT);
     }
     let before = plain.len();
-    if before + length > most {
-        return Err(CompressionError::TooLong(most));
+    if before + length > max_bytes {
+        return Err(CompressionError::TooLong(max_bytes));
     }
     plain.resize(before + length, 0);
-    let room = plain.get_mut(before..).unwrap_or_default();
-    let written = snap::raw::Decoder::new().decompress(block, room);
-    written.map(drop).map_err(|_| BROKEN)
+    let output = plain.get_mut(before..).unwrap_or_default();
+    let written = snap::raw::Decoder::new().decompress(block, output);
+    written.map(drop).map_err(|_| CORRUPT)
 }
