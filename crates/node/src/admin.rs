@@ -32,7 +32,7 @@ const MAX_CONNECTIONS: usize = 64;
 /// The timeout for reading a request, and separately for writing the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for computing a response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The header that every POST must have.
 const ADMIN_HEADER: &str = "rivven-admin:";
 /// The pause after a failed accept, for example when file descriptors run out.
@@ -47,13 +47,13 @@ pub(crate) struct Admin {
     pub(crate) takes_clients: Arc<AtomicBool>,
 }
 
-struct Answer {
+struct Response {
     status: &'static str,
     content_type: &'static str,
     body: String,
 }
 
-impl Answer {
+impl Response {
     fn text(status: &'static str, body: impl Into<String>) -> Self {
         Self {
             status,
@@ -86,18 +86,18 @@ async fn read_head(stream: &mut TcpStream) -> Option<Head> {
 }
 
 /// Converts the outcome of a placement request into an HTTP response.
-fn placed(outcome: Result<String, Refusal>, asked: &Target<'_>) -> Answer {
+fn placed(outcome: Result<String, Refusal>, asked: &Target<'_>) -> Response {
     match outcome {
-        Ok(body) if asked.wants_json() => Answer {
+        Ok(body) if asked.wants_json() => Response {
             status: "200 OK",
             content_type: "application/json",
             body,
         },
-        Ok(body) => Answer::text("200 OK", body),
-        Err(Refusal::Bad(reason)) => Answer::text("400 Bad Request", reason + "\n"),
-        Err(Refusal::Failed(error)) => Answer::text("409 Conflict", format!("{error}\n")),
+        Ok(body) => Response::text("200 OK", body),
+        Err(Refusal::Bad(reason)) => Response::text("400 Bad Request", reason + "\n"),
+        Err(Refusal::Failed(error)) => Response::text("409 Conflict", format!("{error}\n")),
         Err(Refusal::Unknown) => {
-            Answer::text("404 Not Found", "try /placement or /placement/plan\n")
+            Response::text("404 Not Found", "try /placement or /placement/plan\n")
         }
     }
 }
@@ -114,7 +114,7 @@ impl Admin {
                 Ok((stream, _)) => {
                     let this = self.clone();
                     tokio::spawn(async move {
-                        this.answer(stream).await;
+                        this.response(stream).await;
                         drop(slot);
                     });
                 }
@@ -126,26 +126,29 @@ impl Admin {
         }
     }
 
-    async fn answer(&self, mut stream: TcpStream) {
+    async fn response(&self, mut stream: TcpStream) {
         let late = |_| tracing::debug!("an admin connection took too long");
         let head = match timeout(CONNECTION_TIMEOUT, read_head(&mut stream)).await {
             Ok(Some(head)) => head,
             Ok(None) => return,
             Err(elapsed) => return late(elapsed),
         };
-        let answer = match head {
-            Head::Whole(head) => match timeout(ANSWER_TIMEOUT, self.route(&head)).await {
-                Ok(answer) => answer,
-                Err(_) => Answer::text("504 Gateway Timeout", "the cluster has not answered\n"),
+        let response = match head {
+            Head::Whole(head) => match timeout(RESPONSE_TIMEOUT, self.route(&head)).await {
+                Ok(response) => response,
+                Err(_) => Response::text(
+                    "504 Gateway Timeout",
+                    "the cluster did not respond in time\n",
+                ),
             },
-            Head::TooLong => Answer::text("431 Request Header Fields Too Large", "too long\n"),
+            Head::TooLong => Response::text("431 Request Header Fields Too Large", "too long\n"),
         };
         let response = format!(
             "HTTP/1.1 {}\r\nContent-Type: {}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{}",
-            answer.status,
-            answer.content_type,
-            answer.body.len(),
-            answer.body
+            response.status,
+            response.content_type,
+            response.body.len(),
+            response.body
         );
         match timeout(CONNECTION_TIMEOUT, stream.write_all(response.as_bytes())).await {
             Ok(Ok(())) => {}
@@ -154,7 +157,7 @@ impl Admin {
         }
     }
 
-    async fn route(&self, head: &[u8]) -> Answer {
+    async fn route(&self, head: &[u8]) -> Response {
         let head = String::from_utf8_lossy(head);
         let mut lines = head.split("\r\n");
         let mut words = lines.next().unwrap_or_default().split(' ');
@@ -169,30 +172,30 @@ impl Admin {
             "POST" if lines.any(|line| line.to_ascii_lowercase().starts_with(ADMIN_HEADER)) => {
                 self.change(path, &Parameters(parameters)).await
             }
-            "POST" => Answer::text("403 Forbidden", "the header Rivven-Admin: 1 is missing\n"),
-            _ => Answer::text("405 Method Not Allowed", "only GET and POST\n"),
+            "POST" => Response::text("403 Forbidden", "the header Rivven-Admin: 1 is missing\n"),
+            _ => Response::text("405 Method Not Allowed", "only GET and POST\n"),
         }
     }
 
-    fn show(&self, path: &str, parameters: &Parameters<'_>) -> Answer {
+    fn show(&self, path: &str, parameters: &Parameters<'_>) -> Response {
         match path {
-            "/livez" => Answer::text("200 OK", "ok\n"),
+            "/livez" => Response::text("200 OK", "ok\n"),
             "/readyz" => self.readiness(),
             "/status" => self.status(),
             "/cluster" => cluster::show(&self.coordinator, parameters),
-            "/metrics" => Answer {
+            "/metrics" => Response {
                 status: "200 OK",
                 content_type: "text/plain; version=0.0.4; charset=utf-8",
                 body: self.metrics.render(),
             },
-            _ => Answer::text(
+            _ => Response::text(
                 "404 Not Found",
                 "try /livez, /readyz, /status, /cluster or /metrics\n",
             ),
         }
     }
 
-    async fn change(&self, path: &str, parameters: &Parameters<'_>) -> Answer {
+    async fn change(&self, path: &str, parameters: &Parameters<'_>) -> Response {
         match path {
             _ if path.starts_with("/placement") => {
                 let asked = Target::new(path, parameters.0);
@@ -201,11 +204,11 @@ impl Admin {
             }
             "/cluster/remove-node" => cluster::remove_node(&self.coordinator, parameters).await,
             "/cluster/transfer" => cluster::transfer(&self.coordinator, parameters).await,
-            _ => Answer::text("404 Not Found", "nothing can be changed there\n"),
+            _ => Response::text("404 Not Found", "this path does not accept POST\n"),
         }
     }
 
-    fn readiness(&self) -> Answer {
+    fn readiness(&self) -> Response {
         let health = self.coordinator.health();
         let session = self.coordinator.session();
         let checks = [
@@ -225,13 +228,13 @@ impl Admin {
             writeln!(body, "[{}] {name}", if ok { '+' } else { '-' }).unwrap_or_default();
         }
         if checks.iter().all(|(_, ok)| *ok) {
-            Answer::text("200 OK", body)
+            Response::text("200 OK", body)
         } else {
-            Answer::text("503 Service Unavailable", body)
+            Response::text("503 Service Unavailable", body)
         }
     }
 
-    fn status(&self) -> Answer {
+    fn status(&self) -> Response {
         let health = self.coordinator.health();
         let raft = self.coordinator.raft_status();
         let state = self.coordinator.cluster_state();
@@ -269,7 +272,7 @@ impl Admin {
             state.level(),
             or_null(levels.map(|l| format!("[{},{}]", l.min, l.max))),
         );
-        Answer {
+        Response {
             status: "200 OK",
             content_type: "application/json",
             body,

@@ -17,43 +17,43 @@ rivven-node - one node of a Rivven cluster; Kafka clients are its clients
 
 Usage: rivven-node --config FILE [--check]
        rivven-node cluster COMMAND ...   Show and change a running cluster; see `cluster --help`
-       rivven-node raft COMMAND ...      Look at the Raft store of a stopped node; see `raft --help`
+       rivven-node raft COMMAND ...      Inspect the Raft store of a stopped node; see `raft --help`
        rivven-node recover-quorum ...    Recover from the loss of most voters; see `recover-quorum --help`
        rivven-node group COMMAND ...     Consumer groups: members, lag, resets; see `group --help`
        rivven-node certs --out DIR --cluster NAME --node NAME [--node NAME]... [--days N]
        rivven-node log inspect|verify DATA_DIR
        rivven-node COMMAND --admin HOST:PORT [--json]
 
-Commands about replicas and leaders, answered by any running node over its admin port:
+Commands about replicas and leaders, served by any running node on its admin port:
   plan                         Show what a rebalance would move, and how even the cluster is
-  placement                    Show what is under way: draining, rebalancing, reassignments
-  rebalance [--stop]           Even replicas and leaders out, in waves; or begin nothing more
+  placement                    Show what is in progress: draining, rebalancing, reassignments
+  rebalance [--stop]           Balance replicas and leaders in waves; --stop starts no more moves
   drain NODE [--stop]          Move everything off a node (or replace it, if the node is dead)
   reassign TOPIC N NODE...     Move partition N to these nodes, the preferred leader first
-  reassign TOPIC N --cancel    Leave it where it was
-  elect-preferred              Have the preferred replicas lead where they are in sync
+  reassign TOPIC N --cancel    Cancel the partition's reassignment
+  elect-preferred              Elect the preferred replicas that are in sync
   add-partitions TOPIC TOTAL   Add partitions to a topic
 
 Options:
   --config FILE  The YAML configuration (docs/operations.md describes every key)
-  --check        Validate the configuration and exit; touch nothing else
+  --check        Validate the configuration and exit; changes nothing
   --version      Print the version and exit
   --help         Print this and exit
 
-certs makes what mode: mutual_tls needs: DIR/ca.pem with ca.key (unless they are there), a certificate
+certs creates the files for mode: mutual_tls: DIR/ca.pem with ca.key (unless they exist), a certificate
 <node>.pem with <node>.key for each --node (valid for N days, default 365), and gossip.secret. Nothing is
 overwritten. Keep ca.key away from the nodes.
 
 Commands:
   log inspect DATA_DIR  Show the partition logs of a stopped node; changes nothing
-  log verify DATA_DIR   The same, and check every record; exit status 1 if one is damaged
+  log verify DATA_DIR   The same, and check every record; exit status 1 if one is corrupt
 
 Environment:
   RUST_LOG       Log filter, for example `info,rivven_isr=debug` (default: info,openraft=error)
 
 Signals: SIGTERM and SIGINT hand the leaderships over, flush and stop; a second one stops at once.
 
-Exit status: 0 stopped in order, 1 cannot run (the reason is the last line), 2 wrong usage.
+Exit status: 0 clean shutdown, 1 cannot run (the reason is the last line), 2 wrong usage.
 ";
 
 /// The default validity of certificates, in days.
@@ -171,7 +171,7 @@ fn certs(mut arguments: impl Iterator<Item = String>) -> Result<Request, String>
             "--days" => {
                 days = value
                     .parse()
-                    .map_err(|_| format!("--days {value:?} is no number"))?;
+                    .map_err(|_| format!("--days {value:?} is not a number"))?;
             }
             other => return Err(format!("unknown argument {other:?}")),
         }

@@ -14,7 +14,7 @@ const LOG_FILES: (u64, u64) = (512, 16_384);
 ///
 /// Sets `log_files` if it is not configured. Lowers the connection limit if the descriptors do not
 /// suffice, because refusing a client is better than failing to open a file.
-pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) {
+pub(crate) fn apply_limit(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         let raised = Rlimit {
@@ -35,7 +35,7 @@ pub(crate) fn make_room(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) 
             limit,
             clients = fitting,
             wanted = kafka.max_connections,
-            "the limit of open files (LimitNOFILE, ulimit -Hn) leaves room for fewer clients"
+            "the limit of open files (LimitNOFILE, ulimit -Hn) allows fewer clients than configured"
         );
         kafka.max_connections = fitting;
     }
@@ -50,10 +50,10 @@ fn log_files_that_fit(limit: u64) -> usize {
 
 fn clients_that_fit(limit: u64, log_files: usize) -> usize {
     let logs = u64::try_from(log_files).unwrap_or(u64::MAX);
-    let rest = limit.saturating_sub(OWN_DESCRIPTORS).saturating_sub(logs);
+    let remaining = limit.saturating_sub(OWN_DESCRIPTORS).saturating_sub(logs);
     // Admit some clients even if the reserve takes the whole limit, since most nodes use less than
     // the reserve.
-    usize::try_from(rest.max(limit / 4))
+    usize::try_from(remaining.max(limit / 4))
         .unwrap_or(usize::MAX)
         .max(1)
 }

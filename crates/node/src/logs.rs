@@ -19,7 +19,7 @@ pub fn report(data_dir: &Path, verify: bool) -> Result<(String, bool), String> {
     for report in &reports {
         describe(&mut text, report);
     }
-    let damaged = reports.iter().filter(|r| r.problem.is_some()).count();
+    let corrupt = reports.iter().filter(|r| r.problem.is_some()).count();
     let checked = if verify {
         "every record checked"
     } else {
@@ -29,10 +29,10 @@ pub fn report(data_dir: &Path, verify: bool) -> Result<(String, bool), String> {
     // Writing to a String cannot fail.
     writeln!(
         text,
-        "{count} partition logs, {damaged} damaged ({checked})"
+        "{count} partition logs, {corrupt} damaged ({checked})"
     )
     .unwrap_or_default();
-    Ok((text, damaged == 0))
+    Ok((text, corrupt == 0))
 }
 
 fn describe(text: &mut String, report: &PartitionReport) {
@@ -45,7 +45,12 @@ fn describe(text: &mut String, report: &PartitionReport) {
         line.push_str(", flushed lazily");
     }
     if report.cut_bytes > 0 {
-        write!(line, ", {} bytes cut and not registered", report.cut_bytes).unwrap_or_default();
+        write!(
+            line,
+            ", {} bytes truncated and not yet reported to the controller",
+            report.cut_bytes
+        )
+        .unwrap_or_default();
     }
     writeln!(text, "{line}").unwrap_or_default();
     for (epoch, start) in &report.epochs {

@@ -19,71 +19,71 @@ fn main() -> ExitCode {
     {
         return match cli::recover::parse(arguments.into_iter().skip(1)) {
             Ok(Some(command)) => match cli::recover::run(&command) {
-                Ok(text) => say(&text),
-                Err(error) => complain(&error, 1),
+                Ok(text) => print(&text),
+                Err(error) => print_error(&error, 1),
             },
-            Ok(None) => say(help),
-            Err(error) => complain(&format!("{error}\n\n{help}"), 2),
+            Ok(None) => print(help),
+            Err(error) => print_error(&format!("{error}\n\n{help}"), 2),
         };
     }
     match cli::parse(arguments) {
-        Ok(Request::Help(text)) => say(text),
+        Ok(Request::Help(text)) => print(text),
         Ok(Request::Raft(command)) => match cli::raft::run(&command) {
-            Ok(outcome) if outcome.is_sound => say(&outcome.text),
+            Ok(outcome) if outcome.is_sound => print(&outcome.text),
             Ok(outcome) => {
-                say(&outcome.text);
+                print(&outcome.text);
                 ExitCode::from(3)
             }
-            Err(error) => complain(&error, 1),
+            Err(error) => print_error(&error, 1),
         },
         Ok(Request::Cluster(command)) => match cli::cluster::run(&command) {
-            Ok(text) => say(&text),
-            Err(error) => complain(&error, 1),
+            Ok(text) => print(&text),
+            Err(error) => print_error(&error, 1),
         },
         Ok(Request::Group(command)) => match cli::group::run(&command) {
             Ok(outcome) => {
-                let code = say(&outcome.text);
-                let refused = outcome.refused.map(|reason| complain(&reason, 1));
+                let code = print(&outcome.text);
+                let refused = outcome.refused.map(|reason| print_error(&reason, 1));
                 refused.unwrap_or(code)
             }
-            Err(error) => complain(&error, 1),
+            Err(error) => print_error(&error, 1),
         },
         Ok(Request::Placement(call)) => match cli::placement::run(&call) {
-            Ok(text) => say(&text),
-            Err(error) => complain(&error, 1),
+            Ok(text) => print(&text),
+            Err(error) => print_error(&error, 1),
         },
-        Ok(Request::Version) => say(concat!("rivven-node ", env!("CARGO_PKG_VERSION"), "\n")),
+        Ok(Request::Version) => print(concat!("rivven-node ", env!("CARGO_PKG_VERSION"), "\n")),
         Ok(Request::Check(path)) => match rivven_node::config::load(&path) {
-            Ok(_) => say(&format!("{}: valid\n", path.display())),
-            Err(error) => complain(&error.to_string(), 1),
+            Ok(_) => print(&format!("{}: valid\n", path.display())),
+            Err(error) => print_error(&error.to_string(), 1),
         },
         Ok(Request::Certs(options)) => match rivven_node::certs::make(&options) {
-            Ok(said) => say(&said),
-            Err(error) => complain(&error.to_string(), 1),
+            Ok(said) => print(&said),
+            Err(error) => print_error(&error.to_string(), 1),
         },
         Ok(Request::Log { data_dir, verify }) => match rivven_node::logs::report(&data_dir, verify)
         {
-            Ok((text, sound)) => {
-                let code = say(&text);
-                if sound { code } else { ExitCode::FAILURE }
+            Ok((text, is_intact)) => {
+                let code = print(&text);
+                if is_intact { code } else { ExitCode::FAILURE }
             }
-            Err(error) => complain(&error, 1),
+            Err(error) => print_error(&error, 1),
         },
         Ok(Request::Run(path)) => match rivven_node::run(&path) {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => complain(&error.to_string(), 1),
+            Err(error) => print_error(&error.to_string(), 1),
         },
-        Err(error) => complain(&format!("{error}\n\n{help}"), 2),
+        Err(error) => print_error(&format!("{error}\n\n{help}"), 2),
     }
 }
 
-fn say(text: &str) -> ExitCode {
+fn print(text: &str) -> ExitCode {
     // The reader may close standard output early, which is not an error.
     drop(std::io::stdout().write_all(text.as_bytes()));
     ExitCode::SUCCESS
 }
 
-fn complain(text: &str, code: u8) -> ExitCode {
+fn print_error(text: &str, code: u8) -> ExitCode {
     drop(writeln!(std::io::stderr(), "rivven-node: {text}"));
     ExitCode::from(code)
 }

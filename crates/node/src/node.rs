@@ -60,7 +60,7 @@ async fn serve(
 ) -> Result<(), NodeError> {
     let mut stop = StopSignals::install()?;
     let log_files = &mut options.coordinator.max_open_log_files;
-    descriptors::make_room(&mut options.kafka, log_files);
+    descriptors::apply_limit(&mut options.kafka, log_files);
     let client_listen = resolve(&options.client_listen).await?;
     let cluster_listen = resolve(&options.cluster_listen).await?;
     let quic = match options.quic {
@@ -164,7 +164,7 @@ async fn failure(coordinator: &ClusterCoordinator) -> NodeError {
         Ok(error) => (*error).as_ref().map(ToString::to_string),
         Err(_) => None,
     };
-    NodeError::Failed(error.unwrap_or_else(|| "the coordinator is gone".to_owned()))
+    NodeError::Failed(error.unwrap_or_else(|| "the coordinator has stopped".to_owned()))
 }
 
 async fn resolve(address: &Address) -> Result<SocketAddr, NodeError> {

@@ -7,7 +7,7 @@ use rivven_cluster::NodeName;
 use rivven_cluster::coordinator::{ClusterCoordinator, ClusterNode, CoordinatorError, MemberRole};
 use rivven_cluster::types::FencedState;
 
-use super::Answer;
+use super::Response;
 
 /// How long a removal may take before it is reported as not finished.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(20);
@@ -24,29 +24,29 @@ impl<'a> Parameters<'a> {
             .next()
     }
 
-    fn node(&self, key: &str) -> Result<NodeName, Answer> {
+    fn node(&self, key: &str) -> Result<NodeName, Response> {
         let text = self.get(key).unwrap_or_default();
-        NodeName::new(text).map_err(|e| Answer::text("400 Bad Request", format!("{key}: {e}\n")))
+        NodeName::new(text).map_err(|e| Response::text("400 Bad Request", format!("{key}: {e}\n")))
     }
 }
 
-fn failed(error: &CoordinatorError) -> Answer {
+fn failed(error: &CoordinatorError) -> Response {
     let status = match error {
         CoordinatorError::InvalidRequest(_) => "404 Not Found",
         CoordinatorError::Rejected(_) | CoordinatorError::RaftStore(_) => "409 Conflict",
         _ => "503 Service Unavailable",
     };
-    Answer::text(status, format!("{error}\n"))
+    Response::text(status, format!("{error}\n"))
 }
 
 /// `GET /cluster[?format=table]`.
-pub(super) fn show(coordinator: &ClusterCoordinator, parameters: &Parameters<'_>) -> Answer {
+pub(super) fn show(coordinator: &ClusterCoordinator, parameters: &Parameters<'_>) -> Response {
     let nodes = match coordinator.nodes() {
         Ok(nodes) => nodes,
         Err(error) => return failed(&error),
     };
     if parameters.get("format") == Some("table") {
-        return Answer::text("200 OK", table(&nodes));
+        return Response::text("200 OK", table(&nodes));
     }
     let raft = coordinator.raft_status();
     let state = coordinator.cluster_state();
@@ -62,7 +62,7 @@ pub(super) fn show(coordinator: &ClusterCoordinator, parameters: &Parameters<'_>
         state.level(),
         nodes.join(",")
     );
-    Answer {
+    Response {
         status: "200 OK",
         content_type: "application/json",
         body,
@@ -148,19 +148,19 @@ fn node(node: &ClusterNode) -> String {
 pub(super) async fn remove_node(
     coordinator: &ClusterCoordinator,
     parameters: &Parameters<'_>,
-) -> Answer {
+) -> Response {
     let name = match parameters.node("node") {
         Ok(name) => name,
-        Err(answer) => return answer,
+        Err(response) => return response,
     };
     let accept_loss = match parameters.get("accept_loss") {
         None | Some("false") => false,
         Some("true") => true,
-        Some(_) => return Answer::text("400 Bad Request", "accept_loss: true or false\n"),
+        Some(_) => return Response::text("400 Bad Request", "accept_loss: true or false\n"),
     };
     let removed = coordinator.remove_node(name.clone(), accept_loss, REMOVE_DEADLINE);
     match removed.await {
-        Ok(()) => Answer::text("200 OK", format!("{name} is removed\n")),
+        Ok(()) => Response::text("200 OK", format!("{name} is removed\n")),
         Err(error) => failed(&error),
     }
 }
@@ -169,13 +169,13 @@ pub(super) async fn remove_node(
 pub(super) async fn transfer(
     coordinator: &ClusterCoordinator,
     parameters: &Parameters<'_>,
-) -> Answer {
+) -> Response {
     let name = match parameters.node("node") {
         Ok(name) => name,
-        Err(answer) => return answer,
+        Err(response) => return response,
     };
     match coordinator.transfer_controller(&name).await {
-        Ok(()) => Answer::text("202 Accepted", format!("{name} is asked to lead\n")),
+        Ok(()) => Response::text("202 Accepted", format!("{name} is asked to lead\n")),
         Err(error) => failed(&error),
     }
 }

@@ -121,7 +121,7 @@ pub(crate) async fn command(
             Ok(if active {
                 "the cluster is being rebalanced\n".to_owned()
             } else {
-                "no further moves are begun\n".to_owned()
+                "no further moves will be started\n".to_owned()
             })
         }
         "/placement/elect-preferred" => {
@@ -143,8 +143,8 @@ pub(crate) async fn command(
                 .reassign(&topic, partition, to, COMMAND_DEADLINE)
                 .await?;
             Ok(match to {
-                Some(_) => format!("{topic}-{partition} is on its way to {nodes}\n"),
-                None => format!("{topic}-{partition} stays where it was\n"),
+                Some(_) => format!("{topic}-{partition} is being moved to {nodes}\n"),
+                None => format!("{topic}-{partition} keeps its original replicas\n"),
             })
         }
         "/placement/add-partitions" => {
@@ -240,7 +240,7 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
 fn plan_text(plan: &Plan, names: &Names, limits: &Limits) -> String {
     let mut text = String::new();
     if plan.is_empty() && plan.shortages.is_empty() {
-        text.push_str("Nothing to be done.\n\n");
+        text.push_str("Nothing to do.\n\n");
     }
     let width = names.brokers.values().map(|n| n.as_str().len()).max();
     let width = width.unwrap_or(0).max(4);

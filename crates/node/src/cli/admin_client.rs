@@ -10,9 +10,9 @@ use rivven_cluster::types::Address;
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a response. It is long because removing a node waits for the Raft group.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Maximum size of a response, in bytes.
-const MAX_ANSWER_BYTES: u64 = 16 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The HTTP method of a request to an admin port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,18 +25,18 @@ pub(crate) enum Method {
 
 /// Why a request failed.
 #[derive(Debug)]
-pub(crate) enum RemoteError {
+pub(crate) enum AdminError {
     /// There was no response. Whether a change was made is unknown.
     Unreachable { address: Address, reason: String },
     /// The node rejected the request with this text.
     Refused(String),
 }
 
-impl fmt::Display for RemoteError {
+impl fmt::Display for AdminError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable { address, reason } => {
-                write!(f, "no answer from the admin port {address}: {reason}")
+                write!(f, "no response from the admin port {address}: {reason}")
             }
             Self::Refused(text) => f.write_str(text.trim_end()),
         }
@@ -44,13 +44,13 @@ impl fmt::Display for RemoteError {
 }
 
 /// Sends one request and returns the body of the response.
-pub(crate) fn ask(address: &Address, method: Method, path: &str) -> Result<String, RemoteError> {
-    let unreachable = |reason: String| RemoteError::Unreachable {
+pub(crate) fn request(address: &Address, method: Method, path: &str) -> Result<String, AdminError> {
+    let unreachable = |reason: String| AdminError::Unreachable {
         address: address.clone(),
         reason,
     };
-    let answer = exchange(address, method, path).map_err(|e| unreachable(e.to_string()))?;
-    let (head, body) = answer
+    let response = exchange(address, method, path).map_err(|e| unreachable(e.to_string()))?;
+    let (head, body) = response
         .split_once("\r\n\r\n")
         .ok_or_else(|| unreachable("it does not speak HTTP".to_owned()))?;
     let status: u16 = head
@@ -61,7 +61,7 @@ pub(crate) fn ask(address: &Address, method: Method, path: &str) -> Result<Strin
     if (200..300).contains(&status) {
         return Ok(body.to_owned());
     }
-    Err(RemoteError::Refused(body.to_owned()))
+    Err(AdminError::Refused(body.to_owned()))
 }
 
 fn exchange(address: &Address, method: Method, path: &str) -> std::io::Result<String> {
@@ -74,7 +74,7 @@ fn exchange(address: &Address, method: Method, path: &str) -> std::io::Result<St
                 continue;
             }
         };
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.set_write_timeout(Some(CONNECT_TIMEOUT))?;
         let (method, header) = match method {
             Method::Get => ("GET", ""),
@@ -82,9 +82,9 @@ fn exchange(address: &Address, method: Method, path: &str) -> std::io::Result<St
         };
         let request = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n");
         stream.write_all(request.as_bytes())?;
-        let mut answer = Vec::new();
-        stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer)?;
-        return Ok(String::from_utf8_lossy(&answer).into_owned());
+        let mut response = Vec::new();
+        stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
+        return Ok(String::from_utf8_lossy(&response).into_owned());
     }
     Err(last)
 }

@@ -13,14 +13,14 @@ pub const HELP: &str = "\
 Usage: rivven-node cluster COMMAND (--admin HOST:PORT | --config FILE) [options]
 
 Commands:
-  status              Who is in the cluster: role, state, replicas, lag of the metadata
-  remove-node NAME    Remove a node for good: its disk is lost, or it is to leave. Its data directory
-                      never comes back; started with an empty one, the node joins anew and takes its
-                      replicas over. Refused while it serves and holds replicas
-  transfer NAME       Have the voter NAME lead the metadata group; ask the present controller
+  status              List the nodes with their role, state, replicas and metadata lag
+  remove-node NAME    Permanently remove a node that has lost its disk or is being retired. Its data
+                      directory can never rejoin. With an empty one, it joins as a new member and takes
+                      over its replicas. Refused while the node is active and holds replicas
+  transfer NAME       Transfer the metadata leadership to the voter NAME; send it to the controller
 
 Options:
-  --admin HOST:PORT   The admin port of any node that runs
+  --admin HOST:PORT   The admin port of any running node
   --config FILE       Take the admin port from a node's configuration
   --json              status: print JSON
   --accept-loss       remove-node: even where no other electable replica holds a partition's records
@@ -152,7 +152,7 @@ pub fn run(command: &ClusterCommand) -> Result<String, String> {
         ),
         Action::Transfer { name } => (Method::Post, format!("/cluster/transfer?node={name}")),
     };
-    admin_client::ask(&admin, method, &path).map_err(|e| e.to_string())
+    admin_client::request(&admin, method, &path).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ Commands:
                                 topics that a member subscribes to
   reset GROUP                   Show what a reset of the committed offsets would change; with
                                 --execute, change it. Refused while the group has members
-  remove-member GROUP           Take a member out of its group; it may join again
+  remove-member GROUP           Remove a member from its group; it may join again
 
 Options:
   --bootstrap HOST:PORT  The Kafka port of any node; several, separated by commas, are tried in turn
@@ -37,11 +37,11 @@ Options:
   --state STATE          list: only groups in this state (Stable, Empty, ...); may be repeated
   --topic TOPIC[:P,...]  reset, delete-offsets: only this topic, or these partitions of it; may be
                          repeated. Without it reset takes every topic with a committed offset
-  --to-earliest          reset: to the first record that is there
+  --to-earliest          reset: to the first available record
   --to-latest            reset: to the end, so that only new records are read
   --to-offset N          reset: to this offset
   --to-datetime TIME     reset: to the first record at or after 2026-11-23T10:00:00Z (RFC 3339)
-  --shift-by N           reset: by so many records forward, or back if N is negative
+  --shift-by N           reset: forward by N records, or back if N is negative
   --execute              reset: change the offsets; without it nothing changes
   --member ID            remove-member: the member's id, as describe shows it
   --instance ID          remove-member: its static id, group.instance.id
@@ -168,13 +168,16 @@ fn state(text: &str) -> Result<String, String> {
     let names = GroupPhase::ALL.map(GroupPhase::name);
     match names.iter().find(|name| name.eq_ignore_ascii_case(text)) {
         Some(name) => Ok((*name).to_owned()),
-        None => Err(format!("--state {text}: there are {}", names.join(", "))),
+        None => Err(format!(
+            "--state {text}: the states are {}",
+            names.join(", ")
+        )),
     }
 }
 
 fn number(key: &str, text: &str) -> Result<i64, String> {
     text.parse()
-        .map_err(|_| format!("{key} {text:?} is no number"))
+        .map_err(|_| format!("{key} {text:?} is not a number"))
 }
 
 fn addresses(text: &str) -> Result<Vec<Address>, String> {
@@ -184,7 +187,7 @@ fn addresses(text: &str) -> Result<Vec<Address>, String> {
 
 fn datetime(text: &str) -> Result<i64, String> {
     let parsed = OffsetDateTime::parse(text, &Rfc3339)
-        .map_err(|e| format!("--to-datetime {text:?}: {e}; it looks like 2026-11-23T10:00:00Z"))?;
+        .map_err(|e| format!("--to-datetime {text:?}: {e}; the format is 2026-11-23T10:00:00Z"))?;
     let millis = i64::try_from(parsed.unix_timestamp_nanos().div_euclid(1_000_000));
     match millis {
         Ok(millis) if millis >= 0 => Ok(millis),
@@ -200,7 +203,7 @@ fn topic(text: &str) -> Result<TopicChoice, String> {
     let name = TopicName::new(name).map_err(|e| format!("--topic {text}: {e}"))?;
     let parse = |word: &str| match word.parse::<i32>() {
         Ok(index) if index >= 0 => Ok(index),
-        _ => Err(format!("--topic {text}: {word:?} is no partition")),
+        _ => Err(format!("--topic {text}: {word:?} is not a partition")),
     };
     // Only a topic without a colon means all partitions. `t:$UNSET` must not select everything.
     let words = partitions.into_iter().flat_map(|words| words.split(','));
@@ -466,7 +469,7 @@ mod tests {
             ),
             (
                 "reset g --to-latest --topic t: --bootstrap h:1",
-                "no partition",
+                "not a partition",
             ),
             (
                 "reset g --to-latest --topic t:-1 --bootstrap h:1",

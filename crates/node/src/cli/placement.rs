@@ -99,7 +99,7 @@ pub fn run(call: &Call) -> Result<String, String> {
     } else {
         Method::Get
     };
-    admin_client::ask(&call.admin, method, &call.target).map_err(|error| error.to_string())
+    admin_client::request(&call.admin, method, &call.target).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use rivven_cluster::types::{OsVfs, RaftGroupId, Vfs};
 pub const HELP: &str = "\
 Usage: rivven-node raft COMMAND (--data-dir DIR | --config FILE) [options]
 
-Commands, for a node that does not run:
+Commands, for a stopped node:
   inspect       What the store holds: identity, vote, log, membership, snapshots
   verify        Check every record, checksum and reference; print what is wrong
   dump          One line for each entry of the log
@@ -26,10 +26,10 @@ Options:
   --config FILE   Take it from the node's configuration
   --group N       The Raft group (default 0, the metadata)
   --json          Print JSON; dump: one object in each line
-  --yes           force-single: really do it
+  --yes           force-single: confirm the change
 
-All but force-single read alone. Exit status: 0 sound or done, 1 cannot look or refused, 2 wrong usage,
-3 the store is damaged or contradicts itself.
+Only force-single writes. Exit status: 0 intact or done, 1 cannot read or refused, 2 wrong usage,
+3 the store is corrupt or inconsistent.
 ";
 
 /// The operation to perform.
@@ -126,7 +126,10 @@ pub(super) fn parse(
     let action = action.ok_or("a command is needed: inspect, verify, dump or force-single")?;
     let place = place.ok_or("--data-dir DIR or --config FILE is required")?;
     if action == Action::ForceSingle && !yes {
-        return Err("force-single gives up what only other nodes hold: say --yes".to_owned());
+        return Err(
+            "force-single discards the entries that only other nodes have; confirm with --yes"
+                .to_owned(),
+        );
     }
     Ok(Some(RaftCommand {
         action,
@@ -141,7 +144,7 @@ pub(super) fn parse(
 pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
     let dir = command.place.data_dir()?;
     let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
-    let sound = |text: String| Outcome {
+    let success = |text: String| Outcome {
         text,
         is_sound: true,
     };
@@ -149,7 +152,7 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
         Action::Inspect | Action::Verify => {
             let report = match offline::inspect(&vfs, &dir, command.group) {
                 Ok(report) => report,
-                Err(error) => return damage(&error, command.json),
+                Err(error) => return report_corruption(&error, command.json),
             };
             let text = match (command.json, command.action) {
                 (true, _) => json(&report),
@@ -161,7 +164,7 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
         }
         Action::Dump => {
             let mut text = String::new();
-            let told = offline::dump(&vfs, &dir, command.group, |entry| {
+            let dumped = offline::dump(&vfs, &dir, command.group, |entry| {
                 let (at, kind, bytes) = (entry.at, entry.kind, entry.bytes);
                 let line = if command.json {
                     let at = json_position(Some(at));
@@ -171,9 +174,9 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
                 };
                 text.push_str(&line);
             });
-            match told {
-                Ok(()) => Ok(sound(text)),
-                Err(error) => damage(&error, command.json),
+            match dumped {
+                Ok(()) => Ok(success(text)),
+                Err(error) => report_corruption(&error, command.json),
             }
         }
         Action::ForceSingle => {
@@ -181,10 +184,10 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
             let at = done.map_err(|e| e.to_string())?;
             if command.json {
                 let at = json_position(Some(at));
-                return Ok(sound(format!("{{\"only_voter_from\":{at}}}\n")));
+                return Ok(success(format!("{{\"only_voter_from\":{at}}}\n")));
             }
             let at = position(Some(at));
-            Ok(sound(format!(
+            Ok(success(format!(
                 "this node is the only voter from entry {at} on; never start another former member \
                  with its old data directory\n"
             )))
@@ -194,7 +197,7 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
 
 /// Reports corruption as a finding, since these commands check for it. Any other failure is an
 /// error.
-fn damage(error: &RaftStoreError, json: bool) -> Result<Outcome, String> {
+fn report_corruption(error: &RaftStoreError, json: bool) -> Result<Outcome, String> {
     let found = error.to_string();
     if !matches!(error, RaftStoreError::Corrupt { .. }) {
         return Err(found);
@@ -366,9 +369,9 @@ mod tests {
             what: "vote".to_owned(),
             reason: "gone".to_owned(),
         };
-        let found = damage(&corrupt, true).unwrap();
+        let found = report_corruption(&corrupt, true).unwrap();
         assert!(!found.is_sound && found.text.starts_with("{\"problems\":["));
-        assert!(damage(&RaftStoreError::AlreadyOpen { path }, true).is_err());
+        assert!(report_corruption(&RaftStoreError::AlreadyOpen { path }, true).is_err());
         assert_eq!(quoted("a\"b\\c\n"), "\"a\\\"b\\\\c\\u000a\"");
     }
 }

@@ -6,8 +6,8 @@ mod values;
 
 use super::*;
 
-/// The seed document's configuration, as it stands there.
-const SEED: &str = r#"
+/// The documented example configuration, unchanged.
+const DOCUMENTED: &str = r#"
 cluster:
   node_id: "node-1"
   mode: cluster  # or "standalone"
@@ -43,8 +43,8 @@ cluster:
     replication_factor: 3
 "#;
 
-/// What the seed's configuration leaves open on addresses of every interface.
-const REST: &str = "
+/// The keys that the example needs in addition, because it listens on all interfaces.
+const REQUIRED: &str = "
   data_dir: data
   advertised_client_addr: node-1:9092
   advertised_cluster_addr: node-1:9093
@@ -55,6 +55,6 @@ fn parsed(text: &str) -> Result<NodeOptions, ConfigError> {
     parse(text, Path::new("/etc/rivven/node.yaml"))
 }
 
-fn complaint(text: &str) -> String {
+fn error_text(text: &str) -> String {
     parsed(text).unwrap_err().to_string()
 }

@@ -19,37 +19,40 @@ const DELETE_GROUPS_VERSION: i16 = 2;
 const OFFSET_DELETE_VERSION: i16 = 0;
 const LEAVE_GROUP_VERSION: i16 = 5;
 
-fn done(said: String, json: bool, value: &impl Serialize) -> Result<String> {
-    if json { output::json(value) } else { Ok(said) }
+fn done(lines: String, json: bool, value: &impl Serialize) -> Result<String> {
+    if json { output::json(value) } else { Ok(lines) }
 }
 
 /// Deletes the groups in order. Stops at the first failure, whose message lists the groups already
 /// deleted.
 pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Result<String> {
-    let mut gone: Vec<&String> = Vec::new();
+    let mut deleted: Vec<&String> = Vec::new();
     for group in groups {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![text(group).into()]);
-        let code = |answer: &kafka_protocol::messages::DeleteGroupsResponse| {
-            answer.results.first().map_or(0, |result| result.error_code)
+        let code = |response: &kafka_protocol::messages::DeleteGroupsResponse| {
+            response
+                .results
+                .first()
+                .map_or(0, |result| result.error_code)
         };
-        let answer = client.at_coordinator(group, DELETE_GROUPS_VERSION, &request, code);
-        let before = |outcome: &str| match gone.as_slice() {
+        let response = client.at_coordinator(group, DELETE_GROUPS_VERSION, &request, code);
+        let before = |outcome: &str| match deleted.as_slice() {
             [] => format!("group {group} {outcome}"),
-            gone => format!("{gone:?} are deleted, and group {group} {outcome}"),
+            deleted => format!("{deleted:?} are deleted, and group {group} {outcome}"),
         };
-        let answer = answer.map_err(|error| {
-            GroupCommandError::Failed(format!("{}: {error}", before("may not be")))
+        let response = response.map_err(|error| {
+            GroupCommandError::Failed(format!("{}: {error}", before("may or may not be deleted")))
         })?;
         // An earlier attempt, whose response was lost, may have deleted the group.
-        let is_gone =
-            client.was_repeated() && code(&answer) == ResponseError::GroupIdNotFound.code();
-        if !is_gone {
-            check(code(&answer), || before("is not deleted"))?;
+        let is_deleted =
+            client.was_repeated() && code(&response) == ResponseError::GroupIdNotFound.code();
+        if !is_deleted {
+            check(code(&response), || before("is not deleted"))?;
         }
-        gone.push(group);
+        deleted.push(group);
     }
-    let said = gone.iter().map(|group| format!("{group} is deleted\n"));
-    done(said.collect(), json, &gone)
+    let lines = deleted.iter().map(|group| format!("{group} is deleted\n"));
+    done(lines.collect(), json, &deleted)
 }
 
 #[derive(Serialize)]
@@ -79,14 +82,15 @@ pub(super) fn delete_offsets(
     let request = OffsetDeleteRequest::default()
         .with_group_id(text(group).into())
         .with_topics(asked.collect());
-    let answer = client.at_coordinator(group, OFFSET_DELETE_VERSION, &request, |a| a.error_code)?;
-    check(answer.error_code, || format!("group {group}"))?;
-    let (mut gone, mut kept) = (Vec::new(), Vec::new());
-    for topic in answer.topics {
+    let response =
+        client.at_coordinator(group, OFFSET_DELETE_VERSION, &request, |a| a.error_code)?;
+    check(response.error_code, || format!("group {group}"))?;
+    let (mut deleted, mut kept) = (Vec::new(), Vec::new());
+    for topic in response.topics {
         for found in topic.partitions {
             let (topic, partition) = (topic.name.to_string(), found.partition_index);
             if found.error_code == 0 {
-                gone.push(Forgotten { topic, partition });
+                deleted.push(Forgotten { topic, partition });
             } else {
                 let why = describe_code(found.error_code);
                 kept.push(format!("{topic}-{partition} ({why})"));
@@ -94,12 +98,12 @@ pub(super) fn delete_offsets(
         }
     }
     if !kept.is_empty() {
-        let (gone, kept) = (gone.len(), kept.join(", "));
-        let partly = format!("{gone} offsets of {group} are deleted; these are not: {kept}");
+        let (deleted, kept) = (deleted.len(), kept.join(", "));
+        let partly = format!("{deleted} offsets of {group} are deleted; these are not: {kept}");
         return Err(GroupCommandError::Failed(partly));
     }
-    let said = format!("{} offsets of {group} are deleted\n", gone.len());
-    done(said, json, &gone)
+    let lines = format!("{} offsets of {group} are deleted\n", deleted.len());
+    done(lines, json, &deleted)
 }
 
 /// Selects the committed partitions that `topics` names. A choice that matches none is an error.
@@ -143,7 +147,7 @@ pub(super) fn remove_member(
     who: &Who,
     json: bool,
 ) -> Result<String> {
-    let identity = MemberIdentity::default().with_reason(Some(text("taken out by an operator")));
+    let identity = MemberIdentity::default().with_reason(Some(text("removed by an operator")));
     let (identity, name) = match who {
         Who::Member(id) => (identity.with_member_id(text(id)), id),
         Who::Instance(id) => (identity.with_group_instance_id(Some(text(id))), id),
@@ -151,12 +155,12 @@ pub(super) fn remove_member(
     let request = LeaveGroupRequest::default()
         .with_group_id(text(group).into())
         .with_members(vec![identity]);
-    let answer = client.at_coordinator(group, LEAVE_GROUP_VERSION, &request, |a| a.error_code)?;
-    let member = answer.members.first().map_or(0, |m| m.error_code);
-    let code = if answer.error_code == 0 {
+    let response = client.at_coordinator(group, LEAVE_GROUP_VERSION, &request, |a| a.error_code)?;
+    let member = response.members.first().map_or(0, |m| m.error_code);
+    let code = if response.error_code == 0 {
         member
     } else {
-        answer.error_code
+        response.error_code
     };
     let is_unknown = code == ResponseError::UnknownMemberId.code();
     // An earlier attempt, whose response was lost, may have removed the member.

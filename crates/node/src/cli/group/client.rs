@@ -16,13 +16,13 @@ use rivven_cluster::types::Address;
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for a response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a group coordinator to be elected.
 const COORDINATOR_DEADLINE: Duration = Duration::from_secs(15);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum size of a response, in bytes.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const METADATA_VERSION: i16 = 12;
 const FIND_COORDINATOR_VERSION: i16 = 3;
 
@@ -30,7 +30,7 @@ const FIND_COORDINATOR_VERSION: i16 = 3;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GroupCommandError {
     /// There was no response. Whether a change was made is unknown.
-    #[error("no answer from the Kafka port {address}: {reason}")]
+    #[error("no response from the Kafka port {address}: {reason}")]
     Unreachable { address: Address, reason: String },
     /// The cluster returned an error code.
     #[error("{what}: {}", describe_code(*.code))]
@@ -103,10 +103,10 @@ impl Client {
             None => connect(to).map_err(|e| unreachable(e.to_string()))?,
         };
         self.sent = true;
-        let answer = exchange(&mut stream, &frame).map_err(|e| unreachable(e.to_string()))?;
-        let answer = decode::<R>(answer, self.issued, version).map_err(unreachable)?;
+        let response = exchange(&mut stream, &frame).map_err(|e| unreachable(e.to_string()))?;
+        let response = decode::<R>(response, self.issued, version).map_err(unreachable)?;
         self.open.insert(key, stream);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Tries the bootstrap addresses in turn until one responds.
@@ -114,7 +114,7 @@ impl Client {
         let mut last = GroupCommandError::Failed("no address is given".to_owned());
         for address in self.bootstrap.clone() {
             match self.call(&address, version, request) {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => last = error,
             }
         }
@@ -170,8 +170,8 @@ impl Client {
                 Err(error) => Err(error),
             };
             let passing = match &asked {
-                Ok(answer) => is_passing(code(answer)),
-                Err(GroupCommandError::Refused { code, .. }) => is_passing(*code),
+                Ok(response) => is_transient(code(response)),
+                Err(GroupCommandError::Refused { code, .. }) => is_transient(*code),
                 // The node may have named a coordinator that has since failed.
                 Err(GroupCommandError::Unreachable { .. }) => true,
                 Err(GroupCommandError::Failed(_)) => false,
@@ -188,7 +188,7 @@ impl Client {
 }
 
 /// Whether the error is transient: the coordinator is loading, is unavailable or has moved.
-fn is_passing(code: i16) -> bool {
+fn is_transient(code: i16) -> bool {
     [
         ResponseError::CoordinatorLoadInProgress,
         ResponseError::CoordinatorNotAvailable,
@@ -209,8 +209,8 @@ fn connect(to: &Address) -> std::io::Result<TcpStream> {
     for resolved in (to.host(), to.port()).to_socket_addrs()? {
         match TcpStream::connect_timeout(&resolved, CONNECT_TIMEOUT) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-                stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+                stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+                stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
                 stream.set_nodelay(true)?;
                 return Ok(stream);
             }
@@ -225,12 +225,12 @@ fn exchange(stream: &mut TcpStream, frame: &[u8]) -> std::io::Result<Bytes> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    if length > MAX_ANSWER_BYTES {
+    if length > MAX_RESPONSE_BYTES {
         return Err(std::io::Error::other("it does not speak Kafka's protocol"));
     }
-    let mut answer = vec![0; length];
-    stream.read_exact(&mut answer)?;
-    Ok(answer.into())
+    let mut response = vec![0; length];
+    stream.read_exact(&mut response)?;
+    Ok(response.into())
 }
 
 fn encode<R: Request>(
@@ -255,16 +255,16 @@ fn encode<R: Request>(
 }
 
 fn decode<R: Request>(
-    mut answer: Bytes,
+    mut response: Bytes,
     correlation: i32,
     version: i16,
 ) -> std::result::Result<R::Response, String> {
-    let header = ResponseHeader::decode(&mut answer, R::Response::header_version(version))
+    let header = ResponseHeader::decode(&mut response, R::Response::header_version(version))
         .map_err(|e| e.to_string())?;
     if header.correlation_id != correlation {
-        return Err("an answer to another request".to_owned());
+        return Err("the response has the wrong correlation id".to_owned());
     }
-    R::Response::decode(&mut answer, version).map_err(|e| e.to_string())
+    R::Response::decode(&mut response, version).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]
@@ -297,12 +297,12 @@ mod tests {
             let version = FIND_COORDINATOR_VERSION;
             let mut body = BytesMut::new();
             let header = ResponseHeader::default().with_correlation_id(correlation);
-            let answer = FindCoordinatorResponse::default()
+            let response = FindCoordinatorResponse::default()
                 .with_host(text("127.0.0.1"))
                 .with_port((*port).into());
             let header_version = FindCoordinatorResponse::header_version(version);
             header.encode(&mut body, header_version).unwrap();
-            answer.encode(&mut body, version).unwrap();
+            response.encode(&mut body, version).unwrap();
             let length = i32::try_from(body.len()).unwrap().to_be_bytes();
             stream.write_all(&[&length, &body[..]].concat()).unwrap();
         }

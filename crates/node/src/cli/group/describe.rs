@@ -142,7 +142,7 @@ pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<
     let refused = (!missing.is_empty()).then(|| missing.join("; "));
     let text = match json {
         true => output::json(&reports)?,
-        false => tell(&reports),
+        false => render_reports(&reports),
     };
     Ok(Outcome { text, refused })
 }
@@ -156,7 +156,7 @@ fn is_of_group(error: &GroupCommandError) -> bool {
     }
 }
 
-fn tell(reports: &[Report]) -> String {
+fn render_reports(reports: &[Report]) -> String {
     let mut said = String::new();
     for (at, report) in reports.iter().enumerate() {
         let group = &report.group;
@@ -253,15 +253,15 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
 /// Describes a group that uses either the consumer or the classic protocol.
 pub(super) fn describe(client: &mut Client, name: &str) -> Result<Described> {
     let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![text(name).into()]);
-    let code = |answer: &ConsumerGroupDescribeResponse| {
-        answer.groups.first().map_or(0, |group| group.error_code)
+    let code = |response: &ConsumerGroupDescribeResponse| {
+        response.groups.first().map_or(0, |group| group.error_code)
     };
     let found = client.at_coordinator(name, CONSUMER_DESCRIBE_VERSION, &request, code)?;
     if code(&found) == ResponseError::GroupIdNotFound.code() {
         return classic(client, name);
     }
     check(code(&found), || format!("group {name}"))?;
-    let missing = || GroupCommandError::Failed("an answer about no group".to_owned());
+    let missing = || GroupCommandError::Failed("the response contains no group".to_owned());
     let group = found.groups.into_iter().next().ok_or_else(missing)?;
     Ok(Described {
         group: name.to_owned(),
@@ -297,8 +297,9 @@ fn member(member: Member) -> MemberRow {
 
 fn classic(client: &mut Client, name: &str) -> Result<Described> {
     let request = DescribeGroupsRequest::default().with_groups(vec![text(name).into()]);
-    let code =
-        |answer: &DescribeGroupsResponse| answer.groups.first().map_or(0, |group| group.error_code);
+    let code = |response: &DescribeGroupsResponse| {
+        response.groups.first().map_or(0, |group| group.error_code)
+    };
     let found = client.at_coordinator(name, CLASSIC_DESCRIBE_VERSION, &request, code)?;
     check(code(&found), || format!("group {name}"))?;
     let group = found.groups.into_iter().next();
@@ -354,8 +355,8 @@ mod tests {
         bytes.extend([0, 0, 0, 3, 0, 0, 0, 5, 0xff]);
         let whole = assignment(Bytes::from(bytes.clone())).unwrap();
         assert_eq!(whole, BTreeMap::from([("t".to_owned(), vec![3, 5])]));
-        for cut in 0..bytes.len() - 1 {
-            assert_eq!(assignment(Bytes::from(bytes[..cut].to_vec())), None);
+        for length in 0..bytes.len() - 1 {
+            assert_eq!(assignment(Bytes::from(bytes[..length].to_vec())), None);
         }
         // A count that no length backs ends at the bytes' end and reserves nothing.
         let hostile: &[u8] = &[0, 1, 0x7f, 0xff, 0xff, 0xff];

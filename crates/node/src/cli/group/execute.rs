@@ -60,7 +60,7 @@ fn list(client: &mut Client, states: &[String], json: bool) -> Result<String> {
         .with_states_filter(states.iter().map(|state| text(state)).collect());
     // One node coordinates all groups, so any group id finds it.
     let found = client.at_coordinator("-", LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
-    check(found.error_code, || "the groups are not listed".to_owned())?;
+    check(found.error_code, || "cannot list the groups".to_owned())?;
     let listed = found.groups.into_iter().map(|group| Listed {
         group: group.group_id.to_string(),
         kind: group.group_type.to_string(),

@@ -37,8 +37,8 @@ pub(super) fn committed(client: &mut Client, group: &str) -> Result<BTreeMap<Top
         .with_group_id(text(group).into())
         .with_topics(None);
     let request = OffsetFetchRequest::default().with_groups(vec![one]);
-    let code = |answer: &kafka_protocol::messages::OffsetFetchResponse| {
-        answer.groups.first().map_or(0, |group| group.error_code)
+    let code = |response: &kafka_protocol::messages::OffsetFetchResponse| {
+        response.groups.first().map_or(0, |group| group.error_code)
     };
     let found = client.at_coordinator(group, OFFSET_FETCH_VERSION, &request, code)?;
     check(code(&found), || format!("group {group}"))?;

@@ -93,7 +93,7 @@ fn refuse_live(client: &mut Client, group: &str) -> Result<()> {
     }
     Err(GroupCommandError::Failed(format!(
         "group {group} is {} with {} members; stop them first (one that crashed stays until its session ends, \
-         or until remove-member takes it out)",
+         or until remove-member removes it)",
         described.state,
         described.members.len()
     )))
@@ -151,15 +151,15 @@ fn plan(
     for at in chosen {
         let offset = |offsets: &BTreeMap<TopicPartition, Option<i64>>| offsets.get(&at).copied();
         let bounds = offset(&starts).flatten().zip(offset(&ends).flatten());
-        let silent = || failed(format!("the leader of {}-{} does not answer", at.0, at.1));
-        let (start, end) = bounds.ok_or_else(silent)?;
+        let no_response = || failed(format!("the leader of {}-{} does not respond", at.0, at.1));
+        let (start, end) = bounds.ok_or_else(no_response)?;
         let from = committed.get(&at).copied();
         let wanted = match to {
             ResetTo::Earliest => start,
             ResetTo::Latest => end,
             ResetTo::Offset(offset) => offset,
             // If no record is at or after that time, use the end of the log.
-            ResetTo::Time(_) => offset(&timed).ok_or_else(silent)?.unwrap_or(end),
+            ResetTo::Time(_) => offset(&timed).ok_or_else(no_response)?.unwrap_or(end),
             ResetTo::Shift(by) => match from {
                 Some(from) => from.saturating_add(by),
                 // A partition without a committed offset cannot be shifted.
@@ -200,23 +200,23 @@ fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
         .with_group_id(text(group).into())
         .with_generation_id_or_member_epoch(NO_MEMBER)
         .with_topics(topics.collect());
-    let code = |answer: &kafka_protocol::messages::OffsetCommitResponse| {
-        let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    let code = |response: &kafka_protocol::messages::OffsetCommitResponse| {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let mut codes = partitions.map(|partition| partition.error_code);
         codes.find(|code| *code != 0).unwrap_or(0)
     };
-    let answer = client.at_coordinator(group, OFFSET_COMMIT_VERSION, &request, code)?;
-    if code(&answer) == ResponseError::UnknownMemberId.code() {
+    let response = client.at_coordinator(group, OFFSET_COMMIT_VERSION, &request, code)?;
+    if code(&response) == ResponseError::UnknownMemberId.code() {
         let changed = if client.was_repeated() {
-            "an answer was lost before: describe shows whether its offsets are reset"
+            "an earlier response was lost; use describe to see whether the offsets were reset"
         } else {
             "nothing is changed"
         };
-        let joined = format!("somebody has joined group {group}; {changed}");
+        let joined = format!("a member has joined group {group}; {changed}");
         return Err(GroupCommandError::Failed(joined));
     }
     let mut refused = Vec::new();
-    for topic in &answer.topics {
+    for topic in &response.topics {
         for partition in topic.partitions.iter().filter(|p| p.error_code != 0) {
             let (name, index) = (topic.name.as_str(), partition.partition_index);
             let why = describe_code(partition.error_code);

@@ -6,13 +6,13 @@ use super::*;
 
 #[test]
 fn a_wildcard_address_needs_an_advertised_one() {
-    let text = complaint(SEED);
+    let text = error_text(DOCUMENTED);
     assert!(
         text.contains("cluster.advertised_client_addr is missing"),
         "{text}"
     );
-    let wildcard = REST.replace("node-1:9093", "0.0.0.0:9093");
-    let text = complaint(&format!("{SEED}{wildcard}"));
+    let wildcard = REQUIRED.replace("node-1:9093", "0.0.0.0:9093");
+    let text = error_text(&format!("{DOCUMENTED}{wildcard}"));
     assert!(
         text.contains("advertised_cluster_addr") && text.contains(":38:"),
         "{text}"
@@ -20,35 +20,35 @@ fn a_wildcard_address_needs_an_advertised_one() {
 }
 
 #[test]
-fn every_complaint_names_line_and_key() {
-    let text = complaint("cluster:\n  node_id: a\n  nodeid: 3\n");
+fn syntax_errors_and_invalid_values_name_their_line_or_key() {
+    let text = error_text("cluster:\n  node_id: a\n  nodeid: 3\n");
     assert!(text.contains("line 3") && text.contains("nodeid"), "{text}");
-    let text = complaint("cluster:\n  node_id: a\n  swim:\n    ping_interval_ms: soon\n");
+    let text = error_text("cluster:\n  node_id: a\n  swim:\n    ping_interval_ms: soon\n");
     assert!(
         text.contains("line 4") && text.contains("ping_interval_ms"),
         "{text}"
     );
-    let text = complaint(&format!("{SEED}{REST}").replace("min_isr: 2", "min_isr: 0"));
+    let text = error_text(&format!("{DOCUMENTED}{REQUIRED}").replace("min_isr: 2", "min_isr: 0"));
     assert!(
         text.contains(":27:") && text.contains("cluster.replication.min_isr"),
         "{text}"
     );
-    let text = complaint(&format!("{SEED}{REST}").replace("max_ms: 300", "max_ms: 150"));
+    let text = error_text(&format!("{DOCUMENTED}{REQUIRED}").replace("max_ms: 300", "max_ms: 150"));
     assert!(
         text.contains(":23:") && text.contains("election_timeout"),
         "{text}"
     );
-    let slow = format!("{SEED}{REST}").replace("max_ms: 300", "max_ms: 5000");
+    let slow = format!("{DOCUMENTED}{REQUIRED}").replace("max_ms: 300", "max_ms: 5000");
     let session = parsed(&slow).unwrap().coordinator.session;
     assert_eq!(session.timeout, Duration::from_secs(10));
     let short = "  session: { timeout_ms: 9999 }\n";
-    assert!(complaint(&format!("{slow}{short}")).contains("cluster.session.timeout_ms"));
-    let text = complaint("cluster: { node_id: 'a b' }");
+    assert!(error_text(&format!("{slow}{short}")).contains("cluster.session.timeout_ms"));
+    let text = error_text("cluster: { node_id: 'a b' }");
     assert!(
         text.contains("cluster.node_id") && text.contains("' '"),
         "{text}"
     );
-    let text = complaint("cluster: { node_id: [a");
+    let text = error_text("cluster: { node_id: [a");
     assert!(text.contains("node.yaml"), "{text}");
 }
 
@@ -61,12 +61,12 @@ fn initial_members_must_name_this_node_and_nobody_twice() {
     let ok = format!("{base}{}{}] }}", member("a", 1), member("b", 2));
     assert_eq!(parsed(&ok).unwrap().coordinator.members.len(), 1);
     let without = format!("{base}{}{}] }}", member("b", 1), member("c", 2));
-    assert!(complaint(&without).contains("not this one"));
+    assert!(error_text(&without).contains("not this one"));
     let twice = format!(
         "{base}{}{}{}] }}",
         member("a", 1),
         member("b", 2),
         member("b", 3)
     );
-    assert!(complaint(&twice).contains("listed twice"));
+    assert!(error_text(&twice).contains("listed twice"));
 }

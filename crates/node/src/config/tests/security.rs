@@ -5,12 +5,12 @@ use super::*;
 #[test]
 fn security_must_be_chosen_except_alone_on_loopback() {
     let cluster = "cluster: { node_id: a, seeds: ['127.0.0.1:1'] }";
-    assert!(complaint(cluster).contains("cluster.security is missing"));
+    assert!(error_text(cluster).contains("cluster.security is missing"));
     parsed("cluster: { node_id: a, mode: standalone }").unwrap();
     let exposed = "cluster: { node_id: a, mode: standalone, client_addr: '192.0.2.1:9092' }";
-    assert!(complaint(exposed).contains("cluster.security is missing"));
+    assert!(error_text(exposed).contains("cluster.security is missing"));
     let no_file = "cluster: { node_id: a, seeds: ['b:1'], security: { mode: shared_secret } }";
-    assert!(complaint(no_file).contains("cluster.security.secret_file is missing"));
+    assert!(error_text(no_file).contains("cluster.security.secret_file is missing"));
 }
 
 #[test]
@@ -50,21 +50,21 @@ fn certificates_for(node: &str, out: &Path) {
 fn quic_needs_certificates_and_a_port_of_its_own() {
     let base = "cluster: { node_id: a, seeds: ['b:1'], ";
     let plain = format!("{base} security: {{ mode: insecure_dev }}, transport: quic }}");
-    let text = complaint(&plain);
+    let text = error_text(&plain);
     assert!(
         text.contains("cluster.transport") && text.contains("mutual_tls"),
         "{text}"
     );
     let unused =
         format!("{base} security: {{ mode: insecure_dev }}, quic_addr: '127.0.0.1:9094' }}");
-    let text = complaint(&unused);
+    let text = error_text(&unused);
     assert!(
         text.contains("cluster.quic_addr") && text.contains("transport: quic"),
         "{text}"
     );
 
     let unused = format!("{base} security: {{ mode: insecure_dev }}, quic_early_data: true }}");
-    let text = complaint(&unused);
+    let text = error_text(&unused);
     assert!(text.contains("cluster.quic_early_data"), "{text}");
 
     let dir = tempfile::tempdir().unwrap();
@@ -93,17 +93,17 @@ fn quic_needs_certificates_and_a_port_of_its_own() {
         .unwrap_err()
         .to_string();
     assert!(text.contains("cluster.advertised_quic_addr"), "{text}");
-    // Only a default needs a port above.
+    // Only the default QUIC address needs the next higher port.
     let last = "cluster_addr: '127.0.0.1:65535'";
     let text = options(last).unwrap_err().to_string();
     assert!(text.contains("cluster.quic_addr"), "{text}");
     let quic = options(&format!("{last}, quic_addr: '127.0.0.1:7001'"));
     let quic = quic.unwrap().quic.unwrap();
     assert_eq!(quic.advertised.to_string(), "127.0.0.1:7001");
-    let told = "cluster_addr: '127.0.0.1:7000', advertised_cluster_addr: 'a:65535'";
-    let text = options(told).unwrap_err().to_string();
+    let advertised = "cluster_addr: '127.0.0.1:7000', advertised_cluster_addr: 'a:65535'";
+    let text = options(advertised).unwrap_err().to_string();
     assert!(text.contains("cluster.advertised_quic_addr"), "{text}");
-    let quic = options(&format!("{told}, advertised_quic_addr: 'a:7101'"));
+    let quic = options(&format!("{advertised}, advertised_quic_addr: 'a:7101'"));
     let quic = quic.unwrap().quic.unwrap();
     assert_eq!(quic.listen.to_string(), "127.0.0.1:7001");
     assert_eq!(quic.advertised.to_string(), "a:7101");
@@ -116,7 +116,7 @@ fn quic_needs_certificates_and_a_port_of_its_own() {
 }
 
 #[test]
-fn the_secret_before_may_be_an_empty_file_until_it_is_needed() {
+fn the_previous_secret_may_be_an_empty_file() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
     let base = "cluster: { node_id: a, seeds: ['b:1'], cluster_addr: '127.0.0.1:7000', security:";
@@ -134,21 +134,21 @@ fn the_secret_before_may_be_an_empty_file_until_it_is_needed() {
         (tls, "previous_gossip_secret_file"),
     ] {
         let options = || parse(&text, &dir.path().join("node.yaml"));
-        let complaint = || options().unwrap_err().to_string();
+        let error_text = || options().unwrap_err().to_string();
         write("previous", "\n");
         let files = options().unwrap().secrets.unwrap();
         assert!(files.held.previous.is_none());
         assert_eq!(files.read(), Ok(files.held.clone()));
-        // A change is seen, and what it is is not shown.
+        // The change is detected, and the secret is never printed.
         write("previous", "the secret that was there before\n");
         let found = files.read().unwrap();
         assert_ne!(found, files.held);
         assert_eq!(options().unwrap().secrets.unwrap().held, found);
         assert!(!format!("{:?}", options().unwrap()).contains("there before"));
         write("previous", "short");
-        assert!(complaint().contains(key), "{}", complaint());
+        assert!(error_text().contains(key), "{}", error_text());
         std::fs::remove_file(dir.path().join("previous")).unwrap();
-        assert!(complaint().contains(key), "{}", complaint());
+        assert!(error_text().contains(key), "{}", error_text());
         assert!(files.read().unwrap_err().contains("cannot read"));
     }
 }

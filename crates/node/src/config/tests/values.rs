@@ -11,8 +11,8 @@ use rivven_cluster::{PlacementConfig, PlacementStrategy};
 use super::*;
 
 #[test]
-fn the_seeds_configuration_is_understood() {
-    let options = parsed(&format!("{SEED}{REST}")).unwrap();
+fn the_documented_configuration_is_accepted() {
+    let options = parsed(&format!("{DOCUMENTED}{REQUIRED}")).unwrap();
     let config = options.coordinator;
     assert_eq!(config.node.name.as_str(), "node-1");
     assert_eq!(config.mode, ClusterMode::Cluster);
@@ -49,7 +49,7 @@ fn clients_and_the_disk_have_limits() {
     assert_eq!(stall.as_secs(), 9);
     assert!(options.coordinator.replication.shards >= 2);
     let none = standalone("clients: { max_connections: 0 }");
-    assert!(complaint(&none).contains("cluster.clients.max_connections"));
+    assert!(error_text(&none).contains("cluster.clients.max_connections"));
 }
 
 #[test]
@@ -61,17 +61,17 @@ fn times_of_groups_can_be_set() {
     assert_eq!(set.offsets_retention, Duration::from_secs(3_600));
     assert_eq!(set.max_session_timeout, Duration::from_secs(3_600));
     let short = standalone("groups: { consumer_session_timeout_ms: 1000 }");
-    assert!(complaint(&short).contains("cluster.groups.consumer_session_timeout_ms"));
+    assert!(error_text(&short).contains("cluster.groups.consumer_session_timeout_ms"));
     let below = "groups: { min_session_timeout_ms: 9000, max_session_timeout_ms: 8000 }";
-    assert!(complaint(&standalone(below)).contains("cluster.groups.max_session_timeout_ms"));
+    assert!(error_text(&standalone(below)).contains("cluster.groups.max_session_timeout_ms"));
 }
 
 #[test]
-fn placement_is_as_configured_and_complaints_name_line_and_key() {
-    let with = |placement: &str| format!("{SEED}{REST}  placement:\n    {placement}\n");
+fn placement_is_as_configured_and_errors_name_line_and_key() {
+    let with = |placement: &str| format!("{DOCUMENTED}{REQUIRED}  placement:\n    {placement}\n");
     let placement = |text: &str| parsed(text).unwrap().coordinator.placement;
     assert_eq!(
-        placement(&format!("{SEED}{REST}")),
+        placement(&format!("{DOCUMENTED}{REQUIRED}")),
         PlacementConfig::default()
     );
     let all = "{ strategy: 'copyset:10', rack_aware: false, virtual_nodes: 9, \
@@ -109,7 +109,7 @@ fn placement_is_as_configured_and_complaints_name_line_and_key() {
         ("max_partitions_per_node: -1", "max_partitions_per_node"),
         ("racks: true", "racks"),
     ] {
-        let text = complaint(&with(wrong));
+        let text = error_text(&with(wrong));
         let line = with(wrong).lines().count();
         let named = text.contains(&format!(":{line}:")) || text.contains(&format!("line {line}"));
         assert!(named && text.contains(key), "{text}");
@@ -118,14 +118,16 @@ fn placement_is_as_configured_and_complaints_name_line_and_key() {
 
 #[test]
 fn replication_has_no_rate_unless_one_is_given() {
-    let plain = parsed(&format!("{SEED}{REST}")).unwrap().coordinator;
+    let plain = parsed(&format!("{DOCUMENTED}{REQUIRED}"))
+        .unwrap()
+        .coordinator;
     assert_eq!(plain.replication.leader_throttled_bytes_per_second, None);
     let rated = |leader: u64| {
         let keys = format!(
             "fetch_interval_ms: 50\n    leader_throttled_bytes_per_second: {leader}\n    \
              follower_throttled_bytes_per_second: 2048"
         );
-        parsed(&format!("{SEED}{REST}").replace("fetch_interval_ms: 50", &keys))
+        parsed(&format!("{DOCUMENTED}{REQUIRED}").replace("fetch_interval_ms: 50", &keys))
     };
     let config = rated(10_000_000).unwrap().coordinator.replication;
     assert_eq!(config.leader_throttled_bytes_per_second, Some(10_000_000));
@@ -134,7 +136,7 @@ fn replication_has_no_rate_unless_one_is_given() {
     assert!(text.contains("leader_throttled_bytes_per_second"), "{text}");
 }
 
-/// After links were gone for long, a broker that still waited to dial the controller lost its session.
+/// After a long partition, a broker must not lose its session while it backs off from reconnecting.
 #[test]
 fn a_controller_that_is_reachable_again_is_dialled_within_a_session() {
     let limits = TransportLimits::default();
