@@ -3,7 +3,8 @@ use std::sync::Mutex;
 
 use super::*;
 
-/// Each sees what those before it have done, gets the time that is left, and lets others run.
+/// Each item sees the effects of the earlier ones, gets the remaining time, and lets other tasks
+/// run.
 #[tokio::test]
 async fn sequential_work_yields_and_stops_at_the_deadline() {
     let (left, seen) = (Cell::new(3), RefCell::new(Vec::new()));

@@ -1,4 +1,4 @@
-//! Compressed batches as the clients write them: taken as they are, and looked into.
+//! Compressed batches as clients write them. They are validated, and stored unchanged.
 
 use std::io::Write as _;
 
@@ -28,7 +28,7 @@ fn snappy(plain: &[u8]) -> Vec<u8> {
     snap::raw::Encoder::new().compress_vec(plain).unwrap()
 }
 
-/// Blocks of xerial's stream, as the Java clients write them.
+/// Blocks in xerial's framing, as the Java clients write them.
 fn xerial(plain: &[u8]) -> Vec<u8> {
     let mut stream = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
     for block in plain.chunks(100).map(snappy) {
@@ -55,7 +55,7 @@ fn many() -> RecordBatch {
     batch.build().unwrap()
 }
 
-/// The batch with another payload, which its attributes say is compressed by `codec`.
+/// The batch with another payload, and with attributes that name `codec`.
 fn with_payload(batch: &RecordBatch, codec: u16, payload: &[u8]) -> Bytes {
     let header = batch.bytes().len() - batch.payload().len();
     let mut bytes = batch.bytes()[..header].to_vec();
@@ -98,7 +98,7 @@ async fn batches_of_every_codec_are_served_as_they_came() {
         assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
         let fetched = call(&broker, 12, &fetch(12, 0, 0)).await;
         let served = fetched.responses[0].partitions[0].records.clone().unwrap();
-        // Base offset and leader epoch are the broker's; the rest is the client's.
+        // The broker sets the base offset and the leader epoch. All other bytes are the client's.
         assert_eq!(served[16..], records[16..]);
     }
 }
@@ -185,7 +185,7 @@ async fn a_decompression_bomb_is_cut_off_at_its_bound() {
     assert_eq!(plain_of(ZSTD, &once), too_long);
     assert_eq!(plain_of(GZIP, &gzip(&bomb)), too_long);
     assert_eq!(plain_of(LZ4, &lz4(&bomb)), too_long);
-    // Five bytes that claim 4 GiB: nothing is reserved for them.
+    // Five bytes that declare 4 GiB must not allocate that much.
     let claim = [0xff, 0xff, 0xff, 0xff, 0x0f];
     assert_eq!(
         plain_of(SNAPPY, &claim),
@@ -194,7 +194,7 @@ async fn a_decompression_bomb_is_cut_off_at_its_bound() {
     assert_eq!(code(9, with_payload(&many(), ZSTD, &once)).await, 10);
 }
 
-/// On one thread, as on a node with two cores: one long batch, and many short ones.
+/// Runs on one thread, as on a node with two cores, with one large batch and many small ones.
 #[tokio::test]
 async fn others_are_served_while_records_are_decompressed() {
     for (batches, plain_bytes) in [(1, 8 << 20), (32, 256 << 10)] {
@@ -219,7 +219,7 @@ async fn many_bombs_in_one_request_share_its_bound() {
     let response = call(&FakeBroker::new(), 9, &request).await;
     let replies = response.responses[0].partition_responses.iter();
     let codes: Vec<i16> = replies.map(|partition| partition.error_code).collect();
-    // Zeros are no records; those that do not fit are not even looked at.
+    // Zeros are not valid records. Batches beyond the request's limit are not even parsed.
     assert_eq!(codes[..fit], vec![87; fit]);
     assert_eq!(codes[fit..], [10, 10]);
 }

@@ -1,4 +1,4 @@
-//! An in-memory broker, and both directions of the protocol as a client sees them.
+//! An in-memory broker, and helpers that encode requests and decode responses as a client does.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -44,7 +44,7 @@ struct State {
     fail: Option<BrokerError>,
     created: Vec<CreateTopics>,
     reassignments: BTreeMap<PartitionId, Reassigning>,
-    /// What an operator asked for, in words.
+    /// The admin operations that were requested, as text.
     asked: Vec<String>,
     altered: Vec<TopicChange>,
     auto_create: bool,
@@ -53,7 +53,7 @@ struct State {
     no_groups: Option<GroupError>,
 }
 
-/// One broker that leads everything, or fails everything with the same error.
+/// A broker that leads every partition, or fails every call with the same error.
 pub(crate) struct FakeBroker {
     state: Mutex<State>,
     appends: watch::Sender<usize>,
@@ -139,7 +139,7 @@ impl FakeBroker {
         self.with(|state| state.never_answers = true);
     }
 
-    /// The groups cannot be read, for this reason.
+    /// If set, reading the groups fails with this error.
     pub(crate) fn without_groups(&self, reason: GroupError) {
         self.with(|state| state.no_groups = Some(reason));
     }
@@ -152,7 +152,7 @@ impl FakeBroker {
         self.with(|state| state.altered.clone())
     }
 
-    /// What an operator has asked for since the last call.
+    /// The admin operations that were requested since the last call.
     pub(crate) fn taken(&self) -> Vec<String> {
         self.with(|state| std::mem::take(&mut state.asked))
     }
@@ -161,7 +161,7 @@ impl FakeBroker {
         self.with(|state| state.reassignments = in_progress);
     }
 
-    /// The same answer for each of several wishes.
+    /// The same result for each of several operations.
     fn asked_all(&self, wishes: Vec<String>) -> BoxFuture<'static, Vec<Result<(), TopicFailure>>> {
         let asked: Vec<_> = wishes.into_iter().map(|wish| self.asked(wish)).collect();
         Box::pin(async move {
@@ -205,7 +205,7 @@ impl FakeBroker {
         self.with(|state| state.is_isolated = true);
     }
 
-    /// Waits until so many batches have been appended, in all.
+    /// Waits until the given total number of batches has been appended.
     pub(crate) async fn appended(&self, count: usize) {
         let mut appends = self.appends.subscribe();
         let wait = appends.wait_for(|seen| *seen >= count);
@@ -227,7 +227,7 @@ impl FakeBroker {
                 let end = i64::try_from(log.len()).unwrap();
                 let from = usize::try_from(asked.offset.get()).unwrap_or(usize::MAX);
                 let rest = log.get(from..).ok_or(BrokerError::OffsetOutOfRange)?;
-                // Whoever has a broker in its rack is sent there.
+                // A client that has a broker in its rack is redirected to it.
                 let preferred_read_replica = request.rack_brokers.first().copied();
                 let mut records = BytesMut::new();
                 if preferred_read_replica.is_none() {
@@ -539,7 +539,7 @@ pub(crate) fn open(frame: &Bytes) -> (Call, Bytes) {
     (call, rest)
 }
 
-/// What the handlers answer to a request of a client.
+/// The handler's reply to a client's request.
 pub(crate) async fn reply<M: Request>(broker: &Arc<FakeBroker>, version: i16, m: &M) -> Reply {
     let (call, rest) = open(&encode(version, 42, m));
     let mut reader = call.open(rest).unwrap();
@@ -549,7 +549,7 @@ pub(crate) async fn reply<M: Request>(broker: &Arc<FakeBroker>, version: i16, m:
     pending.await.unwrap()
 }
 
-/// As [`reply`], decoded as a client does.
+/// Like [`reply`], but decodes the response as a client does.
 pub(crate) async fn call<M: Request>(
     broker: &Arc<FakeBroker>,
     version: i16,

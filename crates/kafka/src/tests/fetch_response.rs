@@ -1,4 +1,4 @@
-//! Our Fetch writer lays out the same bytes as the generated encoder, at every advertised version.
+//! The Fetch encoder writes the same bytes as the generated one, at every advertised version.
 
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::messages as kp;
@@ -63,8 +63,8 @@ fn generated(call: Call, ours: &FetchResponse) -> Bytes {
     bytes.freeze()
 }
 
-/// The generated structure has the aborted transactions per partition, ours one flag; the tests mark
-/// committed reads by an even correlation id.
+/// The generated structure lists aborted transactions per partition, while ours has one flag. The
+/// tests mark `read_committed` with an even correlation id.
 const fn ours_committed(_: &PartitionResponse, call: Call) -> bool {
     call.correlation % 2 == 0
 }
@@ -81,7 +81,7 @@ prop_compose! {
         error in any::<i16>(),
         high_watermark in any::<i64>(),
         log_start in any::<i64>(),
-        // The generated encoder leaves the default (-1, -1) out, which ours never holds.
+        // The generated encoder omits the default (-1, -1), which ours never contains.
         leader in prop::option::of((0i32..9, 0i32..1000)),
         replica in prop::option::of(0i32..9),
         records in prop::collection::vec(any::<u8>(), 0..300),

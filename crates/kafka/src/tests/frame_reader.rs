@@ -39,7 +39,7 @@ async fn send(client: &mut DuplexStream, length: usize, sent: usize) {
     client.write_all(&vec![7; sent]).await.unwrap();
 }
 
-/// Reads a frame of `length` bytes, of which only `sent` come, in a task of its own.
+/// Spawns a task that reads a frame of `length` bytes, of which only `sent` arrive.
 async fn spawn_frame(
     pool: &Arc<MemoryPool>,
     length: usize,
@@ -121,7 +121,7 @@ async fn a_connection_is_idle_only_without_requests_in_flight() {
 async fn a_long_frame_waits_for_memory_and_is_refused_when_none_comes() {
     let pool = MemoryPool::new(MIB);
     let mut held = Account::new(&pool).charge(MIB);
-    // It takes the overdraft too.
+    // This frame also takes the overdraft permit.
     held.grow(1).await;
     let refused = spawn_frame(&pool, MIB, MIB)
         .await

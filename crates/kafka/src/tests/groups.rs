@@ -21,10 +21,9 @@ use crate::protocol::requests::{
     OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
 };
 
-/// Refuses groups called `bad`, has no time for those called `loading`, and answers all others as if everything went
-/// well.
+/// Rejects the group `bad`, reports the group `loading` as loading, and accepts all others.
 pub(super) struct FakeGroups {
-    /// Why they cannot be read, if they cannot.
+    /// If set, reading the groups fails with this error.
     pub(super) unread: Option<GroupError>,
 }
 
@@ -143,7 +142,8 @@ async fn joining_and_syncing() {
         let assignment = kp::sync_group_request::SyncGroupRequestAssignment::default()
             .with_member_id(text("m"))
             .with_assignment(Bytes::from_static(b"x"));
-        // Java's consumer throws "loading" out of `poll` here, and rejoins when it hears of a rebalance.
+        // Here the Java consumer throws COORDINATOR_LOAD_IN_PROGRESS from `poll`, but rejoins on
+        // REBALANCE_IN_PROGRESS.
         for (group, code) in [("g", 0), (BAD, 25), (LOADING, 27)] {
             let sent = kp::SyncGroupRequest::default()
                 .with_group_id(text(group).into())
@@ -195,7 +195,7 @@ async fn staying_and_leaving() {
                 .with_member_id(text("m"))
                 .with_member_epoch(4)
                 .with_rebalance_timeout_ms(-1)
-                // No broker can be in such a rack, which is no reason to end the client.
+                // An invalid rack name matches no broker, and must not terminate the client.
                 .with_rack_id(Some(text("/dc1/r2")))
                 .with_topic_partitions(Some(vec![owned]));
             let got =
@@ -235,7 +235,7 @@ async fn offsets() {
                 .collect();
             assert_eq!(codes, [code, 3]);
         }
-        // Of partitions that do not exist alone no group is made.
+        // A commit with only unknown partitions does not create a group.
         let nowhere = topic.with_partitions(vec![partition(99)]);
         let sent = kp::OffsetCommitRequest::default()
             .with_group_id(text("g").into())
@@ -277,7 +277,7 @@ fn offset_fetch(version: i16) -> kp::OffsetFetchRequest {
     }
 }
 
-/// A client that takes "unknown" for "none" begins at the wrong end of the log.
+/// A client that mistakes an error for "no committed offset" would reset its position.
 #[tokio::test]
 async fn offsets_that_cannot_be_read_do_not_look_like_none() {
     let broker = FakeBroker::new();
@@ -350,9 +350,9 @@ async fn what_tools_ask() {
     assert_eq!(call(&FakeBroker::new(), 0, &sent).await.error_code, 69);
 }
 
-/// Forty kilobytes asked for all offsets of a group ten thousand times.
+/// A request of 40 kB can ask for all offsets of a group ten thousand times.
 #[tokio::test]
-async fn a_group_that_is_named_repeatedly_is_described_once() {
+async fn a_repeated_group_or_partition_is_listed_once() {
     let broker = FakeBroker::new();
     let mut request = offset_fetch(8);
     request.groups[0].topics.as_mut().unwrap()[0].partition_indexes = vec![0, 1, 0, 0, 1];

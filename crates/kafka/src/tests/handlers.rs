@@ -1,6 +1,6 @@
-//! The matrix: every API at every advertised version, with every answer and every error that the
-//! broker can give, is encoded and read back by the client side of `kafka-protocol`; and the rules of
-//! which code may appear where.
+//! The data APIs at every advertised version, with every result and error of the broker. Each
+//! response is decoded by the client side of `kafka-protocol`, and checked against the codes that
+//! its API may use.
 
 use std::time::Duration;
 
@@ -143,7 +143,7 @@ async fn produce_code(records: Bytes) -> i16 {
     response.responses[0].partition_responses[0].error_code
 }
 
-/// Sets attribute bits of a batch and makes the CRC right again.
+/// Sets attribute bits of a batch, and recomputes its CRC.
 fn with_attributes(batch: &RecordBatch, attributes: u16) -> Bytes {
     let mut bytes = batch.bytes().to_vec();
     bytes[21..23].copy_from_slice(&attributes.to_be_bytes());
@@ -164,7 +164,7 @@ async fn produce_refuses_batches_that_lie_or_that_it_does_not_serve() {
     let good = batch("v");
     assert_eq!(produce_code(good.bytes().clone()).await, 0);
     assert_eq!(produce_code(with_attributes(&good, 0)).await, 0);
-    // The records are plain, whatever codec is named.
+    // The records are uncompressed, although the attributes name a codec.
     for (codec, code) in [(1, 87), (2, 87), (3, 87), (4, 87), (7, 76)] {
         assert_eq!(produce_code(with_attributes(&good, codec)).await, code);
     }
@@ -206,7 +206,7 @@ async fn produce_refuses_batches_that_lie_or_that_it_does_not_serve() {
     let mut old = vec![0u8; 30];
     old[16] = 1;
     assert_eq!(produce_code(old.into()).await, 43, "message set of magic 1");
-    // A right CRC over records that contradict themselves.
+    // A valid CRC over inconsistent records.
     let mut lie = good.bytes().to_vec();
     lie[61] = 0x7e;
     assert_eq!(produce_code(with_crc(lie)).await, 87, "record length");
@@ -215,7 +215,7 @@ async fn produce_refuses_batches_that_lie_or_that_it_does_not_serve() {
     assert_eq!(produce_code(pid.bytes().clone()).await, 87, "no sequence");
 }
 
-/// A batch with its CRC made right.
+/// Recomputes a batch's CRC.
 pub(super) fn with_crc(mut bytes: Vec<u8>) -> Bytes {
     let crc = crc(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());

@@ -1,5 +1,5 @@
-//! Bytes that no client should send: refused with an error, without a panic and without memory for
-//! what they only claim.
+//! Malformed requests cause an error. They never panic, and never allocate memory for a size that
+//! they only declare.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
@@ -192,7 +192,7 @@ proptest! {
         }
     }
 
-    /// Small numbers make counts and lengths that are met, so that decoding gets further.
+    /// Small numbers give counts and lengths that fit the input, so that decoding gets further.
     #[test]
     fn small_bytes_never_panic_a_decoder(
         body in prop::collection::vec(prop_oneof![Just(0u8), Just(0), Just(1), Just(2), 0u8..6], 0..300),

@@ -1,5 +1,4 @@
-//! The matrix, continued: where replicas and leaders are to be. Every version, every error, every odd
-//! request.
+//! The admin APIs that place replicas and leaders, at every version and with every error.
 
 use std::collections::BTreeMap;
 
@@ -209,7 +208,8 @@ async fn replicas_are_moved_and_moves_cancelled() {
         };
         let wish = || vec![moved(TOPIC, &[(1, Some(&[9, 2, 1])), (0, None)])];
         assert_eq!(codes(wish()).await, [0, 0], "version {version}");
-        // Whether the number of replicas may change is judged where the epoch is taken (KIP-860).
+        // The broker checks a change of the replication factor, when it reads the partition epoch
+        // (KIP-860).
         let number = if version < 1 { ", however many" } else { "" };
         let asked = ["move 1 to Some([9, 2, 1])", "move 0 to None"];
         assert_eq!(broker.taken(), asked.map(|wish| wish.to_owned() + number));
@@ -287,7 +287,7 @@ async fn all_or_the_named_reassignments_are_listed() {
     }
 }
 
-/// Kafka's numbers for what only these requests are answered with.
+/// The Kafka error codes that only these APIs use.
 #[test]
 fn the_codes_are_those_of_kafka() {
     assert_eq!(BrokerError::PreferredLeaderNotAvailable.code(), 80);

@@ -297,7 +297,7 @@ fn create_topics() {
     }
 }
 
-/// What librdkafka 2.16 sends for "all topics" has three bytes too many; Kafka lets them pass.
+/// librdkafka 2.16 sends three trailing bytes when it asks for all topics. Kafka accepts them.
 #[test]
 fn metadata_of_all_topics_as_librdkafka_asks_for_it() {
     let body = Bytes::from_static(&[0, 0, 0, 0, 1, 0, 0]);

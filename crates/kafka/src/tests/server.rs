@@ -15,7 +15,7 @@ use super::fake::{FakeBroker, batch, decode, encode};
 use super::handlers::{fetch, produce, produce_to};
 use crate::{BrokerError, KafkaConfig, KafkaError, KafkaServer};
 
-/// How long a test waits for what must come.
+/// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 pub(super) async fn serve(config: KafkaConfig) -> (Arc<FakeBroker>, KafkaServer) {
@@ -62,7 +62,7 @@ impl Client {
         decode::<M>(version, correlation, self.read_frame().await)
     }
 
-    /// Waits for the first byte of a response, without taking it.
+    /// Waits for the first byte of a response, without consuming it.
     pub(super) async fn wait_for_response(&self) {
         let peeked = timeout(DEADLINE, self.0.peek(&mut [0])).await;
         assert_eq!(peeked.unwrap().unwrap(), 1);
@@ -83,7 +83,7 @@ impl Client {
     pub(super) async fn is_closed(&mut self) -> bool {
         let mut byte = [0];
         let read = timeout(DEADLINE, self.0.read(&mut byte)).await.unwrap();
-        // A reset is a close as well: there may have been bytes that the server did not read.
+        // A reset counts as a close, because the server may have left bytes unread.
         read.map_or(true, |count| count == 0)
     }
 }
@@ -164,7 +164,7 @@ async fn acks_0_gets_no_response_and_a_failed_one_a_closed_connection() {
 async fn pipelined_requests_are_appended_in_order_and_answered_in_order() {
     let (broker, server) = serve(KafkaConfig::default()).await;
     let mut client = Client::connect(&server).await;
-    // The long poll holds back the answers behind it, but not the appends behind it, which end it.
+    // The long poll delays later responses, but not later appends, which complete it.
     client.send(12, 100, &fetch(12, 0, 60_000)).await;
     for correlation in 0..50 {
         let value = correlation.to_string();
@@ -204,12 +204,13 @@ async fn three_are_in_flight(max_in_flight: usize, value: &str) {
         client.send(9, correlation, &produce(value, -1)).await;
     }
     broker.appended(3).await;
-    // A second connection is served meanwhile; by then the first would have read on.
+    // Once a second connection has been served, the server has had time to read more from the
+    // first.
     let mut other = Client::connect(&server).await;
     other.send(3, 1, &kp::ApiVersionsRequest::default()).await;
     other.receive::<kp::ApiVersionsRequest>(3, 1).await;
     assert_eq!(broker.values(0).len(), 3);
-    // Nor does a broker that hangs hold up the shutdown.
+    // A broker that hangs does not delay the shutdown either.
     timeout(DEADLINE, server.shutdown()).await.unwrap();
 }
 
@@ -217,7 +218,7 @@ async fn three_are_in_flight(max_in_flight: usize, value: &str) {
 async fn an_unknown_version_of_api_versions_is_answered_as_version_0() {
     let (_broker, server) = serve(KafkaConfig::default()).await;
     let mut client = Client::connect(&server).await;
-    // Version 99 with a header that nobody can read.
+    // Version 99, with a header that cannot be decoded.
     client
         .send_bytes(&[0, 18, 0, 99, 0, 0, 0, 5, 0xff, 0xff, 0xff])
         .await;
@@ -243,7 +244,7 @@ async fn bad_requests_close_their_connection_and_no_other() {
     trailing.push(0);
     for frame in [unknown_api, unknown_version, huge_array, trailing] {
         let mut client = Client::connect(&server).await;
-        // What came before is still answered.
+        // Earlier requests still get their responses.
         client.send(9, 1, &produce("before", 1)).await;
         client.send_bytes(&frame).await;
         client.receive::<kp::ProduceRequest>(9, 1).await;
@@ -316,10 +317,11 @@ async fn a_shutdown_answers_what_is_in_flight_and_frees_the_port() {
     client.send(9, 1, &produce("v", 1)).await;
     broker.appended(1).await;
     client.send(12, 2, &fetch(12, 1, 200)).await;
-    // The answer of the first shows that the connection has been served.
+    // The first response shows that the connection was accepted.
     client.receive::<kp::ProduceRequest>(9, 1).await;
     timeout(DEADLINE, server.shutdown()).await.unwrap();
-    // Either the fetch was read before the stop and is answered, or the connection just ends.
+    // If the fetch was read before the shutdown, it gets a response. Otherwise the connection just
+    // closes.
     let mut rest = Vec::new();
     timeout(DEADLINE, client.0.read_to_end(&mut rest))
         .await
@@ -331,7 +333,7 @@ async fn a_shutdown_answers_what_is_in_flight_and_frees_the_port() {
         decode::<kp::FetchRequest>(12, 2, rest);
     }
     let config = KafkaConfig::default();
-    // Whoever takes the address refuses clients until it serves them.
+    // A reserved address refuses connections until the server starts.
     let reserved = KafkaServer::reserve(addr).unwrap();
     let refused = TcpStream::connect(addr).await.unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);

@@ -1,4 +1,4 @@
-//! The matrix, continued: what an operator asks for. Every version, every error, every odd request.
+//! The admin APIs that change or delete topics and records, at every version and with every error.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ async fn topics_are_deleted_by_name_and_by_id() {
         assert_eq!(deleted[0], format!("delete {TOPIC}"));
         assert_eq!(deleted.len(), if version >= 6 { 2 } else { 1 });
         if version >= 6 {
-            // Whichever way it was named, the answer says both.
+            // The response has both the name and the id, whichever the request used.
             let by_id = &response.responses[1];
             assert_eq!(by_id.name.as_ref().unwrap().as_str(), TOPIC);
             assert_eq!(response.responses[0].topic_id.as_bytes(), &TOPIC_ID);
@@ -216,8 +216,8 @@ async fn configurations_change_one_by_one() {
         ] {
             assert_eq!(code(bad).await, wanted);
         }
-        // What counts is how many replicas the first partition is to have. What is set already may be said
-        // again, also where it has fewer by now.
+        // The limit is the first partition's target number of replicas. The current value may be
+        // set again, even if it now exceeds that number.
         let shrinking = Reassigning {
             replicas: [1, 2, 9].map(BrokerId::new).to_vec(),
             adding: Vec::new(),

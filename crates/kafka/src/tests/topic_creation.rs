@@ -1,4 +1,4 @@
-//! The matrix, continued: creation of topics and metadata.
+//! CreateTopics and Metadata, at every version and with every error.
 
 use std::time::Duration;
 
