@@ -11,7 +11,8 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
 use rivven_coordinator::replication::{
-    Fetch, FetchPartition as IsrFetchPartition, OffsetSpec, Produce, ReplicationManager,
+    Fetch, FetchPartition as IsrFetchPartition, OffsetSpec, Produce, ReplicationError,
+    ReplicationManager,
 };
 use rivven_coordinator::{ClusterCoordinator, CoordinatorError, ReassignTo, replication};
 use rivven_core_types::{
@@ -20,6 +21,7 @@ use rivven_core_types::{
 };
 
 use crate::broker::error::BrokerError;
+use crate::broker::error_mapping::{Operation, admin_failure, replication_error};
 use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{
@@ -27,7 +29,6 @@ use crate::broker::{
     MorePartitions, NewTopic, OffsetQuery, Produced, Reassigning, ReplicaChange, TopicFailure,
 };
 
-use crate::broker::error_mapping::{admin_failure, broker_error, partitions_failure, topic_error};
 use snapshots::Snapshots;
 
 /// The deadline for allocating a producer id.
@@ -124,7 +125,7 @@ impl Broker for CoordinatorBroker {
                     return Err(BrokerError::NotLeader { leader: None });
                 }
             };
-            let produced = written.map_err(|e| broker_error(e, partition, &coordinator))?;
+            let produced = written.map_err(|e| partition_error(&e, partition, &coordinator))?;
             Ok(Produced {
                 base_offset: produced.base_offset,
                 log_append_time: None,
@@ -165,7 +166,7 @@ impl Broker for CoordinatorBroker {
                         preferred_read_replica: records.preferred_read_replica,
                         records: records.bytes,
                     }),
-                    Err(e) => Err(broker_error(e, reply.partition, &coordinator)),
+                    Err(e) => Err(partition_error(&e, reply.partition, &coordinator)),
                 },
             });
             results.collect()
@@ -191,7 +192,7 @@ impl Broker for CoordinatorBroker {
             let found = replication?
                 .list_offset(partition, spec, current_leader_epoch)
                 .await;
-            let found = found.map_err(|e| broker_error(e, partition, &coordinator))?;
+            let found = found.map_err(|e| partition_error(&e, partition, &coordinator))?;
             Ok(found.map(|found| ListedOffset {
                 offset: found.offset,
                 timestamp: has_timestamp.then_some(found.timestamp),
@@ -212,7 +213,7 @@ impl Broker for CoordinatorBroker {
             let found = replication?
                 .epoch_end(partition, asked, current_leader_epoch)
                 .await;
-            found.map_err(|e| broker_error(e, partition, &coordinator))
+            found.map_err(|e| partition_error(&e, partition, &coordinator))
         })
     }
 
@@ -254,15 +255,9 @@ impl Broker for CoordinatorBroker {
             let results = in_sequence(topics, left, |(topic, options), left| {
                 create(&coordinator, topic, options, request.validate_only, left)
             });
-            let failure = |error: CoordinatorError| TopicFailure {
-                message: error.to_string(),
-                error: topic_error(&error),
-            };
-            results
-                .await
-                .into_iter()
-                .map(|made| made.map_err(failure))
-                .collect()
+            let failure = |error| admin_failure(&error, Operation::Create);
+            let results = results.await.into_iter();
+            results.map(|created| created.map_err(failure)).collect()
         })
     }
 
@@ -276,7 +271,7 @@ impl Broker for CoordinatorBroker {
         Box::pin(async move {
             let deadline = timeout.max(MIN_ADMIN_TIMEOUT);
             let deleted = coordinator.delete_topic(&name, id, deadline).await;
-            deleted.map_err(|e| admin_failure(&e))
+            deleted.map_err(|e| admin_failure(&e, Operation::Change))
         })
     }
 
@@ -302,7 +297,7 @@ impl Broker for CoordinatorBroker {
             let altered = coordinator
                 .configure_topic(&name, id, change, timeout)
                 .await;
-            altered.map_err(|e| admin_failure(&e))
+            altered.map_err(|e| admin_failure(&e, Operation::Change))
         })
     }
 
@@ -318,7 +313,7 @@ impl Broker for CoordinatorBroker {
             let replication = replication?;
             let deleted = replication.delete_records(partition, before, timeout);
             let deleted = deleted.await;
-            deleted.map_err(|e| broker_error(e, partition, &coordinator))
+            deleted.map_err(|e| partition_error(&e, partition, &coordinator))
         })
     }
 
@@ -336,7 +331,8 @@ impl Broker for CoordinatorBroker {
                 add(coordinator.clone(), more, validate_only, left)
             });
             let results = results.await.into_iter();
-            let admin_results = results.map(|added| added.map_err(|e| partitions_failure(&e)));
+            let admin_results =
+                results.map(|added| added.map_err(|e| admin_failure(&e, Operation::Create)));
             admin_results.collect()
         })
     }
@@ -399,7 +395,9 @@ impl Broker for CoordinatorBroker {
         Box::pin(async move {
             let deadline = timeout.max(MIN_ADMIN_TIMEOUT);
             let elected = coordinator.elect_unclean(partition, deadline).await;
-            elected.map(|_record| ()).map_err(|e| admin_failure(&e))
+            elected
+                .map(|_record| ())
+                .map_err(|e| admin_failure(&e, Operation::Change))
         })
     }
 
@@ -414,6 +412,14 @@ impl Broker for CoordinatorBroker {
     fn auto_create_topics(&self) -> bool {
         self.coordinator.config().topic_defaults.auto_create
     }
+}
+
+fn partition_error(
+    error: &ReplicationError,
+    partition: PartitionId,
+    coordinator: &ClusterCoordinator,
+) -> BrokerError {
+    replication_error(error, coordinator.cluster_state().partition(&partition))
 }
 
 async fn add(
@@ -462,7 +468,9 @@ async fn in_sequence<T, R, F: Future<Output = Result<R, CoordinatorError>>>(
 }
 
 fn admin_results(results: Vec<Result<(), CoordinatorError>>) -> Vec<Result<(), TopicFailure>> {
-    let reply = |result: Result<(), CoordinatorError>| result.map_err(|e| admin_failure(&e));
+    let reply = |result: Result<(), CoordinatorError>| {
+        result.map_err(|e| admin_failure(&e, Operation::Change))
+    };
     results.into_iter().map(reply).collect()
 }
 
@@ -537,4 +545,46 @@ async fn create(
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::sync::Mutex;
+
+    use super::*;
+
+    /// Each item sees the effects of the earlier ones, gets the remaining time, and lets other tasks
+    /// run.
+    #[tokio::test]
+    async fn sequential_work_yields_and_stops_at_the_deadline() {
+        let (left, seen) = (Cell::new(3), RefCell::new(Vec::new()));
+        let others = Arc::new(Mutex::new(0));
+        let counter = Arc::clone(&others);
+        tokio::spawn(async move {
+            loop {
+                *counter.lock().unwrap() += 1;
+                tokio::task::yield_now().await;
+            }
+        });
+        let results = in_sequence(
+            vec!["a", "b", "c", "d", "e"],
+            || Duration::from_secs(left.get()),
+            |name, given| {
+                assert_eq!(given, Duration::from_secs(left.get()));
+                seen.borrow_mut().push((name, *others.lock().unwrap()));
+                left.set(left.get() - 1);
+                std::future::ready(Ok(()))
+            },
+        );
+        let results = results.await;
+        let done: Vec<bool> = results.iter().map(Result::is_ok).collect();
+        assert_eq!(done, [true, true, true, false, false]);
+        let late = admin_failure(results[3].as_ref().unwrap_err(), Operation::Create);
+        assert_eq!(late.error, BrokerError::TimedOut);
+        let seen = seen.into_inner();
+        let names: Vec<&str> = seen.iter().map(|(name, _)| *name).collect();
+        assert_eq!(names, ["a", "b", "c"]);
+        assert!(
+            seen.windows(2).all(|pair| pair[0].1 < pair[1].1),
+            "{seen:?}"
+        );
+    }
+}

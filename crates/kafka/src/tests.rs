@@ -2,6 +2,7 @@
 
 mod compression;
 mod embedded;
+mod error_mapping;
 mod fake;
 mod fetch_response;
 mod frame_reader;

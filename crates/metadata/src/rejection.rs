@@ -11,11 +11,11 @@ use rivven_core_types::{
 /// The reason that a command was rejected. The state is unchanged.
 ///
 /// [`Rejection::is_retriable`] says whether the same request may succeed later. Each variant names
-/// the Kafka error that it maps to.
+/// the corresponding error of Kafka's controller. `rivven-kafka` chooses the codes that clients get.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// The cluster has no id yet. Retriable. (COORDINATOR_NOT_AVAILABLE)
+    /// The cluster has no id yet. Retriable. (REQUEST_TIMED_OUT)
     #[error("the cluster is not formed yet")]
     NotFormed,
     /// The cluster has a different id. (INCONSISTENT_CLUSTER_ID)
@@ -137,7 +137,7 @@ pub enum Rejection {
         /// The replication factor.
         replication_factor: u32,
     },
-    /// Too many items in one request. (INVALID_REQUEST)
+    /// Too many items in one request. (POLICY_VIOLATION)
     #[error("{found} items in one request; at most {max} are allowed")]
     TooManyItems {
         /// The number of items in the request.

@@ -126,6 +126,10 @@ pub enum BrokerError {
     /// The request would exceed a limit of the cluster. Nothing changed.
     #[error("forbidden by policy")]
     PolicyViolation,
+    /// The broker failed for a reason that the client did not cause, and that no other variant
+    /// describes. Not retriable.
+    #[error("internal error")]
+    Internal,
 }
 
 impl BrokerError {
@@ -165,6 +169,7 @@ impl BrokerError {
             Self::NoReassignmentInProgress,
             Self::EligibleLeadersNotAvailable,
             Self::PolicyViolation,
+            Self::Internal,
         ]
     }
 
@@ -201,6 +206,7 @@ impl BrokerError {
             Self::NoReassignmentInProgress => Kafka::NoReassignmentInProgress,
             Self::EligibleLeadersNotAvailable => Kafka::EligibleLeadersNotAvailable,
             Self::PolicyViolation => Kafka::PolicyViolation,
+            Self::Internal => Kafka::UnknownServerError,
         }
     }
 
@@ -241,8 +247,12 @@ impl BrokerError {
 
     /// The code for a Produce response. Every leadership error becomes `NOT_LEADER_OR_FOLLOWER`
     /// (6). librdkafka fails the delivery on `FENCED_LEADER_EPOCH` (74), which is fatal to an
-    /// idempotent producer.
+    /// idempotent producer. It does the same on `UNKNOWN_SERVER_ERROR` (-1), although another leader
+    /// may accept the batch, so an internal error becomes `KAFKA_STORAGE_ERROR` (56).
     pub(crate) const fn produce_code(self) -> i16 {
+        if matches!(self, Self::Internal) {
+            return Kafka::KafkaStorageError.code();
+        }
         if matches!(
             self,
             Self::NotLeader { .. }
@@ -257,7 +267,7 @@ impl BrokerError {
         self.code()
     }
 
-    /// The code for a Fetch response. Temporary errors without a Fetch code of their own become
+    /// The code for a Fetch response. Errors without a Fetch code of their own become
     /// `KAFKA_STORAGE_ERROR` (56), which clients retry silently, whereas codes 7 and 76 reach the
     /// application. An unknown partition requested by topic id becomes `UNKNOWN_TOPIC_ID` (100).
     pub(crate) const fn fetch_code(self, by_id: bool) -> i16 {

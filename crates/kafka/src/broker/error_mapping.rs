@@ -1,52 +1,62 @@
-//! Converts the coordinator's errors into the errors that clients receive.
+//! The only place that converts the cluster's errors into a [`BrokerError`].
+//!
+//! Every variant is listed. The enums are `#[non_exhaustive]`, so each match also needs a wildcard,
+//! but the lint below fails as soon as a new variant would reach it. A temporary condition or an
+//! unknown outcome always maps to an error that clients retry.
+#![deny(clippy::wildcard_enum_match_arm)]
 
+use rivven_coordinator::CoordinatorError;
 use rivven_coordinator::metadata::Rejection;
 use rivven_coordinator::placement::PlacementError;
 use rivven_coordinator::replication::ReplicationError;
-use rivven_coordinator::{ClusterCoordinator, CoordinatorError};
-use rivven_core_types::PartitionId;
+use rivven_core_types::{PartitionState, ProposeError};
 
-use crate::broker::TopicFailure;
-use crate::broker::error::{BrokerError, CurrentLeader};
+use super::TopicFailure;
+use super::error::{BrokerError, CurrentLeader};
 
-fn current_leader(
-    partition: PartitionId,
-    coordinator: &ClusterCoordinator,
-) -> Option<CurrentLeader> {
-    let state = coordinator.cluster_state();
-    let record = state.partition(&partition)?;
-    Some(CurrentLeader {
-        broker: record.leader?,
-        epoch: record.leader_epoch,
-    })
+/// The kind of admin operation that failed. For a few errors, Kafka's code depends on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// Creates a topic or adds partitions.
+    Create,
+    /// Like `Create`, with replicas that the client has chosen.
+    CreateAssigned,
+    /// Changes or deletes a topic, reassigns a partition, or elects a leader.
+    Change,
 }
 
-/// Converts a replication error.
-pub(crate) fn broker_error(
-    error: ReplicationError,
-    partition: PartitionId,
-    coordinator: &ClusterCoordinator,
+/// Converts the error of an admin operation, and keeps its text for the client.
+pub(crate) fn admin_failure(error: &CoordinatorError, operation: Operation) -> TopicFailure {
+    TopicFailure::new(coordinator_error(error, operation), error.to_string())
+}
+
+/// Converts the error of a read or a write. `partition` is its record in this node's metadata.
+pub(crate) fn replication_error(
+    error: &ReplicationError,
+    partition: Option<&PartitionState>,
 ) -> BrokerError {
     use ReplicationError as E;
-    let leader = || current_leader(partition, coordinator);
+    let leader = partition.and_then(|partition| {
+        Some(CurrentLeader {
+            broker: partition.leader?,
+            epoch: partition.leader_epoch,
+        })
+    });
     match error {
         // The metadata may list the partition before its replica has been opened on this node.
-        E::UnknownPartition { .. }
-            if coordinator.cluster_state().partition(&partition).is_some() =>
-        {
-            BrokerError::NotLeader { leader: leader() }
-        }
+        E::UnknownPartition { .. } if partition.is_some() => BrokerError::NotLeader { leader },
         E::UnknownPartition { .. } => BrokerError::UnknownPartition,
         E::NotLeader { .. } | E::ControllerContactLost | E::Shutdown => {
-            BrokerError::NotLeader { leader: leader() }
+            BrokerError::NotLeader { leader }
         }
+        E::NoLeader { .. } => BrokerError::LeaderNotAvailable,
         E::NotEnoughReplicas { .. } => BrokerError::NotEnoughReplicas,
         E::NotEnoughReplicasAfterAppend { .. } => BrokerError::NotEnoughReplicasAfterAppend,
         E::OutOfOrderSequence { .. } => BrokerError::OutOfOrderSequence,
         E::InvalidProducerEpoch { .. } => BrokerError::InvalidProducerEpoch,
         E::OffsetOutOfRange { .. } => BrokerError::OffsetOutOfRange,
         E::OffsetNotAvailable => BrokerError::OffsetNotAvailable,
-        E::FencedLeaderEpoch { .. } => BrokerError::FencedLeaderEpoch { leader: leader() },
+        E::FencedLeaderEpoch { .. } => BrokerError::FencedLeaderEpoch { leader },
         E::UnknownLeaderEpoch { .. } | E::UnknownReplica { .. } | E::StaleNodeEpoch { .. } => {
             BrokerError::UnknownLeaderEpoch
         }
@@ -54,82 +64,130 @@ pub(crate) fn broker_error(
         E::RequestTimedOut { .. } => BrokerError::TimedOut,
         E::Overloaded { .. } | E::NoDescriptor => BrokerError::Unavailable,
         E::LogUnavailable { .. } | E::OffsetsExhausted | E::DiskFull => BrokerError::Storage,
-        other => {
-            tracing::warn!(error = %other, "an error without a Kafka code of its own");
+        E::InvalidConfig { .. } => internal(error),
+        _ => internal(error),
+    }
+}
+
+fn coordinator_error(error: &CoordinatorError, operation: Operation) -> BrokerError {
+    use CoordinatorError as E;
+    match error {
+        E::Rejected(rejection) => rejection_error(rejection, operation),
+        E::Placement(error) => placement_error(error),
+        E::Propose(error) => propose_error(error),
+        E::Replication(error) => replication_error(error, None),
+        E::InvalidRequest(_) if operation == Operation::Change => BrokerError::InvalidRequest,
+        // The number of partitions does not increase, or is too large for one command.
+        E::InvalidRequest(_) => BrokerError::InvalidPartitions,
+        E::InvalidAssignment(_) => BrokerError::InvalidReplicaAssignment,
+        E::TooManyPartitions { .. } => BrokerError::PolicyViolation,
+        E::PreferredLeaderNotAvailable { .. } => BrokerError::PreferredLeaderNotAvailable,
+        // The command may have been applied, or may still be.
+        E::NotYet | E::RaftStore(_) | E::Rpc(_) | E::Task(_) | E::UnexpectedAnswer(_) => {
+            BrokerError::TimedOut
+        }
+        // This node is starting or stopping. A retry may succeed, here or at another broker.
+        E::NotRegistered | E::NotReady { .. } | E::Shutdown | E::Failed(_) => {
             BrokerError::Unavailable
         }
+        E::DataDir(_) | E::LogStore(_) | E::Log(_) => BrokerError::Storage,
+        // These errors keep a node from starting, so no request should cause them.
+        E::Config(_)
+        | E::Runtime(_)
+        | E::Resolve { .. }
+        | E::Transport(_)
+        | E::Swim(_)
+        | E::NameTaken { .. }
+        | E::Removed { .. }
+        | E::Cloned { .. }
+        | E::StaleDataDir { .. }
+        | E::Excluded { .. }
+        | E::RecoveryInterrupted => internal(error),
+        _ => internal(error),
     }
 }
 
-/// Converts the error of an admin operation on an existing topic or partition.
-pub(crate) fn admin_failure(error: &CoordinatorError) -> TopicFailure {
-    let kind = match error {
-        CoordinatorError::Rejected(
-            Rejection::UnknownTopic { .. } | Rejection::UnknownPartition { .. },
-        ) => BrokerError::UnknownPartition,
-        CoordinatorError::Rejected(Rejection::ElectionNotNeeded { .. }) => {
-            BrokerError::ElectionNotNeeded
+fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
+    use Rejection as E;
+    match rejection {
+        E::TopicExists { .. } | E::TopicIdExists { .. } => BrokerError::TopicExists,
+        E::UnknownTopic { .. } | E::UnknownPartition { .. } => BrokerError::UnknownPartition,
+        E::InvalidPartitionCount { .. } => BrokerError::InvalidPartitions,
+        E::InvalidReplicationFactor { .. } if operation == Operation::CreateAssigned => {
+            BrokerError::InvalidReplicaAssignment
         }
-        CoordinatorError::Rejected(Rejection::NoActiveReplica { .. }) => {
+        E::InvalidReplicationFactor { .. } => BrokerError::InvalidReplicationFactor,
+        E::InvalidMinIsr { .. } | E::InvalidTopicConfig { .. } => BrokerError::InvalidConfig,
+        E::NoActiveReplica { .. } if operation == Operation::Change => {
             BrokerError::EligibleLeadersNotAvailable
         }
-        CoordinatorError::PreferredLeaderNotAvailable { .. } => {
-            BrokerError::PreferredLeaderNotAvailable
+        E::NoActiveReplica { .. }
+        | E::DuplicateReplica { .. }
+        | E::UnknownBroker { .. }
+        | E::InvalidTarget { .. }
+        | E::UnsafeReassignment { .. } => BrokerError::InvalidReplicaAssignment,
+        E::NoReassignment { .. } => BrokerError::NoReassignmentInProgress,
+        E::ElectionNotNeeded { .. } => BrokerError::ElectionNotNeeded,
+        E::AwaitingEligibleReplica { .. } | E::MissingClaim { .. } => {
+            BrokerError::EligibleLeadersNotAvailable
         }
-        CoordinatorError::Rejected(Rejection::NoReassignment { .. }) => {
-            BrokerError::NoReassignmentInProgress
+        E::TooManyItems { .. } | E::TooManyBrokers { .. } => BrokerError::PolicyViolation,
+        E::LevelTooLow { .. } | E::LevelUnsupported { .. } => BrokerError::UnsupportedVersion,
+        E::InvalidClaim { .. } | E::BrokerInUse { .. } | E::LastElectableReplica { .. } => {
+            BrokerError::InvalidRequest
         }
-        CoordinatorError::Rejected(
-            Rejection::InvalidTarget { .. } | Rejection::UnsafeReassignment { .. },
-        ) => BrokerError::InvalidReplicaAssignment,
-        other => topic_error(other),
-    };
-    TopicFailure {
-        error: kind,
-        message: error.to_string(),
+        // The cluster is still forming, or has changed since this node built the command.
+        E::NotFormed
+        | E::StalePartitionEpoch { .. }
+        | E::StaleNodeEpoch { .. }
+        | E::StaleLevel { .. }
+        | E::BrokerShuttingDown { .. } => BrokerError::Unavailable,
+        E::ProducerIdsExhausted | E::EpochsExhausted => internal(rejection),
+        // Kafka sends the codes of these only from the controller to a broker, never to a client.
+        E::ForeignCluster { .. } | E::RaftIdInUse { .. } | E::BrokerRemoved { .. } => {
+            internal(rejection)
+        }
+        _ => internal(rejection),
     }
 }
 
-pub(crate) fn topic_error(error: &CoordinatorError) -> BrokerError {
+fn placement_error(error: &PlacementError) -> BrokerError {
+    use PlacementError as E;
     match error {
-        CoordinatorError::Rejected(rejection) => match rejection {
-            Rejection::TopicExists { .. } | Rejection::TopicIdExists { .. } => {
-                BrokerError::TopicExists
-            }
-            Rejection::InvalidPartitionCount { .. } => BrokerError::InvalidPartitions,
-            Rejection::InvalidReplicationFactor { .. } => BrokerError::InvalidReplicationFactor,
-            Rejection::InvalidMinIsr { .. } | Rejection::InvalidTopicConfig { .. } => {
-                BrokerError::InvalidConfig
-            }
-            Rejection::DuplicateReplica { .. }
-            | Rejection::UnknownBroker { .. }
-            | Rejection::NoActiveReplica { .. } => BrokerError::InvalidReplicaAssignment,
-            Rejection::TooManyItems { .. } => BrokerError::PolicyViolation,
-            Rejection::LevelTooLow { .. } => BrokerError::UnsupportedVersion,
-            _ => BrokerError::InvalidRequest,
-        },
-        CoordinatorError::Placement(placement) => match placement {
-            PlacementError::PartitionOutOfRange { .. } => BrokerError::InvalidPartitions,
-            PlacementError::DuplicateReplica { .. } => BrokerError::InvalidReplicaAssignment,
-            PlacementError::InvalidTopic(_) => BrokerError::InvalidTopic,
-            _ => BrokerError::InvalidReplicationFactor,
-        },
-        CoordinatorError::TooManyPartitions { .. } => BrokerError::PolicyViolation,
-        CoordinatorError::InvalidAssignment(_) => BrokerError::InvalidReplicaAssignment,
-        CoordinatorError::InvalidRequest(_) => BrokerError::InvalidPartitions,
-        _ => BrokerError::TimedOut,
+        E::NotEnoughNodes { .. }
+        | E::NoCapacity { .. }
+        | E::NoRackCapacity { .. }
+        | E::InvalidReplicationFactor { .. } => BrokerError::InvalidReplicationFactor,
+        E::PartitionOutOfRange { .. } => BrokerError::InvalidPartitions,
+        E::DuplicateReplica { .. } => BrokerError::InvalidReplicaAssignment,
+        E::InvalidTopic(_) => BrokerError::InvalidTopic,
+        // A newer build placed the topic's existing partitions.
+        E::UnknownStrategy { .. } | E::NewerAlgorithm { .. } => BrokerError::UnsupportedVersion,
+        // This node's configuration is invalid.
+        E::InvalidVirtualNodes { .. } | E::InvalidScatterWidth { .. } | E::InvalidNode(_) => {
+            internal(error)
+        }
+        _ => internal(error),
     }
 }
 
-/// Converts a CreatePartitions error. It maps like a CreateTopics error, except for an unknown
-/// topic.
-pub(crate) fn partitions_failure(error: &CoordinatorError) -> TopicFailure {
-    let kind = match error {
-        CoordinatorError::Rejected(Rejection::UnknownTopic { .. }) => BrokerError::UnknownPartition,
-        other => topic_error(other),
-    };
-    TopicFailure {
-        error: kind,
-        message: error.to_string(),
+fn propose_error(error: &ProposeError) -> BrokerError {
+    use ProposeError as E;
+    match error {
+        E::Unknown { .. } => BrokerError::TimedOut,
+        // The node has already retried until the deadline. A Kafka broker that cannot forward a
+        // request to the controller also reports a timeout.
+        E::NotLeader { .. } | E::NotInitialized | E::Overloaded | E::Unavailable { .. } => {
+            BrokerError::Unavailable
+        }
+        E::TooLarge { .. } => BrokerError::PolicyViolation,
+        E::NotUnderstood { .. } => BrokerError::UnsupportedVersion,
+        _ => internal(error),
     }
+}
+
+/// Logs the cause, which the error code does not convey.
+fn internal(error: &dyn std::error::Error) -> BrokerError {
+    tracing::warn!(%error, "a Kafka request failed with an internal error");
+    BrokerError::Internal
 }
