@@ -1,6 +1,7 @@
 //! The interface between the server and the node that it serves: the [`Broker`] trait, its errors,
 //! and the metadata and topic configs that clients see.
 
+pub(crate) mod compat;
 pub(crate) mod error;
 pub(crate) mod error_mapping;
 pub(crate) mod groups;
@@ -15,13 +16,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
 use rivven_core_types::{
-    BoxFuture, BrokerId, Durability, EpochEnd, LeaderEpoch, LogConfig, Offset, PartitionId,
-    ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
+    BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
+    RecordBatch, TopicId, TopicName,
 };
 
-use crate::broker::error::BrokerError;
-use crate::broker::groups::GroupBroker;
-use crate::broker::snapshot::ClusterSnapshot;
+use self::compat::NewTopic;
+use self::error::BrokerError;
+use self::groups::GroupBroker;
+use self::snapshot::ClusterSnapshot;
 
 /// The backend of a [`crate::KafkaServer`]. [`crate::CoordinatorBroker`] implements it for a Rivven
 /// cluster node.
@@ -323,27 +325,6 @@ pub struct CreateTopics {
     pub validate_only: bool,
     /// How long to wait for the brokers to learn of the topics.
     pub timeout: Duration,
-}
-
-/// A topic to be created.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewTopic {
-    /// The topic's name.
-    pub name: TopicName,
-    /// The number of partitions, or `None` for the cluster's default.
-    pub partitions: Option<u32>,
-    /// The number of replicas per partition, or `None` for the cluster's default.
-    pub replication_factor: Option<u16>,
-    /// The replicas of each partition in index order, if the client chose them. `partitions` and
-    /// `replication_factor` are then `None`. Empty if the cluster should choose.
-    pub assignments: Vec<Vec<BrokerId>>,
-    /// `min.insync.replicas`, or `None` for the cluster's default.
-    pub min_isr: Option<u32>,
-    /// The Rivven-specific `durability` config (`fsync` or `replicated`), or `None` for the
-    /// cluster's default.
-    pub durability: Option<Durability>,
-    /// The retention and segment settings.
-    pub log: LogConfig,
 }
 
 /// A topic that was created, or that passed validation.

@@ -14,7 +14,7 @@ use rivven_coordinator::replication::{
     Fetch, FetchPartition as IsrFetchPartition, OffsetSpec, Produce, ReplicationError,
     ReplicationManager,
 };
-use rivven_coordinator::{ClusterCoordinator, CoordinatorError, ReassignTo, replication};
+use rivven_coordinator::{ClusterCoordinator, CoordinatorError, NewTopic, ReassignTo, replication};
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
     RecordBatch, TopicId, TopicName,
@@ -26,7 +26,7 @@ use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{
     Acks, Broker, CreateTopics, CreatedTopic, FetchRequest, Fetched, FetchedRecords, ListedOffset,
-    MorePartitions, NewTopic, OffsetQuery, Produced, Reassigning, ReplicaChange, TopicFailure,
+    MorePartitions, OffsetQuery, Produced, Reassigning, ReplicaChange, TopicFailure, compat,
 };
 
 use snapshots::Snapshots;
@@ -252,9 +252,14 @@ impl Broker for CoordinatorBroker {
             let deadline = coordinator.now() + request.timeout.max(MIN_ADMIN_TIMEOUT);
             let left = || deadline.since(coordinator.now());
             let topics = request.topics.into_iter().zip(options).collect();
-            let results = in_sequence(topics, left, |(topic, options), left| {
-                create(&coordinator, topic, options, request.validate_only, left)
-            });
+            let results = in_sequence(
+                topics,
+                left,
+                |(topic, options): (compat::NewTopic, _), left| {
+                    let topic = topic.into_coordinator_topic();
+                    create(&coordinator, topic, options, request.validate_only, left)
+                },
+            );
             let failure = |error| admin_failure(&error, Operation::Create);
             let results = results.await.into_iter();
             results.map(|created| created.map_err(failure)).collect()
@@ -508,16 +513,6 @@ async fn create(
     validate_only: bool,
     deadline: Duration,
 ) -> Result<CreatedTopic, CoordinatorError> {
-    let name = topic.name.clone();
-    let topic = rivven_coordinator::NewTopic {
-        name: topic.name,
-        partitions: topic.partitions,
-        replication_factor: topic.replication_factor.map(u32::from),
-        assignment: (!topic.assignments.is_empty()).then_some(topic.assignments),
-        min_isr: topic.min_isr,
-        durability: topic.durability.unwrap_or_default(),
-        log: topic.log,
-    };
     let (partitions, factor, id) = if validate_only {
         let replicas = within(deadline, coordinator.validate_topic(topic)).await?;
         let factor = replicas.first().map_or(0, Vec::len);
@@ -527,12 +522,15 @@ async fn create(
             .create_topic_with_options(&topic, options.overrides(), deadline)
             .await?;
         let state = coordinator.cluster_state();
-        let made = state.topic_by_id(&id).ok_or_else(|| {
-            CoordinatorError::UnexpectedAnswer(format!("topic {name} was deleted at once"))
+        let created = state.topic_by_id(&id).ok_or_else(|| {
+            CoordinatorError::UnexpectedAnswer(format!(
+                "topic {} was deleted just after its creation",
+                topic.name
+            ))
         })?;
-        let factor = usize::try_from(made.replication_factor).unwrap_or(usize::MAX);
+        let factor = usize::try_from(created.replication_factor).unwrap_or(usize::MAX);
         (
-            usize::try_from(made.partitions).unwrap_or(usize::MAX),
+            usize::try_from(created.partitions).unwrap_or(usize::MAX),
             factor,
             id,
         )

@@ -17,13 +17,14 @@ mod server;
 #[cfg(test)]
 mod tests;
 
+pub use broker::compat::NewTopic;
 pub use broker::error::{BrokerError, CurrentLeader};
 pub use broker::groups::GroupBroker;
 pub use broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 pub use broker::topic_config::TopicSettings;
 pub use broker::{
     Acks, Broker, CreateTopics, CreatedTopic, FetchPartition, FetchRequest, Fetched,
-    FetchedRecords, ListedOffset, MorePartitions, NewTopic, OffsetQuery, Produced, Reassigning,
+    FetchedRecords, ListedOffset, MorePartitions, OffsetQuery, Produced, Reassigning,
     ReplicaChange, TopicFailure,
 };
 pub use config::KafkaConfig;

@@ -7,13 +7,14 @@ use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::{BrokerId, LogConfig, TopicId, TopicName};
+use rivven_core_types::{BrokerId, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, within};
+use crate::broker::CreateTopics;
+use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-use crate::broker::{CreateTopics, NewTopic};
 use crate::protocol::api::Call;
 use crate::protocol::frame::{EncodeError, Frame};
 use crate::protocol::reader::{DecodeError, Reader};
@@ -102,15 +103,7 @@ async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBy
     if missing.is_empty() {
         return Vec::new();
     }
-    let topics = missing.iter().map(|name| NewTopic {
-        name: name.clone(),
-        partitions: None,
-        replication_factor: None,
-        assignments: Vec::new(),
-        min_isr: None,
-        durability: None,
-        log: LogConfig::default(),
-    });
+    let topics = missing.iter().cloned().map(NewTopic::with_defaults);
     let create = CreateTopics {
         topics: topics.collect(),
         validate_only: false,

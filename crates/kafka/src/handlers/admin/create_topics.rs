@@ -3,14 +3,15 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::CreateTopicsResponse;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::protocol::StrBytes;
-use rivven_coordinator::metadata::TopicOptions;
-use rivven_core_types::limits::{MAX_PARTITIONS_PER_TOPIC, MAX_REPLICATION_FACTOR};
+use rivven_coordinator::metadata::{TopicLayout, TopicOptions};
 use rivven_core_types::{BrokerId, InvalidId, LogConfig, TopicName};
 use uuid::Uuid;
 
+use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
+use crate::broker::error_mapping::{Operation, admin_failure};
 use crate::broker::topic_config;
-use crate::broker::{CreateTopics, CreatedTopic, NewTopic, TopicFailure};
+use crate::broker::{CreateTopics, CreatedTopic, TopicFailure};
 use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
 use crate::protocol::frame::Frame;
@@ -90,7 +91,7 @@ fn respond(name: StrBytes, result: Result<CreatedTopic, TopicFailure>) -> Creata
     }
 }
 
-/// Runs the checks that do not need the cluster's state.
+/// Parses a topic of the request, and runs the checks that do not need the cluster's state.
 fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions), TopicFailure> {
     if repeated {
         return Err(TopicFailure::new(
@@ -111,24 +112,41 @@ fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions
         TopicFailure::new(BrokerError::InvalidTopic, message)
     })?;
     let assignments = assignments(topic)?;
-    let (partitions, replication_factor) = if assignments.is_empty() {
-        (partitions(topic)?, replication_factor(topic)?)
-    } else if topic.num_partitions != DEFAULT || i32::from(topic.replication_factor) != DEFAULT {
-        return Err(TopicFailure::new(
-            BrokerError::InvalidRequest,
-            "give either replica assignments or the two numbers, not both",
-        ));
-    } else {
-        (None, None)
+    let partitions = count(
+        topic.num_partitions,
+        "number of partitions",
+        BrokerError::InvalidPartitions,
+    );
+    let factor = count(
+        topic.replication_factor.into(),
+        "replication factor",
+        BrokerError::InvalidReplicationFactor,
+    );
+    let validate = |layout: TopicLayout<'_>, operation| {
+        let checked = layout.validate(None);
+        checked.map_err(|rejection| admin_failure(&rejection.into(), operation))
     };
-    let mut new = NewTopic {
-        name,
-        partitions,
-        replication_factor,
-        assignments,
-        min_isr: None,
-        durability: None,
-        log: LogConfig::default(),
+    let (partitions, replication_factor) = if assignments.is_empty() {
+        let (partitions, factor): (_, Option<u16>) = (partitions?, factor?);
+        let replication_factor = factor.map(u32::from);
+        validate(
+            TopicLayout::Counts {
+                partitions,
+                replication_factor,
+            },
+            Operation::Create,
+        )?;
+        (partitions, factor)
+    } else {
+        validate(
+            TopicLayout::Assigned(&assignments),
+            Operation::CreateAssigned,
+        )?;
+        if !matches!((partitions, factor), (Ok(None), Ok(None))) {
+            let message = "give either replica assignments or the two numbers, not both";
+            return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
+        }
+        (None, None)
     };
     let mut settings = Default::default();
     for (key, value) in topic.configs.iter().filter(|(_, value)| value.is_some()) {
@@ -137,77 +155,50 @@ fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions
             .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
     }
     let (settings, options) = settings;
-    new.min_isr = settings.min_isr;
-    new.durability = settings.durability;
-    new.log = settings.apply_to(new.log);
+    let new = NewTopic {
+        name,
+        partitions,
+        replication_factor,
+        assignments,
+        min_isr: settings.min_isr,
+        durability: settings.durability,
+        log: settings.apply_to(LogConfig::default()),
+    };
     Ok((new, TopicOptions::default().with(&options)))
 }
 
-fn partitions(topic: &TopicRequest) -> Result<Option<u32>, TopicFailure> {
-    if topic.num_partitions == DEFAULT {
+/// Parses a count. [`DEFAULT`] gives `None`, and any other negative value gives `error`.
+fn count<T: TryFrom<i32>>(
+    value: i32,
+    what: &str,
+    error: BrokerError,
+) -> Result<Option<T>, TopicFailure> {
+    if value == DEFAULT {
         return Ok(None);
     }
-    u32::try_from(topic.num_partitions)
-        .ok()
-        .filter(|count| (1..=MAX_PARTITIONS_PER_TOPIC).contains(count))
-        .map(Some)
-        .ok_or_else(|| {
-            let message = format!(
-                "{} partitions; allowed are 1..={MAX_PARTITIONS_PER_TOPIC}, or -1 for the default",
-                topic.num_partitions
-            );
-            TopicFailure::new(BrokerError::InvalidPartitions, message)
-        })
+    T::try_from(value).map(Some).map_err(|_| {
+        let message = format!("{value} is not a valid {what}; use -1 for the default");
+        TopicFailure::new(error, message)
+    })
 }
 
-fn replication_factor(topic: &TopicRequest) -> Result<Option<u16>, TopicFailure> {
-    if i32::from(topic.replication_factor) == DEFAULT {
-        return Ok(None);
-    }
-    u16::try_from(topic.replication_factor)
-        .ok()
-        .filter(|factor| (1..=MAX_REPLICATION_FACTOR).contains(&usize::from(*factor)))
-        .map(Some)
-        .ok_or_else(|| {
-            let message = format!(
-                "replication factor {}; allowed are 1..={MAX_REPLICATION_FACTOR}, or -1 for the default",
-                topic.replication_factor
-            );
-            TopicFailure::new(BrokerError::InvalidReplicationFactor, message)
-        })
-}
-
-/// Returns the replicas of each partition in index order. The indexes must have no gaps, no list
-/// may repeat a broker, and all lists must have the same length.
+/// Returns the replicas of each partition in index order. Each index from 0 must appear once.
 fn assignments(topic: &TopicRequest) -> Result<Vec<Vec<BrokerId>>, TopicFailure> {
-    let invalid = |message: &str| TopicFailure::new(BrokerError::InvalidReplicaAssignment, message);
-    let mut by_index = BTreeMap::new();
-    for (index, brokers) in &topic.assignments {
-        if brokers.is_empty() || brokers.len() > MAX_REPLICATION_FACTOR {
-            return Err(invalid("a partition needs 1 to 15 replicas"));
-        }
-        let mut sorted = brokers.clone();
-        sorted.sort_unstable();
-        sorted.dedup();
-        if sorted.len() != brokers.len() {
-            return Err(invalid("a broker is named twice for one partition"));
-        }
-        if by_index.insert(*index, brokers).is_some() {
-            return Err(invalid("a partition is named twice"));
-        }
+    let mut sorted: Vec<_> = topic.assignments.iter().collect();
+    sorted.sort_by_key(|(index, _)| *index);
+    if (0i32..)
+        .zip(&sorted)
+        .any(|(expected, (index, _))| *index != expected)
+    {
+        let message = "the partitions must be numbered 0, 1, 2, ... without gaps or duplicates";
+        return Err(TopicFailure::new(
+            BrokerError::InvalidReplicaAssignment,
+            message,
+        ));
     }
-    let factor = by_index.values().next().map_or(0, |brokers| brokers.len());
-    let mut assignments = Vec::with_capacity(by_index.len());
-    for (expected, (index, brokers)) in (0i32..).zip(by_index) {
-        if index != expected {
-            return Err(invalid("the partitions must be 0, 1, 2, ... without a gap"));
-        }
-        if brokers.len() != factor {
-            return Err(invalid(
-                "all partitions must have the same number of replicas",
-            ));
-        }
-        assignments.push(brokers.iter().map(|id| BrokerId::new(*id)).collect());
-    }
-    Ok(assignments)
+    let ids = |brokers: &[i32]| brokers.iter().copied().map(BrokerId::new).collect();
+    Ok(sorted
+        .into_iter()
+        .map(|(_, brokers)| ids(brokers))
+        .collect())
 }
