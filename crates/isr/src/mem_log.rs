@@ -134,9 +134,9 @@ impl Data {
 
     fn truncate_batches(&mut self, end: Offset) -> Offset {
         if end < self.end {
-            let cut = self.base_of(end).unwrap_or(end).max(self.start);
-            drop(self.batches.split_off(&cut));
-            self.end = cut;
+            let new_end = self.base_of(end).unwrap_or(end).max(self.start);
+            drop(self.batches.split_off(&new_end));
+            self.end = new_end;
         }
         self.end
     }
@@ -299,11 +299,11 @@ impl ReplicaLog for MemLog {
                 end: data.end,
             });
         }
-        let cut = data.truncate_batches(end);
+        let new_end = data.truncate_batches(end);
         data.epochs.retain(|(_, start)| *start < end);
-        data.durable = data.durable.min(cut);
+        data.durable = data.durable.min(new_end);
         data.generation += 1;
-        Ok(cut)
+        Ok(new_end)
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {

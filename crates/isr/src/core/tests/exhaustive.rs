@@ -298,20 +298,20 @@ impl State {
     fn arrive(&mut self, message: &Message) {
         match message {
             Message::Fetch(to, fetch) => {
-                let answer = self.nodes[*to].serve(fetch);
+                let response = self.nodes[*to].serve(fetch);
                 let from = &mut self.nodes[node_of(fetch.broker)];
                 // A response to an earlier node epoch is dropped.
                 if from.view.node_epochs[&fetch.broker] == fetch.node_epoch {
-                    from.take(fetch, answer);
+                    from.take(fetch, response);
                 }
             }
             Message::Alter(from, epoch, proposal) => {
                 let result = self.controller.alter(id(*from), *epoch, proposal);
                 let n = &mut self.nodes[*from];
                 if n.view.node_epochs[&id(*from)] == *epoch {
-                    let answer = Some(result);
+                    let response = Some(result);
                     n.core
-                        .alter_answered(n.now, proposal, answer, &n.view, &mut n.log, &mut n.out);
+                        .alter_answered(n.now, proposal, response, &n.view, &mut n.log, &mut n.out);
                 }
             }
         }

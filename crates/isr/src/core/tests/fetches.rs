@@ -75,12 +75,12 @@ fn a_log_with_an_epoch_above_the_leaders_is_neither_served_nor_truncated() {
         let mut b = holding(2, 0, &[10, 10]);
         let before = b.log.contents();
         let fetch = b.fetch();
-        let answer = a.serve(&fetch);
+        let response = a.serve(&fetch);
         assert!(matches!(
-            answer,
+            response,
             Err(ReplicationError::OffsetOutOfRange { .. })
         ));
-        b.take(&fetch, answer);
+        b.take(&fetch, response);
         assert_eq!(b.log.contents(), before);
         assert!(b.core.fetch_not_before(b.now).is_some());
     }

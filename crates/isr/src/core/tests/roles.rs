@@ -116,8 +116,8 @@ fn an_uncleanly_elected_leader_says_that_it_has_recovered() {
         recovery: RecoveryState::Recovering,
         ..led_by(&record(Fsync), 2, &[2])
     });
-    let said: Vec<_> = b.proposals().iter().map(|p| p.recovery).collect();
-    assert_eq!(said, [RecoveryState::Recovered]);
+    let reported: Vec<_> = b.proposals().iter().map(|p| p.recovery).collect();
+    assert_eq!(reported, [RecoveryState::Recovered]);
 }
 
 #[test]

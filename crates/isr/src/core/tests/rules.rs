@@ -349,10 +349,10 @@ fn fsync_an_unflushed_tail_never_commits_so_its_loss_is_harmless() {
     // Both followers have it in the page cache only.
     for follower in [&mut b, &mut c] {
         let fetch = follower.fetch();
-        let answer = a.serve(&fetch);
-        follower.take(&fetch, answer);
+        let response = a.serve(&fetch);
+        follower.take(&fetch, response);
         let fetch = follower.fetch();
-        let _answer = a.serve(&fetch);
+        let _response = a.serve(&fetch);
     }
     assert!(!a.acks().contains_key(&id));
     assert_eq!(a.high_watermark(), at(1));
@@ -372,7 +372,7 @@ fn kafka_19996_under_min_isr_a_replica_at_a_stale_high_watermark_does_not_flap_i
     a.advance(LAG * 3);
     // The follower has reached the high watermark, but is far behind the log end.
     let stuck = c.fetch();
-    let _answer = a.serve(&stuck);
+    let _response = a.serve(&stuck);
     assert!(a.proposals().is_empty());
     sync(&mut a, &mut c);
     sync(&mut a, &mut c);
@@ -399,15 +399,15 @@ fn a_superseded_fetch_is_served_but_its_progress_is_ignored() {
     a.flush();
     for follower in [&mut b, &mut c] {
         let fetch = follower.fetch();
-        let answer = a.serve(&fetch);
-        follower.take(&fetch, answer);
+        let response = a.serve(&fetch);
+        follower.take(&fetch, response);
     }
     c.flush();
     let boast = c.fetch();
     // A later fetch in the same node epoch reports a lower offset.
     let mut humble = c.fetch();
     humble.position.durable_end = at(1);
-    let _answer = a.serve(&humble).unwrap();
+    let _response = a.serve(&humble).unwrap();
     assert!(matches!(a.serve(&boast), Ok(ReplicaFetched::Data { .. })));
     sync(&mut a, &mut b);
     assert_eq!(a.high_watermark(), at(1));
@@ -443,7 +443,7 @@ fn a_record_is_acknowledged_when_the_high_watermark_passes_it_and_not_before() {
         a.flush();
         for follower in [&mut b, &mut c] {
             let fetch = follower.fetch();
-            let _answer = a.serve(&fetch);
+            let _response = a.serve(&fetch);
         }
         assert!(!a.acks().contains_key(&id), "no follower has it");
         for _ in 0..2 {
@@ -581,7 +581,7 @@ fn a_small_lag_in_records_neither_joins_nor_leaves_the_set() {
     let mut empty = Node::new(3);
     empty.apply(&record(Durability::Fsync));
     let fetch = empty.fetch();
-    let _answer = a.serve(&fetch);
+    let _response = a.serve(&fetch);
     assert!(a.proposals().is_empty());
 }
 
@@ -628,9 +628,9 @@ fn a_corrupt_response_is_fetched_again_and_a_failed_log_goes_offline() {
     else {
         panic!("the logs agree");
     };
-    let mut damaged = bytes.to_vec();
-    *damaged.last_mut().unwrap() ^= 1;
-    let bytes = damaged.into();
+    let mut corrupted = bytes.to_vec();
+    *corrupted.last_mut().unwrap() ^= 1;
+    let bytes = corrupted.into();
     let reply = FetchReply::Fetched(ReplicaFetched::Data {
         high_watermark,
         log_start,

@@ -259,20 +259,20 @@ impl Sim {
             Message::Fetch(to, fetch) => {
                 if let Some(node) = self.node(to) {
                     let before = node.core.status(&node.log);
-                    let answer = node.serve(&fetch);
+                    let response = node.serve(&fetch);
                     if fetch.position.leader_epoch != before.leader_epoch {
-                        assert!(answer.is_err(), "{fetch:?} is served");
+                        assert!(response.is_err(), "{fetch:?} is served");
                         assert_eq!(node.core.status(&node.log), before);
                     }
-                    self.post(Message::Fetched(index(fetch.broker), fetch, answer));
+                    self.post(Message::Fetched(index(fetch.broker), fetch, response));
                 }
             }
-            Message::Fetched(to, fetch, answer) => {
+            Message::Fetched(to, fetch, response) => {
                 if let Some(node) = self.node(to)
                     && node.view.node_epochs[&fetch.broker] == fetch.node_epoch
                 {
                     let before = node.core.status(&node.log);
-                    node.take(&fetch, answer);
+                    node.take(&fetch, response);
                     if fetch.position.leader_epoch != before.leader_epoch {
                         assert_eq!(node.core.status(&node.log), before);
                     }
@@ -285,9 +285,10 @@ impl Sim {
             }
             Message::Altered(to, proposal, result) => {
                 if let Some(n) = self.node(to) {
-                    let answer = Some(result);
-                    n.core
-                        .alter_answered(n.now, &proposal, answer, &n.view, &mut n.log, &mut n.out);
+                    let response = Some(result);
+                    n.core.alter_answered(
+                        n.now, &proposal, response, &n.view, &mut n.log, &mut n.out,
+                    );
                 }
             }
         }

@@ -253,9 +253,9 @@ impl Node {
     pub(super) fn take(
         &mut self,
         fetch: &ReplicaFetch,
-        answer: Result<ReplicaFetched, ReplicationError>,
+        response: Result<ReplicaFetched, ReplicationError>,
     ) {
-        let reply = match answer {
+        let reply = match response {
             Ok(fetched) => FetchReply::Fetched(fetched),
             Err(ReplicationError::OffsetOutOfRange {
                 log_start, log_end, ..
@@ -313,8 +313,8 @@ impl Node {
 pub(super) fn sync(leader: &mut Node, follower: &mut Node) {
     follower.flush();
     let fetch = follower.fetch();
-    let answer = leader.serve(&fetch);
-    follower.take(&fetch, answer);
+    let response = leader.serve(&fetch);
+    follower.take(&fetch, response);
 }
 
 /// Three replicas with all `writes` committed. The first leads epoch 0.

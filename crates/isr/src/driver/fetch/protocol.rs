@@ -207,7 +207,7 @@ mod tests {
         ) {
             let _request = decode_fetch(&meta, &body);
             let response = RpcResponse { meta: meta.into(), body: body.into() };
-            let _answer = decode_response(&response);
+            let _response = decode_response(&response);
         }
     }
 }

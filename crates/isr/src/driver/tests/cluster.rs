@@ -67,7 +67,7 @@ async fn no_acknowledged_record_is_lost_when_the_leader_dies() {
         }
         let acked = cluster.contents(1);
         // The old leader is partitioned and keeps writing. None of these records may survive.
-        cluster.net.0.lock().unwrap().cut.insert(broker(1));
+        cluster.net.0.lock().unwrap().isolated.insert(broker(1));
         let short = Duration::from_millis(300);
         let lost = cluster
             .produce_within(1, batch("lost"), Acks::All, short)
@@ -84,7 +84,7 @@ async fn no_acknowledged_record_is_lost_when_the_leader_dies() {
         assert_eq!(next.base_offset, at(20));
         assert!(cluster.contents(2).starts_with(&acked));
         // The old leader returns, truncates its log by epoch and catches up.
-        cluster.net.0.lock().unwrap().cut.clear();
+        cluster.net.0.lock().unwrap().isolated.clear();
         cluster.apply(broker(1)).await;
         let full = |s: &PartitionStatus| s.isr.len() == 3 && s.high_watermark == at(21);
         cluster.until("back in the set", 2, full).await;
@@ -103,7 +103,7 @@ async fn under_min_isr_writes_are_refused_before_the_append_and_reads_go_on() {
     let _done = cluster.produce(1, batch("a"), Acks::All).await.unwrap();
     {
         let mut world = cluster.net.0.lock().unwrap();
-        world.cut.extend([broker(2), broker(3)]);
+        world.isolated.extend([broker(2), broker(3)]);
     }
     // This write is in flight when the ISR shrinks. The error tells the caller that its outcome is
     // unknown.
@@ -136,7 +136,7 @@ async fn under_min_isr_writes_are_refused_before_the_append_and_reads_go_on() {
         at(1),
         "acks=1 stays invisible (KIP-966)"
     );
-    cluster.net.0.lock().unwrap().cut.clear();
+    cluster.net.0.lock().unwrap().isolated.clear();
     cluster
         .until("healed", 1, |s| s.high_watermark == at(3))
         .await;
@@ -175,7 +175,7 @@ async fn a_waiting_write_and_a_long_poll_end_when_leadership_does() {
         .0
         .lock()
         .unwrap()
-        .cut
+        .isolated
         .extend([broker(2), broker(3)]);
     let (node, partition) = (cluster.node(1), cluster.partition);
     let write = {
@@ -194,7 +194,7 @@ async fn a_waiting_write_and_a_long_poll_end_when_leadership_does() {
         async move { read(&node, partition, 0, WAIT).await }
     });
     cluster.until("appended", 1, |s| s.log_end == at(1)).await;
-    cluster.net.0.lock().unwrap().cut.clear();
+    cluster.net.0.lock().unwrap().isolated.clear();
     let mut record = cluster.record();
     record.leader = Some(broker(2));
     record.leader_epoch = record.leader_epoch.next().unwrap();

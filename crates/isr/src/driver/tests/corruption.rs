@@ -12,8 +12,8 @@ async fn with_a_corrupt_third() -> Cluster {
     for _ in 0..3 {
         let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
     }
-    let damaged = cluster.stores[&broker(3)].log(cluster.partition).unwrap();
-    damaged.damage("bit rot");
+    let corrupted = cluster.stores[&broker(3)].log(cluster.partition).unwrap();
+    corrupted.damage("bit rot");
     let _done = cluster.produce(1, batch("y"), Acks::Leader).await.unwrap();
     cluster
 }
@@ -47,13 +47,13 @@ async fn a_corrupt_replica_is_rebuilt_once_it_has_left_the_isr() {
 async fn a_corrupt_replica_is_not_emptied_while_it_may_still_join_the_isr() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     let third = |s: &PartitionStatus| s.isr.contains(&broker(3));
-    let _new = cluster.net.0.lock().unwrap().cut.insert(broker(3));
+    let _new = cluster.net.0.lock().unwrap().isolated.insert(broker(3));
     let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
     cluster.until("shrunk", 1, |s| !third(s)).await;
     {
         let mut world = cluster.net.0.lock().unwrap();
         world.no_controller = true;
-        world.cut.clear();
+        world.isolated.clear();
     }
     let caught_up = |s: &PartitionStatus| {
         let mut followers = s.followers.iter();
@@ -64,14 +64,14 @@ async fn a_corrupt_replica_is_not_emptied_while_it_may_still_join_the_isr() {
     log.damage("bit rot");
     let _done = cluster.produce(1, batch("y"), Acks::Leader).await.unwrap();
     cluster.until("found", 3, |s| s.corrupt).await;
-    let _new = cluster.net.0.lock().unwrap().cut.insert(broker(3));
+    let _new = cluster.net.0.lock().unwrap().isolated.insert(broker(3));
     // Metadata without the replica in the ISR arrives late, and the proposal later still.
     cluster.apply(broker(3)).await;
     cluster.net.0.lock().unwrap().no_controller = false;
     cluster.until("in sync", 1, third).await;
     assert_eq!(cluster.node(3).failed_logs(), [(cluster.partition, true)]);
     assert!(!cluster.contents(3).is_empty(), "an empty log is electable");
-    cluster.net.0.lock().unwrap().cut.clear();
+    cluster.net.0.lock().unwrap().isolated.clear();
     cluster.register_again(3).await;
     cluster.until("in sync again", 1, third).await;
     assert_eq!(cluster.contents(3), cluster.contents(1));

@@ -20,7 +20,13 @@ fn diverged(cluster: &Cluster, old_end: i64, new_end: i64, committed_records: u6
 async fn events_of_a_deposed_leader(acks: Acks) -> (Cluster, Vec<ReplicaEvent>) {
     let cluster = Cluster::start(Durability::Fsync, 1).await;
     let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
-    cluster.net.0.lock().unwrap().cut.extend([2, 3].map(broker));
+    cluster
+        .net
+        .0
+        .lock()
+        .unwrap()
+        .isolated
+        .extend([2, 3].map(broker));
     for _ in 0..2 {
         let _done = cluster.produce(1, batch("y"), acks).await.unwrap();
     }
@@ -31,7 +37,7 @@ async fn events_of_a_deposed_leader(acks: Acks) -> (Cluster, Vec<ReplicaEvent>) 
     }
     cluster.fail_over(1, 2).await;
     cluster.apply(broker(1)).await;
-    cluster.net.0.lock().unwrap().cut.clear();
+    cluster.net.0.lock().unwrap().isolated.clear();
     cluster.until("all in sync", 2, |s| s.isr.len() == 3).await;
     assert_eq!(cluster.node(3).take_events().events, []);
     let events = cluster.node(1).take_events().events;

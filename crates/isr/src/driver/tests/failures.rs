@@ -30,7 +30,7 @@ async fn a_follower_backs_off_and_warns_at_the_fifth_failure_in_a_row_and_seldom
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     cluster.node(3).shutdown().await;
     let world = || cluster.net.0.lock().unwrap();
-    world().cut.insert(broker(2));
+    world().isolated.insert(broker(2));
     let (before, began) = (world().fetches, tokio::time::Instant::now());
     // The first failure is that of the poll in flight.
     for (failures, warnings) in [(4, 0), (5, 1), (104, 1), (105, 2)] {

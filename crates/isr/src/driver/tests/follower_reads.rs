@@ -47,7 +47,7 @@ async fn a_follower_that_is_behind_the_consumer_waits_and_does_not_refuse_at_onc
     let cluster = Cluster::start(Durability::Fsync, 2).await;
     let (partition, rack) = (cluster.partition, [broker(2)]);
     let follower = cluster.node(2);
-    cluster.net.0.lock().unwrap().cut.insert(broker(3));
+    cluster.net.0.lock().unwrap().isolated.insert(broker(3));
     // The record stays uncommitted, because the third replica lacks it.
     let done = cluster.produce(1, batch("0"), Acks::Leader).await.unwrap();
     assert_eq!(done.base_offset, at(0));
@@ -56,7 +56,7 @@ async fn a_follower_that_is_behind_the_consumer_waits_and_does_not_refuse_at_onc
     let refused = read_near(&follower, partition, 1, short, &rack).await;
     assert_eq!(refused, Err(ReplicationError::OffsetNotAvailable));
     let waiting = read_near(&follower, partition, 1, WAIT, &rack);
-    let back = async { cluster.net.0.lock().unwrap().cut.clear() };
+    let back = async { cluster.net.0.lock().unwrap().isolated.clear() };
     let (read, ()) = tokio::join!(waiting, back);
     assert_eq!(read.unwrap().high_watermark, at(1));
 }

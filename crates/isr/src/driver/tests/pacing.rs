@@ -233,11 +233,11 @@ async fn held_writes_are_refused_at_once_when_leadership_moves() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_catches_up_over_a_link_that_is_too_slow_for_a_full_fetch() {
     let (cluster, partitions) = cluster(16, [FAST, SLOW / 10]).await;
-    let _new = cluster.net.0.lock().unwrap().cut.insert(broker(3));
+    let _new = cluster.net.0.lock().unwrap().isolated.insert(broker(3));
     let writes = partitions.iter().map(|p| (*p, large())).collect();
     let results = connection(&cluster, writes, Acks::All, WAIT).await.unwrap();
     assert_eq!(offsets(results), [0; 16]);
-    cluster.net.0.lock().unwrap().cut.clear();
+    cluster.net.0.lock().unwrap().isolated.clear();
     let leader = cluster.node(1);
     until("in sync", || {
         leader.statuses().iter().all(|s| s.isr.len() == 3)

@@ -167,9 +167,9 @@ async fn a_partition_that_alternates_between_two_leaders_keeps_replicating() {
         // The followers' current polls include the partition.
         write_to(&cluster, 3 - to, moving).await;
         hand_over(&cluster, moving, to).await;
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         write_to(&cluster, to, moving).await;
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
         if round > 40 {
             let other = if round % 3 == 0 { ids[1] } else { ids[2] };
             write_to(&cluster, if round % 3 == 0 { 2 } else { 1 }, other).await;
@@ -222,12 +222,12 @@ async fn poll(
         incarnation: Incarnation::from_bytes([0; 16]),
         cluster: None,
     };
-    let answer = match node.handle_rpc(&identity, request) {
-        Reply::Now(answer) => answer,
-        Reply::Later(answer) => answer.await,
+    let response = match node.handle_rpc(&identity, request) {
+        Reply::Now(response) => response,
+        Reply::Later(response) => response.await,
     };
-    let answers = protocol::decode_response(&answer.unwrap()).unwrap();
-    answers.iter().map(|(a, _)| a.partition).collect()
+    let responses = protocol::decode_response(&response.unwrap()).unwrap();
+    responses.iter().map(|(a, _)| a.partition).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -242,7 +242,7 @@ async fn records_behind_idle_partitions_need_no_further_wake_up() {
     let records: Vec<_> = ids.iter().map(record).collect();
     {
         let mut world = cluster.net.0.lock().unwrap();
-        world.cut.extend([broker(2), broker(3)]);
+        world.isolated.extend([broker(2), broker(3)]);
         let all = records.iter().map(|r| (r.id, r.clone()));
         world.records.extend(all);
     }
@@ -274,7 +274,7 @@ async fn records_behind_idle_partitions_need_no_further_wake_up() {
     for partition in [first, second, third] {
         write(partition).await;
     }
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     assert_eq!(poll(&node, 3, &[], WAIT).await, [third]);
-    assert!(begun.elapsed() < Duration::from_secs(1));
+    assert!(started.elapsed() < Duration::from_secs(1));
 }

@@ -41,7 +41,7 @@ impl Clock for TokioClock {
 #[derive(Default)]
 pub(super) struct World {
     pub(super) nodes: BTreeMap<BrokerId, ReplicationManager>,
-    pub(super) cut: BTreeSet<BrokerId>,
+    pub(super) isolated: BTreeSet<BrokerId>,
     pub(super) records: BTreeMap<PartitionId, PartitionState>,
     pub(super) fetches: u64,
     /// Total bytes of the partition tables in fetches.
@@ -92,7 +92,9 @@ impl PeerRpc for Side {
                 world.fetch_bytes += request.body.len();
                 let found = world.nodes.iter().find(|(id, _)| name(**id) == peer);
                 found
-                    .filter(|(id, _)| !world.cut.contains(id) && !world.cut.contains(&side.me))
+                    .filter(|(id, _)| {
+                        !world.isolated.contains(id) && !world.isolated.contains(&side.me)
+                    })
                     .map(|(_, node)| node.clone())
             };
             let Some(target) = target else {
@@ -105,18 +107,18 @@ impl PeerRpc for Side {
                 cluster: None,
             };
             let deadline = request.deadline;
-            let answer = match target.handle_rpc(&identity, request) {
-                Reply::Now(answer) => answer,
-                Reply::Later(answer) => {
+            let response = match target.handle_rpc(&identity, request) {
+                Reply::Now(response) => response,
+                Reply::Later(response) => {
                     let waited = deadline;
                     let peer = peer.clone();
-                    tokio::time::timeout(deadline, answer)
+                    tokio::time::timeout(deadline, response)
                         .await
                         .unwrap_or(Err(RpcError::Timeout { peer, waited }))
                 }
             };
             let link = side.net.0.lock().unwrap().links.get(&side.me).copied();
-            if let (Some((rate, latency)), Ok(response)) = (link, &answer) {
+            if let (Some((rate, latency)), Ok(response)) = (link, &response) {
                 let bytes = u32::try_from(response.body.len()).unwrap();
                 // sleep-ok: the transfer time, on the paused clock.
                 tokio::time::sleep(latency + Duration::from_secs(1) * bytes / rate).await;
@@ -127,14 +129,14 @@ impl PeerRpc for Side {
                 world.lose_responses -= 1;
                 return Err(RpcError::ConnectionLost { peer });
             }
-            let cut = world
-                .cut
+            let isolated = world
+                .isolated
                 .iter()
                 .any(|id| name(*id) == peer || *id == side.me);
-            if cut {
+            if isolated {
                 Err(RpcError::ConnectionLost { peer })
             } else {
-                answer
+                response
             }
         })
     }
@@ -148,7 +150,7 @@ impl PartitionController for Side {
         let side = self.clone();
         Box::pin(async move {
             let mut world = side.net.0.lock().unwrap();
-            if world.no_controller || world.cut.contains(&side.me) {
+            if world.no_controller || world.isolated.contains(&side.me) {
                 return Err(ControllerError {
                     reason: "cut".to_owned(),
                 });
@@ -313,7 +315,7 @@ impl Cluster {
     pub(super) async fn fail_over(&self, dead: i32, to: i32) {
         {
             let mut world = self.net.0.lock().unwrap();
-            let _new = world.cut.insert(broker(dead));
+            let _new = world.isolated.insert(broker(dead));
             let record = world.records.get_mut(&self.partition).unwrap();
             assert!(record.isr.contains(&broker(to)), "not electable");
             record.isr.retain(|b| *b != broker(dead));
@@ -468,7 +470,7 @@ pub(super) async fn read_near(
     wait: Duration,
     rack_brokers: &[BrokerId],
 ) -> Result<crate::driver::api::Fetched, ReplicationError> {
-    let answers = node
+    let responses = node
         .fetch(Fetch {
             partitions: vec![FetchPartition {
                 partition,
@@ -482,5 +484,5 @@ pub(super) async fn read_near(
             rack_brokers: rack_brokers.into(),
         })
         .await;
-    answers.into_iter().next().unwrap().result
+    responses.into_iter().next().unwrap().result
 }

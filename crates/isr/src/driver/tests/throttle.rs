@@ -46,7 +46,7 @@ async fn one_behind(config: &ReplicationConfig, batches: usize) -> (Cluster, Par
         cluster.node(id).apply(update).await.unwrap();
     }
     write(&cluster, in_sync.id, 1).await;
-    let _new = cluster.net.0.lock().unwrap().cut.insert(broker(3));
+    let _new = cluster.net.0.lock().unwrap().isolated.insert(broker(3));
     for _ in 0..batches {
         write(&cluster, behind.id, BATCH_BYTES).await;
     }
@@ -89,7 +89,7 @@ async fn write(cluster: &Cluster, partition: PartitionId, bytes: usize) -> Durat
 /// catch up, and the duration of the slowest write.
 async fn catch_up(cluster: &Cluster, in_sync: PartitionId) -> (Duration, Duration) {
     let node = cluster.node(1);
-    let _was = cluster.net.0.lock().unwrap().cut.remove(&broker(3));
+    let _was = cluster.net.0.lock().unwrap().isolated.remove(&broker(3));
     let started = Instant::now();
     // Its next fetch comes after the pause that follows a failed one.
     let _paused = write(cluster, in_sync, 1).await;
@@ -146,7 +146,7 @@ async fn without_a_rate_no_replica_is_throttled() {
 
 /// Waits until broker 3 is back in the ISR, and returns how long it took.
 async fn rejoin(cluster: &Cluster) -> Duration {
-    let _was = cluster.net.0.lock().unwrap().cut.remove(&broker(3));
+    let _was = cluster.net.0.lock().unwrap().isolated.remove(&broker(3));
     let started = Instant::now();
     cluster
         .until("the third is back", 1, |s| s.isr.len() == 3)
@@ -167,7 +167,7 @@ async fn a_session_that_replaces_one_that_was_put_off_gets_the_records() {
     let rate = 12_500;
     let config = leader_quota(rate);
     let (mut cluster, in_sync) = one_behind(&config, FEW).await;
-    let _was = cluster.net.0.lock().unwrap().cut.remove(&broker(3));
+    let _was = cluster.net.0.lock().unwrap().isolated.remove(&broker(3));
     let started = Instant::now();
     let leader = cluster.node(1);
     cluster
@@ -203,7 +203,7 @@ async fn joins_without_controller(config: &ReplicationConfig) {
     {
         let mut world = cluster.net.0.lock().unwrap();
         world.no_controller = true;
-        let _was = world.cut.remove(&broker(3));
+        let _was = world.isolated.remove(&broker(3));
     }
     // With a rate below the write rate no replica can catch up, so broker 3 must do so before the
     // writes start.

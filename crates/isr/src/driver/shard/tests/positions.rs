@@ -21,7 +21,7 @@ fn abandoning_the_old_leaders_poll_keeps_the_new_leaders_response_valid() {
 
 #[test]
 fn a_deposed_leaders_response_changes_nothing() {
-    let cuts = [
+    let truncations = [
         FetchReply::OutOfRange {
             log_start: Offset::new(7).unwrap(),
             log_end: Offset::new(9).unwrap(),
@@ -31,7 +31,7 @@ fn a_deposed_leaders_response_changes_nothing() {
             end: Offset::ZERO,
         }),
     ];
-    for late in cuts {
+    for late in truncations {
         let mut shard = shard(&MemLogStore::default());
         let p = partition(0);
         lead(&mut shard, p, FIRST, 0);

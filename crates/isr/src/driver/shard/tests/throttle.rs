@@ -83,7 +83,7 @@ pub(super) fn fetch(
     reported: ReportedPosition,
     session: Option<&Arc<Session>>,
 ) -> ReplicaResponse {
-    let (reply, mut answer) = oneshot::channel();
+    let (reply, mut response) = oneshot::channel();
     let most = if session.is_some() { 1 << 20 } else { 0 };
     follower::fetch(
         &mut shard.replicas,
@@ -99,12 +99,12 @@ pub(super) fn fetch(
             reply,
         },
     );
-    answer.try_recv().unwrap().pop().unwrap()
+    response.try_recv().unwrap().pop().unwrap()
 }
 
-fn bytes_of(answer: &ReplicaResponse) -> usize {
-    match &answer.result {
-        Ok(ReplicaFetched::Data { .. }) => answer.record_bytes(),
+fn bytes_of(response: &ReplicaResponse) -> usize {
+    match &response.result {
+        Ok(ReplicaFetched::Data { .. }) => response.record_bytes(),
         other => panic!("{other:?}"),
     }
 }
@@ -172,7 +172,7 @@ fn a_report_that_makes_the_high_watermark_wait_for_a_replica_ends_its_wait() {
 }
 
 /// Records up to `base`, of a leader whose high watermark is `high_watermark`.
-fn answer(base: i64, high_watermark: i64) -> FetchReply {
+fn response(base: i64, high_watermark: i64) -> FetchReply {
     let FetchReply::Fetched(ReplicaFetched::Data {
         log_start, bytes, ..
     }) = records(base, 0)
@@ -195,9 +195,9 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
     }
     let first = named(&mut shard, FIRST, &Wanted::All);
     assert_eq!(first.len(), 2, "the lag is not known yet");
-    let answers = [(reached, 1), (behind, 9)];
-    let answers = answers.map(|(p, high_watermark)| (p, None, answer(0, high_watermark)));
-    fetch_response::apply(&mut shard.replicas, FIRST, answers.into());
+    let responses = [(reached, 1), (behind, 9)];
+    let responses = responses.map(|(p, high_watermark)| (p, None, response(0, high_watermark)));
+    fetch_response::apply(&mut shard.replicas, FIRST, responses.into());
     let positions = shard
         .replicas
         .fetch_positions(FIRST, &Wanted::Session(Vec::new()), ALL);
@@ -222,7 +222,7 @@ fn a_throttled_follower_reports_its_position_on_request() {
     let p = partition(0);
     lead_with(&mut shard, p, FIRST, 0, &[FIRST]);
     let _first = named(&mut shard, FIRST, &Wanted::All);
-    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, answer(0, 9))]);
+    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, response(0, 9))]);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed).len(), 1);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
     let asked = FetchReply::Fetched(ReplicaFetched::Data {

@@ -246,10 +246,10 @@ fn a_log_is_watched_by_the_newest_session_of_a_broker_whoever_comes_last() {
     let first = sessions.of(BROKER, &header(7, 4, 0, 0)).unwrap();
     let next = sessions.of(BROKER, &header(7, 5, 0, 0)).unwrap();
     let reborn = sessions.of(BROKER, &header(8, 1, 0, 0)).unwrap();
-    let stranger = sessions.of(BrokerId::new(3), &header(9, 9, 0, 0)).unwrap();
+    let unknown = sessions.of(BrokerId::new(3), &header(9, 9, 0, 0)).unwrap();
     let mut watchers = Vec::new();
     // The last fetch of an earlier session may reach a log after the first of a later one.
-    for session in [&stranger, &next, &first, &reborn, &next, &first] {
+    for session in [&unknown, &next, &first, &reborn, &next, &first] {
         watch(&mut watchers, session);
     }
     let watching: Vec<_> = watchers
@@ -257,7 +257,7 @@ fn a_log_is_watched_by_the_newest_session_of_a_broker_whoever_comes_last() {
         .filter_map(std::sync::Weak::upgrade)
         .collect();
     assert_eq!(watching.len(), 2);
-    assert!(Arc::ptr_eq(&watching[0], &stranger) && Arc::ptr_eq(&watching[1], &reborn));
+    assert!(Arc::ptr_eq(&watching[0], &unknown) && Arc::ptr_eq(&watching[1], &reborn));
     drop((watching, sessions, reborn));
     watch(&mut watchers, &first);
     let watching: Vec<_> = watchers
