@@ -11,24 +11,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::{Address, MonoTime, NodeInfo, NodeName, Rng};
 
-use crate::check::Checks;
 use crate::config::SwimConfig;
-use crate::contact::Leaving;
-use crate::envelope::{Envelope, Opened};
 use crate::error::SwimError;
 use crate::event::{DropReason, Event, Output};
-use crate::letter::{MAX_COURTESIES_PER_PERIOD, MAX_STALE_ANSWERS_PER_PERIOD, Mail};
-use crate::member::{Member, MemberState, MembershipView};
-use crate::message::{Accusers, Message, News, Update};
+use crate::gossip::outbox::{Class, Outbox};
+use crate::gossip::user_events::UserEvents;
+use crate::members::checks::Checks;
 use crate::micros::Micros;
-use crate::outbox::{Class, Outbox};
-use crate::probe::{Probe, Relays, RoundTrip};
-use crate::profile::{Endpoint, MemberId, Profile};
-use crate::registry::{Registry, Slot};
-use crate::replay::Windows;
-use crate::sync::Comparison;
+use crate::protocol::anti_entropy::Comparison;
+use crate::protocol::context::{MAX_COURTESIES_PER_PERIOD, MAX_STALE_ANSWERS_PER_PERIOD, Mail};
+use crate::protocol::join::Leaving;
+use crate::protocol::probe::{Probe, Relays, RoundTrip};
+use crate::table::registry::{Registry, Slot};
 use crate::table::{Table, binary_digits};
-use crate::user_event::UserEvents;
+use crate::view::{Member, MemberState, MembershipView};
+use crate::wire::envelope::{Envelope, Opened};
+use crate::wire::message::{Accusers, Message, News, Update};
+use crate::wire::profile::{Endpoint, MemberId, Profile};
+use crate::wire::replay::Windows;
 
 /// Maximum number of gossip updates read from one datagram. More cannot fit.
 const MAX_NEWS_PER_DATAGRAM: usize = 128;
@@ -442,7 +442,7 @@ impl Detector {
     fn take_news(
         &mut self,
         now: Micros,
-        mut news: crate::codec::Reader<'_>,
+        mut news: crate::wire::codec::Reader<'_>,
         sender: Endpoint,
         out: &mut Vec<Output>,
     ) -> Result<(), DropReason> {

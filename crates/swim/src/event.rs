@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rivven_core_types::NodeName;
 
-use crate::member::MemberState;
-use crate::profile::Destination;
+use crate::view::MemberState;
+use crate::wire::profile::Destination;
 
 /// An action for the driver to perform, or an event for it to report.
 #[derive(Debug, Clone, PartialEq, Eq)]

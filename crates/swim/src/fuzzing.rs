@@ -2,9 +2,9 @@
 
 use rivven_core_types::NodeName;
 
-use crate::profile::MemberId;
+use crate::wire::profile::MemberId;
 
 /// Recomputes the checksum of a mutated, unauthenticated datagram addressed to `receiver`.
 pub fn reseal(receiver: &NodeName, datagram: &mut [u8]) {
-    crate::envelope::reseal(MemberId::of(receiver), datagram);
+    crate::wire::envelope::reseal(MemberId::of(receiver), datagram);
 }

@@ -6,54 +6,22 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(clippy::print_stdout)]
 
-mod check;
-mod codec;
 mod config;
-mod contact;
 mod detector;
-mod envelope;
 mod error;
 mod event;
-mod evidence;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-mod keyring;
-mod letter;
-mod mac;
-mod member;
-mod message;
+mod gossip;
+mod members;
 mod micros;
-mod outbox;
-mod probe;
-mod profile;
-mod registry;
-mod replay;
-mod ring;
-mod round;
-mod suspicion;
-mod sync;
+mod protocol;
+#[cfg(feature = "tokio")]
+mod runtime;
 mod table;
-mod user_event;
-
-#[cfg(feature = "tokio")]
-mod builder;
-#[cfg(feature = "tokio")]
-mod driver;
-#[cfg(feature = "tokio")]
-mod event_log;
-#[cfg(feature = "tokio")]
-mod member_events;
-#[cfg(feature = "tokio")]
-mod membership;
-#[cfg(feature = "tokio")]
-mod resolver;
-#[cfg(feature = "tokio")]
-mod state_file;
-#[cfg(feature = "tokio")]
-mod telemetry;
-#[cfg(feature = "tokio")]
-mod udp;
+mod view;
+mod wire;
 
 #[cfg(any(test, feature = "sim"))]
 #[expect(
@@ -72,16 +40,16 @@ pub mod sim;
 mod tests;
 
 pub use config::{ClusterTag, MIN_SECRET_BYTES, SharedSecret, SwimConfig, SwimSecurity};
-pub use contact::MAX_SEEDS;
 pub use detector::{Detector, Input};
-pub use envelope::MAX_SWIM_DATAGRAM_BYTES;
 pub use error::SwimError;
 pub use event::{DropReason, Event, Output, ProbeOutcome};
-pub use member::{Change, Member, MemberState, MembershipView};
-pub use message::MAX_EVENT_BYTES;
-pub use profile::{Destination, MAX_METADATA_BYTES};
+pub use protocol::join::MAX_SEEDS;
 #[doc(hidden)]
-pub use registry::Registry;
+pub use table::registry::Registry;
+pub use view::{Change, Member, MemberState, MembershipView};
+pub use wire::envelope::MAX_SWIM_DATAGRAM_BYTES;
+pub use wire::message::MAX_EVENT_BYTES;
+pub use wire::profile::{Destination, MAX_METADATA_BYTES};
 
 pub use bytes::Bytes;
 pub use rivven_core_types::{
@@ -90,12 +58,12 @@ pub use rivven_core_types::{
 };
 
 #[cfg(feature = "tokio")]
-pub use builder::MembershipBuilder;
+pub use runtime::builder::MembershipBuilder;
 #[cfg(feature = "tokio")]
-pub use event_log::{Delivery, EventStream};
+pub use runtime::event_log::{Delivery, EventStream};
 #[cfg(feature = "tokio")]
-pub use member_events::{MemberEvent, MemberEvents};
+pub use runtime::member_events::{MemberEvent, MemberEvents};
 #[cfg(feature = "tokio")]
-pub use membership::{Membership, StreamProbe, SwimPorts};
+pub use runtime::membership::{Membership, StreamProbe, SwimPorts};
 #[cfg(feature = "tokio")]
-pub use udp::UdpDatagram;
+pub use runtime::udp::UdpDatagram;

@@ -1,19 +1,24 @@
 //! The member table: one row of 24 bytes per other member, indexed by slot.
 
+pub(crate) mod registry;
+pub(crate) mod ring;
+pub(crate) mod round;
+pub(crate) mod suspicion;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rivven_core_types::Rng;
 
-use crate::member::MemberState;
-use crate::message::BUCKETS;
 use crate::micros::Micros;
-use crate::profile::{MemberId, Profile};
-use crate::registry::{Registry, Slot};
-use crate::replay::NO_WINDOW;
-use crate::ring::Ring;
-use crate::round::{Round, mix};
-use crate::suspicion::Suspicion;
+use crate::table::registry::{Registry, Slot};
+use crate::table::ring::Ring;
+use crate::table::round::{Round, mix};
+use crate::table::suspicion::Suspicion;
+use crate::view::MemberState;
+use crate::wire::message::BUCKETS;
+use crate::wire::profile::{MemberId, Profile};
+use crate::wire::replay::NO_WINDOW;
 
 /// Random draws before the search for a member falls back to a linear scan.
 const MAX_DRAWS: usize = 32;

@@ -2,21 +2,21 @@ mod anti_entropy;
 mod attacks;
 #[cfg(feature = "tokio")]
 mod builder;
-mod coming_and_going;
-mod evidence;
+mod config;
+mod gossip;
+mod join_and_leave;
 mod keys;
 mod lattice;
+mod merge;
 #[cfg(feature = "tokio")]
 pub(crate) mod names;
+mod outgoing;
 mod peer;
-mod post;
 mod probes;
 mod rotation;
 mod rules;
 mod scenarios;
-mod settings;
 mod swarm;
-mod telling;
 #[cfg(feature = "tokio")]
 mod udp;
 mod wire;

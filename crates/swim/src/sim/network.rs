@@ -12,7 +12,7 @@ use rivven_core_types::{MonoTime, NodeInfo, NodeName, RackId, Rng};
 use super::faults::{Faults, Measured};
 use super::flight::{Flight, Kind};
 use super::recording::Recorded;
-use crate::profile::Destination;
+use crate::wire::profile::Destination;
 use crate::{
     Detector, Event, Input, MAX_SWIM_DATAGRAM_BYTES, MemberState, Output, Registry, SharedSecret,
     SwimConfig, SwimSecurity,
@@ -380,7 +380,7 @@ impl Simulation {
         let mut words = bytes.chunks_exact(8);
         for word in &mut words {
             let word = word.try_into().map_or(0, u64::from_le_bytes);
-            hash = crate::round::mix(hash ^ word);
+            hash = crate::table::round::mix(hash ^ word);
         }
         let rest = words.remainder().iter();
         self.hash = rest.fold(hash, |hash, byte| {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_core_types::MonoTime;
 
 use super::network::{Simulation, at};
-use crate::envelope::Binding;
+use crate::wire::envelope::Binding;
 
 /// One input of a node: its local time, and the datagram unless the input was a timeout.
 pub type Recorded = (MonoTime, Option<(SocketAddr, Bytes)>);

@@ -1,9 +1,9 @@
 //! When tables are compared, and what is sent for it. A period is 100 ms.
 
+use super::outgoing::{Sent, among, among_with_metadata, handle, zeros};
 use super::peer::{Peer, at, endpoint, give};
-use super::post::{Sent, among, among_with_metadata, handle, zeros};
-use crate::message::{BUCKETS, Message};
 use crate::table::bucket_of;
+use crate::wire::message::{BUCKETS, Message};
 use crate::{Detector, Input};
 
 fn say(detector: &mut Detector, millis: u64, peer: &mut Peer, message: Message<'_>) -> Vec<Sent> {

@@ -8,9 +8,9 @@ use super::peer::{
     Peer, addr, at, config, detector, dropped, endpoint, give, gossip, hints, info, is_silent,
     name, says,
 };
-use crate::message::Message;
-use crate::profile::Destination;
 use crate::sim::{Faults, Simulation};
+use crate::wire::message::Message;
+use crate::wire::profile::Destination;
 use crate::{
     ClusterTag, Detector, DropReason, Input, MAX_SWIM_DATAGRAM_BYTES, MemberState, Output,
     SharedSecret, SwimConfig, SwimSecurity,
@@ -219,7 +219,7 @@ fn events_of_two_thousand_members_are_delivered_once() {
     for round in 0..2u64 {
         for member in 2..MEMBERS {
             let known = [says(member, 1, 0, MemberState::Alive)];
-            let binding = crate::envelope::Binding {
+            let binding = crate::wire::envelope::Binding {
                 receiver: Some(endpoint(0, 7)),
                 key: teller.envelope.key_for(teller.envelope.keys()),
             };
@@ -228,7 +228,7 @@ fn events_of_two_thousand_members_are_delivered_once() {
             for claim in &known {
                 teller.put(&mut bytes, claim);
             }
-            crate::message::put_event(&mut bytes, endpoint(member, 1), 1, b"something");
+            crate::wire::message::put_event(&mut bytes, endpoint(member, 1), 1, b"something");
             let payload = teller.envelope.seal(bytes, &binding);
             // Slowly enough to be no flood.
             let now = at(10_000 * round + u64::from(member));
@@ -385,7 +385,7 @@ proptest! {
                     *byte = *value;
                 }
             }
-            let binding = crate::envelope::Binding {
+            let binding = crate::wire::envelope::Binding {
                 receiver: Some(endpoint(0, 7)),
                 key: peer.envelope.key_for(peer.envelope.keys()),
             };

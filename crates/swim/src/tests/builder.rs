@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::udp::{node, until};
-use crate::event_log::EventLog;
+use crate::runtime::event_log::EventLog;
 use crate::{
     Bytes, Event, Member, MemberEvent, MemberEvents, MemberState, Membership, MembershipBuilder,
     MembershipView, MonoTime, NodeName, SwimConfig, SwimError,

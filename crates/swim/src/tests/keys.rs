@@ -1,10 +1,10 @@
 //! Which keys a ring holds, and for how long.
 
+use super::outgoing::among;
 use super::peer::{SECRET, at};
-use super::post::among;
-use crate::codec::Reader;
-use crate::keyring::{KeyIds, Keyring};
-use crate::profile::MemberId;
+use crate::wire::codec::Reader;
+use crate::wire::keyring::{KeyIds, Keyring};
+use crate::wire::profile::MemberId;
 use crate::{ClusterTag, SharedSecret};
 
 fn secrets(numbers: &[u8]) -> SharedSecret {

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use rivven_core_types::{MonoTime, NodeInfo, NodeName};
 
 use crate::detector::Detector;
-use crate::envelope::{Binding, Envelope};
-use crate::message::{Accusers, Message, News, Update, put_event};
-use crate::profile::{Destination, Endpoint, MemberId, Profile};
+use crate::wire::envelope::{Binding, Envelope};
+use crate::wire::message::{Accusers, Message, News, Update, put_event};
+use crate::wire::profile::{Destination, Endpoint, MemberId, Profile};
 use crate::{
     DropReason, Event, Input, MemberState, Output, SharedSecret, SwimConfig, SwimSecurity,
 };

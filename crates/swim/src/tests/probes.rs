@@ -8,9 +8,9 @@ use super::peer::{
     PING, Peer, accuses, addr, among, at, config, dropped, endpoint, give, gossip, hints, info,
     is_silent, run, says, suspected_until,
 };
-use crate::message::Message;
 use crate::micros::Micros;
-use crate::profile::Destination;
+use crate::wire::message::Message;
+use crate::wire::profile::Destination;
 use crate::{Detector, DropReason, Event, Input, MemberState, Output, ProbeOutcome, SwimConfig};
 
 use MemberState::{Alive, Dead, Left};

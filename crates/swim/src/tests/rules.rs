@@ -9,7 +9,7 @@ use super::peer::{
     ACK, NACK, PING, PING_REQ, Peer, accuses, addr, at, config, detector, endpoint, give, gossip,
     held, hints, info, is_silent, name, run, says,
 };
-use crate::message::Message;
+use crate::wire::message::Message;
 use crate::{Detector, Event, Input, MemberState, Output, ProbeOutcome, SwimConfig};
 
 use MemberState::{Alive, Dead, Left, Suspect};
@@ -271,7 +271,7 @@ fn relays_are_asked_in_different_racks() {
     // The choice itself, on a detector whose target is known.
     let chosen = network
         .with_detector(0, |detector, _, _| {
-            let target = detector.table.find(crate::profile::MemberId::of(
+            let target = detector.table.find(crate::wire::profile::MemberId::of(
                 &rivven_core_types::NodeName::new("node-3").unwrap(),
             ));
             let mut racks = Vec::new();

@@ -2,14 +2,14 @@
 
 use rivven_core_types::{Address, NodeInfo};
 
+use super::outgoing::{handle, zeros};
 use super::peer::{at, config, detector, dropped, endpoint, info, name};
-use super::post::{handle, zeros};
-use crate::codec::Reader;
 use crate::config::fnv1a;
-use crate::envelope::{Binding, Envelope};
-use crate::keyring::KeyIds;
-use crate::message::{MAX_ACCUSERS, News};
-use crate::profile::{MAX_PROFILE_BYTES, MemberId, Profile};
+use crate::wire::codec::Reader;
+use crate::wire::envelope::{Binding, Envelope};
+use crate::wire::keyring::KeyIds;
+use crate::wire::message::{MAX_ACCUSERS, News};
+use crate::wire::profile::{MAX_PROFILE_BYTES, MemberId, Profile};
 use crate::{
     Destination, DropReason, Input, MAX_METADATA_BYTES, MAX_SWIM_DATAGRAM_BYTES, MemberState,
     SwimConfig,

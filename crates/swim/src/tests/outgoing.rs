@@ -6,8 +6,8 @@ use bytes::Bytes;
 use rivven_core_types::MonoTime;
 
 use super::peer::{Peer, addr, detector, info};
-use crate::message::{Message, News};
-use crate::profile::Profile;
+use crate::wire::message::{Message, News};
+use crate::wire::profile::Profile;
 use crate::{Destination, Detector, Input, Output};
 
 /// Node 0, which has always known nodes 1 to `others`.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::contact::MAX_SILENT_PERIODS;
 use crate::detector::Detector;
 use crate::event::{DropReason, Event, Output, ProbeOutcome};
-use crate::letter::{Letter, Mail};
-use crate::member::MemberState;
-use crate::message::Message;
 use crate::micros::Micros;
-use crate::profile::{Destination, Endpoint};
-use crate::registry::Slot;
+use crate::protocol::context::{Letter, Mail};
+use crate::protocol::join::MAX_SILENT_PERIODS;
+use crate::table::registry::Slot;
+use crate::view::MemberState;
+use crate::wire::message::Message;
+use crate::wire::profile::{Destination, Endpoint};
 
 /// Maximum number of indirect probes that this node relays at once.
 const MAX_RELAYS: usize = 256;

@@ -6,8 +6,8 @@ use std::fmt;
 use rivven_core_types::NodeName;
 
 use crate::event::Event;
-use crate::event_log::{Delivery, EventStream};
-use crate::member::{Member, MemberState, MembershipView};
+use crate::runtime::event_log::{Delivery, EventStream};
+use crate::view::{Member, MemberState, MembershipView};
 
 /// A change of another member. Each variant carries the member in its new state.
 ///

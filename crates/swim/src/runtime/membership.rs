@@ -11,20 +11,20 @@ use rivven_core_types::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::builder::MembershipBuilder;
 use crate::config::{SharedSecret, SwimConfig};
-use crate::contact::MAX_SEEDS;
 use crate::detector::Detector;
-use crate::driver::{Command, Driver, Saving};
 use crate::error::SwimError;
-use crate::event_log::{EventLog, EventStream};
-use crate::member::{Member, MemberState, MembershipView};
-use crate::member_events::MemberEvents;
-use crate::message::MAX_EVENT_BYTES;
-use crate::profile::{Destination, MAX_METADATA_BYTES};
-use crate::resolver::Resolver;
-use crate::state_file::SavedState;
-use crate::udp::UdpDatagram;
+use crate::protocol::join::MAX_SEEDS;
+use crate::runtime::builder::MembershipBuilder;
+use crate::runtime::driver::{Command, Driver, Saving};
+use crate::runtime::event_log::{EventLog, EventStream};
+use crate::runtime::member_events::MemberEvents;
+use crate::runtime::resolver::Resolver;
+use crate::runtime::state_file::SavedState;
+use crate::runtime::udp::UdpDatagram;
+use crate::view::{Member, MemberState, MembershipView};
+use crate::wire::message::MAX_EVENT_BYTES;
+use crate::wire::profile::{Destination, MAX_METADATA_BYTES};
 
 /// Capacity of the driver's command queue. Callers wait when it is full.
 const COMMAND_QUEUE: usize = 16;

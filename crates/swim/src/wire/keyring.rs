@@ -3,13 +3,13 @@
 use hmac::Mac;
 use zeroize::Zeroizing;
 
-use crate::codec::Reader;
 use crate::config::{ClusterTag, MAX_SECRETS, SharedSecret};
 use crate::error::SwimError;
 use crate::event::DropReason;
-use crate::mac::{MacKey, TAG_BYTES, keyed};
 use crate::micros::Micros;
-use crate::profile::MemberId;
+use crate::wire::codec::Reader;
+use crate::wire::mac::{MacKey, TAG_BYTES, keyed};
+use crate::wire::profile::MemberId;
 
 /// How long a removed key still verifies datagrams: those in flight, and those from members that
 /// have not learned of the removal.

@@ -10,10 +10,10 @@ use super::peer::{
     Claim, Peer, accuses, addr, among, at, config, detector, dropped, endpoint, give, gossip, held,
     hints, info, name, run, says, suspected_until,
 };
-use crate::member::Change;
-use crate::message::{Message, Update};
+use crate::gossip::outbox::Outbox;
 use crate::micros::Micros;
-use crate::outbox::Outbox;
+use crate::view::Change;
+use crate::wire::message::{Message, Update};
 use crate::{Detector, DropReason, Event, MemberState, Output, SwimConfig};
 
 use MemberState::{Alive, Dead, Left, Suspect};

@@ -7,16 +7,16 @@ use rivven_core_types::{Address, MonoTime, planted};
 
 use crate::config::SharedSecret;
 use crate::detector::Detector;
-use crate::envelope::Binding;
 use crate::error::SwimError;
 use crate::event::{DropReason, Event, Output};
-use crate::letter::{Letter, Mail};
-use crate::message::Message;
+use crate::gossip::outbox::Class;
 use crate::micros::Micros;
-use crate::outbox::Class;
-use crate::probe::is_at;
-use crate::profile::{Destination, Endpoint, MAX_METADATA_BYTES, MemberId, Profile};
-use crate::registry::Slot;
+use crate::protocol::context::{Letter, Mail};
+use crate::protocol::probe::is_at;
+use crate::table::registry::Slot;
+use crate::wire::envelope::Binding;
+use crate::wire::message::Message;
+use crate::wire::profile::{Destination, Endpoint, MAX_METADATA_BYTES, MemberId, Profile};
 
 /// Maximum number of seeds.
 pub const MAX_SEEDS: usize = 64;

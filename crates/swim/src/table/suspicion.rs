@@ -2,9 +2,9 @@
 
 use rivven_core_types::planted;
 
-use crate::message::Accusers;
 use crate::micros::Micros;
-use crate::profile::MemberId;
+use crate::wire::message::Accusers;
+use crate::wire::profile::MemberId;
 
 /// The maximum timeout as a multiple of the minimum.
 const MAX_OVER_MIN: u64 = 6;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 use crate::event::Event;
-use crate::member::MembershipView;
+use crate::view::MembershipView;
 
 /// Number of events retained for slow readers.
 const MAX_KEPT: usize = 1_024;

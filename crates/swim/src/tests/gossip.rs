@@ -1,11 +1,11 @@
 //! Which news and events go with a datagram, how often, and to whom.
 
+use super::outgoing::{Sent, among, handle, zeros};
 use super::peer::{Peer, addr, at, dropped, endpoint, give, gossip, says};
-use super::post::{Sent, among, handle, zeros};
-use crate::letter::{Mail, put_update, update_of};
-use crate::message::{Message, News, put_event};
-use crate::outbox::{Class, Outbox, Written};
-use crate::registry::Slot;
+use crate::gossip::outbox::{Class, Outbox, Written};
+use crate::protocol::context::{Mail, put_update, update_of};
+use crate::table::registry::Slot;
+use crate::wire::message::{Message, News, put_event};
 use crate::{Detector, DropReason, Event, Input, MAX_EVENT_BYTES, MemberState, Output};
 
 fn slot(detector: &Detector, node: u16) -> Slot {

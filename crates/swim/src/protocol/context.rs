@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 
 use crate::detector::Detector;
-use crate::envelope::Binding;
 use crate::event::{DropReason, Output};
-use crate::member::MemberState;
-use crate::message::{Message, Update};
+use crate::gossip::outbox::Written;
 use crate::micros::Micros;
-use crate::outbox::Written;
-use crate::profile::{Destination, Endpoint};
-use crate::registry::Slot;
+use crate::table::registry::Slot;
 use crate::table::{Table, binary_digits};
+use crate::view::MemberState;
+use crate::wire::envelope::Binding;
+use crate::wire::message::{Message, Update};
+use crate::wire::profile::{Destination, Endpoint};
 
 /// Limit per period on the replies that a replayed datagram or a misbehaving peer can trigger:
 /// replies to join requests, to stale boot ids and to profile requests.

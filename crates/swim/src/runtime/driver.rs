@@ -10,18 +10,18 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::config::SharedSecret;
-use crate::contact::MAX_SEEDS;
 use crate::detector::{Detector, Input};
-use crate::envelope::MAX_SWIM_DATAGRAM_BYTES;
 use crate::error::SwimError;
 use crate::event::{Event, Output};
-use crate::event_log::{EventLog, EventStream};
-use crate::member::{MemberState, MembershipView};
-use crate::membership::StreamProbe;
-use crate::profile::Destination;
-use crate::resolver::Resolver;
-use crate::state_file::SavedState;
-use crate::telemetry;
+use crate::protocol::join::MAX_SEEDS;
+use crate::runtime::event_log::{EventLog, EventStream};
+use crate::runtime::membership::StreamProbe;
+use crate::runtime::resolver::Resolver;
+use crate::runtime::state_file::SavedState;
+use crate::runtime::telemetry;
+use crate::view::{MemberState, MembershipView};
+use crate::wire::envelope::MAX_SWIM_DATAGRAM_BYTES;
+use crate::wire::profile::Destination;
 
 /// Delay after a failed receive, so that a broken socket does not cause a busy loop.
 const RECEIVE_ERROR_PAUSE: Duration = Duration::from_millis(5);

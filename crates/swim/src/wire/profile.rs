@@ -8,10 +8,10 @@ use bytes::Bytes;
 use rivven_core_types::{Address, NodeInfo, NodeName, RackId};
 use sha2::{Digest, Sha256};
 
-use crate::codec::{Reader, put_text, put_varint};
 use crate::error::SwimError;
 use crate::event::DropReason;
-use crate::keyring::KeyIds;
+use crate::wire::codec::{Reader, put_text, put_varint};
+use crate::wire::keyring::KeyIds;
 
 /// Maximum size of a member's metadata, in bytes.
 pub const MAX_METADATA_BYTES: usize = 512;

@@ -8,11 +8,11 @@ use rivven_core_types::planted;
 
 use crate::detector::Detector;
 use crate::event::{DropReason, Output};
-use crate::letter::{Mail, put_update, update_of};
-use crate::message::{BUCKETS, Message};
 use crate::micros::Micros;
-use crate::profile::Endpoint;
+use crate::protocol::context::{Mail, put_update, update_of};
 use crate::table::bucket_of;
+use crate::wire::message::{BUCKETS, Message};
+use crate::wire::profile::Endpoint;
 
 /// Consecutive digest mismatches that trigger a sync when the table has been stable for two
 /// periods. While updates spread, digests differ although nothing is lost.

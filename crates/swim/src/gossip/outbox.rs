@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::planted;
 
-use crate::registry::Slot;
+use crate::table::registry::Slot;
 
 /// The priority of an update, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

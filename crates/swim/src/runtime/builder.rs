@@ -9,7 +9,9 @@ use tokio::sync::watch;
 
 use crate::config::{ClusterTag, SharedSecret, SwimConfig, SwimSecurity};
 use crate::error::SwimError;
-use crate::membership::{Membership, SwimPorts, check_seed_count, parse_seeds, resolve_and_bind};
+use crate::runtime::membership::{
+    Membership, SwimPorts, check_seed_count, parse_seeds, resolve_and_bind,
+};
 
 /// Configures and starts a [`Membership`]. Created by [`Membership::builder`].
 ///

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use super::outgoing::{Sent, among, handle};
 use super::peer::{
     Peer, addr, at, detector, dropped, endpoint, give, gossip, is_silent, run, says,
 };
-use super::post::{Sent, among, handle};
-use crate::envelope::Binding;
-use crate::message::Message;
+use crate::wire::envelope::Binding;
+use crate::wire::message::Message;
 use crate::{Detector, DropReason, Event, Input, MemberState, Output};
 
 fn join(detector: &mut Detector, seed: u16) {

@@ -1,9 +1,9 @@
 //! The body of a datagram: one message, followed by as many gossip updates as fit.
 
-use crate::codec::{Reader, put_varint};
 use crate::event::DropReason;
-use crate::member::MemberState;
-use crate::profile::{Endpoint, MemberId, Profile};
+use crate::view::MemberState;
+use crate::wire::codec::{Reader, put_varint};
+use crate::wire::profile::{Endpoint, MemberId, Profile};
 
 /// Number of buckets into which anti-entropy divides the table. See `sync.rs`.
 pub(crate) const BUCKETS: usize = 256;

@@ -3,7 +3,7 @@
 use metrics::{counter, gauge};
 
 use crate::event::{DropReason, Event};
-use crate::member::{MemberState, MembershipView};
+use crate::view::{MemberState, MembershipView};
 
 /// Records one event.
 pub(crate) fn record(event: &Event) {

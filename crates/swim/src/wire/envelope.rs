@@ -12,13 +12,13 @@
 use bytes::Bytes;
 use rivven_core_types::planted;
 
-use crate::codec::{Reader, put_varint};
 use crate::config::{SwimConfig, SwimSecurity};
 use crate::error::SwimError;
 use crate::event::DropReason;
-use crate::keyring::{KeyIds, Keyring};
-use crate::mac::TAG_BYTES;
-use crate::profile::{Endpoint, MemberId};
+use crate::wire::codec::{Reader, put_varint};
+use crate::wire::keyring::{KeyIds, Keyring};
+use crate::wire::mac::TAG_BYTES;
+use crate::wire::profile::{Endpoint, MemberId};
 
 /// Maximum size of a datagram, in bytes. It fits the minimum IPv6 MTU of 1,280 bytes with the IPv6
 /// and UDP headers.

@@ -6,7 +6,7 @@ use rivven_core_types::planted;
 
 use crate::event::DropReason;
 use crate::micros::Micros;
-use crate::profile::{Endpoint, MemberId};
+use crate::wire::profile::{Endpoint, MemberId};
 
 /// Maximum number of datagrams accepted from one member per second. Only authenticated datagrams
 /// count, so an attacker cannot use up a member's quota. A healthy member sends tens per second,

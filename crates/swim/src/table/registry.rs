@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::codec::Reader;
 use crate::event::DropReason;
-use crate::profile::{MemberId, Profile};
+use crate::wire::codec::Reader;
+use crate::wire::profile::{MemberId, Profile};
 
 /// A member's row index in all tables that share a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -143,7 +143,7 @@ mod tests {
     use rivven_core_types::{Address, NodeInfo, NodeName};
 
     use super::*;
-    use crate::keyring::KeyIds;
+    use crate::wire::keyring::KeyIds;
 
     #[test]
     fn a_slot_is_free_for_another_member_once_its_last_holder_lets_go() {

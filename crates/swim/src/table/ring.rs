@@ -7,8 +7,8 @@
 //! 2018). The remaining periods cycle through all members, which finds those whose predecessor died
 //! with them.
 
-use crate::profile::MemberId;
-use crate::registry::Slot;
+use crate::table::registry::Slot;
+use crate::wire::profile::MemberId;
 
 /// The successor on the ring, maintained without sorting all members.
 #[derive(Debug, Default)]

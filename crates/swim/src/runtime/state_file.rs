@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rivven_core_types::Address;
 
-use crate::contact::MAX_SEEDS;
+use crate::protocol::join::MAX_SEEDS;
 
 const HEADER: &str = "rivven-swim-state 1";
 /// Maximum number of bytes read from the file.

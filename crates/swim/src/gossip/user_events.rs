@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::detector::Detector;
 use crate::event::{DropReason, Event, Output};
-use crate::message::{MAX_EVENT_BYTES, put_event};
-use crate::profile::{Endpoint, MemberId};
-use crate::registry::Slot;
-use crate::replay::Window;
+use crate::table::registry::Slot;
+use crate::wire::message::{MAX_EVENT_BYTES, put_event};
+use crate::wire::profile::{Endpoint, MemberId};
+use crate::wire::replay::Window;
 
 /// Maximum number of events being gossiped at once. A new event evicts the oldest.
 const MAX_PENDING: usize = 64;

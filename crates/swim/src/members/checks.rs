@@ -9,10 +9,10 @@
 use std::collections::VecDeque;
 
 use crate::detector::Detector;
-use crate::member::MemberState;
-use crate::registry::Slot;
-use crate::round::mix;
-use crate::suspicion::Suspicion;
+use crate::table::registry::Slot;
+use crate::table::round::mix;
+use crate::table::suspicion::Suspicion;
+use crate::view::MemberState;
 
 /// Average number of members that check a suspicion, at any cluster size. This yields the two
 /// required confirmations with probability 0.997 and does not flood the suspect.

@@ -1,19 +1,21 @@
 //! Merges member updates into the table and acts on the changes.
 
+pub(crate) mod checks;
+
 use std::sync::Arc;
 
 use rivven_core_types::planted;
 
 use crate::detector::Detector;
 use crate::event::{DropReason, Event, Output};
-use crate::member::MemberState;
-use crate::message::{Accusers, Update};
+use crate::gossip::outbox::Class;
 use crate::micros::Micros;
-use crate::outbox::Class;
-use crate::profile::{Endpoint, Profile};
-use crate::registry::Slot;
-use crate::suspicion::Suspicion;
+use crate::table::registry::Slot;
+use crate::table::suspicion::Suspicion;
 use crate::table::{Held, is_told};
+use crate::view::MemberState;
+use crate::wire::message::{Accusers, Update};
+use crate::wire::profile::{Endpoint, Profile};
 
 /// How far an incarnation reported by a third party may exceed the stored one. It is far more than
 /// any member refutes, and far too little to exhaust the number range.

@@ -1,0 +1,9 @@
+//! The datagram format: encoding, authentication and replay protection.
+
+pub(crate) mod codec;
+pub(crate) mod envelope;
+pub(crate) mod keyring;
+pub(crate) mod mac;
+pub(crate) mod message;
+pub(crate) mod profile;
+pub(crate) mod replay;
