@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rivven_core_types::NodeName;
 
+use crate::destination::Destination;
 use crate::view::MemberState;
-use crate::wire::profile::Destination;
 
 /// An action for the driver to perform, or an event for it to report.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,4 +179,9 @@ impl DropReason {
             Self::Overloaded => "overloaded",
         }
     }
+}
+
+/// Emits [`Event::Dropped`].
+pub(crate) fn report_drop(reason: DropReason, out: &mut Vec<Output>) {
+    out.push(Output::Event(Event::Dropped { reason }));
 }

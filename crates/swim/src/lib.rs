@@ -7,6 +7,7 @@
 #![deny(clippy::print_stdout)]
 
 mod config;
+mod destination;
 mod detector;
 mod error;
 mod event;
@@ -40,6 +41,7 @@ pub mod sim;
 mod tests;
 
 pub use config::{ClusterTag, MIN_SECRET_BYTES, SharedSecret, SwimConfig, SwimSecurity};
+pub use destination::Destination;
 pub use detector::{Detector, Input};
 pub use error::SwimError;
 pub use event::{DropReason, Event, Output, ProbeOutcome};
@@ -49,7 +51,7 @@ pub use table::registry::Registry;
 pub use view::{Change, Member, MemberState, MembershipView};
 pub use wire::envelope::MAX_SWIM_DATAGRAM_BYTES;
 pub use wire::message::MAX_EVENT_BYTES;
-pub use wire::profile::{Destination, MAX_METADATA_BYTES};
+pub use wire::profile::MAX_METADATA_BYTES;
 
 pub use bytes::Bytes;
 pub use rivven_core_types::{

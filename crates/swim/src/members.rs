@@ -1,21 +1,31 @@
-//! Merges member updates into the table and acts on the changes.
+//! The membership as this node knows it, and the rules that merge updates into it.
+//!
+//! Nothing here sends a datagram. Changes are queued for gossip, and `protocol` sends them.
 
-pub(crate) mod checks;
+mod checks;
+mod death_report;
+pub(crate) mod health;
 
 use std::sync::Arc;
 
-use rivven_core_types::planted;
+use rivven_core_types::{Rng, planted};
 
-use crate::detector::Detector;
-use crate::event::{DropReason, Event, Output};
+use crate::config::SwimConfig;
+use crate::event::{DropReason, Event, Output, report_drop};
+use crate::gossip::Gossip;
 use crate::gossip::outbox::Class;
+use crate::members::checks::Checks;
+use crate::members::death_report::Verdict;
+use crate::members::health::LocalHealth;
 use crate::micros::Micros;
-use crate::table::registry::Slot;
+use crate::table::local::LocalMember;
+use crate::table::registry::{Registry, Slot};
 use crate::table::suspicion::Suspicion;
-use crate::table::{Held, is_told};
+use crate::table::{Held, Table, binary_digits, is_told};
 use crate::view::MemberState;
 use crate::wire::message::{Accusers, Update};
 use crate::wire::profile::{Endpoint, Profile};
+use crate::wire::replay::Windows;
 
 /// How far an incarnation reported by a third party may exceed the stored one. It is far more than
 /// any member refutes, and far too little to exhaust the number range.
@@ -25,14 +35,143 @@ const MAX_INCARNATION: u32 = u32::MAX - (MAX_INCARNATION_JUMP << 1);
 
 /// The timers that accompany an accepted update.
 #[derive(Debug, Clone, Copy, Default)]
-struct Beside {
+struct Timers {
     /// For a suspected member, the suspicion to start.
     suspicion: Option<Suspicion>,
     /// For a tombstone, its current age.
     age: Micros,
 }
 
-impl Detector {
+/// All members, including this node. Every change passes through here, so that the table, the gossip
+/// queues and the version stay consistent.
+#[derive(Debug)]
+pub(crate) struct Members {
+    me: LocalMember,
+    table: Table,
+    windows: Windows,
+    gossip: Gossip,
+    checks: Checks,
+    version: u64,
+    /// When an entry or a suspicion last changed.
+    changed_at: Micros,
+    /// Whether the current datagram repeats a suspicion that this node has already refuted.
+    missed_refutation: bool,
+    suspicion_multiplier: u32,
+    max_members: usize,
+}
+
+impl Members {
+    pub(crate) fn new(
+        now: Micros,
+        profile: Arc<Profile>,
+        config: &SwimConfig,
+        registry: Arc<Registry>,
+    ) -> Self {
+        let mut table = Table::new(
+            registry,
+            config.ping_interval.into(),
+            config.tombstone_ttl.into(),
+        );
+        table.set_own(&profile, 0, false);
+        Self {
+            me: LocalMember::new(profile, now),
+            table,
+            windows: Windows::new(config.max_members),
+            gossip: Gossip::default(),
+            checks: Checks::default(),
+            version: 1,
+            changed_at: Micros(0),
+            missed_refutation: false,
+            suspicion_multiplier: config.suspicion_multiplier,
+            max_members: config.max_members,
+        }
+    }
+
+    pub(crate) const fn local(&self) -> &LocalMember {
+        &self.me
+    }
+
+    pub(crate) const fn table(&self) -> &Table {
+        &self.table
+    }
+
+    pub(crate) const fn gossip(&self) -> &Gossip {
+        &self.gossip
+    }
+
+    pub(crate) const fn gossip_mut(&mut self) -> &mut Gossip {
+        &mut self.gossip
+    }
+
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) const fn changed_at(&self) -> Micros {
+        self.changed_at
+    }
+
+    pub(crate) const fn missed_refutation(&self) -> bool {
+        self.missed_refutation
+    }
+
+    /// Resets [`Self::missed_refutation`] before the updates of a datagram are applied.
+    pub(crate) const fn begin_datagram(&mut self) {
+        self.missed_refutation = false;
+    }
+
+    /// Returns the minimum suspicion timeout.
+    pub(crate) fn suspicion_min(&self) -> Micros {
+        // The bit length of N - 1 is log2 N, rounded up.
+        let digits = u64::from(binary_digits(self.table.live())).max(4);
+        let factor = u64::from(self.suspicion_multiplier) * digits;
+        Micros(self.table.interval().times(factor).0 / 3)
+    }
+
+    /// Checks that a datagram is not a replay. `slot` is the
+    /// sender's, if it is a member.
+    pub(crate) fn check_replay(
+        &mut self,
+        now: Micros,
+        slot: Option<Slot>,
+        sender: Endpoint,
+        sequence: u64,
+    ) -> Result<(), DropReason> {
+        let Some(slot) = slot else {
+            if self.windows.stranger_boot(sender.id) > Some(sender.boot_id) {
+                return Err(DropReason::StaleSender);
+            }
+            return self.windows.accept_stranger(now, sender, sequence);
+        };
+        let row = self.table.row_mut(slot).ok_or(DropReason::Overloaded)?;
+        self.windows
+            .accept_member(now, &mut row.window, sender, sequence)
+    }
+
+    /// Appends as many queued updates and events to a datagram as fit.
+    pub(crate) fn piggyback(&mut self, now: Micros, bytes: &mut Vec<u8>, end: usize) {
+        self.gossip.fill(now, &self.table, &self.me, bytes, end);
+    }
+
+    /// Returns the next member to probe. A suspect that this node checks comes first.
+    pub(crate) fn next_probe_target(&mut self, rng: &mut Rng) -> Option<Slot> {
+        self.next_check().or_else(|| self.table.next_turn(rng))
+    }
+
+    pub(crate) fn next_check(&mut self) -> Option<Slot> {
+        self.checks.next(&self.table)
+    }
+
+    pub(crate) fn put_off_suspicions(&mut self, by: Micros) {
+        self.table.put_off_suspicions(by);
+    }
+
+    pub(crate) fn expire_tombstones(&mut self, now: Micros, out: &mut Vec<Output>) {
+        while let Some(slot) = self.table.expired(now) {
+            self.forget(slot, out);
+        }
+    }
+
     /// Applies an update if it is greater than the stored entry by (boot id, incarnation, state).
     /// Updates may therefore arrive in any order and any number of times.
     pub(crate) fn admit(
@@ -40,6 +179,7 @@ impl Detector {
         now: Micros,
         update: &Update<'_>,
         by: Endpoint,
+        health: &mut LocalHealth,
         out: &mut Vec<Output>,
     ) {
         let profile = match update
@@ -47,15 +187,15 @@ impl Detector {
             .map(|bytes| self.table.registry.intern(bytes))
         {
             Some(Ok(profile)) => Some(profile),
-            Some(Err(reason)) => return drop_evidence(reason, out),
+            Some(Err(reason)) => return report_drop(reason, out),
             None => None,
         };
         let about = profile.as_ref().map_or(update.about, |p| p.endpoint);
         if update.incarnation > MAX_INCARNATION || about.boot_id == 0 {
-            return drop_evidence(DropReason::Implausible, out);
+            return report_drop(DropReason::Implausible, out);
         }
         if about.id == self.me.id() {
-            return self.admit_about_me(now, about, update, out);
+            return self.admit_about_me(now, about, update, health, out);
         }
         match (self.table.find(about.id), profile) {
             (Some(slot), profile) => self.admit_known(now, slot, about, update, profile, by, out),
@@ -72,29 +212,38 @@ impl Detector {
         update: &Update<'_>,
         out: &mut Vec<Output>,
     ) {
-        let age = Micros(u64::from(update.age_secs)).times(1_000_000);
-        let live = update.state.is_live();
-        if !live && !is_told(age, self.timing.tombstone_ttl) {
+        if !update.state.is_live() && !is_told(age_of(update), self.table.tombstone_ttl()) {
             return;
         }
         if !self.make_room(out) {
-            return drop_evidence(DropReason::Overloaded, out);
+            return report_drop(DropReason::Overloaded, out);
         }
-        let beside = Beside {
+        self.replace(now, profile, update, out);
+    }
+
+    /// Stores a new or restarted member at once, whatever its previous state was.
+    fn replace(
+        &mut self,
+        now: Micros,
+        profile: Arc<Profile>,
+        update: &Update<'_>,
+        out: &mut Vec<Output>,
+    ) {
+        let timers = Timers {
             suspicion: self.suspicion(now, update.accusers),
-            age,
+            age: age_of(update),
         };
         let held = Held {
             profile,
             incarnation: update.incarnation,
             state: update.state,
         };
-        self.set(now, held, beside, out);
+        self.set(now, held, timers, out);
     }
 
     #[expect(
         clippy::too_many_arguments,
-        reason = "the parts of one piece of evidence, of distinct types"
+        reason = "the parts of one update, of distinct types"
     )]
     fn admit_known(
         &mut self,
@@ -112,17 +261,17 @@ impl Detector {
         let held = (row.incarnation, row.state);
         let collides = |p: &Arc<Profile>| p.info.name != held_profile.info.name;
         if profile.as_ref().is_some_and(collides) {
-            return drop_evidence(DropReason::Implausible, out);
+            return report_drop(DropReason::Implausible, out);
         }
         if about.boot_id != held_profile.boot_id() {
             // Ignore an older boot id. A newer one replaces the whole entry.
             if let Some(profile) = profile.filter(|p| p.boot_id() > held_profile.boot_id()) {
-                self.admit_new_life(now, profile, update, out);
+                self.replace(now, profile, update, out);
             }
             return;
         }
         if by.id != about.id && update.incarnation > row.incarnation + MAX_INCARNATION_JUMP {
-            return drop_evidence(DropReason::Implausible, out);
+            return report_drop(DropReason::Implausible, out);
         }
         // Apply a newer profile even if the rest of the update is rejected.
         if let Some(newer) = profile.filter(|p| p.version > held_profile.version) {
@@ -134,9 +283,9 @@ impl Detector {
             return self.confirm(now, slot, update.accusers);
         }
         if offered.1 == MemberState::Dead && offered > held && held.1.is_live() {
-            match self.weigh_death(now, slot, offered.0) {
-                Verdict::Believe => {}
-                Verdict::Hasten(hastened) => return self.table.suspect(slot, hastened),
+            match death_report::judge(now, &self.table, slot, offered.0, self.suspicion_min()) {
+                Verdict::Accept => {}
+                Verdict::Shorten(hastened) => return self.table.suspect(slot, hastened),
                 Verdict::Ignore => return,
                 Verdict::Suspect(hearsay) => {
                     offered.1 = MemberState::Suspect;
@@ -153,59 +302,16 @@ impl Detector {
             return;
         };
         let profile = Arc::clone(profile);
-        let beside = Beside {
+        let timers = Timers {
             suspicion: suspicion.or_else(|| self.suspicion(now, update.accusers)),
-            age: Micros(u64::from(update.age_secs)).times(1_000_000),
+            age: age_of(update),
         };
         let held = Held {
             profile,
             incarnation: offered.0,
             state: offered.1,
         };
-        self.set(now, held, beside, out);
-    }
-
-    /// Applies a restart at once, whatever the member's previous state was.
-    fn admit_new_life(
-        &mut self,
-        now: Micros,
-        profile: Arc<Profile>,
-        update: &Update<'_>,
-        out: &mut Vec<Output>,
-    ) {
-        let beside = Beside {
-            suspicion: self.suspicion(now, update.accusers),
-            age: Micros(u64::from(update.age_secs)).times(1_000_000),
-        };
-        let held = Held {
-            profile,
-            incarnation: update.incarnation,
-            state: update.state,
-        };
-        self.set(now, held, beside, out);
-    }
-
-    /// Decides how to treat a report that a member is dead which this node considers live.
-    ///
-    /// The report is accepted only if a local suspicion has run long enough. Otherwise the member
-    /// gets time to refute. Without this rule, after a partition each side would accept the other
-    /// side's false reports about its own members.
-    fn weigh_death(&self, now: Micros, slot: Slot, incarnation: u32) -> Verdict {
-        let hearsay = Suspicion::by_hearsay(now, self.suspicion_min());
-        let held = self.table.get(slot).map(|(_, row)| row.incarnation);
-        match self.table.suspicion(slot) {
-            Some(running) if held == Some(incarnation) => {
-                if running.is_ripe(now) || planted("swim.believes-hearsay") {
-                    Verdict::Believe
-                } else if hearsay.deadline() < running.deadline() {
-                    Verdict::Hasten(running.hastened(&hearsay))
-                } else {
-                    Verdict::Ignore
-                }
-            }
-            _ if planted("swim.believes-hearsay") => Verdict::Believe,
-            _ => Verdict::Suspect(hearsay),
-        }
+        self.set(now, held, timers, out);
     }
 
     /// Adds confirmations to a running suspicion.
@@ -225,8 +331,8 @@ impl Detector {
         }
         if confirmed {
             self.table.suspect(slot, suspicion);
-            self.outbox.push(slot, Class::Suspect);
-            self.comparison.changed(now);
+            self.gossip.outbox.push(slot, Class::Suspect);
+            self.changed_at = self.changed_at.max(now);
         }
     }
 
@@ -236,7 +342,7 @@ impl Detector {
     }
 
     fn make_room(&mut self, out: &mut Vec<Output>) -> bool {
-        if self.table.len() + 1 < self.config.max_members {
+        if self.table.len() + 1 < self.max_members {
             return true;
         }
         let Some(slot) = self.table.oldest_grave() else {
@@ -247,11 +353,11 @@ impl Detector {
     }
 
     /// Removes a member from the table and emits [`Event::MemberForgotten`].
-    pub(crate) fn forget(&mut self, slot: Slot, out: &mut Vec<Output>) {
-        self.outbox.remove(slot);
+    fn forget(&mut self, slot: Slot, out: &mut Vec<Output>) {
+        self.gossip.outbox.remove(slot);
         if let Some((profile, window)) = self.table.forget(slot) {
             self.windows.dismiss(window, profile.id());
-            self.events.forget(profile.id());
+            self.gossip.events.forget(profile.id());
             self.version += 1;
             let name = profile.info.name.clone();
             out.push(Output::Event(Event::MemberForgotten { name }));
@@ -291,13 +397,13 @@ impl Detector {
             self.table.bury(slot, expires_at);
         }
         self.version += 1;
-        self.comparison.changed(now);
-        self.outbox.push(slot, Class::Profile);
+        self.changed_at = self.changed_at.max(now);
+        self.gossip.outbox.push(slot, Class::Profile);
         out.push(Output::Event(Event::ProfileChanged { name }));
     }
 
     /// Stores an update, starts its timers, queues it for gossip and emits its events.
-    fn set(&mut self, now: Micros, held: Held, beside: Beside, out: &mut Vec<Output>) {
+    fn set(&mut self, now: Micros, held: Held, timers: Timers, out: &mut Vec<Output>) {
         let before = self.table.find(held.profile.id());
         let before = before.and_then(|slot| self.table.get(slot));
         let before = before.map(|(profile, row)| (profile.endpoint.boot_id, row.state));
@@ -310,19 +416,20 @@ impl Detector {
                 row.window = window;
             }
         }
-        match (state, beside.suspicion) {
+        match (state, timers.suspicion) {
             (MemberState::Suspect, Some(suspicion)) => {
                 self.table.suspect(slot, suspicion);
-                self.consider_check(slot, &suspicion);
+                self.checks
+                    .consider(&self.table, self.me.id(), slot, &suspicion);
             }
             (MemberState::Dead | MemberState::Left, _) => {
-                let remaining = self.timing.tombstone_ttl - beside.age;
+                let remaining = self.table.tombstone_ttl() - timers.age;
                 self.table.bury(slot, now + remaining);
             }
             _ => {}
         }
         self.version += 1;
-        self.comparison.changed(now);
+        self.changed_at = self.changed_at.max(now);
         let same_life = before.is_some_and(|(boot_id, _)| boot_id == profile.boot_id());
         let class = match state {
             MemberState::Alive | MemberState::Suspect if !same_life => Class::Join,
@@ -334,7 +441,7 @@ impl Detector {
         // Do not gossip the tombstone of a previously unknown member: it comes from a table sync
         // and is not new.
         if before.is_some() || state.is_live() {
-            self.outbox.push(slot, class);
+            self.gossip.outbox.push(slot, class);
         }
         if before != Some((profile.boot_id(), state)) {
             let name = profile.info.name.clone();
@@ -367,46 +474,40 @@ impl Detector {
                 state: MemberState::Suspect,
             };
             let suspicion = self.suspicion(now, accusers);
-            let beside = Beside {
+            let timers = Timers {
                 suspicion,
                 age: Micros(0),
             };
-            self.set(now, held, beside, out);
+            self.set(now, held, timers, out);
         }
-        // Notify the suspect first, so that it has the whole timeout to refute. Its ack carries the
-        // refutation straight back.
-        self.ping(now, slot, out);
     }
 
-    /// Declares members dead whose suspicion has expired. Each suspect is pinged again before that,
-    /// so that a lost refutation does not cause a false death.
-    pub(crate) fn end_suspicions(&mut self, now: Micros, out: &mut Vec<Output>) {
-        if self.superseded_by.is_some() && self.table.overdue(now).is_some() {
+    /// Advances one overdue suspicion, and returns the member that the caller must ping.
+    ///
+    /// A suspect is pinged again before its suspicion expires, so that a lost refutation does not
+    /// cause a false death. It is also pinged when it is declared dead, so that it can refute if it
+    /// is alive after all.
+    pub(crate) fn step_suspicion(&mut self, now: Micros, out: &mut Vec<Output>) -> Option<Slot> {
+        let slot = self.table.overdue(now)?;
+        if self.me.superseded_by().is_some() {
             // Peers ignore a superseded node, so it receives no refutations.
-            let ttl = self.timing.tombstone_ttl;
-            return self.table.put_off_suspicions(ttl);
+            self.table.put_off_suspicions(self.table.tombstone_ttl());
+            return None;
         }
-        while let Some(slot) = self.table.overdue(now) {
-            let interval = self.timing.interval;
-            if let Some(mut suspicion) = self.table.suspicion(slot).copied()
-                && suspicion.warn(now, interval)
-            {
-                self.table.suspect(slot, suspicion);
-                self.ping(now, slot, out);
-                continue;
-            }
-            let Some((profile, row)) = self.table.get(slot) else {
-                return;
-            };
-            let held = Held {
-                profile: Arc::clone(profile),
-                incarnation: row.incarnation,
-                state: MemberState::Dead,
-            };
-            self.set(now, held, Beside::default(), out);
-            // Notify the member, so that it can refute if it is alive after all.
-            self.ping(now, slot, out);
+        if let Some(mut suspicion) = self.table.suspicion(slot).copied()
+            && suspicion.warn(now, self.table.interval())
+        {
+            self.table.suspect(slot, suspicion);
+            return Some(slot);
         }
+        let (profile, row) = self.table.get(slot)?;
+        let held = Held {
+            profile: Arc::clone(profile),
+            incarnation: row.incarnation,
+            state: MemberState::Dead,
+        };
+        self.set(now, held, Timers::default(), out);
+        Some(slot)
     }
 
     /// Handles an update about this node, and refutes it if it is wrong.
@@ -415,54 +516,81 @@ impl Detector {
         now: Micros,
         about: Endpoint,
         update: &Update<'_>,
+        health: &mut LocalHealth,
         out: &mut Vec<Output>,
     ) {
         if about.boot_id > self.me.boot_id() {
             return self.supersede(about.boot_id, out);
         }
         let doubted =
-            update.state != MemberState::Alive && update.incarnation >= self.me.incarnation;
+            update.state != MemberState::Alive && update.incarnation >= self.me.incarnation();
         // Only this node raises its incarnation. A greater one comes from an earlier process with
         // the same boot id, and must be exceeded.
-        let behind = update.incarnation > self.me.incarnation;
+        let behind = update.incarnation > self.me.incarnation();
         if about.boot_id == self.me.boot_id() && update.state != MemberState::Alive && !doubted {
             // The sender missed an earlier refutation. The reply repeats it.
             self.missed_refutation = true;
         }
-        if about.boot_id < self.me.boot_id() || self.me.left || !(doubted || behind) {
+        if about.boot_id < self.me.boot_id() || self.me.has_left() || !(doubted || behind) {
             return;
         }
-        if update.incarnation > self.me.incarnation + MAX_INCARNATION_JUMP {
-            return drop_evidence(DropReason::Implausible, out);
+        if update.incarnation > self.me.incarnation() + MAX_INCARNATION_JUMP {
+            return report_drop(DropReason::Implausible, out);
         }
         if !planted("swim.does-not-refute") {
-            self.me.incarnation = update.incarnation + 1;
+            self.me.refute(update.incarnation);
         }
-        self.raise_health_score(1);
+        health.worsen(1);
         self.tell_about_me(now, Class::Me);
         out.push(Output::Event(Event::Refuted {
-            incarnation: u64::from(self.me.incarnation),
+            incarnation: u64::from(self.me.incarnation()),
         }));
     }
 
     /// Queues a change of this node's own state for gossip.
-    pub(crate) fn tell_about_me(&mut self, now: Micros, class: Class) {
+    fn tell_about_me(&mut self, now: Micros, class: Class) {
         let me = &self.me;
-        self.table.set_own(&me.profile, me.incarnation, me.left);
+        self.table
+            .set_own(me.profile(), me.incarnation(), me.has_left());
         self.version += 1;
-        self.comparison.changed(now);
-        self.outbox.push(Slot::ME, class);
+        self.changed_at = self.changed_at.max(now);
+        self.gossip.outbox.push(Slot::ME, class);
+    }
+
+    pub(crate) fn leave(&mut self, now: Micros) {
+        self.me.leave(now);
+        self.tell_about_me(now, Class::Leave);
+    }
+
+    pub(crate) fn set_local_profile(&mut self, now: Micros, profile: Profile) {
+        self.me.set_profile(profile);
+        self.tell_about_me(now, Class::Profile);
+    }
+
+    /// Records that a newer process uses this node's name.
+    pub(crate) fn supersede(&mut self, boot_id: u64, out: &mut Vec<Output>) {
+        if self.me.supersede(boot_id) {
+            self.version += 1;
+            out.push(Output::Event(Event::Superseded { boot_id }));
+        }
+    }
+
+    /// Adds members as alive, for simulations that start with a formed cluster.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn add_alive(&mut self, others: &[Arc<Profile>]) {
+        for profile in others.iter().filter(|profile| profile.id() != self.me.id()) {
+            let held = Held {
+                profile: Arc::clone(profile),
+                incarnation: 0,
+                state: MemberState::Alive,
+            };
+            self.table.store(Micros(0), held);
+        }
+        self.version += 1;
     }
 }
 
-/// The response to another member's report of a death.
-enum Verdict {
-    Believe,
-    Suspect(Suspicion),
-    Hasten(Suspicion),
-    Ignore,
-}
-
-fn drop_evidence(reason: DropReason, out: &mut Vec<Output>) {
-    out.push(Output::Event(Event::Dropped { reason }));
+/// Returns the age of the tombstone in an update.
+fn age_of(update: &Update<'_>) -> Micros {
+    Micros(u64::from(update.age_secs)).times(1_000_000)
 }

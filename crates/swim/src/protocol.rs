@@ -1,6 +1,286 @@
-//! The exchanges between members: probes, joins and anti-entropy.
+//! The exchanges between members. Each file holds one exchange and its state.
+//!
+//! [`Protocol`] passes messages and timeouts to them in a fixed order.
 
-pub(crate) mod anti_entropy;
+mod anti_entropy;
 pub(crate) mod context;
+mod introductions;
 pub(crate) mod join;
-pub(crate) mod probe;
+mod leave;
+mod probe;
+mod relay;
+pub(crate) mod urgent_gossip;
+
+use std::net::SocketAddr;
+
+use rivven_core_types::Rng;
+
+use crate::config::SwimConfig;
+use crate::event::{DropReason, Event, ProbeOutcome};
+use crate::members::Members;
+use crate::micros::Micros;
+use crate::protocol::anti_entropy::AntiEntropy;
+use crate::protocol::context::{Context, Mail};
+use crate::protocol::introductions::Introductions;
+use crate::protocol::join::Joiner;
+use crate::protocol::leave::Departure;
+use crate::protocol::probe::{MAX_SILENT_PERIODS, Prober};
+use crate::protocol::relay::Relays;
+use crate::protocol::urgent_gossip::UrgentGossip;
+use crate::wire::codec::Reader;
+use crate::wire::message::{Message, News};
+use crate::wire::profile::Endpoint;
+
+/// Maximum number of gossip updates read from one datagram. More cannot fit.
+const MAX_NEWS_PER_DATAGRAM: usize = 128;
+/// A tick that is late by more than this and by more than a period means that the process was
+/// paused. Missing acks are then this node's own fault.
+const PAUSE_TOLERANCE: Micros = Micros(200_000);
+
+/// The state of all exchanges.
+#[derive(Debug)]
+pub(crate) struct Protocol {
+    pub(crate) prober: Prober,
+    relays: Relays,
+    anti_entropy: AntiEntropy,
+    pub(crate) joiner: Joiner,
+    introductions: Introductions,
+    pub(crate) departure: Option<Departure>,
+    pub(crate) urgent_gossip: UrgentGossip,
+    /// The start of the next protocol period.
+    next_tick: Micros,
+}
+
+impl Protocol {
+    pub(crate) fn new(now: Micros, config: &SwimConfig, rng: &mut Rng) -> Self {
+        // A random phase keeps nodes that start together from probing together.
+        let phase = Micros(rng.below(Micros::from(config.ping_interval).0));
+        Self {
+            prober: Prober::new(config),
+            relays: Relays::new(config.ping_timeout.into()),
+            anti_entropy: AntiEntropy::default(),
+            joiner: Joiner::new(now, config),
+            introductions: Introductions::FULL,
+            departure: None,
+            urgent_gossip: UrgentGossip::new(now),
+            next_tick: now + phase,
+        }
+    }
+
+    /// Returns when [`Self::on_timeout`] is next due.
+    pub(crate) fn next_due(&self, members: &Members) -> Micros {
+        let departure = self.departure.as_ref();
+        let others = [
+            self.urgent_gossip.next_due(members),
+            self.prober.next_due(),
+            departure.map_or(Micros::NEVER, Departure::next_due),
+            self.relays.next_due(),
+            members.table().next_deadline(),
+            self.joiner.next_due(),
+        ];
+        others.into_iter().fold(self.next_tick, Micros::min)
+    }
+
+    pub(crate) fn on_datagram(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: SocketAddr,
+        payload: &[u8],
+    ) -> Result<(), DropReason> {
+        let opened = cx.envelope.open(payload)?;
+        let (sender, local) = (opened.sender, cx.members.local().profile().endpoint);
+        if sender.id == local.id {
+            if sender.boot_id > local.boot_id {
+                cx.members.supersede(sender.boot_id, cx.out);
+            }
+            return Err(DropReason::OwnDatagram);
+        }
+        let slot = cx.table().find(sender.id);
+        let mail = Mail {
+            from,
+            sender,
+            key: opened.key,
+            slot,
+        };
+        let stored = slot.and_then(|slot| cx.table().get(slot));
+        if stored.is_some_and(|(profile, _)| profile.boot_id() > sender.boot_id) {
+            // Send the sender its entry, or it would never learn that its boot id went backwards.
+            // Old boot ids have no replay window, so these replies can only be rate limited.
+            self.introductions.correct_stale(cx, &mail, slot)?;
+            return Err(DropReason::StaleSender);
+        }
+        // Check for replays first, so that a replayed datagram gets one reply and cannot use up the
+        // reply budget of joining nodes.
+        cx.members
+            .check_replay(cx.now, slot, sender, opened.sequence)?;
+        let Some(receiver_boot) = opened.receiver_boot else {
+            return self.introductions.welcome(cx, &mail, opened.body);
+        };
+        if receiver_boot != local.boot_id {
+            // The sender has another boot id for this node. Reply with the current one.
+            self.introductions.correct_stale(cx, &mail, None)?;
+            return Err(DropReason::StaleReceiver);
+        }
+        cx.health.end_silence(cx.now);
+        cx.members.begin_datagram();
+        let (message, introduce, news) = Message::read(opened.body)?;
+        apply_gossip(cx, news, sender)?;
+        self.joiner.on_contact(cx);
+        if introduce {
+            self.introductions.introduce(cx, &mail, None)?;
+        }
+        self.on_message(cx, &mail, message)
+    }
+
+    fn on_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        mail: &Mail,
+        message: Message<'_>,
+    ) -> Result<(), DropReason> {
+        match message {
+            Message::Ping { seq, digest } => {
+                let ack = Message::Ack {
+                    seq,
+                    digest: cx.table().digest(),
+                };
+                cx.reply(mail, ack);
+                self.anti_entropy.compare(cx, mail, digest);
+            }
+            Message::Ack { seq, digest } => {
+                if let Some(departure) = &mut self.departure {
+                    departure.on_ack(mail.sender.id);
+                }
+                if !self.prober.on_ack(cx, mail.sender, seq) {
+                    self.relays.on_ack(cx, mail.sender, seq);
+                }
+                self.anti_entropy.compare(cx, mail, digest);
+            }
+            Message::PingReq { seq, target } => self.relays.on_ping_req(cx, mail, seq, target)?,
+            Message::IndirectAck { seq } => {
+                self.prober.on_indirect_ack(cx, seq, ProbeOutcome::Indirect);
+            }
+            Message::Nack { seq } => self.prober.on_nack(seq),
+            Message::Gossip { digest } => self.anti_entropy.compare(cx, mail, digest),
+            Message::Welcome { .. } => self.anti_entropy.request_sync(cx, mail),
+            Message::SyncRequest { sums } => self.anti_entropy.on_sync_request(cx, mail, sums)?,
+            Message::SyncRows { buckets } => self.anti_entropy.on_sync_rows(cx, mail, buckets)?,
+            // A join request never names a receiver, so this datagram is invalid.
+            Message::Join => return Err(DropReason::Malformed),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_timeout(&mut self, cx: &mut Context<'_>) {
+        // Detect a pause first, because it extends the deadlines checked below.
+        self.detect_pause(cx);
+        self.prober.step(cx);
+        self.relays.step(cx);
+        if seems_isolated(cx) && cx.table().overdue(cx.now).is_some() {
+            cx.members.put_off_suspicions(cx.interval());
+        }
+        while let Some(slot) = cx.members.step_suspicion(cx.now, cx.out) {
+            cx.ping(slot);
+        }
+        self.departure.take_if(|departure| departure.step(cx));
+        self.joiner.step(cx);
+        if cx.now >= self.next_tick {
+            let next = self.next_tick + cx.health.scale(cx.interval());
+            self.next_tick = next.max(cx.now + Micros(cx.interval().0 / 2));
+            self.start_period(cx);
+        }
+    }
+
+    pub(crate) fn leave(&mut self, cx: &mut Context<'_>) {
+        if cx.members.local().has_left() {
+            return;
+        }
+        cx.members.leave(cx.now);
+        self.prober.cancel();
+        let mut departure = Departure::new(cx.now);
+        self.departure = (!departure.step(cx)).then_some(departure);
+    }
+
+    fn detect_pause(&mut self, cx: &mut Context<'_>) {
+        let gap = cx.now - self.next_tick;
+        if gap <= cx.interval().max(PAUSE_TOLERANCE) {
+            return;
+        }
+        cx.members.put_off_suspicions(gap);
+        self.prober.cancel();
+        self.next_tick = cx.now;
+        cx.health.end_silence(cx.now);
+        cx.health.worsen(2);
+        cx.emit(Event::Paused);
+    }
+
+    fn start_period(&mut self, cx: &mut Context<'_>) {
+        self.introductions = Introductions::FULL;
+        self.anti_entropy.refill();
+        if let Some(ring) = &mut cx.envelope.ring {
+            ring.expire(cx.now);
+        }
+        cx.members.expire_tombstones(cx.now, cx.out);
+        // Peers do not ack a node that has left or is superseded, so its probes would cause false
+        // suspicions.
+        let local = cx.members.local();
+        if local.has_left() || local.superseded_by().is_some() {
+            return self.prober.cancel();
+        }
+        self.prober.start(cx);
+        self.joiner.heal_partitions(cx);
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn next_tick_mut(&mut self) -> &mut Micros {
+        &mut self.next_tick
+    }
+}
+
+/// Applies the updates and user events that are piggybacked on a datagram.
+fn apply_gossip(
+    cx: &mut Context<'_>,
+    mut news: Reader<'_>,
+    sender: Endpoint,
+) -> Result<(), DropReason> {
+    for _ in 0..MAX_NEWS_PER_DATAGRAM {
+        match News::read(&mut news)? {
+            None => return Ok(()),
+            Some(News::Member(update)) => {
+                cx.members.admit(cx.now, &update, sender, cx.health, cx.out)
+            }
+            Some(News::Event {
+                origin,
+                seq,
+                payload,
+            }) => deliver_event(cx, origin, seq, payload),
+        }
+    }
+    Err(DropReason::Malformed)
+}
+
+/// Delivers a new user event and queues it for gossip.
+fn deliver_event(cx: &mut Context<'_>, origin: Endpoint, seq: u32, payload: &[u8]) {
+    // Ignore an event from an unknown member without recording it, so that a later copy is accepted.
+    let slot = cx.table().find(origin.id);
+    let Some((profile, _)) = slot.and_then(|slot| cx.table().get(slot)) else {
+        return;
+    };
+    let name = profile.info.name.clone();
+    if let Some(payload) = cx.members.gossip_mut().events.receive(origin, seq, payload) {
+        cx.emit(Event::User {
+            origin: name,
+            payload,
+        });
+    }
+}
+
+/// Returns whether this node receives nothing although it has several live peers, which
+/// suggests a local fault. Longer silence no longer counts, or the node could never detect that
+/// all others died.
+fn seems_isolated(cx: &Context<'_>) -> bool {
+    let silence = cx.now - cx.health.silent_since();
+    cx.table().live() > 1
+        && silence > cx.interval().times(2)
+        && silence < cx.interval().times(MAX_SILENT_PERIODS)
+}

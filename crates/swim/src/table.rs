@@ -1,5 +1,6 @@
 //! The member table: one row of 24 bytes per other member, indexed by slot.
 
+pub(crate) mod local;
 pub(crate) mod registry;
 pub(crate) mod ring;
 pub(crate) mod round;
@@ -16,7 +17,7 @@ use crate::table::ring::Ring;
 use crate::table::round::{Round, mix};
 use crate::table::suspicion::Suspicion;
 use crate::view::MemberState;
-use crate::wire::message::BUCKETS;
+use crate::wire::message::{BUCKETS, Update};
 use crate::wire::profile::{MemberId, Profile};
 use crate::wire::replay::NO_WINDOW;
 
@@ -86,10 +87,11 @@ pub(crate) struct Table {
     watches: bool,
     /// The protocol period, which spaces the warning pings.
     interval: Micros,
+    tombstone_ttl: Micros,
 }
 
 impl Table {
-    pub(crate) fn new(registry: Arc<Registry>, interval: Micros) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, interval: Micros, tombstone_ttl: Micros) -> Self {
         Self {
             registry,
             rows: Vec::new(),
@@ -105,7 +107,17 @@ impl Table {
             ring: Ring::default(),
             watches: true,
             interval,
+            tombstone_ttl,
         }
+    }
+
+    /// Returns the protocol period.
+    pub(crate) const fn interval(&self) -> Micros {
+        self.interval
+    }
+
+    pub(crate) const fn tombstone_ttl(&self) -> Micros {
+        self.tombstone_ttl
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -139,6 +151,29 @@ impl Table {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &Arc<Profile>, &Row)> {
         let rows = (0u32..).map(Slot).zip(&self.rows);
         rows.filter_map(|(slot, row)| row.profile.as_ref().map(|profile| (slot, profile, row)))
+    }
+
+    /// Builds the update for a member. Returns `None` for an unused slot, or a tombstone that is too
+    /// old to gossip.
+    pub(crate) fn update(&self, slot: Slot, now: Micros, full: bool) -> Option<Update<'_>> {
+        let (profile, row) = self.get(slot)?;
+        let mut age = Micros(0);
+        if let Some(expires_at) = self.grave(slot) {
+            age = self.tombstone_ttl - (expires_at - now);
+            if !is_told(age, self.tombstone_ttl) {
+                return None;
+            }
+        }
+        Some(Update {
+            about: profile.endpoint,
+            incarnation: row.incarnation,
+            state: row.state,
+            version: profile.version,
+            accusers: self.suspicion(slot).map(|s| s.accusers).unwrap_or_default(),
+            // Round up, so that forwarding never makes a tombstone younger.
+            age_secs: u32::try_from(age.0.div_ceil(1_000_000)).unwrap_or(u32::MAX),
+            profile: full.then(|| profile.encoded()),
+        })
     }
 
     /// Stores an entry and clears its timers. The caller has checked that it supersedes the stored

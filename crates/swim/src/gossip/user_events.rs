@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::detector::Detector;
-use crate::event::{DropReason, Event, Output};
-use crate::table::registry::Slot;
-use crate::wire::message::{MAX_EVENT_BYTES, put_event};
+use crate::wire::message::put_event;
 use crate::wire::profile::{Endpoint, MemberId};
 use crate::wire::replay::Window;
 
@@ -37,7 +34,23 @@ impl UserEvents {
         !self.pending.is_empty()
     }
 
-    fn tell(&mut self, origin: Endpoint, seq: u32, payload: Bytes) {
+    /// Queues an event of this node, which is `origin`.
+    pub(crate) fn broadcast(&mut self, origin: Endpoint, payload: Bytes) {
+        self.next_seq = self.next_seq.saturating_add(1);
+        self.queue(origin, self.next_seq, payload);
+    }
+
+    /// Queues another member's event and returns its payload, unless it was received before.
+    pub(crate) fn receive(&mut self, origin: Endpoint, seq: u32, payload: &[u8]) -> Option<Bytes> {
+        if !self.note(origin, seq) {
+            return None;
+        }
+        let payload = Bytes::copy_from_slice(payload);
+        self.queue(origin, seq, payload.clone());
+        Some(payload)
+    }
+
+    fn queue(&mut self, origin: Endpoint, seq: u32, payload: Bytes) {
         if self.pending.len() >= MAX_PENDING {
             self.pending.pop_front();
         }
@@ -81,43 +94,5 @@ impl UserEvents {
             }
         }
         self.pending.retain(|pending| pending.told < limit);
-    }
-}
-
-impl Detector {
-    pub(crate) fn broadcast(&mut self, payload: Bytes, out: &mut Vec<Output>) {
-        if payload.len() > MAX_EVENT_BYTES {
-            let reason = DropReason::Overloaded;
-            return out.push(Output::Event(Event::Dropped { reason }));
-        }
-        self.events.next_seq = self.events.next_seq.saturating_add(1);
-        let (origin, seq) = (self.me.profile.endpoint, self.events.next_seq);
-        self.events.tell(origin, seq, payload);
-    }
-
-    /// Delivers a new event and queues it for gossip.
-    pub(crate) fn admit_event(
-        &mut self,
-        origin: Endpoint,
-        seq: u32,
-        payload: &[u8],
-        out: &mut Vec<Output>,
-    ) {
-        // Ignore an event from an unknown member without recording it, so that a later copy is
-        // accepted.
-        let slot: Option<Slot> = self.table.find(origin.id);
-        let Some((profile, _)) = slot.and_then(|slot| self.table.get(slot)) else {
-            return;
-        };
-        let name = profile.info.name.clone();
-        if !self.events.note(origin, seq) {
-            return;
-        }
-        let payload = Bytes::copy_from_slice(payload);
-        self.events.tell(origin, seq, payload.clone());
-        out.push(Output::Event(Event::User {
-            origin: name,
-            payload,
-        }));
     }
 }

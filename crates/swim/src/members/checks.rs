@@ -8,11 +8,12 @@
 
 use std::collections::VecDeque;
 
-use crate::detector::Detector;
+use crate::table::Table;
 use crate::table::registry::Slot;
 use crate::table::round::mix;
 use crate::table::suspicion::Suspicion;
 use crate::view::MemberState;
+use crate::wire::profile::MemberId;
 
 /// Average number of members that check a suspicion, at any cluster size. This yields the two
 /// required confirmations with probability 0.997 and does not flood the suspect.
@@ -25,27 +26,33 @@ const MAX_CHECKS: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Checks(VecDeque<Slot>);
 
-impl Detector {
+impl Checks {
     /// Decides whether this node checks a newly suspected member. The decision is a hash of both
     /// ids, so the members need no coordination.
-    pub(crate) fn consider_check(&mut self, slot: Slot, suspicion: &Suspicion) {
+    pub(crate) fn consider(
+        &mut self,
+        table: &Table,
+        local: MemberId,
+        slot: Slot,
+        suspicion: &Suspicion,
+    ) {
         let accusers = suspicion.accusers.as_slice();
-        let settled = accusers.is_empty() || accusers.contains(&self.me.id());
-        let Some((profile, row)) = self.table.get(slot).filter(|_| !settled) else {
+        let settled = accusers.is_empty() || accusers.contains(&local);
+        let Some((profile, row)) = table.get(slot).filter(|_| !settled) else {
             return;
         };
         let life = mix(profile.boot_id() ^ u64::from(row.incarnation));
-        let lot = mix(self.me.id().0 ^ mix(profile.id().0 ^ life));
-        let others = self.table.live().max(1) as u64;
-        if lot % others < CHECKERS && self.checks.0.len() < MAX_CHECKS {
-            self.checks.0.push_back(slot);
+        let lot = mix(local.0 ^ mix(profile.id().0 ^ life));
+        let others = table.live().max(1) as u64;
+        if lot % others < CHECKERS && self.0.len() < MAX_CHECKS {
+            self.0.push_back(slot);
         }
     }
 
     /// Returns the next queued member that is still suspected.
-    pub(crate) fn next_check(&mut self) -> Option<Slot> {
-        while let Some(slot) = self.checks.0.pop_front() {
-            let held = self.table.get(slot);
+    pub(crate) fn next(&mut self, table: &Table) -> Option<Slot> {
+        while let Some(slot) = self.0.pop_front() {
+            let held = table.get(slot);
             if held.is_some_and(|(_, row)| row.state == MemberState::Suspect) {
                 return Some(slot);
             }

@@ -6,10 +6,10 @@
 
 use rivven_core_types::planted;
 
-use crate::detector::Detector;
 use crate::event::{DropReason, Output};
+use crate::gossip::put_update;
 use crate::micros::Micros;
-use crate::protocol::context::{Mail, put_update, update_of};
+use crate::protocol::context::{Context, Mail};
 use crate::table::bucket_of;
 use crate::wire::message::{BUCKETS, Message};
 use crate::wire::profile::Endpoint;
@@ -26,20 +26,19 @@ const MAX_ANSWERS_PER_PERIOD: u32 = 32;
 
 /// The anti-entropy state of this node.
 #[derive(Debug)]
-pub(crate) struct Comparison {
+pub(crate) struct AntiEntropy {
+    /// Consecutive digests that differed from the local one.
     unequal: u32,
-    changed_at: Micros,
     next_at: Micros,
     /// The peer of the pending sync, and the deadline for its reply.
     asked: Option<(Endpoint, Micros)>,
     answers_left: u32,
 }
 
-impl Default for Comparison {
+impl Default for AntiEntropy {
     fn default() -> Self {
         Self {
             unequal: 0,
-            changed_at: Micros(0),
             next_at: Micros(0),
             asked: None,
             answers_left: MAX_ANSWERS_PER_PERIOD,
@@ -47,57 +46,49 @@ impl Default for Comparison {
     }
 }
 
-impl Comparison {
-    pub(crate) fn changed(&mut self, now: Micros) {
-        self.changed_at = self.changed_at.max(now);
-    }
-
+impl AntiEntropy {
     pub(crate) const fn refill(&mut self) {
         self.answers_left = MAX_ANSWERS_PER_PERIOD;
     }
-}
 
-impl Detector {
     /// Compares a peer's digest with the local one, and requests a sync after repeated mismatches.
-    pub(crate) fn compare(&mut self, now: Micros, mail: &Mail, digest: u32, out: &mut Vec<Output>) {
-        if digest == self.table.digest() || planted("swim.never-compares") {
-            self.comparison.unequal = 0;
+    pub(crate) fn compare(&mut self, cx: &mut Context<'_>, mail: &Mail, digest: u32) {
+        if digest == cx.table().digest() || planted("swim.never-compares") {
+            self.unequal = 0;
             return;
         }
-        let comparison = &mut self.comparison;
-        comparison.unequal = comparison.unequal.saturating_add(1);
-        let quiet = now - comparison.changed_at >= self.timing.interval.times(2);
+        self.unequal = self.unequal.saturating_add(1);
+        let quiet = cx.now - cx.members.changed_at() >= cx.interval().times(2);
         let wanted = if quiet { PATIENCE } else { GREAT_PATIENCE };
-        if comparison.unequal >= wanted && comparison.next_at <= now && !self.me.left {
-            self.request_sync(now, mail, out);
+        if self.unequal >= wanted && self.next_at <= cx.now && !cx.members.local().has_left() {
+            self.request_sync(cx, mail);
         }
     }
 
-    pub(crate) fn request_sync(&mut self, now: Micros, mail: &Mail, out: &mut Vec<Output>) {
-        let interval = self.timing.interval;
-        let jitter = Micros(self.rng.below(interval.0));
-        self.comparison.unequal = 0;
-        self.comparison.next_at = now + interval.times(2) + jitter;
-        self.comparison.asked = Some((mail.sender, now + interval.times(2)));
+    pub(crate) fn request_sync(&mut self, cx: &mut Context<'_>, mail: &Mail) {
+        let interval = cx.interval();
+        let jitter = Micros(cx.rng.below(interval.0));
+        self.unequal = 0;
+        self.next_at = cx.now + interval.times(2) + jitter;
+        self.asked = Some((mail.sender, cx.now + interval.times(2)));
         let mut sums = Vec::with_capacity(BUCKETS * 4);
-        for sum in self.table.sums() {
+        for sum in cx.table().sums() {
             sums.extend_from_slice(&sum.to_be_bytes());
         }
-        let mut letter = self.answer(mail);
+        let mut letter = cx.answer(mail);
         letter.introduce = true;
-        self.send(now, &letter, Message::SyncRequest { sums: &sums }, out);
+        cx.send(&letter, Message::SyncRequest { sums: &sums });
     }
 
-    pub(crate) fn answer_sync(
+    pub(crate) fn on_sync_request(
         &mut self,
-        now: Micros,
+        cx: &mut Context<'_>,
         mail: &Mail,
         sums: &[u8],
-        out: &mut Vec<Output>,
     ) -> Result<(), DropReason> {
         let mut buckets = [0u8; BUCKETS / 8];
         let theirs = sums.chunks_exact(4);
-        for (bucket, (theirs, ours)) in theirs.zip(self.table.sums()).enumerate() {
+        for (bucket, (theirs, ours)) in theirs.zip(cx.table().sums()).enumerate() {
             if theirs != ours.to_be_bytes() {
                 set_bit(&mut buckets, bucket);
             }
@@ -105,87 +96,79 @@ impl Detector {
         if buckets.iter().all(|byte| *byte == 0) {
             return Ok(());
         }
-        let left = self.comparison.answers_left.checked_sub(1);
-        self.comparison.answers_left = left.ok_or(DropReason::Overloaded)?;
+        let left = self.answers_left.checked_sub(1);
+        self.answers_left = left.ok_or(DropReason::Overloaded)?;
         let message = Message::SyncRows { buckets: &buckets };
-        self.send_rows(now, mail, message, &buckets, out);
+        send_rows(cx, mail, message, &buckets);
         Ok(())
     }
 
-    pub(crate) fn finish_sync(
+    pub(crate) fn on_sync_rows(
         &mut self,
-        now: Micros,
+        cx: &mut Context<'_>,
         mail: &Mail,
         buckets: &[u8],
-        out: &mut Vec<Output>,
     ) -> Result<(), DropReason> {
         // Reply only to the peer that this node asked, and only once.
-        let asked = self.comparison.asked.take();
+        let asked = self.asked.take();
         let Some((_, until)) = asked.filter(|(peer, _)| *peer == mail.sender) else {
-            self.comparison.asked = asked;
+            self.asked = asked;
             return Ok(());
         };
-        if until >= now {
-            let digest = self.table.digest();
-            self.send_rows(now, mail, Message::Gossip { digest }, buckets, out);
+        if until >= cx.now {
+            let digest = cx.table().digest();
+            send_rows(cx, mail, Message::Gossip { digest }, buckets);
         }
         Ok(())
     }
+}
 
-    /// Sends the entries in `buckets`, including this node's own, in at most [`MAX_DATAGRAMS`]
-    /// datagrams. The next sync sends any remainder.
-    fn send_rows(
-        &mut self,
-        now: Micros,
-        mail: &Mail,
-        first: Message<'_>,
-        buckets: &[u8],
-        out: &mut Vec<Output>,
-    ) {
-        let mut letter = self.answer(mail);
-        letter.about = None;
-        let end = self.envelope.body_end();
-        let ttl = self.timing.tombstone_ttl;
-        let digest = self.table.digest();
-        let mut bytes = self.envelope.begin(&letter.binding);
-        first.put(&mut bytes, letter.ask_introduction);
-        let mut sent = 0;
-        if bucket_bit(buckets, bucket_of(self.me.id())) {
-            put_update(&mut bytes, end, &self.me.update(true));
-        }
-        // Start at a random row, so that rows that do not fit now are sent in a later sync.
-        let total = self.table.len();
-        let skip = usize::try_from(self.rng.below(total as u64 + 1)).unwrap_or(0);
-        let rows = self
-            .table
-            .iter()
-            .skip(skip)
-            .chain(self.table.iter().take(skip));
-        for (slot, profile, _) in rows {
-            if !bucket_bit(buckets, bucket_of(profile.id())) {
-                continue;
-            }
-            let Some(update) = update_of(&self.table, slot, now, ttl, true) else {
-                continue;
-            };
-            if put_update(&mut bytes, end, &update) {
-                continue;
-            }
-            sent += 1;
-            if sent == MAX_DATAGRAMS {
-                break;
-            }
-            let payload = self.envelope.seal(bytes, &letter.binding);
-            let to = letter.to.clone();
-            out.push(Output::Send { to, payload });
-            bytes = self.envelope.begin(&letter.binding);
-            Message::Gossip { digest }.put(&mut bytes, false);
-            put_update(&mut bytes, end, &update);
-        }
-        let payload = self.envelope.seal(bytes, &letter.binding);
-        let to = letter.to.clone();
-        out.push(Output::Send { to, payload });
+/// Sends the entries in `buckets`, including this node's own, in at most [`MAX_DATAGRAMS`]
+/// datagrams. The next sync sends any remainder.
+fn send_rows(cx: &mut Context<'_>, mail: &Mail, first: Message<'_>, buckets: &[u8]) {
+    let mut letter = cx.answer(mail);
+    letter.about = None;
+    let end = cx.envelope.body_end();
+    let digest = cx.table().digest();
+    let mut bytes = cx.envelope.begin(&letter.binding);
+    first.put(&mut bytes, letter.ask_introduction);
+    let mut sent = 0;
+    if bucket_bit(buckets, bucket_of(cx.members.local().id())) {
+        put_update(&mut bytes, end, &cx.members.local().update(true));
     }
+    // Start at a random row, so that rows that do not fit cx.now are sent in a later sync.
+    let total = cx.table().len();
+    let skip = usize::try_from(cx.rng.below(total as u64 + 1)).unwrap_or(0);
+    let rows = cx
+        .members
+        .table()
+        .iter()
+        .skip(skip)
+        .chain(cx.members.table().iter().take(skip));
+    for (slot, profile, _) in rows {
+        if !bucket_bit(buckets, bucket_of(profile.id())) {
+            continue;
+        }
+        let Some(update) = cx.members.table().update(slot, cx.now, true) else {
+            continue;
+        };
+        if put_update(&mut bytes, end, &update) {
+            continue;
+        }
+        sent += 1;
+        if sent == MAX_DATAGRAMS {
+            break;
+        }
+        let payload = cx.envelope.seal(bytes, &letter.binding);
+        let to = letter.to.clone();
+        cx.out.push(Output::Send { to, payload });
+        bytes = cx.envelope.begin(&letter.binding);
+        Message::Gossip { digest }.put(&mut bytes, false);
+        put_update(&mut bytes, end, &update);
+    }
+    let payload = cx.envelope.seal(bytes, &letter.binding);
+    let to = letter.to;
+    cx.out.push(Output::Send { to, payload });
 }
 
 fn set_bit(buckets: &mut [u8], bucket: usize) {

@@ -1,19 +1,17 @@
-//! The detector's timers: direct probes, indirect probes and local health.
+//! This node's own probes: a direct ping, then indirect probes, then a suspicion.
 
-use std::collections::BTreeMap;
-
-use crate::detector::Detector;
-use crate::event::{DropReason, Event, Output, ProbeOutcome};
+use crate::config::SwimConfig;
+use crate::event::{Event, Output, ProbeOutcome};
 use crate::micros::Micros;
-use crate::protocol::context::{Letter, Mail};
-use crate::protocol::join::MAX_SILENT_PERIODS;
+use crate::protocol::context::Context;
 use crate::table::registry::Slot;
 use crate::view::MemberState;
 use crate::wire::message::Message;
-use crate::wire::profile::{Destination, Endpoint};
+use crate::wire::profile::Endpoint;
 
-/// Maximum number of indirect probes that this node relays at once.
-const MAX_RELAYS: usize = 256;
+/// Protocol periods without any datagram after which this node stops assuming that it is the
+/// isolated one.
+pub(super) const MAX_SILENT_PERIODS: u64 = 10;
 /// Minimum wait for a direct ack before indirect probes start, however short the round-trip time
 /// is.
 const MIN_DIRECT_TIMEOUT: Micros = Micros(10_000);
@@ -23,15 +21,10 @@ const MIN_DIRECT_TIMEOUT: Micros = Micros(10_000);
 const WAVES: u8 = 2;
 /// Candidates drawn per relay in order to find one in another rack.
 const DRAWS_PER_RELAY: usize = 4;
-/// Maximum local health multiplier (Lifeguard, section IV-A).
-const MAX_HEALTH: u32 = 8;
-/// A tick that is late by more than this and by more than a period means that the process was
-/// paused. Missing acks are then this node's own fault.
-const PAUSE_TOLERANCE: Micros = Micros(200_000);
 
 /// The probe of the current period.
 #[derive(Debug)]
-pub(crate) struct Probe {
+struct Probe {
     seq: u32,
     slot: Slot,
     target: Endpoint,
@@ -44,53 +37,9 @@ pub(crate) struct Probe {
     nacks: usize,
 }
 
-impl Probe {
-    pub(crate) fn next_step(&self) -> Micros {
-        self.next_at.min(self.fail_at)
-    }
-}
-
-/// An indirect probe that this node relays for another member.
-#[derive(Debug)]
-struct Relay {
-    origin: Letter,
-    origin_seq: u32,
-    target: Endpoint,
-    /// When to send a nack to the origin. `None` once it is sent.
-    nack_at: Option<Micros>,
-    until: Micros,
-}
-
-/// The relayed probes, keyed by this node's sequence numbers.
-#[derive(Debug)]
-pub(crate) struct Relays {
-    carried: BTreeMap<u32, Relay>,
-    due: Micros,
-}
-
-impl Default for Relays {
-    fn default() -> Self {
-        Self {
-            carried: BTreeMap::new(),
-            due: Micros::NEVER,
-        }
-    }
-}
-
-impl Relays {
-    pub(crate) const fn next_due(&self) -> Micros {
-        self.due
-    }
-
-    fn reckon(&mut self) {
-        let dues = self.carried.values().map(|r| r.nack_at.unwrap_or(r.until));
-        self.due = dues.min().unwrap_or(Micros::NEVER);
-    }
-}
-
 /// The smoothed mean and deviation of the round-trip time (RFC 6298, section 2).
 #[derive(Debug, Default)]
-pub(crate) struct RoundTrip {
+struct RoundTrip {
     smoothed: Option<(Micros, Micros)>,
 }
 
@@ -108,7 +57,7 @@ impl RoundTrip {
     }
 
     /// Returns how long to wait for a direct ack before indirect probes start.
-    fn patience(&self, configured: Micros) -> Micros {
+    fn direct_timeout(&self, configured: Micros) -> Micros {
         let Some((mean, deviation)) = self.smoothed else {
             return configured;
         };
@@ -117,147 +66,99 @@ impl RoundTrip {
     }
 }
 
-impl Detector {
-    pub(crate) fn timeout(&mut self, now: Micros, out: &mut Vec<Output>) {
-        // Detect a pause first, because it extends the deadlines checked below.
-        self.detect_pause(now, out);
-        self.step_probe(now, out);
-        self.step_relays(now, out);
-        if self.is_deaf(now) {
-            let interval = self.timing.interval;
-            if self.table.overdue(now).is_some() {
-                self.table.put_off_suspicions(interval);
-            }
-        }
-        self.end_suspicions(now, out);
-        self.continue_leaving(now, out);
-        self.ask_seeds_while_alone(now, out);
-        if now >= self.next_tick {
-            let scaled = self.timing.interval.times(u64::from(1 + self.health));
-            let next = self.next_tick + scaled;
-            self.next_tick = next.max(now + Micros(self.timing.interval.0 / 2));
-            self.tick(now, out);
+/// Probes one member per protocol period.
+#[derive(Debug)]
+pub(crate) struct Prober {
+    probe: Option<Probe>,
+    round_trip: RoundTrip,
+    ping_timeout: Micros,
+    indirect_probes: usize,
+    stream_fallback: bool,
+}
+
+impl Prober {
+    pub(crate) fn new(config: &SwimConfig) -> Self {
+        Self {
+            probe: None,
+            round_trip: RoundTrip::default(),
+            ping_timeout: config.ping_timeout.into(),
+            indirect_probes: config.indirect_probes,
+            stream_fallback: config.stream_fallback,
         }
     }
 
-    fn detect_pause(&mut self, now: Micros, out: &mut Vec<Output>) {
-        let gap = now - self.next_tick;
-        if gap <= self.timing.interval.max(PAUSE_TOLERANCE) {
-            return;
-        }
-        self.table.put_off_suspicions(gap);
+    pub(crate) fn next_due(&self) -> Micros {
+        let probe = self.probe.as_ref();
+        probe.map_or(Micros::NEVER, |probe| probe.next_at.min(probe.fail_at))
+    }
+
+    /// Abandons the current probe without an outcome.
+    pub(crate) fn cancel(&mut self) {
         self.probe = None;
-        self.next_tick = now;
-        self.heard_at = now;
-        self.raise_health_score(2);
-        out.push(Output::Event(Event::Paused));
     }
 
-    /// Returns whether this node receives nothing although it has several live peers, which
-    /// suggests a local fault. Longer silence no longer counts, or the node could never detect that
-    /// all others died.
-    fn is_deaf(&self, now: Micros) -> bool {
-        let silence = now - self.heard_at;
-        let interval = self.timing.interval;
-        self.table.live() > 1
-            && silence > interval.times(2)
-            && silence < interval.times(MAX_SILENT_PERIODS)
-    }
-
-    fn tick(&mut self, now: Micros, out: &mut Vec<Output>) {
-        self.refill_courtesies();
-        self.comparison.refill();
-        if let Some(ring) = &mut self.envelope.ring {
-            ring.expire(now);
-        }
-        while let Some(slot) = self.table.expired(now) {
-            self.forget(slot, out);
-        }
-        // Peers do not ack a node that has left or is superseded, so its probes would cause false
-        // suspicions.
-        if self.me.left || self.superseded_by.is_some() {
-            self.probe = None;
-            return;
-        }
-        self.start_probe(now, out);
-        if now >= self.next_dead_probe {
-            self.next_dead_probe = now + Micros::from(self.config.dead_probe_interval);
-            self.reach_for_the_lost(now, out);
-        }
-    }
-
-    fn start_probe(&mut self, now: Micros, out: &mut Vec<Output>) {
+    pub(crate) fn start(&mut self, cx: &mut Context<'_>) {
         // A probe never outlasts its period, so one that is still open has failed.
-        self.fail_probe(now, out);
-        let checked = self.next_check();
-        let Some(slot) = checked.or_else(|| self.table.next_turn(&mut self.rng)) else {
+        self.fail(cx);
+        let Some(slot) = cx.members.next_probe_target(cx.rng) else {
             return;
         };
-        let Some((profile, _)) = self.table.get(slot) else {
+        let Some((profile, _)) = cx.table().get(slot) else {
             return;
         };
-        let scale = u64::from(1 + self.health);
-        let patience = self.round_trip.patience(self.timing.timeout).times(scale);
-        let period_end = now + self.timing.interval.times(scale);
-        let asks_at = now + patience;
-        let fail_at = (asks_at + self.timing.timeout.times(scale)).min(period_end);
         let target = profile.endpoint;
-        let seq = self.take_probe_seq();
-        // Record the probe before sending the ping, so that the ack always finds it.
+        let period_end = cx.now + cx.health.scale(cx.interval());
+        let indirect_at = cx.now
+            + cx.health
+                .scale(self.round_trip.direct_timeout(self.ping_timeout));
+        let fail_at = (indirect_at + cx.health.scale(self.ping_timeout)).min(period_end);
+        let seq = cx.pings.next();
         self.probe = Some(Probe {
             seq,
             slot,
             target,
-            sent_at: now,
+            sent_at: cx.now,
             waves: 0,
-            next_at: asks_at,
+            next_at: indirect_at,
             fail_at,
             asked: Vec::new(),
             nacks: 0,
         });
-        let digest = self.table.digest();
-        self.send_to_member(now, slot, Message::Ping { seq, digest }, out);
+        cx.send_ping(slot, seq);
     }
 
-    /// Pings a member outside the probe cycle, only to exchange piggybacked updates.
-    pub(crate) fn ping(&mut self, now: Micros, slot: Slot, out: &mut Vec<Output>) {
-        let seq = self.take_probe_seq();
-        let digest = self.table.digest();
-        self.send_to_member(now, slot, Message::Ping { seq, digest }, out);
-    }
-
-    fn step_probe(&mut self, now: Micros, out: &mut Vec<Output>) {
+    /// Sends the next wave of indirect probes, or fails the probe, if either is due.
+    pub(crate) fn step(&mut self, cx: &mut Context<'_>) {
         let Some(probe) = &mut self.probe else {
             return;
         };
-        if probe.fail_at <= now {
-            return self.fail_probe(now, out);
+        if probe.fail_at <= cx.now {
+            return self.fail(cx);
         }
-        if probe.next_at > now {
+        if probe.next_at > cx.now {
             return;
         }
         probe.waves += 1;
         probe.next_at = if probe.waves < WAVES {
-            now + Micros((probe.fail_at - now).0 / 2)
+            cx.now + Micros((probe.fail_at - cx.now).0 / 2)
         } else {
             Micros::NEVER
         };
         let (seq, slot, target) = (probe.seq, probe.slot, probe.target);
         if probe.waves == 1
-            && self.config.stream_fallback
-            && let Some((profile, _)) = self.table.get(slot)
+            && self.stream_fallback
+            && let Some((profile, _)) = cx.table().get(slot)
         {
-            out.push(Output::StreamProbe {
+            cx.out.push(Output::StreamProbe {
                 seq,
                 member: profile.info.name.clone(),
                 boot_id: target.boot_id,
                 to: profile.destination.clone(),
             });
         }
-        let digest = self.table.digest();
-        self.send_to_member(now, slot, Message::Ping { seq, digest }, out);
-        for relay in self.choose_relays(slot) {
-            self.send_to_member(now, relay, Message::PingReq { seq, target }, out);
+        cx.send_ping(slot, seq);
+        for relay in self.choose_relays(cx, slot) {
+            cx.send_to_member(relay, Message::PingReq { seq, target });
             if let Some(probe) = &mut self.probe {
                 probe.asked.push(relay);
             }
@@ -266,15 +167,15 @@ impl Detector {
 
     /// Chooses relays for the current probe: alive members that have not been asked yet. Distinct
     /// racks are preferred, so that one broken switch does not fail them all.
-    pub(crate) fn choose_relays(&mut self, target: Slot) -> Vec<Slot> {
+    pub(crate) fn choose_relays(&self, cx: &mut Context<'_>, target: Slot) -> Vec<Slot> {
         let asked = self.probe.as_ref().map(|p| p.asked.as_slice());
         let asked = asked.unwrap_or_default();
         let mut chosen: Vec<Slot> = Vec::new();
         let mut racks: Vec<u64> = Vec::new();
-        for _ in 0..self.config.indirect_probes {
+        for _ in 0..self.indirect_probes {
             let mut best = None;
             for _ in 0..DRAWS_PER_RELAY {
-                let drawn = self.table.random(&mut self.rng, |slot, _, row| {
+                let drawn = cx.members.table().random(cx.rng, |slot, _, row| {
                     row.state == MemberState::Alive
                         && slot != target
                         && !asked.contains(&slot)
@@ -283,7 +184,7 @@ impl Detector {
                 let Some(drawn) = drawn else {
                     return chosen;
                 };
-                let rack = self.table.get(drawn).map_or(0, |(profile, _)| profile.rack);
+                let rack = cx.table().get(drawn).map_or(0, |(profile, _)| profile.rack);
                 best = Some((drawn, rack));
                 if rack == 0 || !racks.contains(&rack) {
                     break;
@@ -297,154 +198,70 @@ impl Detector {
         chosen
     }
 
-    fn fail_probe(&mut self, now: Micros, out: &mut Vec<Output>) {
+    fn fail(&mut self, cx: &mut Context<'_>) {
         let Some(probe) = self.probe.take() else {
             return;
         };
         let outcome = ProbeOutcome::Failed;
-        out.push(Output::Event(Event::ProbeFinished { outcome }));
+        cx.emit(Event::ProbeFinished { outcome });
         // Nacks from relays show that this node's network works, and missing nacks suggest that it
         // does not (Lifeguard, section IV-A). Without relays the two cases cannot be distinguished.
         let silent = probe.asked.len().saturating_sub(probe.nacks);
         if probe.asked.is_empty() || 2 * silent > probe.asked.len() {
-            self.raise_health_score(1);
+            cx.health.worsen(1);
         }
-        let heard_nobody = !probe.asked.is_empty() && self.heard_at <= probe.sent_at;
-        let silence = now - self.heard_at;
-        let patient = silence < self.timing.interval.times(MAX_SILENT_PERIODS);
-        if heard_nobody && patient {
-            out.push(Output::Event(Event::Deaf));
+        let received_nothing = !probe.asked.is_empty() && cx.health.silent_since() <= probe.sent_at;
+        let silence = cx.now - cx.health.silent_since();
+        let may_be_isolated = silence < cx.interval().times(MAX_SILENT_PERIODS);
+        if received_nothing && may_be_isolated {
+            cx.emit(Event::Deaf);
             return;
         }
-        let held = self.table.live_at(probe.slot);
+        let held = cx.table().live_at(probe.slot);
         if held.is_some_and(|(profile, _)| profile.endpoint == probe.target) {
-            self.accuse(now, probe.slot, out);
+            cx.members.accuse(cx.now, probe.slot, cx.out);
+            // Notify the suspect first, so that it has the whole timeout to refute. Its ack carries
+            // the refutation straight back.
+            cx.ping(probe.slot);
         }
     }
 
-    /// Handles an ack. It completes the own or relayed probe with that sequence number, if it comes
-    /// from the probed boot id. Any other ack is stale. An ack never ends a suspicion: only a
-    /// piggybacked refutation does.
-    pub(crate) fn acknowledged(
+    /// Completes the probe with this sequence number, if the ack comes from the probed boot id.
+    /// Returns whether it did. An ack never ends a suspicion: only a piggybacked refutation does.
+    pub(crate) fn on_ack(&mut self, cx: &mut Context<'_>, sender: Endpoint, seq: u32) -> bool {
+        let probe = self.probe.as_ref();
+        let Some(probe) = probe.filter(|p| p.seq == seq && p.target == sender) else {
+            return false;
+        };
+        // Sample retransmitted pings too. An overestimate only delays indirect probes.
+        self.round_trip.sample(cx.now - probe.sent_at);
+        self.succeed(cx, ProbeOutcome::Direct);
+        true
+    }
+
+    /// Completes the probe after an ack through a relay or over a stream. In both cases the member
+    /// is alive, and only the direct datagrams are lost.
+    pub(crate) fn on_indirect_ack(
         &mut self,
-        now: Micros,
-        sender: Endpoint,
+        cx: &mut Context<'_>,
         seq: u32,
-        out: &mut Vec<Output>,
+        outcome: ProbeOutcome,
     ) {
-        self.note_leave_ack(sender);
         let probe = self.probe.as_ref();
-        if let Some(probe) = probe.filter(|p| p.seq == seq && p.target == sender) {
-            // Sample retransmitted pings too. An overestimate only delays indirect probes.
-            self.round_trip.sample(now - probe.sent_at);
-            return self.probe_succeeded(ProbeOutcome::Direct, out);
-        }
-        let carried = &mut self.relays.carried;
-        if carried.get(&seq).is_none_or(|r| r.target != sender) {
-            return;
-        }
-        if let Some(relay) = carried.remove(&seq).filter(|relay| relay.until > now) {
-            let seq = relay.origin_seq;
-            self.send(now, &relay.origin, Message::IndirectAck { seq }, out);
-        }
-        self.relays.reckon();
-    }
-
-    fn probe_succeeded(&mut self, outcome: ProbeOutcome, out: &mut Vec<Output>) {
-        self.probe = None;
-        self.health = self.health.saturating_sub(1);
-        out.push(Output::Event(Event::ProbeFinished { outcome }));
-    }
-
-    pub(crate) fn indirectly_acknowledged(&mut self, now: Micros, seq: u32, out: &mut Vec<Output>) {
-        let probe = self.probe.as_ref();
-        if probe.is_some_and(|probe| probe.seq == seq && probe.fail_at > now) {
-            self.probe_succeeded(ProbeOutcome::Indirect, out);
+        if probe.is_some_and(|probe| probe.seq == seq && probe.fail_at > cx.now) {
+            self.succeed(cx, outcome);
         }
     }
 
-    pub(crate) fn negatively_acknowledged(&mut self, seq: u32) {
+    pub(crate) fn on_nack(&mut self, seq: u32) {
         if let Some(probe) = self.probe.as_mut().filter(|probe| probe.seq == seq) {
             probe.nacks += 1;
         }
     }
 
-    /// Completes the probe after a reply over a stream: the member is alive, and only its datagrams
-    /// are lost.
-    pub(crate) fn stream_answer(&mut self, now: Micros, seq: u32, out: &mut Vec<Output>) {
-        let probe = self.probe.as_ref();
-        if probe.is_some_and(|probe| probe.seq == seq && probe.fail_at > now) {
-            self.probe_succeeded(ProbeOutcome::Stream, out);
-        }
+    fn succeed(&mut self, cx: &mut Context<'_>, outcome: ProbeOutcome) {
+        self.probe = None;
+        cx.health.improve();
+        cx.emit(Event::ProbeFinished { outcome });
     }
-
-    /// Probes `target` on behalf of the sender. Only known members are probed, so a sender cannot
-    /// direct traffic to an arbitrary address.
-    pub(crate) fn relay(
-        &mut self,
-        now: Micros,
-        mail: &Mail,
-        origin_seq: u32,
-        target: Endpoint,
-        out: &mut Vec<Output>,
-    ) -> Result<(), DropReason> {
-        let slot = self.table.find(target.id);
-        let known = |slot: &Slot| {
-            let held = self.table.get(*slot);
-            held.is_some_and(|(profile, _)| profile.endpoint == target)
-        };
-        let Some(slot) = slot.filter(known) else {
-            // The nack shows the origin that its own network works.
-            self.reply(now, mail, Message::Nack { seq: origin_seq }, out);
-            return Ok(());
-        };
-        if self.relays.carried.len() >= MAX_RELAYS {
-            return Err(DropReason::Overloaded);
-        }
-        let seq = self.take_probe_seq();
-        // Send the nack at two fifths of the timeout, before the origin gives up (as in Lifeguard).
-        let patience = Micros(self.timing.timeout.0 / 10 * 4);
-        let mut origin = self.answer(mail);
-        origin.about = Some(slot);
-        let relay = Relay {
-            origin,
-            origin_seq,
-            target,
-            nack_at: Some(now + patience),
-            until: now + self.timing.interval,
-        };
-        self.relays.carried.insert(seq, relay);
-        self.relays.reckon();
-        let digest = self.table.digest();
-        self.send_to_member(now, slot, Message::Ping { seq, digest }, out);
-        Ok(())
-    }
-
-    fn step_relays(&mut self, now: Micros, out: &mut Vec<Output>) {
-        if self.relays.due > now {
-            return;
-        }
-        let mut nacks: Vec<(Letter, u32)> = Vec::new();
-        self.relays.carried.retain(|_, relay| {
-            if relay.nack_at.is_some_and(|at| at <= now) {
-                relay.nack_at = None;
-                nacks.push((relay.origin.clone(), relay.origin_seq));
-            }
-            relay.until > now
-        });
-        self.relays.reckon();
-        for (origin, seq) in nacks {
-            self.send(now, &origin, Message::Nack { seq }, out);
-        }
-    }
-
-    /// Raises the local health multiplier after a sign of a local fault.
-    pub(crate) fn raise_health_score(&mut self, by: u32) {
-        self.health = (self.health + by).min(MAX_HEALTH);
-    }
-}
-
-/// Returns whether `destination` equals `address`.
-pub(crate) fn is_at(destination: &Destination, address: &rivven_core_types::Address) -> bool {
-    *destination == Destination::from(address)
 }

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::config::SharedSecret;
+use crate::destination::Destination;
 use crate::detector::{Detector, Input};
 use crate::error::SwimError;
 use crate::event::{Event, Output};
@@ -21,7 +22,6 @@ use crate::runtime::state_file::SavedState;
 use crate::runtime::telemetry;
 use crate::view::{MemberState, MembershipView};
 use crate::wire::envelope::MAX_SWIM_DATAGRAM_BYTES;
-use crate::wire::profile::Destination;
 
 /// Delay after a failed receive, so that a broken socket does not cause a busy loop.
 const RECEIVE_ERROR_PAUSE: Duration = Duration::from_millis(5);

@@ -12,6 +12,7 @@ use rivven_core_types::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::{SharedSecret, SwimConfig};
+use crate::destination::Destination;
 use crate::detector::Detector;
 use crate::error::SwimError;
 use crate::protocol::join::MAX_SEEDS;
@@ -24,7 +25,7 @@ use crate::runtime::state_file::SavedState;
 use crate::runtime::udp::UdpDatagram;
 use crate::view::{Member, MemberState, MembershipView};
 use crate::wire::message::MAX_EVENT_BYTES;
-use crate::wire::profile::{Destination, MAX_METADATA_BYTES};
+use crate::wire::profile::MAX_METADATA_BYTES;
 
 /// Capacity of the driver's command queue. Callers wait when it is full.
 const COMMAND_QUEUE: usize = 16;

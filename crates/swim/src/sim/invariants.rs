@@ -97,7 +97,10 @@ impl Simulation {
             return;
         }
         let most = 2 * binary_digits(self.nodes.len() + 1) + 1;
-        let Some(told) = self.detector(node).map(|d| d.outbox.most_told()) else {
+        let Some(told) = self
+            .detector(node)
+            .map(|d| d.members.gossip().outbox.most_told())
+        else {
             return;
         };
         if u32::from(told) > most {

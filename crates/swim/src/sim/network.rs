@@ -12,7 +12,7 @@ use rivven_core_types::{MonoTime, NodeInfo, NodeName, RackId, Rng};
 use super::faults::{Faults, Measured};
 use super::flight::{Flight, Kind};
 use super::recording::Recorded;
-use crate::wire::profile::Destination;
+use crate::destination::Destination;
 use crate::{
     Detector, Event, Input, MAX_SWIM_DATAGRAM_BYTES, MemberState, Output, Registry, SharedSecret,
     SwimConfig, SwimSecurity,
@@ -156,10 +156,10 @@ impl Simulation {
             .nodes
             .iter()
             .flatten()
-            .map(|node| Arc::clone(&node.detector.me.profile))
+            .map(|node| Arc::clone(node.detector.members.local().profile()))
             .collect();
         for node in network.nodes.iter_mut().flatten() {
-            node.detector.meet(&profiles);
+            node.detector.members.add_alive(&profiles);
         }
         network
     }
@@ -310,8 +310,10 @@ impl Simulation {
     /// Returns whether all running nodes have the same table digest.
     pub fn is_agreed(&self) -> bool {
         let mut digests = self.nodes.iter().flatten();
-        let first = digests.next().map(|node| node.detector.table.digest());
-        digests.all(|node| Some(node.detector.table.digest()) == first)
+        let first = digests
+            .next()
+            .map(|node| node.detector.members.table().digest());
+        digests.all(|node| Some(node.detector.members.table().digest()) == first)
     }
 
     /// Passes an input to a node and performs the outputs.

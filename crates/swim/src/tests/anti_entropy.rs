@@ -8,14 +8,14 @@ use crate::{Detector, Input};
 
 fn say(detector: &mut Detector, millis: u64, peer: &mut Peer, message: Message<'_>) -> Vec<Sent> {
     // A first contact would be news, with datagrams of its own.
-    detector.contacted = true;
+    detector.protocol.joiner.set_contacted();
     let datagram = peer.sealed(endpoint(0, 7), message, &[]);
     Sent::all(&give(detector, at(millis), peer.node, &datagram))
 }
 
 /// After how many unequal sums a comparison is asked for.
 fn patience(detector: &mut Detector, millis: u64, peer: &mut Peer) -> Option<u32> {
-    let digest = !detector.table.digest();
+    let digest = !detector.members.table().digest();
     (1..=20).find(|_| {
         let sent = say(detector, millis, peer, Message::Gossip { digest });
         sent.iter()
@@ -69,7 +69,7 @@ fn only_who_was_asked_gets_rows_back_once_and_within_two_periods() {
 #[test]
 fn a_comparison_is_answered_with_the_buckets_that_differ_and_no_others() {
     let (mut detector, mut peer) = (among(5), Peer::new(1, 1));
-    let sums = detector.table.sums().iter();
+    let sums = detector.members.table().sums().iter();
     let mut sums: Vec<u8> = sums.flat_map(|sum| sum.to_be_bytes()).collect();
     assert!(
         say(

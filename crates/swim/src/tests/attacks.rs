@@ -8,9 +8,9 @@ use super::peer::{
     Peer, addr, at, config, detector, dropped, endpoint, give, gossip, hints, info, is_silent,
     name, says,
 };
+use crate::destination::Destination;
 use crate::sim::{Faults, Simulation};
 use crate::wire::message::Message;
-use crate::wire::profile::Destination;
 use crate::{
     ClusterTag, Detector, DropReason, Input, MAX_SWIM_DATAGRAM_BYTES, MemberState, Output,
     SharedSecret, SwimConfig, SwimSecurity,

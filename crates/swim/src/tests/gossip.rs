@@ -3,18 +3,20 @@
 use super::outgoing::{Sent, among, handle, zeros};
 use super::peer::{Peer, addr, at, dropped, endpoint, give, gossip, says};
 use crate::gossip::outbox::{Class, Outbox, Written};
-use crate::protocol::context::{Mail, put_update, update_of};
+use crate::gossip::put_update;
+use crate::protocol::context::Mail;
 use crate::table::registry::Slot;
 use crate::wire::message::{Message, News, put_event};
 use crate::{Detector, DropReason, Event, Input, MAX_EVENT_BYTES, MemberState, Output};
 
 fn slot(detector: &Detector, node: u16) -> Slot {
-    detector.table.find(endpoint(node, 1).id).unwrap()
+    detector.members.table().find(endpoint(node, 1).id).unwrap()
 }
 
 fn next_datagram(detector: &mut Detector) -> Sent {
     let (to, mut out) = (slot(detector, 1), Vec::new());
-    detector.send_to_member(at(0).into(), to, Message::Gossip { digest: 0 }, &mut out);
+    let (_, mut cx) = detector.split(at(0), &mut out);
+    cx.send_to_member(to, Message::Gossip { digest: 0 });
     Sent::open(&out[0]).unwrap()
 }
 
@@ -42,7 +44,7 @@ fn an_event_is_told_twice_per_binary_digit_of_the_cluster_size_and_once_more() {
         broadcast(&mut detector, 1);
         let told = (0..12).flat_map(|_| next_events(&mut detector));
         assert_eq!(told.count(), times);
-        assert!(!detector.events.has_pending());
+        assert!(!detector.members.gossip_mut().events.has_pending());
     }
 }
 
@@ -77,7 +79,11 @@ fn events_are_numbered_anew_in_a_new_life_and_once_their_origin_is_forgotten() {
     for (life, new) in [(1, true), (1, false), (2, true), (2, false), (1, false)] {
         assert_eq!(is_new(&mut detector, life), new);
     }
-    detector.events.forget(endpoint(2, 2).id);
+    detector
+        .members
+        .gossip_mut()
+        .events
+        .forget(endpoint(2, 2).id);
     assert!(is_new(&mut detector, 2));
 }
 
@@ -87,12 +93,16 @@ fn news_and_events_may_fill_the_room_to_the_last_byte() {
     broadcast(&mut detector, 3);
     let (mut event, mut update) = (Vec::new(), Vec::new());
     put_event(&mut event, endpoint(0, 7), 1, &zeros(3));
-    detector.me.update(true).put(&mut update);
+    detector.members.local().update(true).put(&mut update);
     for (missing, fits) in [(1, false), (0, true)] {
         let mut bytes = Vec::new();
-        detector.events.pick(5, &mut bytes, event.len() - missing);
+        detector
+            .members
+            .gossip_mut()
+            .events
+            .pick(5, &mut bytes, event.len() - missing);
         assert_eq!(bytes == event, fits);
-        let me = detector.me.update(true);
+        let me = detector.members.local().update(true);
         assert_eq!(
             put_update(&mut Vec::new(), update.len() - missing, &me),
             fits
@@ -104,7 +114,12 @@ fn news_and_events_may_fill_the_room_to_the_last_byte() {
 fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
     let mut detector = among(120);
     for node in 1..=120 {
-        detector.outbox.push(slot(&detector, node), Class::Refuted);
+        let slot = slot(&detector, node);
+        detector
+            .members
+            .gossip_mut()
+            .outbox
+            .push(slot, Class::Refuted);
     }
     // 1,161 bytes are left for news, and each piece takes 12.
     assert_eq!(next_datagram(&mut detector).news().len(), 96);
@@ -117,12 +132,21 @@ fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
 fn urgent_news_goes_to_three_different_members_four_times_a_period() {
     let mut detector = among(3);
     // How long news is urgent is settled with the first datagram that carries any.
-    detector.outbox.push(Slot::ME, Class::Me);
+    detector
+        .members
+        .gossip_mut()
+        .outbox
+        .push(Slot::ME, Class::Me);
     next_datagram(&mut detector);
     for millis in 0..=100 {
-        detector.outbox.push(Slot::ME, Class::Me);
+        detector
+            .members
+            .gossip_mut()
+            .outbox
+            .push(Slot::ME, Class::Me);
         let mut out = Vec::new();
-        detector.spread_urgent(at(millis).into(), &mut out);
+        let (protocol, mut cx) = detector.split(at(millis), &mut out);
+        protocol.urgent_gossip.step(&mut cx);
         let mut told: Vec<u16> = Sent::all(&out).iter().map(|sent| sent.to).collect();
         told.sort_unstable();
         let expected: &[u16] = if millis % 25 == 0 { &[1, 2, 3] } else { &[] };
@@ -146,19 +170,20 @@ fn a_tombstone_travels_with_its_age_rounded_up() {
     let mut detector = among(1);
     let dead = [says(2, 1, 0, MemberState::Dead)];
     gossip(&mut detector, at(1_000), &mut Peer::new(1, 1), &dead);
-    let (slot, ttl) = (slot(&detector, 2), detector.timing.tombstone_ttl);
-    let update = update_of(&detector.table, slot, at(5_001).into(), ttl, false);
+    let table = detector.members.table();
+    let update = table.update(slot(&detector, 2), at(5_001).into(), false);
     assert_eq!(update.unwrap().age_secs, 5);
 }
 
 #[test]
 fn an_answer_is_about_its_receiver_although_another_member_has_taken_its_slot() {
-    let detector = among(2);
+    let mut detector = among(2);
     let mail = Mail {
         from: addr(1),
         sender: endpoint(1, 1),
         key: 0,
         slot: Some(slot(&detector, 2)),
     };
-    assert_eq!(detector.answer(&mail).about, Some(slot(&detector, 1)));
+    let reply = detector.split(at(0), &mut Vec::new()).1.answer(&mail);
+    assert_eq!(reply.about, Some(slot(&detector, 1)));
 }

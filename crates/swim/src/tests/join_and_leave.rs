@@ -51,7 +51,8 @@ fn a_seed_counts_as_lost_unless_it_is_a_live_member() {
         gossip(&mut detector, at(0), &mut Peer::new(1, 1), &dead);
         join(&mut detector, seed);
         let mut out = Vec::new();
-        detector.reach_for_the_lost(at(0).into(), &mut out);
+        let (protocol, mut cx) = detector.split(at(0), &mut out);
+        protocol.joiner.contact_lost(&mut cx);
         assert_eq!(out.iter().any(is_join), lost, "{seed}");
     }
 }
@@ -96,7 +97,9 @@ fn a_departure_ends_with_three_acknowledgements_or_after_twelve_half_periods() {
         let mut detector = among(4);
         handle(&mut detector, at(0), Input::Leave);
         for node in 1..=answers {
-            detector.note_leave_ack(endpoint(node, 1));
+            if let Some(departure) = &mut detector.protocol.departure {
+                departure.on_ack(endpoint(node, 1).id);
+            }
         }
         let finished = Output::Event(Event::LeaveFinished { acknowledged });
         assert!(run(&mut detector, at(end)).contains(&(at(end), finished)));

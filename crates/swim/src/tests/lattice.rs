@@ -46,8 +46,12 @@ fn table_after(claims: &[Claim]) -> Table {
         gossip(&mut detector, at(1), &mut peer, &[*claim]);
     }
     let version = |node| {
-        let slot = detector.table.find(endpoint(node, 1).id)?;
-        detector.table.get(slot).map(|(profile, _)| profile.version)
+        let slot = detector.members.table().find(endpoint(node, 1).id)?;
+        detector
+            .members
+            .table()
+            .get(slot)
+            .map(|(profile, _)| profile.version)
     };
     (2..2 + MEMBERS)
         .map(|node| (held(&detector, node), version(node)))

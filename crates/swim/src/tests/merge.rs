@@ -53,9 +53,15 @@ fn a_tombstone_keeps_its_age_and_is_not_taken_over_in_its_last_quarter() {
         let update = Update {
             state: Left,
             age_secs,
-            ..gone.me.update(true)
+            ..gone.members.local().update(true)
         };
-        detector.admit(Micros(0), &update, endpoint(1, 1), &mut Vec::new());
+        detector.members.admit(
+            Micros(0),
+            &update,
+            endpoint(1, 1),
+            &mut detector.health,
+            &mut Vec::new(),
+        );
         assert_eq!(detector.state_of(&name(2)), state);
     }
     // A profile that comes late does not make it last longer.
@@ -69,7 +75,7 @@ fn a_tombstone_keeps_its_age_and_is_not_taken_over_in_its_last_quarter() {
     let forgotten = Output::Event(Event::MemberForgotten { name: name(2) });
     assert_eq!(run(&mut detector, at(2_000)), [(at(2_000), forgotten)]);
     assert!(detector.version() > version);
-    assert_eq!(detector.table.len(), 0);
+    assert_eq!(detector.members.table().len(), 0);
 }
 
 /// A window is 400 ms here.
@@ -92,8 +98,8 @@ fn a_hastened_suspicion_keeps_its_accusers_and_counts_further_ones() {
     let (mut detector, mut peer) = among(4, config(7));
     gossip(&mut detector, at(0), &mut peer, &[accuses(1, 2, 0)]);
     gossip(&mut detector, at(10), &mut peer, &[hints(2, 1, 0, Dead)]);
-    let slot = detector.table.find(endpoint(2, 1).id).unwrap();
-    let accusers = detector.table.suspicion(slot).unwrap().accusers;
+    let slot = detector.members.table().find(endpoint(2, 1).id).unwrap();
+    let accusers = detector.members.table().suspicion(slot).unwrap().accusers;
     assert_eq!(accusers.as_slice(), [endpoint(1, 1).id]);
     for (accuser, until) in [(3, 810), (4, 400)] {
         gossip(&mut detector, at(20), &mut peer, &[accuses(accuser, 2, 0)]);
@@ -127,7 +133,7 @@ fn only_news_of_a_new_life_is_passed_on_with_its_profile() {
         (says(2, 1, 0, Suspect), 0),
     ] {
         let (mut detector, mut peer) = among(2, config(7));
-        detector.outbox = Outbox::default();
+        detector.members.gossip_mut().outbox = Outbox::default();
         let ping = peer.datagram(7, Message::Ping { seq: 1, digest: 0 }, &[claim]);
         let out = give(&mut detector, at(0), 1, &ping);
         assert_eq!(peer.received(&out)[0].profiles, profiles, "{claim:?}");
@@ -152,7 +158,7 @@ fn a_refutation_is_repeated_only_to_one_who_has_missed_it() {
     let (mut detector, mut peer) = among(1, config(7));
     gossip(&mut detector, at(0), &mut peer, &[hints(0, 7, 0, Suspect)]);
     // As if it had been told often enough.
-    detector.outbox = Outbox::default();
+    detector.members.gossip_mut().outbox = Outbox::default();
     for (claim, repeated) in [
         (hints(0, 7, 0, Suspect), true),
         (hints(0, 7, 0, Alive), false),
@@ -217,14 +223,17 @@ fn tables_that_differ_in_a_name_a_life_an_incarnation_or_a_profile_sum_up_differ
         };
         let mut detector = detector();
         gossip(&mut detector, at(0), &mut Peer::new(1, 1), &[claim]);
-        assert!(digests.insert(detector.table.digest()), "{claim:?}");
+        assert!(
+            digests.insert(detector.members.table().digest()),
+            "{claim:?}"
+        );
     }
 }
 
 #[test]
 fn a_detector_that_is_dropped_lets_go_of_its_members() {
     let (detector, _) = among(1, config(7));
-    let registry = Arc::clone(&detector.table.registry);
+    let registry = Arc::clone(&detector.members.table().registry);
     assert!(registry.find(endpoint(1, 1).id).is_some());
     drop(detector);
     assert_eq!(registry.find(endpoint(1, 1).id), None);

@@ -19,7 +19,9 @@ pub(super) fn among_with_metadata(others: u16, bytes: usize) -> Detector {
     let mut detector = detector();
     let keys = detector.envelope.keys();
     let profile = |node| Arc::new(Profile::new(info(node), 1, 0, keys, zeros(bytes)).unwrap());
-    detector.meet(&(1..=others).map(profile).collect::<Vec<_>>());
+    detector
+        .members
+        .add_alive(&(1..=others).map(profile).collect::<Vec<_>>());
     detector
 }
 

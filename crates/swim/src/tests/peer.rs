@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::{MonoTime, NodeInfo, NodeName};
 
+use crate::destination::Destination;
 use crate::detector::Detector;
 use crate::wire::envelope::{Binding, Envelope};
 use crate::wire::message::{Accusers, Message, News, Update, put_event};
-use crate::wire::profile::{Destination, Endpoint, MemberId, Profile};
+use crate::wire::profile::{Endpoint, MemberId, Profile};
 use crate::{
     DropReason, Event, Input, MemberState, Output, SharedSecret, SwimConfig, SwimSecurity,
 };
@@ -261,7 +262,7 @@ pub(super) fn gossip(
     peer: &mut Peer,
     claims: &[Claim],
 ) -> Vec<Output> {
-    let digest = detector.table.digest();
+    let digest = detector.members.table().digest();
     let datagram = peer.datagram(7, Message::Gossip { digest }, claims);
     give(detector, now, peer.node, &datagram)
 }
@@ -300,7 +301,7 @@ pub(super) fn held(detector: &Detector, node: u16) -> Option<(u64, u64, MemberSt
 /// Node 0, which ticks first at time zero and has heard of nodes 1 to `others` from node 1; and node 1.
 pub(super) fn among(others: u16, config: SwimConfig) -> (Detector, Peer) {
     let mut detector = Detector::new(info(0), config, 1, at(0)).unwrap();
-    detector.next_tick = at(0).into();
+    *detector.protocol.next_tick_mut() = at(0).into();
     let mut peer = Peer::new(1, 1);
     for node in 1..=others {
         let claim = says(node, 1, 0, MemberState::Alive);
@@ -311,6 +312,16 @@ pub(super) fn among(others: u16, config: SwimConfig) -> (Detector, Peer) {
 
 /// When the suspicion of a node runs out.
 pub(super) fn suspected_until(detector: &Detector, node: u16) -> MonoTime {
-    let slot = detector.table.find(MemberId::of(&name(node))).unwrap();
-    detector.table.suspicion(slot).unwrap().deadline().as_mono()
+    let slot = detector
+        .members
+        .table()
+        .find(MemberId::of(&name(node)))
+        .unwrap();
+    detector
+        .members
+        .table()
+        .suspicion(slot)
+        .unwrap()
+        .deadline()
+        .as_mono()
 }

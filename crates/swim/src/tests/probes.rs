@@ -8,9 +8,10 @@ use super::peer::{
     PING, Peer, accuses, addr, among, at, config, dropped, endpoint, give, gossip, hints, info,
     is_silent, run, says, suspected_until,
 };
+use crate::destination::Destination;
 use crate::micros::Micros;
+use crate::protocol::urgent_gossip::UrgentGossip;
 use crate::wire::message::Message;
-use crate::wire::profile::Destination;
 use crate::{Detector, DropReason, Event, Input, MemberState, Output, ProbeOutcome, SwimConfig};
 
 use MemberState::{Alive, Dead, Left};
@@ -32,7 +33,7 @@ fn say(detector: &mut Detector, now: MonoTime, peer: &mut Peer, what: Message<'_
 }
 
 fn answer_last_ping(detector: &mut Detector, now: MonoTime, peer: &mut Peer) -> Vec<Output> {
-    let (seq, digest) = (detector.next_probe_seq, detector.table.digest());
+    let (seq, digest) = (detector.pings.latest(), detector.members.table().digest());
     say(detector, now, peer, Message::Ack { seq, digest })
 }
 
@@ -71,7 +72,7 @@ fn others_are_asked_after_the_mean_round_trip_and_four_deviations() {
             now += 100;
         }
         run(&mut detector, at(now));
-        let asks_at = detector.probe.as_ref().unwrap().next_step();
+        let asks_at = detector.protocol.prober.next_due();
         assert_eq!(asks_at.as_mono(), at(now + patience), "{round_trips:?}");
     }
 }
@@ -81,7 +82,7 @@ fn a_late_tick_keeps_the_rhythm_but_leaves_half_a_period_to_the_next() {
     for (late, next) in [(30, 100), (80, 130)] {
         let (mut detector, _) = among(1, config(7));
         input(&mut detector, at(late), Input::Timeout);
-        assert_eq!(detector.next_tick.as_mono(), at(next));
+        assert_eq!(detector.protocol.next_tick_mut().as_mono(), at(next));
     }
 }
 
@@ -107,11 +108,13 @@ fn suspicions_wait_while_none_of_several_was_heard_for_two_to_ten_periods() {
         (1, 500, 0),
     ] {
         let (mut detector, mut peer) = among(others, config(7));
-        detector.next_tick = Micros::NEVER;
+        *detector.protocol.next_tick_mut() = Micros::NEVER;
         gossip(&mut detector, at(1_000), &mut peer, &[accuses(0, 1, 0)]);
         let end = suspected_until(&detector, 1) + Duration::from_millis(put_off);
-        let due = detector.table.next_deadline();
-        detector.heard_at = due - Duration::from_millis(silence).into();
+        let due = detector.members.table().next_deadline();
+        detector
+            .health
+            .end_silence(due - Duration::from_millis(silence).into());
         input(&mut detector, due.as_mono(), Input::Timeout);
         assert_eq!(suspected_until(&detector, 1), end, "{others} {silence}");
     }
@@ -122,7 +125,7 @@ fn a_probe_that_fails_in_silence_counts_once_that_has_lasted_ten_periods() {
     for (silence, deaf) in [(100, true), (999, true), (1_000, false)] {
         let (mut detector, mut peer) = among(3, config(7));
         let fails = 2_000 + silence;
-        detector.next_tick = at(fails - 100).into();
+        *detector.protocol.next_tick_mut() = at(fails - 100).into();
         gossip(&mut detector, at(2_000), &mut peer, &[]);
         let sent = run(&mut detector, at(fails));
         assert_eq!(
@@ -140,7 +143,7 @@ fn a_node_doubts_itself_only_if_more_than_half_of_its_relays_are_silent() {
         let (mut detector, _) = among(7, config(7));
         run(&mut detector, at(99));
         for _ in 0..nacks {
-            detector.negatively_acknowledged(detector.next_probe_seq);
+            detector.protocol.prober.on_nack(detector.pings.latest());
         }
         run(&mut detector, at(100));
         assert_eq!(detector.health(), health);
@@ -153,7 +156,7 @@ fn an_answer_by_relay_or_stream_counts_only_for_its_probe_and_in_time() {
         for (behind, now, counts) in [(0, 99, true), (1, 99, false), (0, 100, false)] {
             let (mut detector, mut peer) = among(2, config(7));
             run(&mut detector, at(99));
-            let seq = detector.next_probe_seq.wrapping_sub(behind);
+            let seq = detector.pings.latest().wrapping_sub(behind);
             let out = if outcome == ProbeOutcome::Stream {
                 input(&mut detector, at(now), Input::StreamAnswer { seq })
             } else {
@@ -178,7 +181,7 @@ fn an_answer_by_relay_or_stream_counts_only_for_its_probe_and_in_time() {
 fn a_relay_passes_an_answer_on_for_one_period() {
     for (now, passed) in [(99, true), (100, false)] {
         let (mut detector, mut peer) = among(2, config(7));
-        detector.gossip_at = Micros::NEVER;
+        detector.protocol.urgent_gossip = UrgentGossip::new(Micros::NEVER);
         let target = endpoint(2, 1);
         say(
             &mut detector,
@@ -250,7 +253,8 @@ fn probe_numbers_start_at_random() {
     let first = |seed| {
         Detector::new(info(0), config(7), seed, at(0))
             .unwrap()
-            .take_probe_seq()
+            .pings
+            .next()
     };
     assert_ne!(first(1), first(2));
 }
@@ -259,9 +263,9 @@ fn probe_numbers_start_at_random() {
 fn no_turn_is_spent_on_a_member_that_has_left() {
     let (mut detector, mut peer) = among(2, config(7));
     gossip(&mut detector, at(0), &mut peer, &[hints(2, 1, 0, Left)]);
-    let live = detector.table.find(endpoint(1, 1).id);
+    let live = detector.members.table().find(endpoint(1, 1).id);
     for _ in 0..8 {
-        assert_eq!(detector.table.next_turn(&mut detector.rng), live);
+        assert_eq!(detector.members.next_probe_target(&mut detector.rng), live);
     }
 }
 
@@ -278,10 +282,10 @@ fn only_anothers_accusation_that_still_stands_is_checked_out_of_turn() {
     ];
     gossip(&mut detector, at(0), &mut peer, &claims);
     assert_eq!(
-        detector.next_check(),
-        detector.table.find(endpoint(5, 1).id)
+        detector.members.next_check(),
+        detector.members.table().find(endpoint(5, 1).id)
     );
-    assert_eq!(detector.next_check(), None);
+    assert_eq!(detector.members.next_check(), None);
 }
 
 #[test]
@@ -297,7 +301,7 @@ fn eight_members_check_a_suspicion_on_average() {
                 &mut peer,
                 &[accuses(1, 2, incarnation)],
             );
-            checked += usize::from(detector.next_check().is_some());
+            checked += usize::from(detector.members.next_check().is_some());
         }
         assert!(expected.contains(&checked), "{checked} among {others}");
     }
@@ -308,5 +312,8 @@ fn at_most_sixteen_checks_wait() {
     let (mut detector, mut peer) = among(2, config(7));
     let claims: Vec<_> = (0..20).map(|n| accuses(1, 2, n)).collect();
     gossip(&mut detector, at(0), &mut peer, &claims);
-    assert_eq!(std::iter::from_fn(|| detector.next_check()).count(), 16);
+    assert_eq!(
+        std::iter::from_fn(|| detector.members.next_check()).count(),
+        16
+    );
 }

@@ -44,7 +44,7 @@ fn only_an_ack_of_the_same_number_from_the_same_life_counts() {
         // The same life goes on counting; another one answers what it was not asked.
         let mut other = Peer::new(1, boot_id);
         let answering = if boot_id == 1 { &mut peer } else { &mut other };
-        let digest = detector.table.digest();
+        let digest = detector.members.table().digest();
         let ack = Message::Ack { seq, digest };
         let datagram = answering.sealed(endpoint(0, 7), ack, &[]);
         give(&mut detector, asked, 1, &datagram);
@@ -271,14 +271,19 @@ fn relays_are_asked_in_different_racks() {
     // The choice itself, on a detector whose target is known.
     let chosen = network
         .with_detector(0, |detector, _, _| {
-            let target = detector.table.find(crate::wire::profile::MemberId::of(
-                &rivven_core_types::NodeName::new("node-3").unwrap(),
-            ));
+            let target = detector
+                .members
+                .table()
+                .find(crate::wire::profile::MemberId::of(
+                    &rivven_core_types::NodeName::new("node-3").unwrap(),
+                ));
             let mut racks = Vec::new();
             for _ in 0..200 {
-                let relays = detector.choose_relays(target.unwrap());
+                let mut out = Vec::new();
+                let (protocol, mut cx) = detector.split(at(0), &mut out);
+                let relays = protocol.prober.choose_relays(&mut cx, target.unwrap());
                 let racks_of = relays.iter().map(|slot| {
-                    let (profile, _) = detector.table.get(*slot).unwrap();
+                    let (profile, _) = detector.members.table().get(*slot).unwrap();
                     profile.rack
                 });
                 let distinct: std::collections::BTreeSet<u64> = racks_of.collect();

@@ -99,7 +99,7 @@ fn the_checksum_is_the_folded_fnv_of_datagram_and_receiver() {
 #[test]
 fn a_suspicion_travels_with_all_its_accusers() {
     let detector = detector();
-    let mut update = detector.me.update(false);
+    let mut update = detector.members.local().update(false);
     update.state = MemberState::Suspect;
     for id in (1..).take(MAX_ACCUSERS) {
         update.accusers.add(MemberId(id));
@@ -116,7 +116,7 @@ fn the_longest_metadata_can_be_set_and_read() {
     let out = handle(&mut detector, at(0), Input::SetMetadata(metadata.clone()));
     assert_eq!(dropped(&out), None);
     assert_eq!(
-        Profile::decode(detector.me.profile.encoded())
+        Profile::decode(detector.members.local().profile().encoded())
             .unwrap()
             .metadata,
         metadata

@@ -1,13 +1,13 @@
 //! A member's profile: its name, addresses, rack, metadata and key ids. Tables share one copy.
 
-use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rivven_core_types::{Address, NodeInfo, NodeName, RackId};
 use sha2::{Digest, Sha256};
 
+use crate::destination::Destination;
 use crate::error::SwimError;
 use crate::event::DropReason;
 use crate::wire::codec::{Reader, put_text, put_varint};
@@ -39,39 +39,6 @@ impl MemberId {
 pub(crate) struct Endpoint {
     pub(crate) id: MemberId,
     pub(crate) boot_id: u64,
-}
-
-/// The destination of a datagram.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Destination {
-    /// An IP address and port.
-    Socket(SocketAddr),
-    /// A host name and port, which the driver resolves.
-    Name(Arc<Address>),
-}
-
-impl From<SocketAddr> for Destination {
-    fn from(address: SocketAddr) -> Self {
-        Self::Socket(address)
-    }
-}
-
-impl From<&Address> for Destination {
-    fn from(address: &Address) -> Self {
-        match address.host().parse::<IpAddr>() {
-            Ok(ip) => Self::Socket(SocketAddr::new(ip, address.port())),
-            Err(_) => Self::Name(Arc::new(address.clone())),
-        }
-    }
-}
-
-impl fmt::Display for Destination {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Socket(address) => address.fmt(f),
-            Self::Name(address) => address.fmt(f),
-        }
-    }
 }
 
 /// A member's description of itself. Within one boot id, a higher version replaces a lower one.

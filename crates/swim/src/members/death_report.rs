@@ -1,0 +1,48 @@
+//! When this node accepts another member's report of a death.
+
+use rivven_core_types::planted;
+
+use crate::micros::Micros;
+use crate::table::Table;
+use crate::table::registry::Slot;
+use crate::table::suspicion::Suspicion;
+
+/// The response to another member's report of a death.
+pub(super) enum Verdict {
+    /// Declare the member dead.
+    Accept,
+    /// Start this suspicion instead.
+    Suspect(Suspicion),
+    /// Replace the running suspicion with this one, which ends earlier.
+    Shorten(Suspicion),
+    Ignore,
+}
+
+/// Decides how to treat a report that a member is dead which this node considers live.
+///
+/// The report is accepted only if a local suspicion has run long enough. Otherwise the member
+/// gets time to refute. Without this rule, after a partition each side would accept the other
+/// side's false reports about its own members.
+pub(super) fn judge(
+    now: Micros,
+    table: &Table,
+    slot: Slot,
+    incarnation: u32,
+    min_timeout: Micros,
+) -> Verdict {
+    let hearsay = Suspicion::by_hearsay(now, min_timeout);
+    let held = table.get(slot).map(|(_, row)| row.incarnation);
+    match table.suspicion(slot) {
+        Some(running) if held == Some(incarnation) => {
+            if running.is_ripe(now) || planted("swim.believes-hearsay") {
+                Verdict::Accept
+            } else if hearsay.deadline() < running.deadline() {
+                Verdict::Shorten(running.hastened(&hearsay))
+            } else {
+                Verdict::Ignore
+            }
+        }
+        _ if planted("swim.believes-hearsay") => Verdict::Accept,
+        _ => Verdict::Suspect(hearsay),
+    }
+}
