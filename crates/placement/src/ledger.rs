@@ -4,11 +4,15 @@
 //! *position* is an index into the current members, which are sorted by name. Decisions use only
 //! positions and names, so the order of adding nodes never affects a result.
 
+pub(crate) mod ring;
+pub(crate) mod table;
+pub(crate) mod topology;
+
 use std::collections::BTreeMap;
 
 use rivven_core_types::{NodeName, RackId, TopicName};
 
-use crate::table::Table;
+use crate::ledger::table::Table;
 
 /// The load of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -7,11 +7,8 @@ mod hash;
 mod ledger;
 mod placer;
 mod plan;
-mod ring;
 mod small_key;
 mod strategy;
-mod table;
-mod topology;
 
 pub use config::{
     ALGORITHM_VERSION, MAX_SCATTER_WIDTH, MAX_VIRTUAL_NODES, PlacementConfig, PlacementOptions,

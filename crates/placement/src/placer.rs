@@ -6,15 +6,15 @@ use rivven_core_types::{NodeInfo, NodeName, RackId, TopicName};
 use crate::config::{PlacementConfig, PlacementOptions, PlacementStrategy, RackMode};
 use crate::error::PlacementError;
 use crate::hash::TopicKey;
+use crate::ledger::ring::{Ring, WalkScratch};
+use crate::ledger::table::Held;
+use crate::ledger::topology::Topology;
 use crate::ledger::{Ledger, NodeLoad, Slot};
 use crate::plan::leaders::{Candidates, are_within_shares, even_out};
-use crate::ring::{Ring, WalkScratch};
 use crate::strategy::balanced::Balancer;
 use crate::strategy::choice::{Few, Request, Rules};
 use crate::strategy::copyset::Copysets;
 use crate::strategy::{consistent_hash, scan};
-use crate::table::Held;
-use crate::topology::Topology;
 
 mod rebalance;
 

@@ -18,8 +18,8 @@
 use super::choice::{Choice, Few, Request, Rules, scale};
 use super::least::{CLOSED, Fill, Least, Overlap, fill};
 use crate::error::PlacementError;
+use crate::ledger::topology::{Seat, Topology};
 use crate::ledger::{Ledger, Loads, Slot};
-use crate::topology::{Seat, Topology};
 
 /// Derives a hash for each replica of a partition, with distinct upper bits (Fibonacci hashing:
 /// Knuth, volume 3, 6.4).

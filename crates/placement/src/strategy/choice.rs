@@ -4,8 +4,8 @@ use smallvec::SmallVec;
 
 use crate::config::RackMode;
 use crate::error::PlacementError;
+use crate::ledger::topology::Topology;
 use crate::ledger::{Ledger, Loads, NodeLoad};
-use crate::topology::Topology;
 
 /// Member positions or per-rack counts. Up to four are stored inline.
 pub(crate) type Few = SmallVec<[usize; 4]>;

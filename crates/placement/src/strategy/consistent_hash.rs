@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use super::choice::{Choice, Few, Request};
 use crate::error::PlacementError;
 use crate::ledger::Loads;
-use crate::ring::{Ring, Walk, WalkScratch};
+use crate::ledger::ring::{Ring, Walk, WalkScratch};
 
 /// `1 + e` for replicas, as a fraction.
 const REPLICA_SLACK: (u64, u64) = (11, 10);

@@ -13,7 +13,7 @@ use super::choice::{Choice, Few, Request};
 use crate::error::PlacementError;
 use crate::hash::pair_hash;
 use crate::ledger::Ledger;
-use crate::topology::Topology;
+use crate::ledger::topology::Topology;
 
 /// The replica sets in use for one replication factor.
 #[derive(Debug, Clone)]
