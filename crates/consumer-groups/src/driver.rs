@@ -26,8 +26,8 @@ use crate::coordinator::{
 };
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
-use crate::machine::GroupsWatch;
 use crate::state::{Group, GroupPhase, GroupsState};
+use crate::state_machine::GroupsWatch;
 
 pub use builder::ConsumerCoordinatorBuilder;
 

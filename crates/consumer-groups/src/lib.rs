@@ -15,13 +15,13 @@ mod driver;
 mod epoch;
 mod error;
 mod ids;
-mod image;
-mod machine;
 #[cfg(feature = "tokio")]
 mod member;
 mod partitions;
 mod shared;
+mod snapshot;
 mod state;
+mod state_machine;
 mod static_catalog;
 #[cfg(test)]
 mod tests;
@@ -43,7 +43,6 @@ pub use driver::{ConsumerCoordinator, ConsumerCoordinatorBuilder, GroupPorts};
 pub use epoch::Epoch;
 pub use error::{AssignError, GroupError};
 pub use ids::{GroupId, InstanceId, MAX_GROUP_ID_BYTES, MAX_GROUP_MEMBERS, MAX_ID_BYTES, MemberId};
-pub use machine::{GroupsStateMachine, GroupsWatch, Publisher};
 #[cfg(feature = "tokio")]
 pub use member::{
     GroupConnection, GroupMember, GroupMemberBuilder, MemberAssignment, MemberError, MemberRequest,
@@ -60,6 +59,7 @@ pub use state::{
     ClassicGroup, CommittedOffset, ConsumerGroup, ConsumerMember, Group, GroupPhase, GroupsState,
     MAX_GROUPS, MAX_OFFSET_METADATA_BYTES, MemberState,
 };
+pub use state_machine::{GroupsStateMachine, GroupsWatch, Publisher};
 pub use static_catalog::StaticCatalog;
 
 // Internals that the other crates of this workspace use.

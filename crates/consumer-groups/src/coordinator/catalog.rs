@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rivven_core_types::{RackId, TopicId, TopicName};
 
+use super::classic::embedded::consumer_topics;
 use super::consumer::compile;
-use super::embedded::consumer_topics;
 use crate::state::Group;
 
 /// The protocol type of classic groups whose members are consumers.

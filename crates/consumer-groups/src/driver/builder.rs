@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::{ConsumerCoordinator, GroupPorts, PROPOSAL_DEADLINE, within_deadline};
 use crate::command::Batch;
 use crate::coordinator::{DEFAULT_MAX_STATE_BYTES, GroupConfig, TopicCatalog};
-use crate::machine::{GroupsStateMachine, GroupsWatch};
+use crate::state_machine::{GroupsStateMachine, GroupsWatch};
 
 /// How often the coordinator checks whether its Raft node leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(25);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rivven_core_types::{RackId, TopicName};
 
-use super::fences::{fixed, is_member};
+use super::fencing::{fixed, is_member};
 use super::rules::{beat, call, owned};
 use super::state::{removal, round_of};
 use super::world::{World, group, member};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::PartitionId;
 
-use super::fences::fixed;
+use super::fencing::fixed;
 use super::rules::{beat, call};
 use super::world::{World, group, member};
 use crate::{

@@ -7,7 +7,7 @@ use super::golden::{blank, classic, topic};
 use super::heartbeats::alone;
 use super::rules::{beat, commit};
 use super::world::{World, group, member};
-use crate::image::FrozenGroups;
+use crate::snapshot::FrozenGroups;
 use crate::{
     Batch, ClassicRound, Epoch, GroupError, GroupsState, GroupsStateMachine, GroupsWatch, Op,
     Request, Response, SetTarget, Shared,

@@ -11,7 +11,7 @@ use rivven_core_types::{
 };
 
 use crate::command::{Batch, encode_results};
-use crate::image;
+use crate::snapshot;
 use crate::state::GroupsState;
 
 /// A callback that receives the state after each applied batch and each installed snapshot. It runs
@@ -80,12 +80,12 @@ impl StateMachine for GroupsStateMachine {
     }
 
     fn freeze(&self) -> Arc<dyn FrozenState> {
-        Arc::new(image::FrozenGroups::new(self.state.clone()))
+        Arc::new(snapshot::FrozenGroups::new(self.state.clone()))
     }
 
     fn restore(&self, image: &mut dyn io::Read) -> Result<Box<dyn StateMachine>, RestoreError> {
         Ok(Box::new(Self {
-            state: image::read(image)?,
+            state: snapshot::read(image)?,
             publisher: Arc::clone(&self.publisher),
         }))
     }

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, Bytes};
 
 /// Returns the topics in a subscription of any version.
-pub(super) fn consumer_topics(mut subscription: Bytes) -> Option<Vec<String>> {
+pub(in crate::coordinator) fn consumer_topics(mut subscription: Bytes) -> Option<Vec<String>> {
     let _version = subscription.try_get_i16().ok()?;
     array(&mut subscription, string)
 }
 
 /// Returns whether a cooperative consumer's assignment lacks partitions that it owned when it
 /// subscribed. No other member gets those partitions until this consumer rejoins (KIP-429).
-pub(super) fn has_to_revoke(subscription: Bytes, assignment: Bytes) -> bool {
+pub(in crate::coordinator) fn has_to_revoke(subscription: Bytes, assignment: Bytes) -> bool {
     let assigned = assigned(assignment).unwrap_or_default();
     let nothing = BTreeSet::new();
     let mut owned = owned(subscription).into_iter().flatten();

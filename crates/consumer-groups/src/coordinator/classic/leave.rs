@@ -1,9 +1,9 @@
 //! Handles LeaveGroup, and the rebalance that follows a removal.
 
-use super::flapping::Who;
-use super::requests::{LeaveRequest, Leaving, Response, Ticket};
-use super::{GroupCoordinator, View, Waiter};
 use crate::command::{Op, OpResult};
+use crate::coordinator::flapping::Who;
+use crate::coordinator::requests::{LeaveRequest, Leaving, Response, Ticket};
+use crate::coordinator::{GroupCoordinator, View, Waiter};
 use crate::epoch::Epoch;
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
@@ -14,7 +14,12 @@ use crate::state::Group;
 const MAX_FLAPPING: usize = 16;
 
 impl GroupCoordinator {
-    pub(super) fn leave(&mut self, view: View<'_>, ticket: Ticket, request: LeaveRequest) {
+    pub(in crate::coordinator) fn leave(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        request: LeaveRequest,
+    ) {
         let group = view.state.group(&request.group);
         let mut gone = Vec::new();
         let mut results = Vec::with_capacity(request.members.len());
@@ -85,7 +90,7 @@ impl GroupCoordinator {
 
     /// Removes members if `epoch` is `None` or still the group's epoch. The remaining members must
     /// rejoin.
-    pub(super) fn remove_classic(
+    pub(in crate::coordinator) fn remove_classic(
         &mut self,
         view: View<'_>,
         group: &GroupId,
@@ -114,7 +119,7 @@ impl GroupCoordinator {
         self.barrier_due(view, group);
     }
 
-    pub(super) fn rejoin_rest(&mut self, view: View<'_>, group: &GroupId) {
+    pub(in crate::coordinator) fn rejoin_rest(&mut self, view: View<'_>, group: &GroupId) {
         let classic = view.state.group(group).and_then(Group::classic);
         let rest = classic.is_some_and(|c| c.rejoin);
         match &mut self.local(group).barrier {

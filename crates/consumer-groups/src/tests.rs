@@ -2,11 +2,12 @@ mod assignors;
 mod budget;
 mod classic;
 mod classic_model;
-mod comings;
+mod classic_rejoin;
+mod classic_rounds;
 #[cfg(feature = "tokio")]
 mod driver;
 mod expiry;
-mod fences;
+mod fencing;
 mod flapping;
 mod golden;
 mod heartbeats;
@@ -16,9 +17,8 @@ mod limits;
 #[cfg(feature = "tokio")]
 mod member;
 mod model;
-mod office;
-mod rounds;
 mod rules;
 mod sizes;
 mod state;
+mod takeover;
 mod world;

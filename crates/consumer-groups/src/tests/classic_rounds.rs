@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::classic::{beat, join, joined, leave, sync, synced, two};
-use super::comings::{of_client, round};
+use super::classic_rejoin::{of_client, round};
 use super::limits::refused;
 use super::state::removal;
 use super::world::{World, group, member};

@@ -4,15 +4,11 @@
 //! This core does no I/O. Its inputs are the time, requests and the outcomes of proposals. Its
 //! outputs are proposals and responses. It reads the applied state and never changes it.
 
-mod barrier;
 mod budget;
 mod catalog;
 mod classic;
-mod classic_leave;
-mod classic_sync;
 mod config;
 mod consumer;
-mod embedded;
 mod flapping;
 mod maintenance;
 mod plan;
@@ -30,8 +26,8 @@ use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
-use barrier::Barrier;
 use budget::{Budget, Reservation};
+use classic::barrier::Barrier;
 use flapping::Who;
 use timers::{Timer, Timers};
 

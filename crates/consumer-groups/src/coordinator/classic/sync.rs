@@ -1,16 +1,21 @@
 //! The classic protocol between two rounds: SyncGroup and Heartbeat.
 
-use super::classic::millis;
-use super::requests::{ClassicHeartbeat, Response, SyncRequest, Synced, Ticket};
-use super::timers::Timer;
-use super::{GroupCoordinator, Local, View, Waiter};
+use super::join::millis;
 use crate::command::{Op, OpResult};
+use crate::coordinator::requests::{ClassicHeartbeat, Response, SyncRequest, Synced, Ticket};
+use crate::coordinator::timers::Timer;
+use crate::coordinator::{GroupCoordinator, Local, View, Waiter};
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::state::{ClassicGroup, Group};
 
 impl GroupCoordinator {
-    pub(super) fn sync(&mut self, view: View<'_>, ticket: Ticket, request: SyncRequest) {
+    pub(in crate::coordinator) fn sync(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        request: SyncRequest,
+    ) {
         match self.check_sync(view, &request) {
             Err(error) => self.replies.push((ticket, Response::Synced(Err(error)))),
             Ok(Some(synced)) => {
@@ -71,7 +76,12 @@ impl GroupCoordinator {
         }))
     }
 
-    pub(super) fn sync_applied(&mut self, view: View<'_>, group: &GroupId, result: &OpResult) {
+    pub(in crate::coordinator) fn sync_applied(
+        &mut self,
+        view: View<'_>,
+        group: &GroupId,
+        result: &OpResult,
+    ) {
         let local = self.local(group);
         local.sync_in_flight = false;
         let syncs = std::mem::take(&mut local.syncs);
@@ -98,7 +108,7 @@ impl GroupCoordinator {
         }
     }
 
-    pub(super) fn arm_sync(&mut self, view: View<'_>, group: &Group) {
+    pub(in crate::coordinator) fn arm_sync(&mut self, view: View<'_>, group: &Group) {
         let members = group.classic().into_iter().flat_map(ClassicGroup::members);
         let longest = members.map(|m| m.rebalance_timeout_ms).max().unwrap_or(0);
         let deadline = view.now + millis(longest);
@@ -108,7 +118,7 @@ impl GroupCoordinator {
 
     /// Removes the members that have not sent SyncGroup by the deadline. Otherwise their heartbeats
     /// would keep the group waiting forever (KAFKA-12890).
-    pub(super) fn sync_due(&mut self, view: View<'_>, group: &GroupId) {
+    pub(in crate::coordinator) fn sync_due(&mut self, view: View<'_>, group: &GroupId) {
         let Some(local) = self.groups.get_mut(group) else {
             return;
         };
@@ -132,7 +142,7 @@ impl GroupCoordinator {
         self.remove_classic(view, group, Some(found.epoch), late, None);
     }
 
-    pub(super) fn classic_heartbeat(
+    pub(in crate::coordinator) fn classic_heartbeat(
         &mut self,
         view: View<'_>,
         ticket: Ticket,
@@ -151,7 +161,7 @@ impl GroupCoordinator {
 
     /// Returns whether the group needs a rebalance that is not in progress. This happens when only
     /// absent static members remain; the first one that returns starts the rebalance.
-    pub(super) fn is_adrift(&self, view: View<'_>, group: &GroupId) -> bool {
+    pub(in crate::coordinator) fn is_adrift(&self, view: View<'_>, group: &GroupId) -> bool {
         let classic = view.state.group(group).and_then(Group::classic);
         let is_awaited = |l: &Local| l.sync_deadline.is_some() || l.sync_in_flight;
         let is_awaited = self.groups.get(group).is_some_and(is_awaited);

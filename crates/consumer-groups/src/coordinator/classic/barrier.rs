@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::MonoTime;
 
-use super::budget::Reservation;
-use super::requests::{JoinRequest, Ticket};
 use crate::command::ClassicMember;
+use crate::coordinator::budget::Reservation;
+use crate::coordinator::requests::{JoinRequest, Ticket};
 use crate::ids::{InstanceId, MemberId};
 
 #[derive(Debug)]
@@ -19,28 +19,28 @@ struct Joining {
 
 /// Collects the members of a classic group's next generation.
 #[derive(Debug)]
-pub(super) struct Barrier {
+pub(in crate::coordinator) struct Barrier {
     joined: BTreeMap<MemberId, Joining>,
     /// The static members among those that have joined.
     instances: BTreeMap<InstanceId, MemberId>,
     /// Members of the last generation that have not joined yet.
     expected: BTreeMap<MemberId, Share>,
-    pub(super) protocol_type: String,
+    pub(in crate::coordinator) protocol_type: String,
     /// The barrier stays open until this time, so that a group's first members start together.
-    pub(super) earliest: MonoTime,
+    pub(in crate::coordinator) earliest: MonoTime,
     /// The limit to which further joins can extend `earliest`.
-    pub(super) latest: MonoTime,
+    pub(in crate::coordinator) latest: MonoTime,
     /// The barrier completes at this time even if members are missing.
-    pub(super) deadline: MonoTime,
+    pub(in crate::coordinator) deadline: MonoTime,
     /// When the last expected member joined.
-    pub(super) complete_since: Option<MonoTime>,
+    pub(in crate::coordinator) complete_since: Option<MonoTime>,
     /// The round's number, while the completed barrier is being committed.
-    pub(super) proposing: Option<u64>,
+    pub(in crate::coordinator) proposing: Option<u64>,
     /// The totals over joined and expected members.
     totals: Totals,
     order: usize,
     /// Counts the members against the state limit until the round is applied.
-    pub(super) reservation: Reservation,
+    pub(in crate::coordinator) reservation: Reservation,
 }
 
 /// A member's contribution to a round.
@@ -92,7 +92,7 @@ impl Totals {
 }
 
 impl Barrier {
-    pub(super) fn new<'a>(
+    pub(in crate::coordinator) fn new<'a>(
         protocol_type: String,
         members: impl Iterator<Item = &'a ClassicMember>,
         earliest: MonoTime,
@@ -123,33 +123,33 @@ impl Barrier {
     }
 
     /// Returns whether the member has joined.
-    pub(super) fn has(&self, member: &MemberId) -> bool {
+    pub(in crate::coordinator) fn has(&self, member: &MemberId) -> bool {
         self.joined.contains_key(member)
     }
 
     /// Returns whether no member has joined and none is expected.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::coordinator) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(super) fn member_of(&self, instance: &InstanceId) -> Option<&MemberId> {
+    pub(in crate::coordinator) fn member_of(&self, instance: &InstanceId) -> Option<&MemberId> {
         self.instances.get(instance)
     }
 
     /// Iterates over the members of the last generation that have not joined yet.
-    pub(super) fn expected(&self) -> impl Iterator<Item = &MemberId> {
+    pub(in crate::coordinator) fn expected(&self) -> impl Iterator<Item = &MemberId> {
         self.expected.keys()
     }
 
     /// Stops waiting for a member.
-    pub(super) fn forget(&mut self, member: &MemberId) {
+    pub(in crate::coordinator) fn forget(&mut self, member: &MemberId) {
         if let Some(share) = self.expected.remove(member) {
             self.totals.remove(&share);
         }
     }
 
     /// Expects `new` in place of `old`, if `old` was expected.
-    pub(super) fn rename(&mut self, old: &MemberId, new: &ClassicMember) {
+    pub(in crate::coordinator) fn rename(&mut self, old: &MemberId, new: &ClassicMember) {
         if self.expected.contains_key(old) {
             self.forget(old);
             let share = Share::of(new);
@@ -159,14 +159,18 @@ impl Barrier {
     }
 
     /// Stops waiting for the members for which `stays` returns false.
-    pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
+    pub(in crate::coordinator) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
         let gone: Vec<MemberId> = self.expected().filter(|id| !stays(id)).cloned().collect();
         gone.iter().for_each(|id| self.forget(id));
     }
 
     /// Returns whether the joining member shares an assignor with all joined and expected members.
     /// A member that does not must not break a working group. `member` is its previous id, if any.
-    pub(super) fn accepts(&self, member: Option<&MemberId>, request: &JoinRequest) -> bool {
+    pub(in crate::coordinator) fn accepts(
+        &self,
+        member: Option<&MemberId>,
+        request: &JoinRequest,
+    ) -> bool {
         let before = self.share_of(member).map(|share| share.assignors);
         let others = self.len() - usize::from(before.is_some());
         let before = before.unwrap_or_default();
@@ -178,7 +182,7 @@ impl Barrier {
     }
 
     /// Returns the size of the round without `member`, in bytes.
-    pub(super) fn bytes_without(&self, member: Option<&MemberId>) -> usize {
+    pub(in crate::coordinator) fn bytes_without(&self, member: Option<&MemberId>) -> usize {
         self.totals.bytes - self.share_of(member).map_or(0, |share| share.bytes)
     }
 
@@ -189,7 +193,7 @@ impl Barrier {
     }
 
     /// Adds a member. Returns the ticket of its earlier join, if it had one.
-    pub(super) fn add(
+    pub(in crate::coordinator) fn add(
         &mut self,
         id: MemberId,
         ticket: Ticket,
@@ -212,7 +216,7 @@ impl Barrier {
     }
 
     /// Removes a member that has joined, and returns its ticket.
-    pub(super) fn remove(&mut self, id: &MemberId) -> Option<Ticket> {
+    pub(in crate::coordinator) fn remove(&mut self, id: &MemberId) -> Option<Ticket> {
         let gone = self.joined.remove(id)?;
         if let Some(instance) = &gone.member.instance {
             self.instances.remove(instance);
@@ -222,29 +226,29 @@ impl Barrier {
     }
 
     /// Iterates over the members that have joined.
-    pub(super) fn members(&self) -> impl Iterator<Item = &ClassicMember> {
+    pub(in crate::coordinator) fn members(&self) -> impl Iterator<Item = &ClassicMember> {
         self.joined.values().map(|j| &j.member)
     }
 
     /// Returns the number of joined and expected members.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::coordinator) fn len(&self) -> usize {
         self.joined.len() + self.expected.len()
     }
 
     /// Returns the member that joined first.
-    pub(super) fn first(&self) -> Option<&MemberId> {
+    pub(in crate::coordinator) fn first(&self) -> Option<&MemberId> {
         let first = self.joined.values().min_by_key(|j| j.order)?;
         Some(&first.member.id)
     }
 
     /// Returns the longest rebalance timeout of the joined members, in milliseconds.
-    pub(super) fn rebalance_timeout_ms(&self) -> u32 {
+    pub(in crate::coordinator) fn rebalance_timeout_ms(&self) -> u32 {
         let longest = self.members().map(|m| m.rebalance_timeout_ms).max();
         longest.unwrap_or(0)
     }
 
     /// Returns the assignor that most members prefer among those that all members support.
-    pub(super) fn choose(&self, all: &[&ClassicMember]) -> Option<String> {
+    pub(in crate::coordinator) fn choose(&self, all: &[&ClassicMember]) -> Option<String> {
         let knows = |m: &ClassicMember, name: &str| m.protocols.iter().any(|(n, _)| n == name);
         let common = |name: &str| all.iter().all(|m| knows(m, name));
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
@@ -261,12 +265,12 @@ impl Barrier {
     }
 
     /// Returns the ticket and id of each joined member.
-    pub(super) fn into_joined(self) -> Vec<(Ticket, MemberId)> {
+    pub(in crate::coordinator) fn into_joined(self) -> Vec<(Ticket, MemberId)> {
         let joined = self.joined.into_iter();
         joined.map(|(id, j)| (j.ticket, id)).collect()
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+    pub(in crate::coordinator) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
         self.joined.into_values().map(|j| j.ticket)
     }
 }

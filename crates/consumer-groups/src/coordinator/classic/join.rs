@@ -1,0 +1,603 @@
+//! The classic protocol's JoinGroup. A round is one rebalance; its join barrier collects the
+//! members of the next generation.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rivven_core_types::limits::MAX_COMMAND_BYTES;
+
+use super::barrier::Barrier;
+use super::embedded::{consumer_topics, has_to_revoke};
+use crate::command::{ClassicMember, ClassicRound, Op, OpResult};
+use crate::coordinator::catalog::CONSUMERS;
+use crate::coordinator::requests::{JoinRequest, Joined, Response, Ticket};
+use crate::coordinator::timers::Timer;
+use crate::coordinator::{GroupCoordinator, View, Waiter};
+use crate::error::GroupError;
+use crate::ids::{GroupId, MAX_GROUP_MEMBERS, MemberId};
+use crate::state::{ClassicGroup, Group, MAX_GROUPS};
+
+/// Maximum time for which an issued member id stays valid if it is not used.
+const PENDING_ID_LIFE: Duration = Duration::from_secs(60);
+/// Maximum number of issued but unused member ids per group.
+const MAX_PENDING_IDS: usize = 20_000;
+/// How long an otherwise complete round waits for clients that were issued an id. Clients rejoin
+/// with that id immediately.
+const PENDING_ID_WAIT: Duration = Duration::from_secs(1);
+/// Maximum total size of one member's subscriptions, in bytes. A client sends one subscription per
+/// assignor.
+const MAX_PROTOCOL_BYTES: usize = 1024 * 1024;
+/// Maximum total size of a round's members, in bytes. A round is one Raft command; the rest of the
+/// command is reserved for the round's own fields.
+const MAX_ROUND_BYTES: usize = MAX_COMMAND_BYTES - 128 * 1024;
+
+pub(in crate::coordinator) fn millis(ms: u32) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+impl GroupCoordinator {
+    pub(in crate::coordinator) fn join(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        request: JoinRequest,
+    ) {
+        let group = view.state.group(&request.group);
+        let (tracked, all) = (self.groups.contains_key(&request.group), self.groups.len());
+        if !tracked && all >= MAX_GROUPS {
+            let refused = Err(GroupError::TooManyGroups(MAX_GROUPS));
+            self.replies.push((ticket, Response::Joined(refused)));
+            return;
+        }
+        let local = self.local(&request.group);
+        if local
+            .barrier
+            .as_ref()
+            .is_some_and(|b| b.proposing.is_some())
+        {
+            if local.waiting.len() >= MAX_GROUP_MEMBERS {
+                let refused = Err(GroupError::GroupMaxSize(MAX_GROUP_MEMBERS));
+                self.replies.push((ticket, Response::Joined(refused)));
+            } else {
+                local.waiting.push_back((ticket, request));
+            }
+            return;
+        }
+        match self.admit(view, group, &request) {
+            Err(error) => self.replies.push((ticket, Response::Joined(Err(error)))),
+            Ok(member) => self.join_as(view, ticket, request, group, member),
+        }
+    }
+
+    /// Validates a join, and returns the id under which the member joins.
+    fn admit(
+        &mut self,
+        view: View<'_>,
+        group: Option<&Group>,
+        request: &JoinRequest,
+    ) -> Result<MemberId, GroupError> {
+        let (min, max) = (
+            self.config.min_session_timeout,
+            self.config.max_session_timeout,
+        );
+        let session = millis(request.session_timeout_ms);
+        if session < min || session > max {
+            let ms = |d: Duration| u32::try_from(d.as_millis()).unwrap_or(u32::MAX);
+            return Err(GroupError::InvalidSessionTimeout {
+                min_ms: ms(min),
+                max_ms: ms(max),
+            });
+        }
+        let bytes: usize = request
+            .protocols
+            .iter()
+            .map(|(n, m)| n.len() + m.len())
+            .sum();
+        if request.protocols.is_empty() || request.protocol_type.is_empty() {
+            return Err(GroupError::InconsistentProtocol);
+        }
+        if bytes > MAX_PROTOCOL_BYTES {
+            let text = format!("the subscriptions have {bytes} bytes of {MAX_PROTOCOL_BYTES}");
+            return Err(GroupError::InvalidRequest(text));
+        }
+        if let Some(group) = group
+            && group.consumer().is_some_and(|c| c.member_count() > 0)
+        {
+            return Err(if request.protocol_type == CONSUMERS {
+                GroupError::OtherProtocol(group.id.clone())
+            } else {
+                GroupError::InconsistentProtocol
+            });
+        }
+        let classic = group
+            .and_then(Group::classic)
+            .filter(|c| c.member_count() > 0);
+        let max_flap_delay = self.config.max_flap_delay;
+        let local = self.local(&request.group);
+        let barrier = local.barrier.as_deref();
+        let of_type = match barrier {
+            Some(barrier) => (!barrier.is_empty()).then_some(barrier.protocol_type.as_str()),
+            None => classic.map(|c| c.protocol_type.as_str()),
+        };
+        if of_type.is_some_and(|t| t != request.protocol_type) {
+            return Err(GroupError::InconsistentProtocol);
+        }
+        let by_instance = request.instance.as_ref().and_then(|instance| {
+            let current = classic.and_then(|c| c.member_of(instance)).map(|m| &m.id);
+            barrier.and_then(|b| b.member_of(instance)).or(current)
+        });
+        let before = request.member.as_ref().or(by_instance);
+        let accepted = match (barrier, classic) {
+            (Some(barrier), _) => barrier.accepts(before, request),
+            (None, Some(classic)) => classic.accepts(before, &request.protocols),
+            (None, None) => true,
+        };
+        if !accepted {
+            return Err(GroupError::InconsistentProtocol);
+        }
+        check_room(barrier, classic, before, request)?;
+        let members = barrier.map_or_else(
+            || classic.map_or(0, ClassicGroup::member_count),
+            Barrier::len,
+        );
+        let known = |id: &MemberId| {
+            classic.is_some_and(|c| c.member(id).is_some()) || barrier.is_some_and(|b| b.has(id))
+        };
+        match (&request.member, &request.instance) {
+            (Some(id), Some(_)) => match by_instance {
+                None => Err(GroupError::UnknownMember),
+                Some(current) if current != id => Err(GroupError::FencedInstance),
+                Some(_) => Ok(id.clone()),
+            },
+            (Some(id), None) if known(id) => Ok(id.clone()),
+            (Some(id), None) => match local.pending_ids.remove(id) {
+                Some(_) if members >= MAX_GROUP_MEMBERS => {
+                    Err(GroupError::GroupMaxSize(MAX_GROUP_MEMBERS))
+                }
+                Some(_) => Ok(id.clone()),
+                None => Err(GroupError::UnknownMember),
+            },
+            (None, _) if by_instance.is_none() && members >= MAX_GROUP_MEMBERS => {
+                Err(GroupError::GroupMaxSize(MAX_GROUP_MEMBERS))
+            }
+            (None, _)
+                if by_instance.is_none()
+                    && classic.is_some_and(|c| {
+                        let who = request.into();
+                        let flapping = &mut local.flapping;
+                        flapping.refuses(view.now, who, c.members(), max_flap_delay)
+                    }) =>
+            {
+                Err(GroupError::LoadInProgress)
+            }
+            (None, None) if request.knows_member_id_required => {
+                if local.pending_ids.len() >= MAX_PENDING_IDS {
+                    return Err(GroupError::GroupMaxSize(MAX_PENDING_IDS));
+                }
+                let end = view.now + session.min(PENDING_ID_LIFE);
+                local.pending_ids.insert(request.fresh_id.clone(), end);
+                self.timers.at(end, Timer::Group(request.group.clone()));
+                Err(GroupError::MemberIdRequired(request.fresh_id.clone()))
+            }
+            (None, _) => Ok(request.fresh_id.clone()),
+        }
+    }
+
+    fn join_as(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        request: JoinRequest,
+        group: Option<&Group>,
+        id: MemberId,
+    ) {
+        let classic = group.and_then(Group::classic);
+        let preparing = self.local(&request.group).barrier.is_some();
+        if let (Some(group), Some(classic), false) = (group, classic, preparing) {
+            let old = request.instance.as_ref().and_then(|i| classic.member_of(i));
+            if let Some(old) = old.filter(|old| old.id != id) {
+                // A static member has returned.
+                if classic.settled && assignment_stands(classic, old, &request) {
+                    let op = Op::ClassicReplace {
+                        group: group.id.clone(),
+                        generation: group.epoch,
+                        old: old.id.clone(),
+                        member: Box::new(request.clone().into_member(id.clone())),
+                    };
+                    let waiter = Waiter::Replace(ticket, Box::new(request), old.id.clone(), id);
+                    self.push(op, waiter);
+                    return;
+                }
+            }
+            if let Some(member) = classic.member(&id) {
+                let same = member.protocols == request.protocols;
+                let leads = classic.leader.as_ref() == Some(&id);
+                let stands = !classic.settled || !leads;
+                if same && stands && !self.is_adrift(view, &request.group) {
+                    self.arm_session(view, group, &id);
+                    let skip = request.knows_skip_assignment;
+                    let joined = joined(group, classic, &id, skip && classic.settled);
+                    self.replies.push((ticket, Response::Joined(Ok(joined))));
+                    return;
+                }
+            }
+        }
+        self.join_barrier(view, ticket, request, group, id);
+    }
+
+    fn join_barrier(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        request: JoinRequest,
+        group: Option<&Group>,
+        id: MemberId,
+    ) {
+        let group_id = request.group.clone();
+        let fresh = group
+            .and_then(Group::classic)
+            .is_none_or(|c| c.member_count() == 0);
+        if self.local(&group_id).barrier.is_none() {
+            let (of_type, timeout) = (&request.protocol_type, request.rebalance_timeout_ms);
+            self.start_barrier_of(view, &group_id, fresh, of_type, timeout);
+        }
+        let step = self.config.initial_rebalance_delay;
+        let replaced = request.instance.as_ref().and_then(|instance| {
+            let classic = group.and_then(Group::classic)?;
+            let old = classic.member_of(instance)?;
+            (old.id != id).then(|| old.id.clone())
+        });
+        let local = self.groups.entry(group_id.clone()).or_default();
+        let Some(barrier) = &mut local.barrier else {
+            return;
+        };
+        let mut displaced = Vec::new();
+        if let Some(instance) = &request.instance
+            && let Some(old) = barrier
+                .member_of(instance)
+                .filter(|old| **old != id)
+                .cloned()
+        {
+            displaced.extend(
+                barrier
+                    .remove(&old)
+                    .map(|t| (t, GroupError::FencedInstance)),
+            );
+        }
+        if let Some(old) = &replaced {
+            barrier.forget(old);
+        }
+        if fresh && !barrier.has(&id) {
+            barrier.earliest = (view.now + step).min(barrier.latest).max(barrier.earliest);
+        }
+        if barrier.is_empty() {
+            barrier.protocol_type.clone_from(&request.protocol_type);
+        }
+        let again = barrier.add(id, ticket, request);
+        barrier.reservation = self.budget.reserve(barrier.bytes_without(None));
+        displaced.extend(again.map(|t| (t, GroupError::UnknownMember)));
+        if fresh {
+            let wake = barrier.earliest;
+            self.timers.at(wake, Timer::Group(group_id.clone()));
+        }
+        let refused = displaced.into_iter();
+        self.replies
+            .extend(refused.map(|(t, e)| (t, Response::Joined(Err(e)))));
+        self.barrier_due(view, &group_id);
+    }
+
+    /// Starts a rebalance, in which all members must rejoin.
+    pub(in crate::coordinator) fn start_barrier(
+        &mut self,
+        view: View<'_>,
+        group: &GroupId,
+        fresh: bool,
+    ) {
+        let found = view.state.group(group).and_then(Group::classic);
+        let protocol_type = found.map(|c| c.protocol_type.clone()).unwrap_or_default();
+        self.start_barrier_of(view, group, fresh, &protocol_type, 0);
+    }
+
+    /// Opens a join barrier. Its deadline is the longest rebalance timeout of the current members
+    /// and the joining client.
+    ///
+    /// Further joins do not extend the deadline. Otherwise clients that keep joining could make the
+    /// group wait indefinitely for a member that never rejoins.
+    fn start_barrier_of(
+        &mut self,
+        view: View<'_>,
+        group: &GroupId,
+        fresh: bool,
+        protocol_type: &str,
+        timeout_ms: u32,
+    ) {
+        let classic = view.state.group(group).and_then(Group::classic);
+        let members = || classic.into_iter().flat_map(ClassicGroup::members);
+        let longest = members().map(|m| m.rebalance_timeout_ms).max();
+        let longest = longest.unwrap_or(0).max(timeout_ms);
+        let (delay, latest) = if fresh {
+            (
+                self.config.initial_rebalance_delay,
+                self.config.max_initial_rebalance_delay,
+            )
+        } else {
+            (Duration::ZERO, Duration::ZERO)
+        };
+        let barrier = Barrier::new(
+            protocol_type.to_owned(),
+            members(),
+            view.now + delay,
+            view.now + latest,
+            view.now + millis(longest),
+        );
+        let wake = barrier.deadline.max(barrier.earliest);
+        let local = self.local(group);
+        local.barrier = Some(Box::new(barrier));
+        local.sync_deadline = None;
+        for (member, ticket) in std::mem::take(&mut local.syncs) {
+            // The member was waiting for the coordinator, so its session restarts with the
+            // response.
+            self.touch(view, group, &member);
+            let refused = Response::Synced(Err(GroupError::RebalanceInProgress));
+            self.replies.push((ticket, refused));
+        }
+        self.timers.at(wake, Timer::Group(group.clone()));
+    }
+
+    /// Completes the barrier if all members have joined or its deadline has passed.
+    pub(in crate::coordinator) fn barrier_due(&mut self, view: View<'_>, group: &GroupId) {
+        let Some(local) = self.groups.get_mut(group) else {
+            return;
+        };
+        let Some(barrier) = &mut local.barrier else {
+            return;
+        };
+        let now = view.now;
+        if barrier.proposing.is_some() || now < barrier.earliest {
+            return;
+        }
+        if now < barrier.deadline {
+            if barrier.expected().next().is_some() {
+                return;
+            }
+            // Wait for clients that are about to join. Otherwise each would cause another round.
+            let until = *barrier.complete_since.get_or_insert(now) + PENDING_ID_WAIT;
+            if now < until && !local.pending_ids.is_empty() {
+                self.timers.at(until, Timer::Group(group.clone()));
+                return;
+            }
+        }
+        let found = view.state.group(group);
+        let classic = found.and_then(Group::classic);
+        let after = found.map_or(view.state.epoch_floor, |g| g.epoch);
+        // Static members stay in the group until their sessions expire.
+        let stay: Vec<_> = barrier
+            .expected()
+            .filter_map(|id| classic.and_then(|c| c.member(id)))
+            .filter(|m| m.instance.is_some())
+            .collect();
+        let all: Vec<_> = barrier.members().chain(stay.iter().copied()).collect();
+        let led = classic
+            .and_then(|c| c.leader.as_ref())
+            .filter(|l| barrier.has(l));
+        let leader = led.or_else(|| barrier.first()).cloned();
+        let op = match (barrier.choose(&all), leader) {
+            (Some(protocol), Some(leader)) => Op::ClassicRound(Box::new(ClassicRound {
+                group: group.clone(),
+                after,
+                protocol_type: barrier.protocol_type.clone(),
+                protocol,
+                leader,
+                // A static member that is carried over loses its old assignment, and gets only what
+                // the leader assigns now.
+                members: all
+                    .into_iter()
+                    .map(|member| ClassicMember {
+                        assignment: bytes::Bytes::new(),
+                        ..member.clone()
+                    })
+                    .collect(),
+            })),
+            // No member rejoined, so remove the absent dynamic members.
+            _ => {
+                let stays = |id: &&MemberId| stay.iter().any(|m| m.id == **id);
+                Op::RemoveMembers {
+                    group: group.clone(),
+                    epoch: Some(after),
+                    members: barrier
+                        .expected()
+                        .filter(|id| !stays(id))
+                        .cloned()
+                        .collect(),
+                }
+            }
+        };
+        self.rounds += 1;
+        barrier.proposing = Some(self.rounds);
+        self.push(op, Waiter::Round(group.clone(), self.rounds));
+    }
+
+    pub(in crate::coordinator) fn round_applied(
+        &mut self,
+        view: View<'_>,
+        (group, round): (&GroupId, u64),
+        result: OpResult,
+    ) {
+        let Some(local) = self.groups.get_mut(group) else {
+            return;
+        };
+        let its = local.barrier.as_ref().and_then(|b| b.proposing);
+        if its != Some(round) {
+            // An earlier proposal failed, and this round's joins have already been refused.
+            return;
+        }
+        if result == Err(GroupError::Superseded) {
+            // A member was removed in the meantime. Retry with the remaining members.
+            if let Some(barrier) = &mut local.barrier {
+                barrier.proposing = None;
+                let classic = view.state.group(group).and_then(Group::classic);
+                barrier.retain(|id| classic.is_some_and(|c| c.member(id).is_some()));
+            }
+            self.barrier_due(view, group);
+            self.replay(view, group);
+            return;
+        }
+        let Some(barrier) = local.barrier.take() else {
+            return;
+        };
+        let longest = millis(barrier.rebalance_timeout_ms());
+        let found = view.state.group(group);
+        let joined_now = barrier.into_joined();
+        let anybody = !joined_now.is_empty();
+        for (ticket, id) in joined_now {
+            let answer = match (&result, found, found.and_then(Group::classic)) {
+                (Err(error), ..) => Err(error.clone()),
+                (Ok(()), Some(group), Some(classic)) if classic.member(&id).is_some() => {
+                    self.arm_session(view, group, &id);
+                    Ok(joined(group, classic, &id, false))
+                }
+                (Ok(()), ..) => Err(GroupError::UnknownMember),
+            };
+            self.replies.push((ticket, Response::Joined(answer)));
+        }
+        if let (Ok(()), Some(group)) = (&result, found) {
+            // Every member needs a session, including static members that did not rejoin.
+            let members = group.classic().into_iter().flat_map(ClassicGroup::members);
+            members.for_each(|m| self.adopt_member(view, group, &m.id));
+        }
+        if result.is_ok() && anybody {
+            let deadline = view.now + longest;
+            self.local(group).sync_deadline = Some(deadline);
+            self.timers.at(deadline, Timer::Group(group.clone()));
+        }
+        self.replay(view, group);
+    }
+
+    /// Processes the joins that arrived while the round was being committed.
+    fn replay(&mut self, view: View<'_>, group: &GroupId) {
+        let waiting = std::mem::take(&mut self.local(group).waiting);
+        for (ticket, request) in waiting {
+            self.join(view, ticket, request);
+        }
+    }
+
+    pub(in crate::coordinator) fn replaced(
+        &mut self,
+        view: View<'_>,
+        ticket: Ticket,
+        request: &JoinRequest,
+        old: &MemberId,
+        id: &MemberId,
+        result: OpResult,
+    ) {
+        let group = view.state.group(&request.group);
+        let answer = match (result, group, group.and_then(Group::classic)) {
+            // The group has changed, so process the join again.
+            (Err(GroupError::Superseded), ..) => {
+                self.join(view, ticket, request.clone());
+                return;
+            }
+            (Ok(()), Some(group), Some(classic)) => {
+                self.arm_session(view, group, id);
+                let barrier = &mut self.local(&request.group).barrier;
+                if let (Some(barrier), Some(member)) = (barrier, classic.member(id)) {
+                    // The barrier opened while the replacement was being committed.
+                    barrier.rename(old, member);
+                }
+                let mut joined = joined(group, classic, id, request.knows_skip_assignment);
+                if !request.knows_skip_assignment && joined.leader == id.as_str() {
+                    // If this client learned that it leads, it would compute a new assignment that
+                    // no other member fetches.
+                    joined.leader = old.to_string();
+                    joined.members.clear();
+                }
+                Ok(joined)
+            }
+            (Ok(()), ..) => Err(GroupError::UnknownMember),
+            (Err(error), ..) => Err(error),
+        };
+        let syncs = &mut self.local(&request.group).syncs;
+        if let Some(fenced) = syncs.remove(old) {
+            let fenced = (fenced, Response::Synced(Err(GroupError::FencedInstance)));
+            self.replies.push(fenced);
+        }
+        self.replies.push((ticket, Response::Joined(answer)));
+    }
+}
+
+/// Rejects a join that would make the round too large for the log, which would fail it for all
+/// members. `before` is the member's previous id, if any.
+fn check_room(
+    barrier: Option<&Barrier>,
+    classic: Option<&ClassicGroup>,
+    before: Option<&MemberId>,
+    request: &JoinRequest,
+) -> Result<(), GroupError> {
+    let others = match barrier {
+        Some(barrier) => barrier.bytes_without(before),
+        None => {
+            let members = classic.into_iter().flat_map(ClassicGroup::members);
+            let others = members.filter(|member| Some(&member.id) != before);
+            others.map(ClassicMember::bytes_in_a_round).sum()
+        }
+    };
+    let id = request.member.as_ref().unwrap_or(&request.fresh_id);
+    let own = request.clone().into_member(id.clone()).bytes_in_a_round();
+    let (length, max) = (others + own, MAX_ROUND_BYTES);
+    if length > max {
+        return Err(GroupError::TooLarge { length, max });
+    }
+    Ok(())
+}
+
+/// Returns whether a returning static member keeps its assignment without a rebalance, which
+/// requires an unchanged subscription for the chosen assignor.
+///
+/// For consumers, only the topics are compared. The rest of the subscription lists owned
+/// partitions, and is empty after a restart.
+fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &JoinRequest) -> bool {
+    let of = |protocols: &[(String, bytes::Bytes)]| {
+        let found = protocols.iter().find(|(name, _)| *name == classic.protocol);
+        found.map(|(_, metadata)| metadata.clone())
+    };
+    let (Some(before), Some(now)) = (of(&old.protocols), of(&request.protocols)) else {
+        return false;
+    };
+    let is_consumer = classic.protocol_type == CONSUMERS;
+    if is_consumer && has_to_revoke(before.clone(), old.assignment.clone()) {
+        // The previous process had to rejoin after a revocation. The new process does not know
+        // that, and would never start that round.
+        return false;
+    }
+    let topics = |metadata: &bytes::Bytes| {
+        let topics = is_consumer.then(|| consumer_topics(metadata.clone()))??;
+        Some(topics.into_iter().collect::<BTreeSet<_>>())
+    };
+    before == now || topics(&before).is_some_and(|before| Some(before) == topics(&now))
+}
+
+/// Builds the join response for a member of the current generation.
+fn joined(group: &Group, classic: &ClassicGroup, id: &MemberId, stands: bool) -> Joined {
+    let leads = classic.leader.as_ref() == Some(id);
+    let members = classic.members().filter(|_| leads).map(|m| {
+        let metadata = m
+            .protocols
+            .iter()
+            .find(|(name, _)| *name == classic.protocol);
+        let metadata = metadata.map(|(_, bytes)| bytes.clone()).unwrap_or_default();
+        (m.id.clone(), m.instance.clone(), metadata)
+    });
+    Joined {
+        generation: group.epoch,
+        protocol_type: classic.protocol_type.clone(),
+        protocol: classic.protocol.clone(),
+        leader: classic
+            .leader
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        member: id.clone(),
+        members: members.collect(),
+        skip_assignment: stands && leads,
+    }
+}
