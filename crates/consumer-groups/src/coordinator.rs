@@ -24,6 +24,7 @@ use rivven_core_types::{MonoTime, UnixMillis};
 use crate::command::{Heartbeat, Op, OpResult};
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
+use crate::partitions::Partitions;
 use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
 use budget::{Budget, Reservation};
@@ -99,11 +100,12 @@ pub struct Proposal {
 }
 
 /// A member's session.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Session {
     deadline: MonoTime,
-    /// Whether the member has confirmed the last assignment that it was sent.
-    confirmed: bool,
+    /// The assignment that the member last confirmed. A flag would not do: a proposal with an unknown
+    /// outcome can change the assignment without any response.
+    confirmed: Option<Partitions>,
     /// Whether the member may have been granted partitions without a new epoch. Its epoch then does
     /// not show whether it received that response.
     may_lack_a_grant: bool,

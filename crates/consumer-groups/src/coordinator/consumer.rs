@@ -242,13 +242,15 @@ impl GroupCoordinator {
         let member = consumer.member(&beat.member);
         let member = member.ok_or(GroupError::UnknownMember)?;
         let interval_ms = self.interval_ms(group);
-        let confirmed = beat.owned.as_ref() == Some(&member.assigned);
         let session = self.local(&beat.group).sessions.get_mut(&beat.member);
         let mut tell = true;
         if let Some(session) = session {
             // A response may be lost, so the assignment is repeated until the client confirms it.
-            session.confirmed = confirmed || (session.confirmed && !changed);
-            tell = !session.confirmed
+            if changed || beat.owned.is_some() {
+                let confirms = beat.owned.as_ref() == Some(&member.assigned);
+                session.confirmed = confirms.then(|| member.assigned.clone());
+            }
+            tell = session.confirmed.as_ref() != Some(&member.assigned)
                 || beat.epoch != member.epoch
                 || member.state != MemberState::Stable;
         }

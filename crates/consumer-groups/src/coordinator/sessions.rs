@@ -27,7 +27,7 @@ impl GroupCoordinator {
         let armed = local.sessions.contains_key(member);
         let session = local.sessions.entry(member.clone()).or_insert(Session {
             deadline,
-            confirmed: false,
+            confirmed: None,
             may_lack_a_grant: false,
         });
         session.deadline = deadline;
@@ -49,7 +49,7 @@ impl GroupCoordinator {
         let Some(local) = self.groups.get_mut(group) else {
             return;
         };
-        let Some(session) = local.sessions.get(member).copied() else {
+        let Some(deadline) = local.sessions.get(member).map(|session| session.deadline) else {
             return;
         };
         // A member that waits for the coordinator's response does not time out.
@@ -69,8 +69,8 @@ impl GroupCoordinator {
             return;
         };
         let timer = Timer::Session(group.clone(), member.clone());
-        if session.deadline > view.now {
-            self.timers.at(session.deadline, timer);
+        if deadline > view.now {
+            self.timers.at(deadline, timer);
             return;
         }
         // Restart the timer. If the removal is superseded, the member gets one more session.

@@ -261,3 +261,36 @@ fn racks_are_looked_at_every_five_seconds_and_only_for_members_that_have_one() {
         assert_eq!(world.group().epoch().get(), epoch.get() + plans);
     }
 }
+
+/// A grant of released partitions does not change the member epoch. If its proposal fails but is
+/// committed anyway, the retried heartbeat changes nothing, and must still carry the assignment.
+#[test]
+fn a_grant_whose_proposal_had_an_unknown_outcome_is_sent_on_the_retry() {
+    // The Java consumer reports its partitions again after a failure, and librdkafka does not.
+    let sent = [true, false].map(|reports_owned| {
+        let mut world = alone();
+        joins(&mut world, "b");
+        confirms(&mut world, "b");
+        // `a` learns of the revocation, then acknowledges it.
+        let revokes = bare(&world, "a");
+        call(&mut world, revokes).unwrap();
+        confirms(&mut world, "a");
+        let before = world.consumer("b");
+        assert_eq!(before.state, MemberState::Unreleased);
+        let retry = Heartbeat {
+            owned: reports_owned.then(|| before.assigned.clone()),
+            ..bare(&world, "b")
+        };
+        ask(&mut world, retry.clone());
+        let batch = world.take_batch();
+        world.apply(&batch);
+        world.lose(batch);
+        let after = world.consumer("b");
+        assert_eq!((after.epoch, after.assigned.len()), (before.epoch, 3));
+        world.pass(Duration::from_secs(2));
+        let sent = [(); 2].map(|()| owned(&call(&mut world, retry.clone()).unwrap()).len());
+        assert_eq!(confirms(&mut world, "b").assignment, None);
+        sent
+    });
+    assert_eq!(sent, [[3, 3], [3, 3]]);
+}
