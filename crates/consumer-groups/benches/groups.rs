@@ -30,7 +30,7 @@ use rivven_core_types::{
     TopicName, UnixMillis,
 };
 
-/// Least runs that a time is the mean of.
+/// Minimum number of runs that a time is the mean of.
 const MIN_RUNS: u32 = 5;
 /// How long runs are repeated.
 const MEASURED: Duration = Duration::from_millis(500);
@@ -49,8 +49,8 @@ fn print(case: &str, metric: &str, value: f64, unit: &str, target: Option<f64>) 
     .print();
 }
 
-/// The processor time that this thread has had: the machine's other work does not count. Elapsed time
-/// where the system does not tell.
+/// This thread's CPU time, which excludes the machine's other work. Falls back to elapsed time
+/// where the system does not report it.
 #[derive(Clone, Copy)]
 struct Watch {
     origin: Instant,
@@ -75,8 +75,8 @@ fn computed(since: Instant) -> Duration {
     nanos.map_or_else(|| since.elapsed(), Duration::from_nanos)
 }
 
-/// Milliseconds of one run: the mean over so many that the clock's coarse steps (a scheduler tick, on some
-/// systems) do not count.
+/// Returns the mean milliseconds per run, over enough runs to hide the clock's resolution (a
+/// scheduler tick on some systems).
 fn mean(mut run: impl FnMut()) -> f64 {
     let started = Watch::start();
     let mut runs = 0u32;
@@ -292,7 +292,7 @@ impl World {
         outcome
     }
 
-    /// Commits what waits to be proposed; says whether anything did.
+    /// Commits the queued proposals, and returns whether there were any.
     fn commit(&mut self) -> bool {
         let batch = self.coordinator.take_batch(MAX_OPS, BATCH_BYTES);
         if batch.is_empty() {
@@ -353,7 +353,7 @@ fn resident_mib() -> f64 {
     kib.unwrap_or(f64::NAN) / 1024.0
 }
 
-/// Many small groups: memory, heartbeats, a new coordinator, an image.
+/// Measures many small groups: memory, heartbeats, a failover and a snapshot.
 fn many_groups(groups: u32) {
     let case = format!("{groups} groups of 3 members and 10 partitions");
     let before = resident_mib();
@@ -383,7 +383,7 @@ fn many_groups(groups: u32) {
             by,
             offsets: offsets.collect(),
         });
-        // Before the members are there: a consumer that is none may commit.
+        // While the group has no members, a non-member may commit.
         world.step(|c, v| c.request(v, Ticket(ticket), commit));
         for m in 0..3 {
             let member = MemberId::new(format!("consumer-{n:06}-{m}-0123456789")).unwrap();
@@ -462,7 +462,7 @@ struct Member {
     id: MemberId,
     epoch: Epoch,
     owned: Partitions,
-    /// It has yet to say what it owns.
+    /// Whether the member still has to report its partitions.
     changed: bool,
     next: Duration,
     waits: Option<Ticket>,
@@ -545,17 +545,17 @@ fn join_storm(count: u32, spread: Duration) {
     );
 }
 
-/// How far a member of the classic protocol is.
+/// The progress of a member of the classic protocol.
 enum Step {
-    /// It joins, under the id that it was given, if it was.
+    /// The member joins, with its member id if it has one.
     Joins(Option<MemberId>),
-    /// It asks for its assignment; the leader brings all of them.
+    /// The member requests its assignment. The leader sends all assignments.
     Syncs(Joined),
-    /// It reads. Its heartbeats tell it of the next round.
+    /// The member consumes. Heartbeat responses announce the next round.
     Reads(Joined),
 }
 
-/// The same by the classic protocol, until everybody has what the leader has assigned in one generation.
+/// The same with the classic protocol, until all members have their assignment of one generation.
 fn classic_join_storm(count: u32, spread: Duration) {
     let case = format!(
         "{count} members join one classic group within {} s",

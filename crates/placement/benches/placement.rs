@@ -33,8 +33,8 @@ const RUNS: usize = 5;
 /// Baselines that look at every node are timed on no more partitions than this.
 const SLOW_SAMPLE: usize = 2_000;
 
-/// What this thread has computed so far: on a busy machine the clock on the wall measures the
-/// neighbours. Without `/proc` it is the clock all the same.
+/// Returns this thread's CPU time, because on a busy machine wall time includes other processes.
+/// Without `/proc` it returns wall time.
 fn computed(since: Instant) -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = text.split(' ').next().and_then(|n| n.parse().ok());
@@ -425,7 +425,8 @@ fn assignments(case: &str, count: usize, partitions: usize) {
 }
 
 fn main() {
-    // Cargo passes `--bench`; a word stands for a part of the figures: `assign`, `plan` or `time`.
+    // Cargo passes `--bench`. An argument selects a part of the figures: `assign`, `plan` or
+    // `time`.
     let part = std::env::args().skip(1).find(|word| !word.starts_with('-'));
     let wanted = |name: &str| part.as_deref().is_none_or(|part| part == name);
     for count in [10, 100, 1_000] {

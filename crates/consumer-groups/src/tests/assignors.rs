@@ -51,7 +51,7 @@ fn random(rng: &mut Rng, same: bool) -> GroupSpec {
     let mut owned = vec![Vec::new(); usize::try_from(count).unwrap()];
     for topic in &topics {
         for index in 0..topic.partitions {
-            // Skewed, and some are nobody's.
+            // Ownership is skewed, and some partitions have no owner.
             let owner = rng.below(count).min(rng.below(count + 3));
             if let Some(owned) = owned.get_mut(usize::try_from(owner).unwrap()) {
                 owned.push(PartitionId::new(topic.id, index));
@@ -102,7 +102,7 @@ fn uniform_is_even_and_moves_exactly_the_lower_bound_in_ten_thousand_random_grou
         let (share, mut longer) = (total / members, total % members);
         let mut owned: Vec<usize> = spec.members().iter().map(|m| m.owned.len()).collect();
         owned.sort_unstable_by(|a, b| b.cmp(a));
-        // The best there is: the longer shares to those who own most.
+        // The optimum gives the larger shares to the members that own the most.
         let kept: usize = owned
             .iter()
             .map(|owned| {
@@ -147,7 +147,7 @@ fn different_subscriptions_are_covered_and_no_single_move_makes_them_more_even()
                 }
             }
         }
-        // Balanced, it stays as it is.
+        // A balanced assignment stays unchanged.
         let members = spec
             .members()
             .iter()
@@ -163,7 +163,7 @@ fn different_subscriptions_are_covered_and_no_single_move_makes_them_more_even()
 
 #[test]
 fn a_balanced_group_gives_a_newcomer_its_share_and_moves_nothing_else() {
-    // KAFKA-18688: the longer shares went to the first members, whoever had them.
+    // KAFKA-18688: the larger shares went to the first members, regardless of who owned them.
     let topics = vec![topic(1, 11)];
     let members = (0..3).map(|n| spec_member(n, vec![0], Vec::new()));
     let spec = GroupSpec::new(members.collect(), topics.clone()).unwrap();
@@ -302,7 +302,7 @@ fn no_move_and_no_exchange_brings_more_partitions_near_whatever_members_want() {
         for (at, far) in all() {
             for other in (0..lists.len()).filter(|other| wants(&spec, *other, far)) {
                 assert!(lists[other].len() + 1 >= lists[at].len(), "uneven");
-                // Whoever has no rack is no nearer to anything.
+                // A member without a rack is not near any partition.
                 let has_rack = spec.members()[other].rack.is_some();
                 if is_near(&spec, at, far) || !has_rack || !is_near(&spec, other, far) {
                     continue;
@@ -329,7 +329,8 @@ fn no_move_and_no_exchange_brings_more_partitions_near_whatever_members_want() {
     }
 }
 
-/// A few readers of many partitions: a search that begins anew for each of them would end long before.
+/// With few members and many partitions, a search that restarted for each partition would exhaust
+/// its budget early.
 #[test]
 fn nearly_all_of_a_hundred_thousand_partitions_come_near_their_few_readers() {
     let racks: Vec<RackId> = (0..3)
@@ -422,12 +423,12 @@ fn the_changes_are_the_lists_that_differ_whatever_members_claim() {
         let spec = random(&mut rng, round % 2 == 0);
         let mut members = spec.members().to_vec();
         for member in &mut members {
-            // Its own, another's, or none that exists.
+            // The claimed partition is the member's own, another member's, or nonexistent.
             let more = partitions(0, [below(&mut rng, 20)]);
             member.owned = member.owned.iter().copied().chain(more).collect();
             member.generation = i32::from(rng.below(2) == 0);
         }
-        // The second time most have what they are to have.
+        // In the second run, most members already own their share.
         for kind in KINDS.into_iter().flat_map(|kind| [kind; 2]) {
             let spec = GroupSpec::new(members.clone(), spec.topics().to_vec()).unwrap();
             let assignment = kind.assign(&spec);

@@ -313,7 +313,7 @@ fn who_does_not_rejoin_in_time_is_out() {
     assert!(a.generation > Epoch::new(1));
 }
 
-/// Whose metadata may look like a consumer's all the same.
+/// Their metadata may still look like a consumer's.
 #[test]
 fn nobody_can_tell_what_members_read_that_are_no_consumers() {
     for (protocol_type, known) in [("consumer", true), ("connect", false)] {
@@ -333,7 +333,8 @@ fn nobody_can_tell_what_members_read_that_are_no_consumers() {
     }
 }
 
-/// A newcomer with an assignor of its own made everybody join again, and then they were refused in its place.
+/// Regression: a new member with an incompatible assignor forced a rebalance, and the existing
+/// members were then rejected in its place.
 #[test]
 fn who_has_no_assignor_in_common_with_all_others_is_refused_and_disturbs_nobody() {
     let mut world = World::new();
@@ -351,7 +352,7 @@ fn who_has_no_assignor_in_common_with_all_others_is_refused_and_disturbs_nobody(
     for member in [&a, &b] {
         assert_eq!(world.call(beat(member)), Some(Response::Done(Ok(()))));
     }
-    // Nor does it help to come first when the others are on their way back.
+    // It is also rejected if it joins before the others have rejoined.
     world.call(Request::Leave(LeaveRequest {
         group: group("g"),
         members: vec![Leaving {
@@ -363,13 +364,14 @@ fn who_has_no_assignor_in_common_with_all_others_is_refused_and_disturbs_nobody(
     let b = world.ask(Request::Join(join(Some("b"), "x")));
     world.settle();
     assert_eq!(joined(&mut world, b).protocol, "range");
-    // Alone it may change its mind.
+    // The only member may change its assignors.
     let b = world.ask(odd(Some("b")));
     world.settle();
     assert_eq!(joined(&mut world, b).protocol, "best");
 }
 
-/// Each join put the end of the round off, so that one member that hung kept all others waiting for ever.
+/// Regression: each join extended the round's deadline, so one stuck member blocked all others
+/// forever.
 #[test]
 fn clients_that_come_again_and_again_do_not_put_the_end_of_a_round_off() {
     let mut world = World::new();
@@ -385,8 +387,8 @@ fn clients_that_come_again_and_again_do_not_put_the_end_of_a_round_off() {
     assert_eq!(joined(&mut world, a).members.len(), 8);
 }
 
-/// Several proposals are under way: the end of a round may come through after its joins have been refused with
-/// one before it. It must not answer those who have joined since.
+/// With several proposals in flight, a round may commit after its joins were rejected along with an
+/// earlier proposal. It must not respond to joins that arrived since.
 #[test]
 fn the_end_of_a_round_that_was_refused_does_not_end_the_next() {
     let mut world = World::new();
@@ -435,7 +437,8 @@ pub(super) fn leave(id: &str) -> Request {
     })
 }
 
-/// The next round began when the first removal was applied, and waited for whom the second one took out.
+/// Regression: the next round started when the first removal was applied, and waited for the member
+/// that the second one removed.
 #[test]
 fn nobody_is_waited_for_whose_removal_is_on_its_way() {
     let mut world = World::new();
@@ -456,7 +459,8 @@ fn nobody_is_waited_for_whose_removal_is_on_its_way() {
     assert_eq!((a.members.len(), d.generation), (2, a.generation));
 }
 
-/// The round made it a member after it had left: without a session it would have stayed for good.
+/// Regression: the round added a member that had left. Without a session, it would have stayed
+/// forever.
 #[test]
 fn who_leaves_while_its_round_is_on_its_way_is_no_member() {
     let mut world = World::new();
@@ -506,7 +510,8 @@ fn a_static_member_that_comes_back_owning_nothing_causes_no_rebalance() {
     assert_eq!(second.generation, first.generation);
 }
 
-/// The round began while the static member was being replaced, and waited for its old life.
+/// Regression: the round started while the static member was being replaced, and waited for its old
+/// member id.
 #[test]
 fn a_round_waits_for_a_static_member_under_its_new_id() {
     let mut world = World::new();
@@ -536,7 +541,8 @@ fn a_round_waits_for_a_static_member_under_its_new_id() {
     assert_eq!(joined(&mut world, other).generation, generation);
 }
 
-/// Its session ran while it waited for the leader, and ended just after the answer.
+/// Regression: the member's session ran while it waited for the leader, and expired just after the
+/// response.
 #[test]
 fn a_member_has_a_whole_session_from_when_it_hears_of_its_assignment() {
     let mut world = World::new();
@@ -554,7 +560,8 @@ fn a_member_has_a_whole_session_from_when_it_hears_of_its_assignment() {
     assert_eq!(world.call(beat(&b)), Some(Response::Done(Ok(()))));
 }
 
-/// Each newcomer that came back with its id a moment too late cost all others one more round.
+/// Regression: each new member that returned with its id slightly late cost all others another
+/// round.
 #[test]
 fn a_round_waits_a_moment_for_whom_was_handed_an_id() {
     let mut world = World::new();
@@ -576,7 +583,7 @@ fn a_round_waits_a_moment_for_whom_was_handed_an_id() {
         assert_eq!(joined(&mut world, other).generation, first.generation);
     }
     world.call(sync(&first, &[]));
-    // One that does not come back costs a second.
+    // A member that never returns delays the round by a second.
     world.call(Request::Join(JoinRequest {
         fresh_id: member("d"),
         ..newcomer(None)
@@ -588,7 +595,8 @@ fn a_round_waits_a_moment_for_whom_was_handed_an_id() {
     assert_eq!(joined(&mut world, again[0]).members.len(), 3);
 }
 
-/// All were taken out, and their partitions given to nobody they knew of.
+/// Regression: all members were removed, and their partitions were assigned without their
+/// knowledge.
 #[test]
 fn static_members_that_are_away_keep_their_place_when_nobody_rejoins() {
     let mut world = World::new();
@@ -607,7 +615,7 @@ fn static_members_that_are_away_keep_their_place_when_nobody_rejoins() {
     world.pass(Duration::from_secs(25));
     let members = |world: &World| world.state().group(&group("g")).unwrap().member_count();
     assert_eq!(members(&world), 2);
-    // Nobody has what `a` had: the first that comes back begins the round anew.
+    // The partitions of `a` have no owner, so the first member to return starts a new round.
     let rejoin = Err(GroupError::RebalanceInProgress);
     assert_eq!(world.call(beat(&b)), Some(Response::Done(rejoin)));
     let b = world.ask(fixed(Some("b"), "x", "i-b"));
@@ -615,7 +623,7 @@ fn static_members_that_are_away_keep_their_place_when_nobody_rejoins() {
     assert_eq!(joined(&mut world, b).members.len(), 2);
 }
 
-/// Somebody always had an id and was about to come: the round never ended.
+/// Regression: some issued member id was always pending, so the round never ended.
 #[test]
 fn a_round_does_not_wait_for_one_fresh_id_after_the_other() {
     let mut world = World::new();
@@ -635,7 +643,7 @@ fn a_round_does_not_wait_for_one_fresh_id_after_the_other() {
     assert_eq!(joined(&mut world, again[0]).members.len(), 2);
 }
 
-/// Nobody was left who would assign, and it waited for its assignment for ever.
+/// Regression: no leader was left, and the member waited for its assignment forever.
 #[test]
 fn a_static_member_that_comes_back_to_a_group_without_leader_begins_a_round() {
     let mut world = World::new();

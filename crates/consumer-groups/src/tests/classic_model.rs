@@ -1,7 +1,8 @@
-//! Members of the classic protocol that join, leave, crash, hang and lose answers, and coordinators that fail: in a
-//! generation a partition has one owner, nobody's offset is lost, and nobody waits for ever.
+//! Members of the classic protocol join, leave, crash, hang and lose responses, and coordinators
+//! fail. Within a generation a partition has one owner, no offset is lost, and no member waits
+//! forever.
 //!
-//! `RIVVEN_GROUPS_MODEL_STEPS` sets how many steps are taken (docs/verification.md).
+//! `RIVVEN_GROUPS_MODEL_STEPS` sets the number of steps (docs/verification.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,12 +27,12 @@ const REBALANCE: Duration = Duration::from_secs(20);
 #[derive(Debug, Clone, PartialEq)]
 enum Stage {
     Out,
-    /// It is to ask for its assignment.
+    /// The member must request its assignment next.
     Joined(Box<Joined>),
     Stable,
 }
 
-/// A consumer as librdkafka is one.
+/// A consumer that behaves like librdkafka.
 #[derive(Debug)]
 struct Client {
     number: u64,
@@ -43,7 +44,7 @@ struct Client {
     owned: Vec<u8>,
     waits: Option<Ticket>,
     alive: bool,
-    /// It sends heartbeats, and never comes to joining again.
+    /// Whether the client sends heartbeats but never rejoins.
     hangs: bool,
     subscription: u8,
 }
@@ -86,7 +87,7 @@ impl Client {
         })
     }
 
-    /// Asks for its assignment; the leader brings one for everybody, which is another one each time.
+    /// Requests the assignment. The leader sends one for all members, a different one each time.
     fn sync(&self, joined: &Joined, rng: &mut Rng) -> Request {
         let leads = joined.leader == joined.member.as_str() && !joined.skip_assignment;
         let mut shares: Vec<(MemberId, Vec<u8>)> = joined
@@ -137,7 +138,7 @@ struct Model {
     way: Way,
     topic: TopicId,
     generation: Epoch,
-    /// By generation and partition who was told that it owns it.
+    /// The client that was assigned each partition, by generation and partition.
     told: BTreeMap<(Epoch, u8), (u64, u64)>,
     committed: BTreeMap<u8, i64>,
     lives: u64,
@@ -182,7 +183,7 @@ impl Model {
         self.check();
     }
 
-    /// The client's next request, if it does not wait for an answer.
+    /// Sends the client's next request, unless it waits for a response.
     fn go_on(&mut self, chosen: usize) {
         let client = &mut self.clients[chosen];
         if client.waits.is_some() {
@@ -243,7 +244,7 @@ impl Model {
 
     fn leave(&mut self, chosen: usize) {
         let client = &self.clients[chosen];
-        // A static member says nothing when it ends.
+        // A static member sends no leave when it stops.
         if let (Some(id), None) = (&client.id, &client.instance) {
             let members = vec![Leaving {
                 member: Some(id.clone()),
@@ -315,7 +316,8 @@ impl Model {
         }
     }
 
-    /// Without disturbances all that do not hang have an assignment of the same generation after a while.
+    /// Checks that, without faults, all members that do not hang get an assignment of the same
+    /// generation.
     fn comes_to_rest(&mut self) {
         self.way.settle(&mut self.world);
         // A session and a round for those that are gone, and another round for those that hang.

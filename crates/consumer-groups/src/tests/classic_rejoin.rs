@@ -11,7 +11,7 @@ use crate::{
     ClientInfo, Epoch, GroupError, InstanceId, JoinRequest, Joined, Request, Response, Ticket,
 };
 
-/// A member of a client that is called as it is.
+/// Returns the join request of a member with this client name.
 pub(super) fn of_client(id: Option<&str>, name: &str) -> JoinRequest {
     JoinRequest {
         client: ClientInfo {
@@ -22,7 +22,7 @@ pub(super) fn of_client(id: Option<&str>, name: &str) -> JoinRequest {
     }
 }
 
-/// A round of these members, of which the first assigns.
+/// Runs a round of these members, with the first as leader.
 pub(super) fn round(world: &mut World, joins: &[Ticket]) -> Vec<Joined> {
     world.pass(Duration::from_millis(400));
     let all: Vec<Joined> = joins.iter().map(|join| joined(world, *join)).collect();
@@ -32,7 +32,7 @@ pub(super) fn round(world: &mut World, joins: &[Ticket]) -> Vec<Joined> {
     all
 }
 
-/// Each time it comes, and each time it goes, all others have to stop reading and join again.
+/// Each join and each leave forces all other members to stop consuming and rejoin.
 #[test]
 fn a_client_that_comes_and_goes_has_to_wait_and_disturbs_nobody() {
     let mut world = World::new();
@@ -52,7 +52,7 @@ fn a_client_that_comes_and_goes_has_to_wait_and_disturbs_nobody() {
     assert_eq!(world.call(Request::Join(of_client(None, "flaps"))), later);
     let state = world.state();
     assert_eq!(state.group(&world::group("g")).unwrap().epoch, generation);
-    // Another one is let in at once, and so is it after a while.
+    // Another client is admitted at once, and the flapping one after a while.
     let other = world.ask(Request::Join(of_client(None, "b")));
     let a = rejoin(&mut world);
     round(&mut world, &[a, other]);
@@ -76,7 +76,7 @@ fn a_member_that_has_left_causes_no_further_round_when_its_session_would_end() {
     }
 }
 
-/// What the leader assigns is all there is: the others have what it had by now.
+/// Only the leader's assignment counts: the other members now own this member's partitions.
 #[test]
 fn a_static_member_that_missed_a_round_gets_only_what_the_leader_gives_it() {
     let mut world = World::new();
@@ -107,7 +107,8 @@ fn a_static_member_that_missed_a_round_gets_only_what_the_leader_gives_it() {
     assert_eq!(synced(world.call(sync(&s, &[]))), Bytes::new());
 }
 
-/// Kafka's own answers, 69 and 23, end the clients for good: a rolling restart could not change the protocol.
+/// Kafka's own error codes, 69 and 23, are fatal to clients, so a rolling restart could not change
+/// the protocol.
 #[test]
 fn who_speaks_the_other_protocol_joins_once_those_of_the_first_have_left() {
     let mut world = World::new();
@@ -139,7 +140,7 @@ fn who_speaks_the_other_protocol_joins_once_those_of_the_first_have_left() {
     assert_eq!(world.call(beat(&back)), Some(Response::Done(Ok(()))));
 }
 
-/// KIP-429 has it join again once it has revoked; its next life has nothing to revoke.
+/// Under KIP-429 a member rejoins after it has revoked. After a restart it has nothing to revoke.
 #[test]
 fn a_static_member_that_dies_while_it_revokes_comes_back_to_a_round() {
     // Version 1, topic "t", no user data, and what is owned of "t".

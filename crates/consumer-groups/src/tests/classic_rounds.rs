@@ -1,4 +1,5 @@
-//! Who gets into a round of the classic protocol, when it ends, and what each is told.
+//! Which members enter a round of the classic protocol, when it ends, and what each response
+//! contains.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ fn of_instance(fresh: &str) -> JoinRequest {
     }
 }
 
-/// Joins a round that need not wait for anybody.
+/// Joins a round that does not wait for other members.
 fn enter(world: &mut World, request: JoinRequest) -> Joined {
     let ticket = world.ask(Request::Join(request));
     world.pass(Duration::from_millis(300));
@@ -86,7 +87,7 @@ fn a_round_has_only_the_last_life_of_a_static_member() {
         world.replies[&first],
         Response::Joined(Err(GroupError::FencedInstance))
     );
-    // Nor is a life waited for that has become a member.
+    // Nor does the round wait for a process that has become a member.
     assert_eq!(enter(&mut world, of_instance("s3")).members.len(), 1);
 }
 
@@ -104,7 +105,7 @@ fn a_leader_that_missed_its_answer_is_given_the_subscriptions_again_and_assigns(
     assert_eq!(enter(&mut world, request(Some("a"))), first);
 }
 
-/// KIP-814; an older client is made to believe that another one leads.
+/// KIP-814. An older client is told that another member is the leader.
 #[test]
 fn a_static_leader_that_comes_back_does_not_assign() {
     for (knows, leader) in [(true, "s2"), (false, "s1")] {

@@ -18,17 +18,17 @@ use crate::{
     GroupsStateMachine, GroupsWatch, OffsetToCommit, Op, Request, Response,
 };
 
-/// How long a test waits for what must come.
+/// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Commits on this thread: at once, or when it may.
+/// A log that commits on this thread, as soon as it has a permit.
 struct Log {
     inner: Arc<Mutex<(u64, GroupsStateMachine)>>,
-    /// How often it may.
+    /// The number of commits that are allowed.
     permits: Arc<Semaphore>,
     /// Proposals so far.
     asked: Arc<AtomicU64>,
-    /// Proposals under way, and most of them at a time.
+    /// The current and the maximum number of proposals in flight.
     under_way: Arc<(AtomicU64, AtomicU64)>,
 }
 
@@ -52,10 +52,10 @@ impl Proposer for Log {
     }
 }
 
-/// By which the test tells of a proposal.
+/// Lets the test report a proposal's outcome.
 type Tell = oneshot::Sender<Result<(), ProposeError>>;
 
-/// Commits at once, and tells of each proposal when the test does.
+/// A log that commits at once, but reports each outcome only when the test says so.
 struct Told {
     machine: Mutex<(u64, GroupsStateMachine)>,
     /// In the order of the log.
@@ -110,7 +110,7 @@ fn leading(proposer: impl Proposer + 'static, state: &GroupsWatch) -> ConsumerCo
     coordinator
 }
 
-/// A coordinator that leads, on a log that may commit so often.
+/// Returns a leading coordinator whose log allows `permits` commits.
 fn driven(permits: usize) -> Driven {
     let state = GroupsWatch::default();
     let machine = GroupsStateMachine::new(state.publisher());
@@ -140,7 +140,7 @@ async fn who_closes_before_it_hears_that_it_has_joined_is_no_member() {
     let driver = coordinator.clone();
     let running = tokio::spawn(async move { driver.run().await });
     let join = |id| coordinator.call(Request::Heartbeat(Box::new(beat(id, Epoch::JOIN, &[]))));
-    // The connection is closed while the join is on its way.
+    // The connection closes while the join is in flight.
     drop(join("gone"));
     let stays = tokio::time::timeout(DEADLINE, join("stays")).await.unwrap();
     assert!(matches!(stays, Response::Heartbeat(Ok(_))), "{stays:?}");
@@ -160,10 +160,11 @@ async fn who_closes_before_it_hears_that_it_has_joined_is_no_member() {
     running.abort();
 }
 
-/// Its first join lost its connection, and what the coordinator does for it is heard by nobody.
+/// The first join lost its connection, so its response is never delivered.
 #[tokio::test]
 async fn who_joins_again_while_its_first_join_is_answered_stays_a_member() {
-    // The join is committed and the plan on its way; or both are, and what brings the share is on its way.
+    // Either the join is committed and the plan is in flight, or both are committed and the
+    // heartbeat that grants the partitions is in flight.
     for committed in [1, 2] {
         let Driven {
             coordinator,
@@ -203,7 +204,7 @@ fn partition() -> PartitionId {
     PartitionId::new(TopicId::from_bytes([1; 16]), 0)
 }
 
-/// A commit of somebody who is no member.
+/// Returns an offset commit from a non-member.
 fn commit(offset: i64) -> Request {
     let by = Committer {
         member: None,
@@ -225,8 +226,8 @@ fn committed(state: &GroupsState) -> Option<i64> {
     found.offset(&partition()).map(|o| o.offset)
 }
 
-/// A slow log does not make what comes later wait for the outcome of what came before: a few proposals are
-/// under way, and they are committed and answered in their order.
+/// Later proposals do not wait for the outcome of earlier ones. Several are in flight, and they are
+/// committed and answered in order.
 #[tokio::test]
 async fn proposals_are_under_way_beside_each_other_in_their_order_and_bounded() {
     let Driven {
@@ -262,7 +263,8 @@ async fn proposals_are_under_way_beside_each_other_in_their_order_and_bounded() 
     running.abort();
 }
 
-/// Taken up one by one as they woke, commits from before the takeover could come behind later ones.
+/// Regression: requests were submitted in wake-up order, so commits from before the takeover could
+/// follow later ones.
 #[tokio::test]
 async fn what_waits_for_a_coordinator_is_taken_up_in_its_order_and_before_what_comes_later() {
     let Driven {
@@ -278,7 +280,7 @@ async fn what_waits_for_a_coordinator_is_taken_up_in_its_order_and_before_what_c
     let refused = coordinator.call(commit(100)).await;
     assert_eq!(refused, Response::Done(Err(GroupError::NotCoordinator)));
     coordinator.lead();
-    // The last to ask are the first to be heard: that changes nothing.
+    // Polling the latest requests first must not change the order.
     while let Some(answer) = answers.pop() {
         let answer = tokio::time::timeout(DEADLINE, answer).await.unwrap();
         assert_eq!(answer, Response::Done(Ok(())));
@@ -290,7 +292,7 @@ async fn what_waits_for_a_coordinator_is_taken_up_in_its_order_and_before_what_c
     running.abort();
 }
 
-/// The coordinator must not learn of anything before its cause: what is known of a later proposal waits.
+/// The coordinator must see outcomes in log order, so the outcome of a later proposal waits.
 #[tokio::test]
 async fn a_proposal_whose_outcome_is_known_first_is_settled_after_those_before_it() {
     let state = GroupsWatch::default();
@@ -322,7 +324,7 @@ async fn a_proposal_whose_outcome_is_known_first_is_settled_after_those_before_i
         told.send(outcome).unwrap();
     };
     tell_of(1, Ok(()));
-    // The driver has looked at both by the time that it proposes once more.
+    // The driver has polled both by the time it proposes again.
     propose(2).await;
     assert_eq!(committed(&state.current()), Some(2));
     for answer in &mut answers {

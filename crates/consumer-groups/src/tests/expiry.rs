@@ -39,7 +39,7 @@ fn has(world: &World, name: &str, partition: PartitionId) -> bool {
     found.is_some_and(|g| g.offset(&partition).is_some())
 }
 
-/// Lets hours pass. Nothing happens but what the coordinator does by itself, and `alive` each hour.
+/// Advances time by hours, and calls `alive` once per hour.
 fn hours(world: &mut World, hours: u64, mut alive: impl FnMut(&mut World)) {
     for _ in 0..hours {
         for _ in 0..6 {
@@ -61,7 +61,7 @@ fn offsets_of_a_group_that_nobody_joined_expire_a_retention_after_their_commit()
     commit(&mut world, "g", None, late);
     hours(&mut world, 24, |_| {});
     assert!(has(&world, "g", early), "six days");
-    // Nothing but time has passed: the state's clock must not wait for somebody to commit something.
+    // The state's clock must advance even if no client commits.
     hours(&mut world, 30, |_| {});
     assert!(!has(&world, "g", early) && has(&world, "g", late));
     hours(&mut world, 5 * 24, |_| {});
@@ -84,7 +84,7 @@ fn offsets_of_a_group_outlive_its_last_member_by_a_retention() {
         )
         .unwrap();
     };
-    // Old when the member leaves, and kept all the same.
+    // The offset is already old when the member leaves, and is still kept.
     for _ in 0..20 * 24 * 60 * 2 {
         world.now = world.now + Duration::from_secs(30);
         alive(&mut world);
@@ -111,7 +111,8 @@ fn an_offset_that_is_committed_after_the_group_was_left_is_kept_for_a_retention_
     assert!(!has(&world, "g", partition));
 }
 
-/// The state's time never goes back: a moment on the wrong day had all groups expire that were stopped just then.
+/// Regression: the state's clock never goes back, so a brief jump of the wall clock expired all
+/// groups that were empty at that moment.
 #[test]
 fn a_clock_that_was_days_ahead_for_a_moment_has_nothing_expire() {
     let mut world = World::new();
@@ -260,7 +261,7 @@ fn while_members_are_to_join_again_nothing_expires() {
     let left = PartitionId::new(world.topics.put("left", 1), 0);
     let generation = classic(&mut world, "c", &["read"]);
     commit(&mut world, "c", Some(("m", generation)), left);
-    // Somebody else joins and the member takes its time: the group prepares for the next round.
+    // Another member joins and this one is slow to rejoin, so the group is preparing a rebalance.
     hours(&mut world, 7 * 24 - 1, |world| {
         world.call(classic_beat("c", generation));
     });
@@ -275,8 +276,8 @@ fn while_members_are_to_join_again_nothing_expires() {
     assert!(has(&world, "c", left));
 }
 
-/// A client may delete offsets of topics that nobody reads. Whether somebody does is looked up first, and a
-/// member that joined after that read from the start.
+/// A client may delete the offsets of topics without subscribers. Regression: a member that joined
+/// after that check lost its offsets and read from the start.
 #[test]
 fn offsets_stay_when_somebody_subscribes_after_the_client_was_checked() {
     let mut world = World::new();
@@ -297,7 +298,7 @@ fn offsets_stay_when_somebody_subscribes_after_the_client_was_checked() {
     assert!(has(&world, "g", partition));
 }
 
-/// The first members of a group are joining, of which the state shows nothing yet.
+/// The first members are joining, which the replicated state does not show yet.
 #[test]
 fn offsets_stay_while_the_first_members_join() {
     let mut world = World::new();
@@ -316,7 +317,8 @@ fn offsets_stay_while_the_first_members_join() {
     assert!(has(&world, "g", partition));
 }
 
-/// Clients that take a new group for each run filled the cluster with them for a week.
+/// Regression: clients that use a new group for each run filled the cluster with empty groups for a
+/// week.
 #[test]
 fn a_group_without_members_and_offsets_goes_with_the_next_look() {
     let mut world = World::new();
@@ -338,7 +340,7 @@ fn a_group_without_members_and_offsets_goes_with_the_next_look() {
     assert!(world.state().group(&group("g")).is_none());
 }
 
-/// A topic of the same name has another id, and its readers begin where their settings say.
+/// A recreated topic has another id, so its consumers start where their reset policy says.
 #[test]
 fn the_offsets_of_a_deleted_topic_go_with_it_whoever_coordinates_then() {
     for fails_over in [false, true] {
@@ -350,7 +352,8 @@ fn the_offsets_of_a_deleted_topic_go_with_it_whoever_coordinates_then() {
         world.pass(Duration::from_secs(1));
         world.topics.remove("t");
         if fails_over {
-            // It never knew the topic: it waits until it can tell a deleted one from one that it lacks.
+            // The new coordinator never saw the topic. It waits until it can distinguish a deleted
+            // topic from a lagging catalog.
             world.fail_over();
             hours(&mut world, 1, |_| {});
         } else {

@@ -1,4 +1,4 @@
-//! Members that are gone, were replaced or lost an answer, and what they still say.
+//! Requests of members that were removed or replaced, or that lost a response.
 
 use std::time::Duration;
 
@@ -45,9 +45,9 @@ pub(super) fn fixed(id: &str, epoch: Epoch) -> Heartbeat {
     }
 }
 
-/// The log was slow, so that the coordinator was told that nobody knows, and refused the client; then the
-/// join came through. No session was kept for that member, and what it was given was read by nobody until
-/// another node coordinated.
+/// Regression: a join had an unknown outcome, so the client got an error, but the join was
+/// committed later. The member had no session, and its partitions went unconsumed until the next
+/// failover.
 #[test]
 fn a_member_whose_join_came_through_unheard_is_out_when_it_stays_silent() {
     let mut world = World::new();
@@ -82,8 +82,8 @@ fn a_step_of_the_time_of_day_ends_no_session() {
 
 #[test]
 fn who_leaves_before_its_join_is_answered_does_not_come_back() {
-    // The coordinator repeats a join once there is a plan with it. A consumer that had closed meanwhile
-    // was a member again, for as long as a session lasts, and what it was given was read by nobody.
+    // The coordinator repeats a join once a plan includes the member. Regression: a consumer that
+    // had closed meanwhile became a member again, and its partitions went unconsumed for a session.
     let mut world = World::new();
     world.topics.put("t", 2);
     let joining = world.ask(Request::Heartbeat(Box::new(beat("a", Epoch::JOIN, &[]))));
@@ -118,7 +118,7 @@ fn waiting(world: &mut World, others: [Heartbeat; 2]) -> [crate::Ticket; 2] {
     joins
 }
 
-/// Carried out once more for a client that is gone, the first join fenced a member that was alive.
+/// Regression: repeating the first join, whose client was gone, fenced a live member.
 #[test]
 fn of_a_member_that_joins_again_before_the_plan_the_first_join_is_done_with() {
     let mut world = World::new();
@@ -146,12 +146,12 @@ fn a_static_member_that_leaves_for_a_while_before_the_plan_is_not_brought_back()
     ))));
     assert!(matches!(left, Some(Response::Heartbeat(Ok(_)))), "{left:?}");
     world.pass(Duration::from_secs(1));
-    // Its next life need not wait for the session of one that is gone.
+    // The restarted process need not wait for the old one's session to expire.
     assert!(call(&mut world, fixed("new", Epoch::JOIN)).is_ok());
 }
 
-/// A plan names only the members whose targets change: the next one was made on the old targets, and a partition
-/// was read by nobody in a group that called itself stable.
+/// A plan lists only the members whose targets change. Regression: the next plan was based on the
+/// old targets, and a partition went unconsumed in a stable group.
 #[test]
 fn a_plan_that_comes_through_after_it_was_given_up_leaves_no_partition_to_nobody() {
     let mut world = World::new();
@@ -169,7 +169,7 @@ fn a_plan_that_comes_through_after_it_was_given_up_leaves_no_partition_to_nobody
     world.ask(Request::Heartbeat(Box::new(beat("c", Epoch::JOIN, &[]))));
     let joined = world.take_batch();
     world.commit(joined);
-    // It leaves, and before that is in the log it is planned for.
+    // The member leaves, and a plan includes it before the leave is committed.
     world.ask(Request::Heartbeat(Box::new(beat("c", Epoch::LEAVE, &[]))));
     let left = world.take_batch();
     let plan = |world: &mut World| {
@@ -191,7 +191,7 @@ fn a_plan_that_comes_through_after_it_was_given_up_leaves_no_partition_to_nobody
 
 #[test]
 fn a_member_that_has_joined_and_has_nothing_yet_commits_nothing() {
-    // Epoch 0 is what every joining client says, so it proves nothing about who owns what.
+    // Every joining client sends epoch 0, so that epoch proves nothing about ownership.
     let mut world = World::new();
     let partition = PartitionId::new(world.topics.put("t", 1), 0);
     let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
@@ -224,7 +224,8 @@ fn a_static_member_that_was_replaced_is_told_so_and_commits_nothing() {
     call(&mut world, fixed("old", Epoch::LEAVE_STATIC)).unwrap();
     let new = call(&mut world, fixed("new", Epoch::JOIN)).unwrap();
     assert_eq!(owned(&new), [partition]);
-    // Not "unknown": it would join again and fight its successor for the instance.
+    // The error must not be `UnknownMember`: the client would rejoin and compete with its successor
+    // for the instance id.
     let zombie = call(&mut world, fixed("old", old.epoch));
     assert_eq!(zombie, Err(GroupError::FencedInstance));
     let leaves = call(&mut world, fixed("old", Epoch::LEAVE));
@@ -245,7 +246,7 @@ fn a_revocation_goes_on_under_a_new_coordinator() {
     let told = call(&mut world, beat("a", a.epoch, &has)).unwrap();
     assert_eq!(owned(&told).len(), 1);
     world.fail_over_to_snapshot();
-    // The answer was lost with the old coordinator: it is given again.
+    // The response was lost with the old coordinator, so it is repeated.
     let again = call(
         &mut world,
         Heartbeat {
@@ -257,7 +258,7 @@ fn a_revocation_goes_on_under_a_new_coordinator() {
     assert_eq!((again.epoch, owned(&again)), (told.epoch, owned(&told)));
     let waits = call(&mut world, beat("b", b.epoch, &[])).unwrap();
     assert!(owned(&waits).is_empty(), "a has not given it up");
-    // Half of it is no answer, all of it is.
+    // Only a complete revocation counts as an acknowledgement.
     let still = call(&mut world, beat("a", a.epoch, &has)).unwrap();
     assert_eq!(still.epoch, a.epoch);
     world.fail_over();
@@ -276,7 +277,7 @@ fn who_dawdles_over_a_revocation_is_fenced_by_the_new_coordinator_too() {
     let b = call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
     call(&mut world, beat("a", a.epoch, &has)).unwrap();
     world.fail_over();
-    // A whole rebalance time-out from the change of coordinator on.
+    // The rebalance timeout restarts at the failover.
     world.pass(Duration::from_secs(4));
     assert!(is_member(&world, "a"));
     world.pass(Duration::from_secs(2));
@@ -298,10 +299,10 @@ fn an_answer_that_comes_twice_changes_nothing() {
     let told = call(&mut world, beat("a", a.epoch, &has)).unwrap();
     let given = beat("a", a.epoch, &owned(&told));
     let first = call(&mut world, given.clone()).unwrap();
-    // The answer was lost and the heartbeat is sent again, with the epoch of before.
+    // The response was lost, and the client repeats the heartbeat with its previous epoch.
     let second = call(&mut world, given).unwrap();
     assert_eq!((first.epoch, owned(&first)), (second.epoch, owned(&second)));
-    // With what it has given up it is somebody who missed more than an answer.
+    // A client that reports partitions it has already released has missed more than one response.
     let zombie = call(&mut world, beat("a", a.epoch, &has));
     assert_eq!(zombie, Err(GroupError::FencedMemberEpoch(first.epoch)));
     call(&mut world, beat("b", b.epoch, &[])).unwrap();
@@ -313,7 +314,7 @@ fn a_heartbeat_that_waits_for_the_log_is_a_sign_of_life() {
     world.topics.put("t", 2);
     let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
     world.pass(Duration::from_secs(44));
-    // It changes something, and the log stalls for longer than what is left of the session.
+    // The heartbeat changes something, and the log stalls for longer than the remaining session.
     let changed = Heartbeat {
         rebalance_timeout_ms: Some(6_000),
         ..beat("a", a.epoch, &owned(&a))
@@ -329,8 +330,8 @@ fn a_heartbeat_that_waits_for_the_log_is_a_sign_of_life() {
     assert!(is_member(&world, "a"));
 }
 
-/// It was in the middle of giving partitions up when the coordinator died, and Java's consumer then says all that it
-/// owns anew, under the epoch that it knows: it was fenced and lost everything.
+/// The coordinator fails during a revocation. The Java consumer then reports all its partitions
+/// again, with the epoch that it knows. Regression: it was fenced and lost them all.
 #[test]
 fn a_member_that_did_not_hear_what_it_shall_give_up_next_is_told_again() {
     let mut world = World::new();
@@ -344,7 +345,7 @@ fn a_member_that_did_not_hear_what_it_shall_give_up_next_is_told_again() {
     assert_eq!(owned(&first).len(), 3);
     world.ask(Request::Heartbeat(Box::new(beat("c", Epoch::JOIN, &[]))));
     world.pass(Duration::from_secs(1));
-    // It has given up three, and shall give up one more: that answer is lost.
+    // The member has released three partitions. The response that revokes a fourth is lost.
     let lost = call(&mut world, beat("a", first.epoch, &owned(&first))).unwrap();
     assert!(lost.epoch > first.epoch);
     assert_eq!(owned(&lost).len(), 2);
@@ -355,7 +356,7 @@ fn a_member_that_did_not_hear_what_it_shall_give_up_next_is_told_again() {
     assert!(done.epoch > told.epoch);
 }
 
-/// librdkafka gives an answer no more time than lies between two heartbeats, and says the same again.
+/// librdkafka waits at most one heartbeat interval for a response, and then repeats the request.
 #[test]
 fn a_member_that_has_to_repeat_itself_while_the_group_moves_on_is_not_fenced() {
     let mut world = World::new();
@@ -365,7 +366,7 @@ fn a_member_that_has_to_repeat_itself_while_the_group_moves_on_is_not_fenced() {
     let told = call(&mut world, beat("a", a.epoch, &owned(&a))).unwrap();
     let given = beat("a", a.epoch, &owned(&told));
     let lost = call(&mut world, given.clone()).unwrap();
-    // What another one says begins a new epoch, and changes nothing for this one.
+    // Another member's heartbeat starts a new epoch, and changes nothing for this member.
     let moves = Heartbeat {
         rack: Some(rivven_core_types::RackId::new("x").unwrap()),
         ..beat("b", b.epoch, &[])
@@ -375,14 +376,14 @@ fn a_member_that_has_to_repeat_itself_while_the_group_moves_on_is_not_fenced() {
     assert!(a.epoch < lost.epoch && lost.epoch < lost_too.epoch);
     let heard = call(&mut world, given).unwrap();
     assert_eq!(heard.epoch, lost_too.epoch);
-    // Whichever of them it has heard.
+    // The member may have received either epoch.
     for epoch in [lost.epoch, heard.epoch] {
         call(&mut world, beat("a", epoch, &owned(&told))).unwrap();
     }
 }
 
-/// Java's consumer says that it leaves while its join is still under way. Refused, it was a member all the same,
-/// and its partitions were read by nobody for as long as a session lasts.
+/// The Java consumer sends its leave while its join is in flight. Regression: the leave was
+/// rejected, and the member's partitions went unconsumed for a session.
 #[test]
 fn who_leaves_before_its_join_is_in_the_log_is_out() {
     let mut world = World::new();
@@ -399,7 +400,7 @@ fn who_leaves_before_its_join_is_in_the_log_is_out() {
     assert!(!is_member(&world, "a"));
 }
 
-/// That its instance is in use ends a client for good.
+/// `UnreleasedInstance` is fatal to a client.
 #[test]
 fn a_static_member_may_come_back_while_its_leave_is_on_its_way() {
     let mut world = World::new();

@@ -1,4 +1,4 @@
-//! A client that comes and goes again and again is kept waiting, and nobody else.
+//! A client that joins and leaves repeatedly has to wait, and other members do not.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{ClientInfo, Epoch, GroupError, GroupPhase, Heartbeat, InstanceId, Op
 /// How often the client has left.
 const LIVES: u32 = 6;
 
-/// A heartbeat of a client that flaps, in a new life each time.
+/// Returns a heartbeat of a flapping client, which has a new member id after each restart.
 fn of_client(name: &str, life: u32, epoch: Epoch) -> Heartbeat {
     Heartbeat {
         instance: Some(InstanceId::new(name).unwrap()),
@@ -24,7 +24,7 @@ fn flapping(life: u32, epoch: Epoch) -> Heartbeat {
     of_client("f", life, epoch)
 }
 
-/// A client comes and goes again and again, while members `a` and `b` stay.
+/// A client joins and leaves repeatedly, while members `a` and `b` stay.
 fn flap(world: &mut World, name: &str, lives: u32) {
     for life in 0..lives {
         let joined = call(world, of_client(name, life, Epoch::JOIN)).unwrap();
@@ -50,7 +50,7 @@ fn known(world: &World, id: &str) -> (Epoch, usize) {
     (m.epoch, m.assigned.len())
 }
 
-/// The members follow what they are told, for a few rounds.
+/// The members follow their assignments for a few rounds.
 fn settle(world: &mut World, ids: &[&str]) {
     for _ in 0..4 {
         for id in ids {
@@ -67,7 +67,7 @@ fn a_dead_members_partitions_do_not_wait_for_a_client_that_flaps() {
     let mut world = World::new();
     flapped(&mut world);
     let before = world.now;
-    // It is there once more, is told so at once, and gets nothing yet.
+    // The client rejoins and gets a response at once, but no partitions yet.
     let joined = call(&mut world, flapping(LIVES, Epoch::JOIN)).unwrap();
     assert!(joined.epoch.get() > 0 && owned(&joined).is_empty());
     settle(&mut world, &["a", "b"]);
@@ -76,7 +76,7 @@ fn a_dead_members_partitions_do_not_wait_for_a_client_that_flaps() {
         [3, 3],
         "nothing was taken from anybody"
     );
-    // A member dies: what it had goes to the other one while the client still waits.
+    // A member dies. Its partitions go to the other member while the client still waits.
     let (epoch, _) = known(&world, "a");
     call(&mut world, beat("a", epoch, &[])).unwrap();
     let leave = Heartbeat {
@@ -258,7 +258,7 @@ fn a_host_whose_members_are_restarted_together_is_not_one_that_flaps() {
     }
 }
 
-/// Killed each time, it never says that it leaves.
+/// The client is killed each time, so it never sends a leave.
 #[test]
 fn a_client_that_dies_again_and_again_waits_too() {
     let mut world = World::new();

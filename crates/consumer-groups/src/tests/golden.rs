@@ -1,8 +1,8 @@
-//! The bytes of every operation, of its result and of an image, as released: a build that writes or reads
-//! others would part from the nodes that run this one.
+//! The released encoding of every operation, its result and a snapshot. A build with another
+//! encoding would diverge from the nodes that run this one.
 //!
-//! After a change that only adds, `UPDATE_GOLDEN=1 cargo test -p rivven-consumer-groups golden` writes the
-//! file anew; a line that was there before must not change.
+//! After a purely additive change, `UPDATE_GOLDEN=1 cargo test -p rivven-consumer-groups golden`
+//! rewrites the file. Existing lines must not change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

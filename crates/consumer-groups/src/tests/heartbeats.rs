@@ -1,4 +1,4 @@
-//! What heartbeats of the consumer protocol are answered, and when their group is planned for.
+//! The responses to heartbeats of the consumer protocol, and when a group gets a new plan.
 
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ fn joins(world: &mut World, id: &str) -> HeartbeatAnswer {
     call(world, beat(id, Epoch::JOIN, &[])).unwrap()
 }
 
-/// The member says that it owns what it was last told.
+/// The member reports that it owns its current assignment.
 fn confirms(world: &mut World, id: &str) -> HeartbeatAnswer {
     let known = world.consumer(id);
     call(world, beat(id, known.epoch, known.assigned.as_slice())).unwrap()
 }
 
-/// A heartbeat that says nothing new.
+/// Returns a heartbeat without optional fields.
 fn bare(world: &World, id: &str) -> Heartbeat {
     Heartbeat {
         owned: None,
@@ -214,7 +214,7 @@ fn the_assignor_is_chosen_by_the_most_of_those_who_name_one() {
     );
 }
 
-/// Two have joined together: their plan waits a window for more.
+/// Two members have joined together, and their plan waits one window for more.
 fn unplanned() -> World {
     let mut world = World::new();
     for id in ["a", "b"] {

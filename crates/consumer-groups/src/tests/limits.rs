@@ -1,4 +1,4 @@
-//! What is too much is refused with an error that says so, and changes nothing.
+//! A request that exceeds a limit gets an error that names it, and changes nothing.
 
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ fn a_group_takes_ten_thousand_members_of_the_classic_protocol() {
     assert_eq!(refused(&mut world, join("one-more")), full);
 }
 
-/// Those who had joined again were counted twice, and newcomers refused by a group that was half full.
+/// Regression: rejoining members were counted twice, so a half-full group rejected new members.
 #[test]
 fn members_that_join_again_count_once() {
     let mut world = World::new();
@@ -165,7 +165,7 @@ fn subscriptions_have_a_known_assignor_and_a_pattern_that_parses() {
         ..beat("a", Epoch::JOIN, &[])
     };
     assert!(call(&mut world, longest).is_ok());
-    // As RE2/J takes it, by which Java's clients check their patterns.
+    // RE2/J accepts this, and Java clients validate their patterns with it.
     let quoted = Heartbeat {
         group: group("quoted"),
         topics: None,
@@ -281,7 +281,7 @@ fn a_change_that_is_too_long_for_the_log_is_refused_before_it_gets_there() {
     assert!(Batch::encode_ops(at, [&op]).is_err());
 }
 
-/// The log stands still, and clients go on committing: whoever speaks is alive all the same.
+/// The log stalls while clients keep committing. A member that sends heartbeats keeps its session.
 #[test]
 fn members_stay_while_too_much_waits_for_the_log() {
     let mut world = World::new();
@@ -328,7 +328,7 @@ fn members_stay_while_too_much_waits_for_the_log() {
         world.replies.remove(&changes),
         Some(Response::Heartbeat(Err(loading.clone())))
     );
-    // Whether an instance is free may depend on what waits.
+    // Whether an instance id is free may depend on queued operations.
     let next = world.ask(Request::Heartbeat(Box::new(fixed("b", Epoch::JOIN))));
     assert_eq!(world.replies[&next], Response::Heartbeat(Err(loading)));
     for _ in 0..3 {

@@ -1,7 +1,7 @@
-//! Consumers that join, leave, crash, dawdle and lose answers, and coordinators that fail: after every
-//! step the invariants hold, and once the disturbances end everybody gets its target.
+//! Consumers join, leave, crash, lag and lose responses, and coordinators fail. The invariants hold
+//! after every step, and once the faults stop every member reaches its target.
 //!
-//! `RIVVEN_GROUPS_MODEL_STEPS` sets how many steps are taken (docs/verification.md).
+//! `RIVVEN_GROUPS_MODEL_STEPS` sets the number of steps (docs/verification.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,20 +18,20 @@ const STEPS: u64 = 1_000_000;
 const CLIENTS: u64 = 7;
 const TOPICS: [&str; 3] = ["a", "b", "c"];
 
-/// A consumer as librdkafka is one.
+/// A consumer that behaves like librdkafka.
 struct Client {
     id: String,
     instance: Option<&'static str>,
     topics: Vec<&'static str>,
     epoch: Epoch,
     owned: BTreeSet<PartitionId>,
-    /// What it has been told to own, while it is slow to follow.
+    /// An assignment that the client has received but not applied yet.
     told: Option<BTreeSet<PartitionId>>,
     waits: Option<(Ticket, Epoch)>,
-    /// The heartbeat under way says what it owns.
+    /// Whether the heartbeat in flight reports the owned partitions.
     acknowledges: bool,
     full: bool,
-    /// It has changed what it owns since it last said so.
+    /// Whether the owned partitions changed since the last report.
     changed: bool,
     alive: bool,
 }
@@ -70,7 +70,7 @@ impl Client {
             topics: full.then(|| topics.collect()),
             pattern: full.then(String::new),
             assignor: None,
-            // As real clients do: when all is said anew, and when it has changed.
+            // Like real clients, report partitions in a full heartbeat and after a change.
             owned: (full || self.changed)
                 .then(|| self.owned.iter().copied().collect::<Partitions>()),
         }
@@ -175,8 +175,8 @@ impl Model {
 
     fn follow(&mut self, chosen: usize) {
         let client = &mut self.clients[chosen];
-        // As in librdkafka nothing is taken up while the client's word that it does not have it is on
-        // its way: the coordinator may give it to somebody else on that word.
+        // Like librdkafka, take no partition while a report without it is in flight. The
+        // coordinator may assign it to another member based on that report.
         if client.waits.is_some() && client.acknowledges {
             return;
         }
@@ -283,7 +283,7 @@ impl Model {
                 "a change of coordinator changed members"
             );
         }
-        // Clients whose request was with the old one try again.
+        // Clients whose request was with the old coordinator retry.
         let replies = &self.world.replies;
         for client in &mut self.clients {
             if client
@@ -363,8 +363,8 @@ impl Model {
     /// Without disturbances everybody gets its target after a few heartbeats.
     fn end(&mut self) {
         self.way.settle(&mut self.world);
-        // Whoever is gone runs out of its session; the plan that follows waits if somebody came and went
-        // again and again; then a few heartbeats hand everything over.
+        // The sessions of dead members expire. The next plan is delayed if a client flapped. Then a
+        // few heartbeats move all partitions.
         let config = GroupConfig::default();
         let longest = config.consumer_session_timeout + config.max_flap_delay;
         for _ in 0..longest.as_secs() + 20 {

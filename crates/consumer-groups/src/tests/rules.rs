@@ -1,4 +1,4 @@
-//! Single rules of the consumer protocol, of offsets, and of what bytes may do.
+//! Individual rules of the consumer protocol, of offsets, and of decoding.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) fn owned(answer: &HeartbeatAnswer) -> Vec<PartitionId> {
         .to_vec()
 }
 
-/// Nobody waits for the command that says that topics have changed, so that no client would say it again.
+/// No client waits for a `TopicsChanged` operation, so no client would retry it.
 #[test]
 fn new_partitions_are_read_though_the_command_that_tells_of_them_was_lost() {
     let mut world = World::new();
@@ -74,8 +74,9 @@ fn new_partitions_are_read_though_the_command_that_tells_of_them_was_lost() {
     assert_eq!(owned(&told).len(), 5);
 }
 
-/// A look at the topics tells no group that has not heard of the last one: else the queue would grow for as
-/// long as topics change and nothing is committed. One that was not told, whatever the reason, is told later.
+/// A group has at most one `TopicsChanged` operation in flight. Otherwise the queue would grow
+/// while topics change and nothing is committed. One that fails for any reason is proposed again
+/// later.
 #[test]
 fn a_group_is_told_of_its_topics_once_at_a_time() {
     let mut world = World::new();
@@ -107,14 +108,15 @@ fn a_group_is_told_of_its_topics_once_at_a_time() {
     assert!(look(&mut world).is_empty(), "both are on their way");
     world.lose(told);
     assert!(look(&mut world).is_empty(), "one is on its way still");
-    // No word of this one in the answer: the state machine did not understand it.
+    // The result is missing, which means that the state machine did not understand the operation.
     world.step(|c, view| c.applied(view, other, Vec::new()));
     let again = look(&mut world);
     assert_eq!(again.len(), 2);
     world.commit(again);
     world.settle();
     assert!(look(&mut world).is_empty());
-    // What is on its way when the office ends is nobody's any more, and the next one tells anew.
+    // An operation from an earlier leadership epoch is ignored, and the new epoch proposes it
+    // again.
     world.topics.put("t", 5);
     let old = look(&mut world);
     assert_eq!(old.len(), 1);
@@ -151,7 +153,7 @@ fn a_partition_moves_only_after_its_owner_has_given_it_up() {
 
 #[test]
 fn of_a_member_that_joins_twice_only_the_last_word_counts() {
-    // Repeated after each plan, both joins took turns, and the group was planned for without end.
+    // Regression: both joins were repeated after each plan, so the group was replanned forever.
     let mut world = World::new();
     world.topics.put("t", 2);
     world.topics.put("u", 2);
@@ -235,11 +237,11 @@ fn wrong_epochs_are_fenced_and_a_lost_answer_is_forgiven() {
     assert_eq!(fenced, Err(GroupError::FencedMemberEpoch(a.epoch)));
     let unknown = call(&mut world, beat("nobody", a.epoch, &[]));
     assert_eq!(unknown, Err(GroupError::UnknownMember));
-    // The answer to the join was lost: the client joins again, and nobody else is disturbed.
+    // The response to the join was lost. The client joins again without disturbing other members.
     let again = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
     assert_eq!((again.epoch, owned(&again).len()), (a.epoch, 1));
-    // Its next epoch comes with new partitions, and the answer too late for a client that says no more than
-    // it must: nothing is said to be owned that was not before.
+    // The next epoch brings new partitions, but the response arrives too late. The client sends
+    // minimal heartbeats, so it does not report them as owned.
     world.topics.put("t", 3);
     world.pass(Duration::from_secs(1));
     let quiet = Heartbeat {
@@ -249,7 +251,8 @@ fn wrong_epochs_are_fenced_and_a_lost_answer_is_forgiven() {
     let late = call(&mut world, quiet.clone()).unwrap();
     assert_eq!((late.epoch > a.epoch, owned(&late).len()), (true, 3));
     assert_eq!(call(&mut world, quiet.clone()), Ok(late.clone()));
-    // Meanwhile another one shall have a part of them: the client hears first what it may give up.
+    // Meanwhile some of them are due to move to another member. The client must receive the grant
+    // before the revocation.
     let b = call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
     assert_eq!(owned(&b), Vec::new());
     let again = call(&mut world, quiet).unwrap();
@@ -314,7 +317,8 @@ fn a_static_member_finds_its_partitions_again_and_nobody_else_gets_its_instance(
     assert_eq!(world.state().group(&group("g")).unwrap().epoch(), before);
 }
 
-/// The plan names the old id, so that nobody was given what it holds for the static member.
+/// Regression: the plan named the old member id, so the static member's partitions went to no
+/// member.
 #[test]
 fn a_static_member_that_comes_back_while_a_plan_is_on_its_way_gets_its_share_of_it() {
     let mut world = World::new();
@@ -455,8 +459,8 @@ fn replicas_that_come_into_other_racks_take_their_readers_along() {
     assert_eq!(targets(&world), [[1, 2], [0, 3]]);
 }
 
-/// A Raft core that is built anew applies the log once more. Members that are gone meanwhile would join anew, and
-/// committed offsets that are gone would be read from the start.
+/// A rebuilt Raft core applies the log again. That must not bring back removed members, or roll
+/// back committed offsets.
 #[test]
 fn a_state_machine_that_begins_anew_takes_nothing_back() {
     let watch = GroupsWatch::default();

@@ -1,4 +1,5 @@
-//! Batches and rounds are cut by estimates: too low, the log refuses them; too high, they are needlessly small.
+//! Batches and rounds are sized by estimates. If those are too low the log rejects them, and if too
+//! high they are needlessly small.
 
 use bytes::Bytes;
 use rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC;

@@ -1,4 +1,4 @@
-//! What the state machine checks by itself, whatever a coordinator has proposed, and its images.
+//! What the state machine validates regardless of the coordinator, and its snapshots.
 
 use rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC;
 use rivven_core_types::{FrozenState as _, PartitionId, StateMachine as _, UnixMillis};

@@ -1,4 +1,4 @@
-//! A coordinator that steps down, leads again, or does not learn what became of a proposal.
+//! A coordinator that resigns, takes over again, or never learns the outcome of a proposal.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use crate::{
     TopicCatalog, TopicShape, View, decode_results,
 };
 
-/// Most proposals under way.
+/// Maximum number of proposals in flight.
 const MAX_IN_FLIGHT: usize = 4;
 
 /// Topics that tests change at will.
@@ -147,7 +147,7 @@ impl World {
         self.step(|c, view| c.lead(view));
     }
 
-    /// Another node takes over, which knows the replicated state alone.
+    /// Fails over to a node that knows only the replicated state.
     pub(super) fn fail_over(&mut self) {
         self.step(|c, _| c.resign());
         self.coordinator = GroupCoordinator::new(GroupConfig::default());
@@ -174,7 +174,8 @@ impl World {
         ticket
     }
 
-    /// Asks and commits whatever follows; the answer, if there is one yet.
+    /// Sends a request and commits the resulting proposals. Returns the response, if there is one
+    /// yet.
     pub(super) fn call(&mut self, request: Request) -> Option<Response> {
         let ticket = self.ask(request);
         self.settle();
@@ -269,13 +270,13 @@ impl World {
     }
 }
 
-/// The way of proposals into the log: several are under way, and some are lost.
+/// The proposals in flight to the log. Some of them are lost.
 #[derive(Default)]
 pub(super) struct Way(VecDeque<Carried>);
 
 enum Carried {
     Proposed(Vec<Proposal>),
-    /// It comes through, though the coordinator was told that nobody knows.
+    /// A proposal that commits after the coordinator was told that its outcome is unknown.
     GivenUp(Vec<Op>),
 }
 
@@ -287,7 +288,7 @@ impl Carried {
         }
     }
 
-    /// Commits it without telling anybody.
+    /// Commits the proposal without notifying the coordinator.
     fn apply(self, world: &mut World) {
         let _results = match self {
             Self::Proposed(batch) => world.apply(&batch),
@@ -308,7 +309,7 @@ impl Way {
         match self.0.pop_front() {
             None => {}
             Some(Carried::Proposed(batch)) if rng.below(10) == 0 => {
-                // The coordinator is told that nobody knows: it is committed, will be, or never.
+                // Report an unknown outcome. The proposal commits now, later or never.
                 let ops: Vec<Op> = batch.iter().map(|p| p.op.clone()).collect();
                 match rng.below(3) {
                     0 => drop(world.apply_ops(ops)),
@@ -321,13 +322,14 @@ impl Way {
         }
     }
 
-    /// Commits all that is under way, and then all that follows.
+    /// Commits all proposals in flight, and all that follow from them.
     pub(super) fn settle(&mut self, world: &mut World) {
         self.0.drain(..).for_each(|carried| carried.commit(world));
         world.settle();
     }
 
-    /// Another node takes over, which sees some of what is under way. Whether there was nothing.
+    /// Fails over to a node that sees some of the proposals in flight. Returns whether there were
+    /// none.
     pub(super) fn fail_over(&mut self, world: &mut World, rng: &mut Rng) -> bool {
         let is_quiet = self.0.is_empty();
         let seen = usize::try_from(rng.below(self.0.len() as u64 + 1)).unwrap();

@@ -49,7 +49,7 @@ fn texts(replicas: &[NodeName]) -> Vec<&str> {
     replicas.iter().map(NodeName::as_str).collect()
 }
 
-/// What a run of assignments leaves, for comparing runs.
+/// Returns the table after a series of assignments, for comparing runs.
 fn table(placer: &mut PartitionPlacer, rf: usize) -> BTreeMap<(String, u32), Vec<NodeName>> {
     let mut table = BTreeMap::new();
     for topic in ["orders", "payments"] {

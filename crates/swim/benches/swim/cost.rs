@@ -8,15 +8,14 @@ use rivven_swim::{Detector, Input, Output};
 
 use crate::{millis, secs};
 
-/// What this process has computed so far: on a busy machine the clock on the wall measures the
-/// neighbours.
+/// Returns the CPU time used so far. On a busy machine, wall time would include other processes.
 pub(crate) fn computed() -> Duration {
     let text = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let nanos = text.split(' ').next().and_then(|n| n.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
 }
 
-/// The same for all threads, to 10 ms.
+/// Returns the CPU time of all threads, with a resolution of 10 ms.
 pub(crate) fn computed_by_all() -> Duration {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let after_name = text.rsplit_once(") ").map_or("", |(_, rest)| rest);
@@ -24,7 +23,8 @@ pub(crate) fn computed_by_all() -> Duration {
         .split(' ')
         .filter_map(|f| f.parse().ok())
         .collect();
-    // The letter before them is no number: user and system time are the 11th and 12th.
+    // The state field before them is not numeric, so user and system time are the 11th and 12th
+    // numbers.
     let ticks = fields.get(10).unwrap_or(&0) + fields.get(11).unwrap_or(&0);
     Duration::from_millis(ticks * 10)
 }
@@ -56,7 +56,8 @@ fn figure(case: &str, metric: &str, value: f64, unit: &str, target: Option<f64>)
     .print();
 }
 
-/// Memory once every member has heard every other, so that each has its replay window.
+/// Measures memory after every member has received from every other, so that all replay windows
+/// exist.
 fn memory() {
     const NODES: u32 = 512;
     eprintln!("swim: memory of {NODES} nodes that have all heard each other");
@@ -104,9 +105,9 @@ fn quiet() {
     alone(NODES);
 }
 
-/// Single detectors by themselves, as in production: what happened to some nodes of a simulation happens
-/// again to detectors that begin as theirs did, without the simulator and the other 2,000 tables in
-/// between. The clock of the processor, median of some passes.
+/// Measures standalone detectors, as in production. The recorded inputs of some simulated nodes are
+/// replayed to detectors with the same initial state, without the simulator and the other 2,000
+/// tables in the cache. Reports the median CPU time of several passes.
 fn alone(count: u32) {
     const WATCHED: u32 = 512;
     const PASSES: usize = 7;
@@ -161,7 +162,7 @@ fn median(mut all: Vec<f64>) -> f64 {
     all[all.len() / 2]
 }
 
-/// What a datagram of a stranger costs before it is dropped.
+/// Measures the cost of dropping an unauthenticated datagram.
 fn forged(network: &mut Simulation) {
     for (case, length) in [("junk of 46 B", 46), ("junk of 1,200 B", 1_200)] {
         let mut datagram = network.forgery(length);
@@ -219,7 +220,7 @@ fn ten_thousand() {
     crashes(&mut network, NODES);
 }
 
-/// One after the other, each once the one before is known everywhere.
+/// Crashes nodes one at a time, each after all members have detected the previous crash.
 fn crashes(network: &mut Simulation, nodes: u32) {
     const CRASHES: u32 = 16;
     let (mut failed, mut first, mut all) = (Vec::new(), Vec::new(), Vec::new());

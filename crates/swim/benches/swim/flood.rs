@@ -1,4 +1,4 @@
-//! A stranger who sends as fast as one core can: junk, forgeries, and captures of real datagrams.
+//! An unauthenticated peer sends junk, forgeries and captured datagrams as fast as one core can.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,10 +14,10 @@ use rivven_swim::{
 
 const MEMBERS: usize = 3;
 const SECONDS: u64 = 10;
-/// Captures that the stranger sends again and again.
+/// Number of captured datagrams that the attacker replays.
 const CAPTURES: usize = 1_000;
 
-/// A socket whose incoming datagrams somebody reads along.
+/// A socket whose incoming datagrams are captured.
 struct Tapped {
     socket: UdpDatagram,
     captured: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -66,7 +66,7 @@ async fn start(number: usize, captured: Arc<Mutex<Vec<Vec<u8>>>>) -> Membership 
         entropy: Arc::new(OsEntropy),
         stream: None,
     };
-    // Nobody ends it but the end of this process.
+    // The member runs until the process exits.
     let (_stop, shutdown) = tokio::sync::watch::channel(false);
     let info = NodeInfo::new(name, address.into(), address.into());
     Membership::with_ports(info, config, ports, shutdown)
@@ -74,7 +74,7 @@ async fn start(number: usize, captured: Arc<Mutex<Vec<Vec<u8>>>>) -> Membership 
         .unwrap()
 }
 
-/// Sends until it is told to stop: in turn junk, a capture with a bit flipped, and a capture.
+/// Sends junk, a capture with a flipped bit and an intact capture in turn, until it is stopped.
 fn stranger(to: SocketAddr, captured: &[Vec<u8>], stop: &AtomicBool, sent: &AtomicU64) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut rng = Rng::new(1);
@@ -87,7 +87,7 @@ fn stranger(to: SocketAddr, captured: &[Vec<u8>], stop: &AtomicBool, sent: &Atom
         let place = rng.below(forged.len() as u64) as usize;
         forged[place] ^= 1 << rng.below(8);
         for payload in [&junk[..length], &forged, capture] {
-            // A full buffer over there is what it is after.
+            // The aim is to fill the receiver's buffer.
             if socket.send_to(payload, to).is_ok() {
                 sent.fetch_add(1, Ordering::Relaxed);
             }

@@ -8,7 +8,7 @@ use crate::{Curves, lossy, peer, secs};
 pub(crate) fn run(compare: bool, hours: u64, curves: &mut Curves) {
     const NODES: u32 = 128;
     node_hours(hours);
-    // What foca 2.0.0 shows in 300 s, for runs without it.
+    // The figures of foca 2.0.0 over 300 s, for runs that do not include it.
     for (loss, published) in [
         (0, 0.0),
         (10, 0.0),
@@ -75,7 +75,7 @@ pub(crate) fn run(compare: bool, hours: u64, curves: &mut Curves) {
     }
 }
 
-/// At 5 % loss; false deaths are counted, each observer's.
+/// Counts every observer's false deaths at 5 % loss.
 fn node_hours(hours: u64) {
     const NODES: u32 = 128;
     let each = secs(60);

@@ -129,7 +129,8 @@ fn main() -> std::process::ExitCode {
             continue;
         }
         match part {
-            // First: what a process has freed would hide what it takes.
+            // This runs first, because memory that the process has freed would hide new
+            // allocations.
             "cost" => cost::run(options.long),
             "detection" => detection::run(options.compare, &mut curves),
             "loss" => loss::run(options.compare, options.hours, &mut curves),

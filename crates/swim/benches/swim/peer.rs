@@ -1,7 +1,7 @@
-//! foca 2.0.0 in the same network: one-way latency 0.3 ms + Exp(0.5 ms), loss for each datagram by
-//! itself. Its periods are those of ours (100 ms, 50 ms, 3 relays), and transmissions and suspicion grow
-//! with the size as its presets have it; gossip and announcements are those of its preset for local
-//! networks. Down members are told, and renew their identity.
+//! foca 2.0.0 in the same network: one-way latency 0.3 ms + Exp(0.5 ms), and independent loss per
+//! datagram. It uses this crate's timing (100 ms, 50 ms, 3 relays). Transmissions and suspicion
+//! scale with the cluster size as in its presets, and gossip and announcements follow its LAN
+//! preset. Down members are notified and renew their identity.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -143,7 +143,7 @@ struct Network {
     rng: Rng,
     loss: u64,
     sink: Sink,
-    /// When, at whom, who.
+    /// The time, the observer and the member declared down.
     downs: Vec<(u64, usize, usize)>,
     /// When a node first sent a request to relays, which it does when a direct probe has failed.
     failed_at: Option<u64>,
@@ -208,7 +208,7 @@ impl Network {
         let Some(foca) = self.nodes[node].as_mut() else {
             return;
         };
-        // foca reports what it drops as an error; there is nothing else to be done about it.
+        // foca reports dropped datagrams as errors, which need no handling.
         drop(call(foca, &mut self.sink));
         let sink = std::mem::take(&mut self.sink);
         for (to, data) in sink.sends {
@@ -268,7 +268,8 @@ impl Network {
             .map_or(0, |foca| foca.iter_members().count())
     }
 
-    /// The time until every running node knows so many; at most `limit` seconds.
+    /// Returns the time until every running node knows `count` members, waiting at most `limit`
+    /// seconds.
     fn until_all_know(&mut self, count: usize, limit: f64) -> f64 {
         let start = self.now;
         loop {
@@ -331,7 +332,7 @@ pub(crate) fn crashes(count: u32, runs: u64) -> Crashes {
     }
 }
 
-/// Times that an observer took a running node for dead.
+/// Counts how often an observer declared a running node dead.
 pub(crate) fn false_deaths(count: u32, loss: u64, seconds: u64) -> usize {
     eprintln!(
         "foca: {count} nodes for {seconds} s at {} % loss",

@@ -77,7 +77,7 @@ mod tests {
                 .map(|(slot, _)| *slot);
             assert_eq!(ring.next(own, || live.iter().copied()), nearest);
         }
-        // The ring is one: behind the greatest id comes the least.
+        // The ring wraps around from the greatest id to the least.
         let mut ring = Ring::default();
         ring.gain(MemberId(u64::MAX), MemberId(7), Slot(1));
         ring.gain(MemberId(u64::MAX), MemberId(9), Slot(2));

@@ -1,4 +1,4 @@
-//! When tables are compared, and what is sent for it. A period is 100 ms.
+//! When anti-entropy starts a sync, and what it sends. A period is 100 ms.
 
 use super::outgoing::{Sent, among, among_with_metadata, handle, zeros};
 use super::peer::{Peer, at, endpoint, give};
@@ -7,13 +7,13 @@ use crate::wire::message::{BUCKETS, Message};
 use crate::{Detector, Input};
 
 fn say(detector: &mut Detector, millis: u64, peer: &mut Peer, message: Message<'_>) -> Vec<Sent> {
-    // A first contact would be news, with datagrams of its own.
+    // A first contact would be gossiped in extra datagrams.
     detector.protocol.joiner.set_contacted();
     let datagram = peer.sealed(endpoint(0, 7), message, &[]);
     Sent::all(&give(detector, at(millis), peer.node, &datagram))
 }
 
-/// After how many unequal sums a comparison is asked for.
+/// Returns the number of digest mismatches after which the detector requests a sync.
 fn patience(detector: &mut Detector, millis: u64, peer: &mut Peer) -> Option<u32> {
     let digest = !detector.members.table().digest();
     (1..=20).find(|_| {

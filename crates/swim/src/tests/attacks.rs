@@ -1,4 +1,4 @@
-//! What strangers, captures and noise can do: nothing.
+//! Forged, replayed and corrupt datagrams have no effect.
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ fn a_replay_has_no_effect_at_the_receiver_at_others_or_at_its_next_life() {
     assert!(is_silent(&again));
     assert_eq!(receiver.version(), version);
 
-    // Who is meant is part of the tag.
+    // The tag covers the receiver's id.
     let mut other = Detector::new(info(2), config(7), 1, at(0)).unwrap();
     let elsewhere = give(&mut other, at(2), 1, &datagram);
     assert_eq!(dropped(&elsewhere), Some(DropReason::Unauthenticated));
@@ -135,7 +135,7 @@ fn a_replayed_leave_does_not_evict_who_has_come_back() {
     let version = detector.version();
     let replayed = give(&mut detector, at(3), 1, &leave);
     assert_eq!(dropped(&replayed), Some(DropReason::StaleSender));
-    // Neither does the same evidence from somebody who has not heard of the return.
+    // Nor does the same update from a peer that has not learned of the return.
     let mut other = Peer::new(2, 1);
     gossip(&mut detector, at(4), &mut other, &[]);
     assert_eq!(detector.version(), version + 1);
@@ -169,7 +169,7 @@ fn a_join_request_teaches_nothing_and_a_capture_of_it_amplifies_nothing() {
                 continue;
             };
             answers += 1;
-            // Who this node is, and some news: not the table.
+            // The reply has this node's profile and some updates, but not the table.
             assert!(sent.len() < 1_000, "{}", sent.len());
         }
     }
@@ -177,8 +177,8 @@ fn a_join_request_teaches_nothing_and_a_capture_of_it_amplifies_nothing() {
     assert_eq!(answers, 1, "however often it comes");
 }
 
-/// What is authentic but over gets an answer, so that its sender learns better; but whoever captured it
-/// cannot use up with it the answers that are meant for those who join.
+/// An authentic but stale datagram gets a reply that corrects its sender. Replaying it must not use
+/// up the replies reserved for joining nodes.
 #[test]
 fn captures_that_come_again_and_again_keep_nobody_from_joining() {
     let mut node = detector();
@@ -204,8 +204,8 @@ fn captures_that_come_again_and_again_keep_nobody_from_joining() {
     assert!(!is_silent(&give(&mut node, at(1), 3, payload)));
 }
 
-/// Which events were seen is remembered of every member, or those of the ones that were pushed out would
-/// be new again at their next telling, everywhere, without end.
+/// Received events are tracked for every member. Otherwise the events of evicted members would
+/// count as new on each retransmission, and circulate forever.
 #[test]
 fn events_of_two_thousand_members_are_delivered_once() {
     const MEMBERS: u16 = 2_000;
@@ -230,7 +230,7 @@ fn events_of_two_thousand_members_are_delivered_once() {
             }
             crate::wire::message::put_event(&mut bytes, endpoint(member, 1), 1, b"something");
             let payload = teller.envelope.seal(bytes, &binding);
-            // Slowly enough to be no flood.
+            // Stay below the rate limit.
             let now = at(10_000 * round + u64::from(member));
             let out = give(&mut node, now, 1, &payload);
             let events = out
@@ -305,7 +305,7 @@ fn one_member_that_floods_is_cut_off_and_the_others_are_heard() {
     assert_eq!(dropped(&out), None);
 }
 
-/// The whole cluster under noise: nothing is believed and nobody is taken for dead.
+/// Under noise, no member accepts a bad datagram or declares another member dead.
 #[test]
 fn duplicated_reordered_replayed_and_damaged_datagrams_kill_nobody() {
     let mut network = Simulation::acquainted(5, 32, |_| {});
@@ -363,7 +363,7 @@ proptest! {
         prop_assert_eq!(detector.version(), 1);
     }
 
-    /// A member that went mad: past the envelope, into every decoder.
+    /// A faulty member's datagrams pass the envelope and reach every decoder.
     #[test]
     fn arbitrary_bodies_never_panic(
         bodies in proptest::collection::vec(
@@ -378,7 +378,7 @@ proptest! {
             if let Some(first) = body.first_mut() {
                 *first = kind;
             }
-            // Half of it like a real one.
+            // Start the body with a valid update.
             peer.put(&mut body, &hints(2, 1, 1, MemberState::Suspect));
             for (position, value) in &flips {
                 if let Some(byte) = body.get_mut(*position) {

@@ -10,7 +10,7 @@ use crate::{ClusterTag, SwimConfig, SwimError};
 const DAY: Duration = Duration::from_secs(86_400);
 const TICK: Duration = Duration::from_nanos(1);
 
-/// With this period, and the other fields at their bounds.
+/// Returns a configuration with this period and the other fields at their bounds.
 fn tight(period: Duration) -> SwimConfig {
     SwimConfig {
         ping_interval: period,

@@ -1,4 +1,4 @@
-//! Which news and events go with a datagram, how often, and to whom.
+//! Which updates and events are piggybacked on a datagram, how often, and to whom.
 
 use super::outgoing::{Sent, among, handle, zeros};
 use super::peer::{Peer, addr, at, dropped, endpoint, give, gossip, says};
@@ -121,7 +121,7 @@ fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
             .outbox
             .push(slot, Class::Refuted);
     }
-    // 1,161 bytes are left for news, and each piece takes 12.
+    // 1,161 bytes are left for updates, and each takes 12.
     assert_eq!(next_datagram(&mut detector).news().len(), 96);
     broadcast(&mut detector, 150);
     assert_eq!(next_datagram(&mut detector).news().len(), 80 + 1);
@@ -131,7 +131,7 @@ fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
 #[test]
 fn urgent_news_goes_to_three_different_members_four_times_a_period() {
     let mut detector = among(3);
-    // How long news is urgent is settled with the first datagram that carries any.
+    // The first datagram that carries updates sets how long an update stays urgent.
     detector
         .members
         .gossip_mut()

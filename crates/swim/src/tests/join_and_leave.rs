@@ -1,4 +1,4 @@
-//! When seeds are asked, and how a departure is told.
+//! When a node contacts its seeds, and how it announces its departure.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Evidence is a join semilattice: whatever order it comes in, and however often, the table ends the
-//! same.
+//! Updates form a join semilattice: any order and any repetition yields the same table.
 
 use proptest::prelude::*;
 
@@ -35,13 +34,13 @@ fn claim(dead: bool) -> impl Strategy<Value = Claim> {
     })
 }
 
-/// What is held of each member, and the version of its profile.
+/// The entry and the profile version of each member.
 type Table = Vec<(Option<(u64, u64, MemberState)>, Option<u32>)>;
 
 fn table_after(claims: &[Claim]) -> Table {
     let mut detector = detector();
     let mut peer = Peer::new(1, 1);
-    // Each life is known, so that evidence without a profile counts.
+    // Introduce each boot id first, so that updates without a profile apply.
     for claim in claims {
         gossip(&mut detector, at(1), &mut peer, &[*claim]);
     }
@@ -58,8 +57,8 @@ fn table_after(claims: &[Claim]) -> Table {
         .collect()
 }
 
-/// What will become of it unless somebody refutes: a death by hearsay opens a window instead of being
-/// taken as it is, so that dead and suspected are one here.
+/// Returns the table as it will be unless a member refutes. A reported death starts a suspicion, so
+/// dead and suspected are equivalent here.
 fn doomed(mut table: Table) -> Table {
     for (held, _) in &mut table {
         if let Some((_, _, state)) = held
@@ -134,7 +133,7 @@ fn evidence_is_ordered_by_boot_id_then_incarnation_then_state() {
             }
             let expected = if offered_at > held_at { second } else { first };
             let mut expected = (expected.0, u64::from(expected.1), expected.2);
-            // A death after something of the same life was held opens a window.
+            // A death after an earlier entry with the same boot id starts a suspicion.
             if expected.2 == Dead && first.0 == 2 && first.2 == Alive {
                 expected.2 = Suspect;
             }

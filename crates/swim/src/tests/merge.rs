@@ -1,4 +1,4 @@
-//! What is believed of others' words, for how long, and how the view shows it.
+//! Which updates are accepted, for how long, and how the view shows them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ fn a_tombstone_keeps_its_age_and_is_not_taken_over_in_its_last_quarter() {
         );
         assert_eq!(detector.state_of(&name(2)), state);
     }
-    // A profile that comes late does not make it last longer.
+    // A late profile does not extend the tombstone.
     let late = Claim {
         version: 1,
         ..says(2, 7, 0, Alive)
@@ -88,7 +88,7 @@ fn early_word_of_a_death_cuts_a_suspicion_to_two_windows_and_never_prolongs_it()
         gossip(&mut detector, at(now), &mut peer, &death);
         assert_eq!(suspected_until(&detector, 2), at(810));
     }
-    // Half of it has run.
+    // Half of the suspicion has elapsed.
     gossip(&mut detector, at(410), &mut peer, &death);
     assert_eq!(detector.state_of(&name(2)), Some(Dead));
 }
@@ -147,7 +147,7 @@ fn only_news_of_a_new_life_is_passed_on_with_its_profile() {
 #[test]
 fn urgent_news_waits_for_a_quarter_of_a_period_at_most() {
     let (mut detector, mut peer) = among(2, config(7));
-    // A round of news goes out now.
+    // A round of urgent gossip goes out now.
     run(&mut detector, at(0));
     gossip(&mut detector, at(1), &mut peer, &[hints(2, 1, 0, Left)]);
     assert_eq!(detector.poll_timeout(), at(25));
@@ -157,7 +157,7 @@ fn urgent_news_waits_for_a_quarter_of_a_period_at_most() {
 fn a_refutation_is_repeated_only_to_one_who_has_missed_it() {
     let (mut detector, mut peer) = among(1, config(7));
     gossip(&mut detector, at(0), &mut peer, &[hints(0, 7, 0, Suspect)]);
-    // As if it had been told often enough.
+    // Act as if the refutation had reached its transmit limit.
     detector.members.gossip_mut().outbox = Outbox::default();
     for (claim, repeated) in [
         (hints(0, 7, 0, Suspect), true),

@@ -1,4 +1,4 @@
-//! Members and seeds that go by names, on real loopback sockets.
+//! Members and seeds with host names, on real loopback sockets.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

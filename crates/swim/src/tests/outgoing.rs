@@ -1,4 +1,4 @@
-//! A detector with nothing to tell yet, and a look into all that it sends.
+//! A detector with empty gossip queues, and a decoder for the datagrams that it sends.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A peer that says whatever a test wants, properly sealed, to one detector under test.
+//! A scripted peer that sends authenticated datagrams to the detector under test.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -52,12 +52,12 @@ pub(super) fn endpoint(node: u16, boot_id: u64) -> Endpoint {
     }
 }
 
-/// Node 0, life 7, which has not been told of anybody.
+/// Returns node 0 with boot id 7, which knows no other members.
 pub(super) fn detector() -> Detector {
     Detector::new(info(0), config(7), 1, at(0)).unwrap()
 }
 
-/// What a peer says of a member.
+/// A peer's update about a member.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim {
     pub(super) node: u16,
@@ -66,11 +66,11 @@ pub(super) struct Claim {
     pub(super) state: MemberState,
     pub(super) version: u32,
     pub(super) accuser: Option<u16>,
-    /// Whether the profile goes with it.
+    /// Whether the update includes the profile.
     pub(super) full: bool,
 }
 
-/// With the profile.
+/// Returns an update with the profile.
 pub(super) fn says(node: u16, boot_id: u64, incarnation: u32, state: MemberState) -> Claim {
     Claim {
         node,
@@ -83,7 +83,7 @@ pub(super) fn says(node: u16, boot_id: u64, incarnation: u32, state: MemberState
     }
 }
 
-/// Without the profile.
+/// Returns an update without the profile.
 pub(super) fn hints(node: u16, boot_id: u64, incarnation: u32, state: MemberState) -> Claim {
     Claim {
         full: false,
@@ -98,10 +98,10 @@ pub(super) fn accuses(accuser: u16, node: u16, incarnation: u32) -> Claim {
     }
 }
 
-/// A piece of evidence that was read.
+/// A decoded update.
 pub(super) type Heard = (MemberId, u64, u32, MemberState);
 
-/// What a datagram said.
+/// A decoded datagram.
 #[derive(Debug, Clone)]
 pub(super) struct Body {
     pub(super) kind: u8,
@@ -163,7 +163,8 @@ impl Peer {
         update.put(bytes);
     }
 
-    /// A datagram for life `receiver_boot` of node 0, with this peer alive and `claims`.
+    /// Builds a datagram for node 0 with boot id `receiver_boot`. It reports this peer as alive and
+    /// carries `claims`.
     pub(super) fn datagram(
         &mut self,
         receiver_boot: u64,
@@ -233,7 +234,7 @@ impl Peer {
         body
     }
 
-    /// What `out` holds for this peer.
+    /// Decodes the datagrams in `out` that are addressed to this peer.
     pub(super) fn received(&self, out: &[Output]) -> Vec<Body> {
         let mine = Destination::Socket(addr(self.node));
         let sent = out.iter().filter_map(|output| match output {
@@ -279,7 +280,7 @@ pub(super) fn is_silent(out: &[Output]) -> bool {
     !out.iter().any(sends)
 }
 
-/// Runs the detector's own timers until `end`; what it put out, and when.
+/// Runs the detector's timers until `end`, and returns its outputs with their times.
 pub(super) fn run(detector: &mut Detector, end: MonoTime) -> Vec<(MonoTime, Output)> {
     let mut all = Vec::new();
     while detector.poll_timeout() <= end {
@@ -291,14 +292,15 @@ pub(super) fn run(detector: &mut Detector, end: MonoTime) -> Vec<(MonoTime, Outp
     all
 }
 
-/// What is held of a node.
+/// Returns the detector's entry for a node.
 pub(super) fn held(detector: &Detector, node: u16) -> Option<(u64, u64, MemberState)> {
     let view = detector.view();
     let member = view.get(&name(node))?;
     Some((member.boot_id, member.incarnation, member.state))
 }
 
-/// Node 0, which ticks first at time zero and has heard of nodes 1 to `others` from node 1; and node 1.
+/// Returns node 0 and node 1. Node 0 first ticks at time zero, and has learned of nodes 1 to
+/// `others` from node 1.
 pub(super) fn among(others: u16, config: SwimConfig) -> (Detector, Peer) {
     let mut detector = Detector::new(info(0), config, 1, at(0)).unwrap();
     *detector.protocol.next_tick_mut() = at(0).into();
@@ -310,7 +312,7 @@ pub(super) fn among(others: u16, config: SwimConfig) -> (Detector, Peer) {
     (detector, peer)
 }
 
-/// When the suspicion of a node runs out.
+/// Returns when the suspicion of a node expires.
 pub(super) fn suspected_until(detector: &Detector, node: u16) -> MonoTime {
     let slot = detector
         .members

@@ -1,4 +1,5 @@
-//! When probes go out, to whom, and what follows from their answers. A period is 100 ms, a timeout 50.
+//! When probes are sent, to whom, and the effect of their acks. A period is 100 ms and a timeout 50
+//! ms.
 
 use std::time::Duration;
 
@@ -138,7 +139,7 @@ fn a_probe_that_fails_in_silence_counts_once_that_has_lasted_ten_periods() {
 
 #[test]
 fn a_node_doubts_itself_only_if_more_than_half_of_its_relays_are_silent() {
-    // Two waves ask six.
+    // Two waves ask six relays.
     for (nacks, health) in [(2, 1), (3, 0)] {
         let (mut detector, _) = among(7, config(7));
         run(&mut detector, at(99));

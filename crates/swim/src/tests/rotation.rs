@@ -1,4 +1,4 @@
-//! Changing the secret of a running cluster, without anybody taking anybody for dead.
+//! Rotating the secret of a running cluster causes no false deaths.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ fn a_rolling_restart_with_a_new_secret_flaps_nobody() {
         }
     }
     assert_eq!(network.measured().false_deaths, 0);
-    // A datagram under the way to a life that has just ended is all that may be missing.
+    // Only datagrams in flight to a process that has just stopped may be lost.
     assert_eq!(network.measured().suspicions, 0);
 }
 
@@ -91,12 +91,12 @@ fn a_live_rotation_flaps_nobody_and_leaves_the_old_secret_worthless() {
         let held = network.detector(node).unwrap().envelope.keys();
         assert_eq!(held.as_slice(), [key]);
     }
-    // Who still has the old secret alone is a stranger.
+    // A node with only the old secret is rejected.
     network.config.security = SwimSecurity::SharedSecret(old());
     network.join(NODES, 1, 0);
     network.run(Duration::from_secs(3));
     assert_eq!(network.state(0, NODES), None);
-    // Who has the new one is welcome.
+    // A node with the new secret is accepted.
     network.config.security = SwimSecurity::SharedSecret(new());
     network.join(NODES, 2, 0);
     network.run(Duration::from_secs(3));
@@ -128,8 +128,8 @@ fn a_rotation_is_refused_where_it_would_cut_the_node_off() {
     assert!(!format!("{node:?}").contains("secret, long"));
 }
 
-/// What a node does whose files of secrets are replaced: the new one with the old one behind it, and once
-/// everybody has it the new one alone.
+/// Follows a node whose secret files are replaced: first the new secret with the old one as
+/// fallback, then, once all nodes have it, the new one alone.
 #[test]
 fn replaced_secrets_flap_nobody_on_a_bad_network_and_the_old_one_goes() {
     let mut network = Simulation::acquainted(9, NODES, |config| {
@@ -178,8 +178,8 @@ fn with(secret: SharedSecret) -> SwimConfig {
     }
 }
 
-/// A key's number has eight bits. Of two keys with one number the wrong one would be used for sending,
-/// and the new one would be taken for installed.
+/// A key id has eight bits. If two keys shared an id, the wrong one would be used for sending, and
+/// the new one would appear to be installed.
 #[test]
 fn two_secrets_with_one_number_are_refused_and_nothing_changes() {
     let number = |text: &str| {

@@ -41,7 +41,8 @@ fn only_an_ack_of_the_same_number_from_the_same_life_counts() {
         let sent = run(&mut detector, at(100));
         let (asked, seq) = first_ping(&peer, &sent);
         let seq = if right_seq { seq } else { seq - 1 };
-        // The same life goes on counting; another one answers what it was not asked.
+        // The same boot id continues its sequence numbers. Another boot id acks a ping that was not
+        // sent to it.
         let mut other = Peer::new(1, boot_id);
         let answering = if boot_id == 1 { &mut peer } else { &mut other };
         let digest = detector.members.table().digest();
@@ -70,8 +71,8 @@ fn a_late_ack_does_not_clear_a_suspicion_but_a_greater_incarnation_does() {
     assert_eq!(detector.state_of(&name(1)), Some(Alive));
 }
 
-/// Lifeguard, section IV-B: with the word of two more that cannot reach the accused on their own the
-/// timeout is the shortest; with none it is six times as long (`suspicion.rs` has the whole curve).
+/// Lifeguard, section IV-B: two independent confirmations give the minimum timeout. Without any,
+/// the timeout is six times as long (`suspicion.rs` has the whole curve).
 #[test]
 fn a_suspicion_that_two_others_confirm_lasts_one_window() {
     for confirmed in [false, true] {
@@ -81,12 +82,12 @@ fn a_suspicion_that_two_others_confirm_lasts_one_window() {
         gossip(&mut detector, at(0), &mut peer, &others);
         gossip(&mut detector, at(10), &mut peer, &[accuses(3, 2, 0)]);
         if confirmed {
-            // The same accuser again says nothing new.
+            // A repeated accuser does not count.
             let more = [accuses(3, 2, 0), accuses(4, 2, 0), accuses(5, 2, 0)];
             gossip(&mut detector, at(20), &mut peer, &more);
         }
         let window = detector.suspicion_window();
-        // This node hears somebody all the time, or it would doubt itself.
+        // This node keeps receiving datagrams, or it would assume that it is isolated.
         let mut now = at(20);
         while now < at(8) + window {
             gossip(&mut detector, now, &mut peer, &[]);
@@ -109,15 +110,15 @@ fn a_death_by_hearsay_gives_the_member_its_window_unless_a_suspicion_has_run_her
     gossip(&mut detector, at(0), &mut peer, &others);
     gossip(&mut detector, at(10), &mut peer, &[hints(2, 1, 0, Dead)]);
     assert_eq!(detector.state_of(&name(2)), Some(Suspect));
-    // It refutes what the other side of a healed partition held of it.
+    // The member refutes the death reported by the other side of a healed partition.
     gossip(&mut detector, at(20), &mut peer, &[hints(2, 1, 1, Alive)]);
     assert_eq!(detector.state_of(&name(2)), Some(Alive));
-    // A suspicion that has run for half its window, and then the word of another: it is dead.
+    // Once a suspicion has run for half its timeout, a reported death is accepted.
     gossip(&mut detector, at(30), &mut peer, &[accuses(3, 4, 0)]);
     let half = at(31) + detector.suspicion_window() / 2;
     gossip(&mut detector, half, &mut peer, &[hints(4, 1, 0, Dead)]);
     assert_eq!(detector.state_of(&name(4)), Some(Dead));
-    // Of a member never heard of a death is believed at once.
+    // The death of a previously unknown member is accepted at once.
     gossip(&mut detector, half, &mut peer, &[says(30, 1, 0, Dead)]);
     assert_eq!(detector.state_of(&name(30)), Some(Dead));
 }
@@ -171,7 +172,7 @@ fn a_newer_life_replaces_the_old_one_even_while_it_is_suspected() {
     gossip(&mut detector, at(0), &mut peer, &[says(2, 1, 3, Alive)]);
     gossip(&mut detector, at(1), &mut peer, &[accuses(1, 2, 3)]);
     assert_eq!(held(&detector, 2), Some((1, 3, Suspect)));
-    // Without its profile a new life cannot be held; with it, it can.
+    // A new boot id can be stored only with its profile.
     gossip(&mut detector, at(2), &mut peer, &[hints(2, 2, 0, Alive)]);
     assert_eq!(held(&detector, 2), Some((1, 3, Suspect)));
     gossip(&mut detector, at(3), &mut peer, &[says(2, 2, 0, Alive)]);
@@ -197,8 +198,8 @@ fn the_table_is_bounded_and_tombstones_make_room() {
     assert_eq!(detector.state_of(&name(30)), Some(Alive));
 }
 
-/// Lifeguard, section IV-A: a relay says that it, too, gets no answer, so that the one who asked can
-/// tell its own trouble from the target's.
+/// Lifeguard, section IV-A: a relay reports that it gets no ack either, so that the origin can
+/// distinguish its own fault from the target's.
 #[test]
 fn a_relay_answers_with_a_nack_when_the_target_is_silent() {
     let mut detector = detector();
@@ -215,7 +216,7 @@ fn a_relay_answers_with_a_nack_when_the_target_is_silent() {
         nack.then_some(*now)
     });
     assert_eq!(nack, Some(at(21)), "at two fifths of a timeout");
-    // A target that it does not know is no reason to be silent.
+    // An unknown target also gets a nack.
     let target = endpoint(9, 1);
     let request = peer.datagram(7, Message::PingReq { seq: 6, target }, &[]);
     let out = give(&mut detector, at(61), 1, &request);
@@ -249,7 +250,7 @@ fn a_node_whose_relays_are_silent_doubts_itself_and_slows_down() {
             }
         }
         assert_eq!(detector.health(), u32::from(!nacked));
-        // Nobody at all was heard: no conclusion about the target.
+        // No datagram arrived at all, so the target is not suspected.
         let suspected = detector
             .view()
             .live()
@@ -369,7 +370,7 @@ fn a_user_event_is_delivered_once_whoever_tells_it() {
     assert_eq!(delivered(&give(&mut detector, at(2), 2, &again)), 0);
     let next = two.event(endpoint(1, 1), 2, b"reload");
     assert_eq!(delivered(&give(&mut detector, at(3), 2, &next)), 1);
-    // Nobody can speak for whom nobody knows.
+    // An event from an unknown member is ignored.
     let unknown = two.event(endpoint(9, 1), 1, b"reload");
     assert_eq!(delivered(&give(&mut detector, at(4), 2, &unknown)), 0);
 }

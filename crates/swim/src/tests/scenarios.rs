@@ -49,16 +49,16 @@ fn a_crash_is_noticed_in_time_and_everywhere_at_once() {
     }
 }
 
-/// Probes at random times, and confirmations that come when they come, would make one crash in some
-/// hundreds take twice the usual time: its watcher notices within two turns, and those who check confirm
-/// within the shortest suspicion.
+/// With random probe times and confirmations, one crash in a few hundred would take twice the usual
+/// time to detect. Instead, the ring predecessor probes within two periods, and the checkers
+/// confirm within the minimum suspicion timeout.
 #[test]
 fn no_crash_takes_much_longer_than_the_others() {
     for (count, shortest) in [(16, 400), (64, 600)] {
         for seed in 0..100 {
             let run = crash(seed, count, Faults::default(), secs(20));
             let failed = run.first_failed_probe.unwrap();
-            // Two turns, and a probe: its patience and a ping timeout.
+            // Two periods, plus a probe's direct timeout and ping timeout.
             assert!(failed <= millis(200 + 100), "{count}, {seed}: {run:?}");
             let suspected = run.first_dead.unwrap() - failed;
             assert!(
@@ -69,7 +69,7 @@ fn no_crash_takes_much_longer_than_the_others() {
     }
 }
 
-/// Completeness (section 3 of the SWIM paper): also when half of the datagrams' way is bad.
+/// Completeness (section 3 of the SWIM paper) also holds under packet loss.
 #[test]
 fn a_crash_is_noticed_by_everybody_under_loss() {
     for loss in [50, 200] {
@@ -103,7 +103,7 @@ fn nobody_dies_in_fifty_node_hours_at_a_loss_of_one_in_twenty() {
     }
 }
 
-/// Nearly a third of all datagrams: a probe and its answer come through every second time.
+/// With 30 % loss, a ping and its ack both arrive only every second time.
 #[test]
 fn at_three_tenths_loss_the_cluster_stays_together() {
     for (count, span) in [(3, 60), (32, 15)] {
@@ -171,7 +171,7 @@ fn a_partition_heals_by_itself_and_kills_nobody_of_the_own_side() {
 
 #[test]
 fn a_restarted_member_is_back_everywhere_within_a_second() {
-    // Inside the window of its suspicion, and long after its death.
+    // Pauses that end within the suspicion timeout, and long after the member's death.
     for pause in [millis(150), millis(400), secs(5)] {
         let took = restart(4, 64, pause, secs(10)).expect("it comes back");
         assert!(took < secs(1), "{pause:?}: {took:?}");
@@ -203,8 +203,8 @@ fn a_member_that_only_one_cannot_reach_is_not_even_suspected() {
     assert_eq!(network.measured().suspicions, 0);
 }
 
-/// A cut in one direction: node 2 sends and hears nothing. It must not accuse the others, and they must
-/// find it unreachable.
+/// A one-way partition: node 2 sends but receives nothing. It must not accuse the others, and they
+/// must find it unreachable.
 #[test]
 fn who_hears_nobody_accuses_nobody_and_is_found_out() {
     let mut network = Simulation::acquainted(9, 8, |_| {});
@@ -252,8 +252,7 @@ fn flapping_links_and_drifting_clocks_end_in_agreement() {
 fn of_two_nodes_with_one_name_the_newer_life_wins_and_the_older_learns_it() {
     let mut network = Simulation::acquainted(11, 4, |_| {});
     network.run(secs(1));
-    // The address is the same one: the older process was replaced behind it, and its datagrams are
-    // still under way.
+    // The new process has the same address, and the old one's datagrams are still in flight.
     network.join(1, 2, 0);
     network.run(secs(1));
     for observer in [0, 2, 3] {
@@ -270,7 +269,8 @@ fn of_two_nodes_with_one_name_the_newer_life_wins_and_the_older_learns_it() {
     assert_eq!(network.measured().false_deaths, 0);
 }
 
-/// The older process still runs, elsewhere: it learns that it was replaced, and disturbs nobody.
+/// The older process still runs at another address. It learns that it is superseded, and does not
+/// disturb the cluster.
 #[test]
 fn of_two_running_processes_with_one_name_the_newer_life_is_the_member() {
     let mut network = Simulation::acquainted(14, 8, |_| {});
@@ -291,8 +291,8 @@ fn of_two_running_processes_with_one_name_the_newer_life_is_the_member() {
     assert_eq!(network.measured().false_deaths, 0);
 }
 
-/// A copied machine: the same name and the same boot id twice. Nothing can tell them apart; but the
-/// others must not pay for it.
+/// A cloned machine has the same name and boot id. The two are indistinguishable, but must not
+/// affect the other members.
 #[test]
 fn two_processes_with_one_name_and_one_boot_id_harm_nobody_else() {
     let mut network = Simulation::acquainted(15, 8, |_| {});
@@ -317,7 +317,7 @@ fn tombstones_expire_everywhere_and_stay_away() {
     network.kill(3);
     network.run(secs(5));
     assert!(network.all_hold(3, MemberState::Dead));
-    // A newcomer hears of the dead one late, and must not keep it longer for that.
+    // A node that joins later must not keep the tombstone for longer.
     network.run(secs(13));
     network.join(5, 1, 0);
     network.run(secs(5));

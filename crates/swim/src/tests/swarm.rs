@@ -1,10 +1,11 @@
-//! Random stories with the rules checked at every step; and known mistakes, to see that they show.
+//! Randomized runs that check the invariants at every step, and planted bugs that those checks must
+//! find.
 
 use rivven_core_types::{PLANTED_BUGS, plant};
 
 use crate::sim::swarm;
 
-/// Seeds played; `RIVVEN_SWIM_SEEDS` asks for more.
+/// Number of seeds. `RIVVEN_SWIM_SEEDS` overrides it.
 const SEEDS: u64 = 100;
 /// Seeds within which each planted bug must show.
 const ENOUGH: u64 = 300;

@@ -125,7 +125,7 @@ async fn seeds_are_checked_and_silence_is_a_retriable_error() {
     let membership = membership.await.unwrap();
     let invalid = membership.join(&["no-port"]).await;
     assert!(matches!(invalid, Err(SwimError::InvalidSeed { .. })));
-    // A bound socket that nobody reads: nothing else can answer there.
+    // A bound socket that is never read, so that no other process can reply on that port.
     let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let seed = silent.local_addr().unwrap();
     let error = membership.join(&[seed]).await.unwrap_err();
@@ -139,7 +139,8 @@ async fn seeds_may_be_names() {
     let (a, _stop_a) = start("a", "localhost:0", 1).await;
     let (b, _stop_b) = start("b", "127.0.0.1:0", 1).await;
     let seed = format!("localhost:{}", a.local_addr().port());
-    // Whether `localhost` is 127.0.0.1 or ::1 first is the machine's; both ends must agree.
+    // Whether `localhost` resolves to 127.0.0.1 or ::1 first depends on the machine. Both ends must
+    // agree.
     let found: Vec<_> = tokio::net::lookup_host(seed.clone())
         .await
         .unwrap()

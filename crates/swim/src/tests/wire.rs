@@ -17,7 +17,7 @@ use crate::{
 
 use DropReason::{ForeignCluster, Malformed, Unauthenticated};
 
-/// A datagram from a life of node 1 to a life of node 0, changed before it is sealed.
+/// Builds a datagram from node 1 to node 0 with these boot ids, and edits it before it is tagged.
 fn sealed(config: &SwimConfig, from: u64, to: u64, change: impl Fn(&mut Vec<u8>)) -> Vec<u8> {
     let mut envelope = Envelope::new(config, endpoint(1, from)).unwrap();
     let binding = Binding {
@@ -143,7 +143,7 @@ fn an_ip_address_travels_as_octets_only_if_it_comes_back_as_written() {
         assert_eq!(*Profile::decode(&bytes).unwrap().info, info);
         bytes.len()
     };
-    // Text takes one byte more than it has.
+    // A text takes one more byte, for its length.
     let rest = length("h") - 2;
     assert_eq!(
         ["10.0.0.1", "::1", "0::1"].map(|host| length(host) - rest),

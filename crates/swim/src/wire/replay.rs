@@ -237,7 +237,7 @@ mod tests {
         windows.dismiss(number, MemberId(1));
         let replayed = windows.accept_stranger(now, sender(1), 7);
         assert_eq!(replayed, Err(DropReason::Replayed));
-        // However many strangers come, what is kept of them is bounded.
+        // The number of windows for non-members is bounded.
         for id in 2..100 {
             windows.accept_stranger(now, sender(id), 1).unwrap();
         }

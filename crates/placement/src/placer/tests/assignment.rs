@@ -17,7 +17,7 @@ fn three_nodes_lead_two_of_six_partitions_each() {
     }
 }
 
-/// The answers of version 1 of the algorithm: a change here moves data in every cluster.
+/// The placements of algorithm version 1. A change here moves data in every cluster.
 #[test]
 fn golden_placements_never_change() {
     let mut placer = placer(&cluster(9, 3));
@@ -205,7 +205,8 @@ fn the_cap_holds_for_the_default_strategy() {
             Err(error) => break error,
         }
     };
-    // 4 nodes of 10 slots hold 20 partitions of 2 replicas; the last may find all its room on one.
+    // 4 nodes of 10 slots hold 20 partitions of 2 replicas. For the last one, all free slots may be
+    // on one node.
     assert!((19..=20).contains(&placed), "{placed}");
     assert!(matches!(error, PlacementError::NoCapacity { cap: 10, .. }));
     assert!(loads(&placer).iter().all(|load| load.replicas <= 10));

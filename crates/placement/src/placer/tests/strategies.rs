@@ -36,7 +36,7 @@ fn spreads(placer: &PartitionPlacer) -> (u64, u64) {
     (leaders, spread(loads.iter().map(|l| l.replicas)))
 }
 
-/// The answers of [`ALGORITHM_VERSION`]: a change here raises it.
+/// The placements of [`ALGORITHM_VERSION`]. A change here must raise it.
 #[test]
 fn golden_placements_of_every_strategy_never_change() {
     assert_eq!(ALGORITHM_VERSION, 2, "new answers need a new version");
@@ -420,7 +420,7 @@ fn digest() -> u64 {
     digest
 }
 
-/// Whatever a process seeds its hash maps with, the answer is the same.
+/// The result does not depend on a process's hash seeds.
 #[test]
 fn two_processes_agree() {
     const VARIABLE: &str = "RIVVEN_PLACEMENT_DIGEST";
@@ -444,7 +444,7 @@ fn strategies() -> impl Strategy<Value = PlacementStrategy> {
     proptest::sample::select(ALL.to_vec())
 }
 
-/// Ten thousand orders of joining, one answer of each strategy.
+/// Each strategy gives the same placement for ten thousand join orders.
 #[test]
 fn ten_thousand_orders_of_joining_give_one_answer() {
     let mut nodes = cluster(7, 3);
@@ -525,7 +525,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_500))]
 
-    /// A cap that never binds closes the short way.
+    /// A cap that is never reached disables the fast path.
     #[test]
     fn the_short_way_of_balanced_leads_where_the_long_one_does(
         nodes in clusters(), rf in 1usize..6, partitions in prop::collection::vec(1u32..60, 1..5),
@@ -555,7 +555,7 @@ proptest! {
         prop_assert_eq!(table(&mut of(strategy, &nodes), rf), table(&mut of(strategy, &shuffled), rf));
     }
 
-    /// The quick state of the balancer never differs from one made anew.
+    /// The balancer's incremental state always equals a rebuilt one.
     #[test]
     fn balanced_answers_depend_on_the_table_alone(
         nodes in clusters(), steps in proptest::collection::vec((0u8..6, 0usize..12, 0u32..9), 1..30),
@@ -584,9 +584,10 @@ proptest! {
     }
 }
 
-/// Topics of all sizes come to clusters of all shapes: no creation takes a node more than one leader above
-/// its share. A node that joins or a topic that goes makes shares smaller than what others lead already;
-/// what a creation can do then is bounded by the topic's own replicas, and the rest is for a plan.
+/// Topics of all sizes are created on clusters of all shapes. No creation takes a node more than
+/// one leader above its share. After a node joins or a topic is deleted, other nodes may already
+/// exceed their shares. A creation can correct that only within the new topic's replicas, and a
+/// plan does the rest.
 #[test]
 fn balanced_leaders_stay_within_one_of_their_share_in_any_history_of_creations() {
     let mut state = 5u64;
@@ -612,6 +613,6 @@ fn balanced_leaders_stay_within_one_of_their_share_in_any_history_of_creations()
             above += usize::from(most > share);
         }
     }
-    // Seldom at that: less than one creation of eight leaves anybody above its share.
+    // This is rare: fewer than one creation in eight leaves a node above its share.
     assert!(above < 300 * 60 / 8, "{above}");
 }

@@ -56,7 +56,7 @@ fn a_lost_node_costs_what_it_held() {
     let (spread, leaders) = evenness(&after, &view);
     assert!(spread <= 1 && leaders <= 11, "{spread} {leaders}");
     assert_eq!((plan.after.missing, violations(&after, &view)), (0, 0));
-    // One that nobody knows any more is lost as well.
+    // A node that is missing from the view is also lost.
     view.nodes.remove(50);
     assert_eq!(run(&current, &view).moves.len(), plan.moves.len());
 }

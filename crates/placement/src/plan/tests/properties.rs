@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What a cluster goes through in a storm: nodes come, go and are drained, topics come and go.
+/// Nodes are added, removed and drained, and topics are created and deleted.
 #[test]
 fn after_any_history_the_plan_is_exact_and_minimal() {
     let mut state = 3u64;
@@ -46,7 +46,7 @@ fn after_any_history_the_plan_is_exact_and_minimal() {
         let most = current.partitions.len().div_ceil(view.nodes.len()) as u64;
         assert!(leaders <= most, "{step}: {leaders} > {most}");
         assert_eq!(violations(&current, &view), 0);
-        // Whoever takes gives nothing: with these loads in the end, no plan has fewer moves.
+        // No node both gains and loses replicas, so no plan reaches these loads with fewer moves.
         let gained: u64 = loads(&current, &view)
             .iter()
             .map(|(id, load)| load.0.saturating_sub(before.get(id).map_or(0, |b| b.0)))
@@ -123,7 +123,7 @@ proptest! {
             plan.moves.iter().map(|m| (m.partition, m.to)).collect();
         prop_assert_eq!(partitions.len(), plan.moves.len());
         for (old, new) in current.partitions.iter().zip(&done.partitions) {
-            // Nothing that is well stays behind, and no factor is lowered.
+            // No healthy replica is lost, and no replication factor is lowered.
             prop_assert!(new.replicas.len() >= old.replicas.len());
             let given: Vec<BrokerId> = plan.moves.iter()
                 .filter(|m| m.partition == old.id).map(|m| m.to).collect();
@@ -180,7 +180,7 @@ proptest! {
         prop_assert!(end.moves.is_empty());
     }
 
-    /// Executed in part and planned again, the rest is exactly as long as it was.
+    /// After a plan is partly executed, a new plan has exactly as many moves as remained.
     #[test]
     fn planning_again_half_way_gives_the_rest(
         (current, view, goals) in anything(), waves in 0usize..6, racks in 1usize..4,

@@ -44,8 +44,8 @@ fn waves_stay_within_their_limits_and_hold_everything() {
     assert!(!urgent.is_empty() && urgent.iter().all(|m| m.phase == Phase::Repair));
 }
 
-/// A node is neither sent nor asked for more bytes at once than allowed, but a single replica that is
-/// larger than that moves all the same.
+/// No node sends or receives more bytes at once than allowed, but a single larger replica still
+/// moves.
 #[test]
 fn waves_heed_the_bytes_of_each_node() {
     let mut view = view(30, 3);
