@@ -15,8 +15,8 @@ mod topic_index;
 mod uniform;
 
 #[cfg(test)]
-pub(crate) const fn nobody() -> u32 {
-    spec::NOBODY
+pub(crate) const fn no_member() -> u32 {
+    spec::NO_MEMBER
 }
 
 pub use assignment::Assignment;

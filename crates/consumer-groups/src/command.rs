@@ -70,7 +70,7 @@ pub struct Heartbeat {
 
 impl Heartbeat {
     /// Returns whether the heartbeat omits every field that a client omits when it is unchanged.
-    pub(crate) const fn says_nothing_new(&self) -> bool {
+    pub(crate) const fn has_no_optional_fields(&self) -> bool {
         self.owned.is_none()
             && self.topics.is_none()
             && self.pattern.is_none()

@@ -29,7 +29,7 @@ use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
 use budget::{Budget, Reservation};
 use classic::barrier::Barrier;
-use flapping::Who;
+use flapping::ClientIdentity;
 use timers::{Timer, Timers};
 
 pub use budget::DEFAULT_MAX_STATE_BYTES;
@@ -95,7 +95,7 @@ pub struct Proposal {
     pub op: Op,
     waiter: Waiter,
     /// The leadership epoch in which the coordinator created the proposal.
-    office: u64,
+    leadership_epoch: u64,
     _reservation: Reservation,
 }
 
@@ -113,7 +113,7 @@ struct Session {
 
 /// The coordinator's unreplicated state for one group.
 #[derive(Debug, Default)]
-struct Local {
+struct LocalGroup {
     sessions: BTreeMap<MemberId, Session>,
     /// Boxed, because most groups have no barrier.
     barrier: Option<Box<Barrier>>,
@@ -141,16 +141,16 @@ pub struct GroupCoordinator {
     leading: bool,
     /// The leadership epoch: counts how often this coordinator has taken over. Proposals from an
     /// earlier epoch trigger no further work.
-    office: u64,
+    leadership_epoch: u64,
     /// Counts the classic join rounds that were proposed.
     rounds: u64,
-    groups: BTreeMap<GroupId, Local>,
+    groups: BTreeMap<GroupId, LocalGroup>,
     timers: Timers,
     queue: VecDeque<Proposal>,
     replies: Vec<(Ticket, Response)>,
     maintenance: maintenance::Maintenance,
     /// Groups for which a proposal failed and may or may not have been committed.
-    unsure: BTreeSet<GroupId>,
+    unknown_outcomes: BTreeSet<GroupId>,
     /// The number of members in all groups, which scales the heartbeat interval.
     members: usize,
     budget: Budget,
@@ -162,14 +162,14 @@ impl GroupCoordinator {
         Self {
             config,
             leading: false,
-            office: 0,
+            leadership_epoch: 0,
             rounds: 0,
             groups: BTreeMap::new(),
             timers: Timers::default(),
             queue: VecDeque::new(),
             replies: Vec::new(),
             maintenance: maintenance::Maintenance::default(),
-            unsure: BTreeSet::new(),
+            unknown_outcomes: BTreeSet::new(),
             members: 0,
             budget: Budget::new(),
         }
@@ -190,7 +190,7 @@ impl GroupCoordinator {
     pub fn lead(&mut self, view: View<'_>) {
         self.resign();
         self.leading = true;
-        self.office += 1;
+        self.leadership_epoch += 1;
         self.maintenance.start(view, &self.config);
         for group in view.state.groups() {
             self.adopt(view, group);
@@ -243,7 +243,7 @@ impl GroupCoordinator {
             local.refuse_all(&refused, &mut self.replies);
         }
         self.timers = Timers::default();
-        self.unsure = BTreeSet::new();
+        self.unknown_outcomes = BTreeSet::new();
         self.members = 0;
     }
 
@@ -338,7 +338,7 @@ impl GroupCoordinator {
             _reservation: self.budget.reserve_for(&op),
             op,
             waiter,
-            office: self.office,
+            leadership_epoch: self.leadership_epoch,
         });
     }
 
@@ -347,7 +347,7 @@ impl GroupCoordinator {
         self.queue.len() >= MAX_QUEUED_OPS || !self.queue.is_empty() && self.budget.is_backlogged()
     }
 
-    fn local(&mut self, group: &GroupId) -> &mut Local {
+    fn local(&mut self, group: &GroupId) -> &mut LocalGroup {
         self.groups.entry(group.clone()).or_default()
     }
 
@@ -402,19 +402,19 @@ impl GroupCoordinator {
                 }
                 _ => None,
             };
-            let current = self.leading && proposal.office == self.office;
+            let current = self.leading && proposal.leadership_epoch == self.leadership_epoch;
             if current && matches!(proposal.op, Op::TopicsChanged { .. }) {
-                self.maintenance.told(false);
+                self.maintenance.topic_change_finished(false);
             }
             if current && !matches!(proposal.op, Op::Commit { .. }) {
-                self.unsure.extend(proposal.op.group().cloned());
+                self.unknown_outcomes.extend(proposal.op.group().cloned());
             }
             self.refuse(proposal, error);
             if let Some(group) = group.filter(|_| current) {
                 self.proposal_lost(&group, error);
             }
         }
-        if !self.unsure.is_empty() {
+        if !self.unknown_outcomes.is_empty() {
             self.maintenance.lost(view.now);
         }
     }
@@ -437,7 +437,7 @@ impl GroupCoordinator {
         for proposal in batch {
             // A missing result means that the state machine did not understand the command.
             let result = results.next().unwrap_or(Err(GroupError::LoadInProgress));
-            if !self.leading || proposal.office != self.office {
+            if !self.leading || proposal.leadership_epoch != self.leadership_epoch {
                 match proposal.waiter {
                     Waiter::Done(ticket) => self.replies.push((ticket, Response::Done(result))),
                     _ => self.refuse(proposal, &GroupError::NotCoordinator),
@@ -445,7 +445,7 @@ impl GroupCoordinator {
                 continue;
             }
             if matches!(proposal.op, Op::TopicsChanged { .. }) {
-                self.maintenance.told(result.is_ok());
+                self.maintenance.topic_change_finished(result.is_ok());
             }
             let group = proposal.op.group().cloned();
             self.settle(view, proposal.waiter, result);
@@ -456,7 +456,7 @@ impl GroupCoordinator {
         if self.leading {
             // The log preserves the order of proposals. An earlier proposal with an unknown outcome
             // is therefore in the state by now, or never will be.
-            for group in std::mem::take(&mut self.unsure) {
+            for group in std::mem::take(&mut self.unknown_outcomes) {
                 if let Some(local) = self.groups.get_mut(&group) {
                     local.plan.settled();
                 }
@@ -480,14 +480,14 @@ impl GroupCoordinator {
             }
             Waiter::Removed(group, reply) => {
                 self.replies.extend(reply);
-                self.rejoin_rest(view, &group);
+                self.rebalance_remaining(view, &group);
             }
             Waiter::Fenced(group, member) => {
                 let consumer = view.state.group(&group).and_then(Group::consumer);
                 if result.is_ok() {
                     let members = consumer.into_iter().flat_map(|c| c.members());
                     let flapping = &mut self.local(&group).flapping;
-                    flapping.left(view.now, Who::from(&member), members);
+                    flapping.left(view.now, ClientIdentity::from(&member), members);
                 }
             }
         }
@@ -536,7 +536,7 @@ impl GroupCoordinator {
     }
 }
 
-impl Local {
+impl LocalGroup {
     fn refuse_all(self, error: &GroupError, replies: &mut Vec<(Ticket, Response)>) {
         let joins = self
             .barrier

@@ -37,7 +37,7 @@ pub use builder::ConsumerCoordinatorBuilder;
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(4);
 /// Maximum number of proposals in flight. If one waits for a slow disk or peer, later operations
 /// wait only for their own commit, rather than for two commits in sequence.
-const MAX_UNDER_WAY: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 /// Approximate size limit of the operations in one proposal, in bytes.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// Timeout of a proposal.
@@ -116,7 +116,7 @@ impl Inner {
 #[derive(Debug)]
 struct Core {
     coordinator: GroupCoordinator,
-    tickets: BTreeMap<Ticket, Asked>,
+    tickets: BTreeMap<Ticket, PendingCall>,
     /// The pending joins of each member.
     joining: BTreeMap<(GroupId, MemberId), Joining>,
     issued: u64,
@@ -130,7 +130,7 @@ struct Core {
 
 /// A caller that waits for a response.
 #[derive(Debug)]
-struct Asked {
+struct PendingCall {
     sender: oneshot::Sender<Response>,
     /// The group and member, if the request is a join of the consumer protocol.
     joins: Option<(GroupId, MemberId)>,
@@ -141,7 +141,7 @@ struct Asked {
 struct Joining {
     waiting: usize,
     /// The latest of these joins whose response was delivered.
-    heard: Option<Ticket>,
+    delivered: Option<Ticket>,
 }
 
 impl Core {
@@ -151,14 +151,14 @@ impl Core {
         self.coordinator.next_tick().into_iter().chain(early).min()
     }
 
-    fn take_up(&mut self, view: View<'_>, request: Request, sender: oneshot::Sender<Response>) {
+    fn submit(&mut self, view: View<'_>, request: Request, sender: oneshot::Sender<Response>) {
         self.issued += 1;
         let ticket = Ticket(self.issued);
         let joins = request.joins();
         if let Some(joins) = &joins {
             self.joining.entry(joins.clone()).or_default().waiting += 1;
         }
-        self.tickets.insert(ticket, Asked { sender, joins });
+        self.tickets.insert(ticket, PendingCall { sender, joins });
         self.coordinator.request(view, ticket, request);
     }
 
@@ -178,8 +178,8 @@ impl Core {
             let Some(joins) = asked.joins else {
                 continue;
             };
-            let comes_back = self.joined(&joins, ticket, unheard.is_none());
-            if let (Some(Response::Heartbeat(Ok(answer))), false) = (unheard, comes_back) {
+            let has_rejoined = self.joined(&joins, ticket, unheard.is_none());
+            if let (Some(Response::Heartbeat(Ok(answer))), false) = (unheard, has_rejoined) {
                 self.coordinator.unheard(joins.0, &answer);
             }
         }
@@ -188,15 +188,15 @@ impl Core {
     /// Records that a join has its response, and whether the caller received it. Returns whether
     /// the member has sent another join: one that is pending, or a later one whose response was
     /// delivered.
-    fn joined(&mut self, joins: &(GroupId, MemberId), ticket: Ticket, heard: bool) -> bool {
+    fn joined(&mut self, joins: &(GroupId, MemberId), ticket: Ticket, delivered: bool) -> bool {
         let Some(joining) = self.joining.get_mut(joins) else {
             return false;
         };
         joining.waiting -= 1;
-        if heard {
-            joining.heard = joining.heard.max(Some(ticket));
+        if delivered {
+            joining.delivered = joining.delivered.max(Some(ticket));
         }
-        let (waits, later) = (joining.waiting > 0, joining.heard > Some(ticket));
+        let (waits, later) = (joining.waiting > 0, joining.delivered > Some(ticket));
         if !waits {
             self.joining.remove(joins);
         }
@@ -299,7 +299,7 @@ impl ConsumerCoordinator {
             core.coordinator.lead(view);
             for (request, sender) in std::mem::take(&mut core.early) {
                 if !sender.is_closed() {
-                    core.take_up(view, request, sender);
+                    core.submit(view, request, sender);
                 }
             }
         });
@@ -323,7 +323,7 @@ impl ConsumerCoordinator {
     pub fn call(&self, request: Request) -> impl Future<Output = Response> + Send + use<> {
         let refusal = request.refusal(GroupError::NotCoordinator);
         let (sender, receiver) = oneshot::channel();
-        self.step(|core, view| core.take_up(view, request, sender));
+        self.step(|core, view| core.submit(view, request, sender));
         async move { receiver.await.unwrap_or(refusal) }
     }
 
@@ -339,7 +339,7 @@ impl ConsumerCoordinator {
         let (sender, receiver) = oneshot::channel();
         self.step(|core, view| {
             if core.coordinator.is_leading() || core.early.len() >= MAX_QUEUED_OPS {
-                core.take_up(view, request, sender);
+                core.submit(view, request, sender);
             } else {
                 core.early.push_back((request, sender));
             }
@@ -383,25 +383,25 @@ impl ConsumerCoordinator {
 
     async fn run_proposals(&self) {
         let clock = Arc::clone(&self.inner.ports.clock);
-        let mut under_way = UnderWay::default();
+        let mut in_flight = InFlight::default();
         let mut last: Option<MonoTime> = None;
         loop {
             let since = |last| PROPOSAL_INTERVAL.saturating_sub(clock.now().since(last));
             let early = last.map_or(Duration::ZERO, since);
-            let room = under_way.proposals.len() < MAX_UNDER_WAY;
-            if room && early.is_zero() {
+            let has_capacity = in_flight.proposals.len() < MAX_IN_FLIGHT;
+            if has_capacity && early.is_zero() {
                 let batch = self.core().coordinator.take_batch(MAX_OPS, MAX_BATCH_BYTES);
                 if !batch.is_empty() {
                     last = Some(clock.now());
-                    under_way.push(self.propose(&batch), batch);
+                    in_flight.push(self.propose(&batch), batch);
                     continue;
                 }
             }
             tokio::select! {
                 biased;
-                (batch, outcome) = poll_fn(|cx| under_way.poll_next(cx)) => self.settle(batch, outcome),
-                () = sleep(early), if room && !early.is_zero() => {}
-                () = self.inner.wake.notified(), if room && early.is_zero() => {}
+                (batch, outcome) = poll_fn(|cx| in_flight.poll_next(cx)) => self.settle(batch, outcome),
+                () = sleep(early), if has_capacity && !early.is_zero() => {}
+                () = self.inner.wake.notified(), if has_capacity && early.is_zero() => {}
             }
         }
     }
@@ -465,7 +465,7 @@ type Outcome = Result<Bytes, GroupError>;
 
 /// The batches in flight, in the order in which they were proposed.
 #[derive(Default)]
-struct UnderWay {
+struct InFlight {
     proposals: VecDeque<(Vec<Proposal>, Stage)>,
 }
 
@@ -474,7 +474,7 @@ enum Stage {
     Done(Outcome),
 }
 
-impl UnderWay {
+impl InFlight {
     fn push(&mut self, proposal: BoxFuture<'static, Outcome>, batch: Vec<Proposal>) {
         self.proposals.push_back((batch, Stage::Waits(proposal)));
     }

@@ -114,12 +114,12 @@ pub(crate) struct TopicKey {
     key: SmallKey,
     prefix: usize,
     /// The hash state after the prefix. `None` if the whole key is at least one stripe long.
-    begun: Option<Begun>,
+    partial: Option<PartialHash>,
 }
 
 /// The hash of a prefix's whole words, and its remaining bytes with space for a partition index.
 #[derive(Debug)]
-struct Begun {
+struct PartialHash {
     hash: u64,
     rest: [u8; 11],
     length: usize,
@@ -132,29 +132,33 @@ impl TopicKey {
         key.extend(&[0]);
         let prefix = key.bytes().len();
         let length = prefix + size_of::<u32>();
-        let begun = (length < 32).then(|| {
+        let partial = (length < 32).then(|| {
             let (words, tail) = key.bytes().as_chunks::<8>();
             // For inputs shorter than a stripe, the initial state depends only on the seed and the
             // length.
             let hash = KEY_SEED.wrapping_add(PRIME_5).wrapping_add(length as u64);
             let mut rest = [0; 11];
             rest[..tail.len()].copy_from_slice(tail);
-            Begun {
+            PartialHash {
                 hash: words.iter().fold(hash, |hash, word| mix_word(hash, *word)),
                 rest,
                 length: tail.len(),
             }
         });
-        Self { key, prefix, begun }
+        Self {
+            key,
+            prefix,
+            partial,
+        }
     }
 
     /// Returns the hash of a partition.
     #[inline]
     pub(crate) fn partition(&mut self, partition: u32) -> u64 {
-        if let Some(begun) = &mut self.begun {
-            let end = begun.length + size_of::<u32>();
-            begun.rest[begun.length..end].copy_from_slice(&partition.to_be_bytes());
-            return finish(begun.hash, &begun.rest[..end]);
+        if let Some(partial) = &mut self.partial {
+            let end = partial.length + size_of::<u32>();
+            partial.rest[partial.length..end].copy_from_slice(&partition.to_be_bytes());
+            return finish(partial.hash, &partial.rest[..end]);
         }
         self.key.truncate(self.prefix);
         self.key.extend(&partition.to_be_bytes());

@@ -64,7 +64,7 @@ pub(crate) struct Member {
 }
 
 #[derive(Debug, Clone)]
-struct Known {
+struct KnownNode {
     name: NodeName,
     /// The node's index in the members, or `None` if it is not a member now.
     position: Option<usize>,
@@ -94,7 +94,7 @@ struct TopicTable {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ledger {
     members: Vec<Member>,
-    known: Vec<Known>,
+    known: Vec<KnownNode>,
     slots: BTreeMap<NodeName, Slot>,
     /// Every topic except the focused one.
     topics: BTreeMap<TopicName, TopicTable>,
@@ -147,7 +147,7 @@ impl Ledger {
             return *slot;
         }
         let slot = number(self.known.len());
-        self.known.push(Known {
+        self.known.push(KnownNode {
             name: node.clone(),
             position: None,
         });

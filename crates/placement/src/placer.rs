@@ -7,7 +7,7 @@ use crate::config::{PlacementConfig, PlacementOptions, PlacementStrategy, RackMo
 use crate::error::PlacementError;
 use crate::hash::TopicKey;
 use crate::ledger::ring::{Ring, WalkScratch};
-use crate::ledger::table::Held;
+use crate::ledger::table::ReplicaSlots;
 use crate::ledger::topology::Topology;
 use crate::ledger::{Ledger, NodeLoad, Slot};
 use crate::plan::leaders::{Candidates, are_within_shares, even_out};
@@ -233,9 +233,10 @@ impl PartitionPlacer {
         let count = usize::try_from(partitions).unwrap_or(usize::MAX);
         let mut assigned: Vec<Slot> = Vec::with_capacity(count.saturating_mul(replication_factor));
         // The topic's current assignments, to restore if a partition cannot be placed.
-        let mut before: Vec<Held> = Vec::new();
+        let mut before: Vec<ReplicaSlots> = Vec::new();
         if self.ledger.topic_totals().replicas > 0 {
-            let held = |partition| Held::from_slice(self.ledger.focused_replicas(partition));
+            let held =
+                |partition| ReplicaSlots::from_slice(self.ledger.focused_replicas(partition));
             before = (0..partitions).map(held).collect();
         }
         self.ledger.reserve(count);
@@ -249,7 +250,7 @@ impl PartitionPlacer {
             match self.assign(&mut key, partition, replication_factor) {
                 Ok(replicas) => assigned.extend_from_slice(&replicas),
                 Err(error) => {
-                    before.resize_with(count, Held::new);
+                    before.resize_with(count, ReplicaSlots::new);
                     for (partition, replicas) in (0..=partition).zip(before) {
                         self.ledger.record(partition, &replicas);
                     }
@@ -311,7 +312,7 @@ impl PartitionPlacer {
 
     /// Swaps leaders within the newly placed partitions until no node leads more than its share or
     /// no swap helps. Partitions placed earlier keep their leader.
-    fn even_out_leaders(&mut self, before: &[Held], assigned: &mut [Slot], factor: usize) {
+    fn even_out_leaders(&mut self, before: &[ReplicaSlots], assigned: &mut [Slot], factor: usize) {
         let Some(topology) = &self.derived.topology else {
             return;
         };
@@ -420,7 +421,7 @@ impl PartitionPlacer {
         key: &mut TopicKey,
         partition: u32,
         replication_factor: usize,
-    ) -> Result<Held, PlacementError> {
+    ) -> Result<ReplicaSlots, PlacementError> {
         let held = self.ledger.focused_replicas(partition);
         let replaces = !held.is_empty();
         let mut survivors = Few::new();
@@ -428,11 +429,11 @@ impl PartitionPlacer {
             let position = |slot: &Slot| self.ledger.position_of_slot(*slot);
             survivors.extend(held.iter().filter_map(position).take(replication_factor));
             if survivors.len() == replication_factor && held.len() == replication_factor {
-                return Ok(Held::from_slice(held));
+                return Ok(ReplicaSlots::from_slice(held));
             }
         }
         let chosen = self.choose(key, partition, replication_factor, &survivors)?;
-        let mut replicas = Held::new();
+        let mut replicas = ReplicaSlots::new();
         if let Some(topology) = &self.derived.topology {
             replicas.extend(chosen.iter().map(|node| topology.seats[*node].slot));
         }

@@ -31,7 +31,7 @@ impl Gossip {
         if !self.outbox.is_empty() {
             // Reserve part of the datagram for profiles and user events, so that urgent updates
             // cannot starve them.
-            let waiting = self.outbox.has_patient() || self.events.has_pending();
+            let waiting = self.outbox.has_non_urgent() || self.events.has_pending();
             let spare = end.saturating_sub(bytes.len()) / 6;
             let urgent_end = if waiting { end - spare } else { end };
             let limit = retransmissions(table);
@@ -46,7 +46,7 @@ impl Gossip {
                 match update {
                     None => Written::Obsolete,
                     Some(update) if put_update(bytes, end, &update) => Written::Yes,
-                    Some(_) => Written::NoRoom,
+                    Some(_) => Written::DoesNotFit,
                 }
             });
         }

@@ -21,7 +21,7 @@ use crate::micros::Micros;
 use crate::table::local::LocalMember;
 use crate::table::registry::{Registry, Slot};
 use crate::table::suspicion::Suspicion;
-use crate::table::{Held, Table, binary_digits, is_told};
+use crate::table::{Entry, Table, binary_digits, is_gossiped};
 use crate::view::MemberState;
 use crate::wire::message::{Accusers, Update};
 use crate::wire::profile::{Endpoint, Profile};
@@ -46,7 +46,7 @@ struct Timers {
 /// queues and the version stay consistent.
 #[derive(Debug)]
 pub(crate) struct Members {
-    me: LocalMember,
+    local: LocalMember,
     table: Table,
     windows: Windows,
     gossip: Gossip,
@@ -74,7 +74,7 @@ impl Members {
         );
         table.set_own(&profile, 0, false);
         Self {
-            me: LocalMember::new(profile, now),
+            local: LocalMember::new(profile, now),
             table,
             windows: Windows::new(config.max_members),
             gossip: Gossip::default(),
@@ -88,7 +88,7 @@ impl Members {
     }
 
     pub(crate) const fn local(&self) -> &LocalMember {
-        &self.me
+        &self.local
     }
 
     pub(crate) const fn table(&self) -> &Table {
@@ -138,10 +138,10 @@ impl Members {
         sequence: u64,
     ) -> Result<(), DropReason> {
         let Some(slot) = slot else {
-            if self.windows.stranger_boot(sender.id) > Some(sender.boot_id) {
+            if self.windows.non_member_boot_id(sender.id) > Some(sender.boot_id) {
                 return Err(DropReason::StaleSender);
             }
-            return self.windows.accept_stranger(now, sender, sequence);
+            return self.windows.accept_non_member(now, sender, sequence);
         };
         let row = self.table.row_mut(slot).ok_or(DropReason::Overloaded)?;
         self.windows
@@ -150,7 +150,7 @@ impl Members {
 
     /// Appends as many queued updates and events to a datagram as fit.
     pub(crate) fn piggyback(&mut self, now: Micros, bytes: &mut Vec<u8>, end: usize) {
-        self.gossip.fill(now, &self.table, &self.me, bytes, end);
+        self.gossip.fill(now, &self.table, &self.local, bytes, end);
     }
 
     /// Returns the next member to probe. A suspect that this node checks comes first.
@@ -162,8 +162,8 @@ impl Members {
         self.checks.next(&self.table)
     }
 
-    pub(crate) fn put_off_suspicions(&mut self, by: Micros) {
-        self.table.put_off_suspicions(by);
+    pub(crate) fn postpone_suspicions(&mut self, by: Micros) {
+        self.table.postpone_suspicions(by);
     }
 
     pub(crate) fn expire_tombstones(&mut self, now: Micros, out: &mut Vec<Output>) {
@@ -174,7 +174,7 @@ impl Members {
 
     /// Applies an update if it is greater than the stored entry by (boot id, incarnation, state).
     /// Updates may therefore arrive in any order and any number of times.
-    pub(crate) fn admit(
+    pub(crate) fn apply_update(
         &mut self,
         now: Micros,
         update: &Update<'_>,
@@ -194,28 +194,30 @@ impl Members {
         if update.incarnation > MAX_INCARNATION || about.boot_id == 0 {
             return report_drop(DropReason::Implausible, out);
         }
-        if about.id == self.me.id() {
-            return self.admit_about_me(now, about, update, health, out);
+        if about.id == self.local.id() {
+            return self.apply_to_local(now, about, update, health, out);
         }
         match (self.table.find(about.id), profile) {
-            (Some(slot), profile) => self.admit_known(now, slot, about, update, profile, by, out),
-            (None, Some(profile)) => self.admit_new(now, profile, update, out),
+            (Some(slot), profile) => {
+                self.apply_to_known(now, slot, about, update, profile, by, out)
+            }
+            (None, Some(profile)) => self.apply_to_unknown(now, profile, update, out),
             // A member cannot be stored without its profile. Anti-entropy will supply it.
             (None, None) => {}
         }
     }
 
-    fn admit_new(
+    fn apply_to_unknown(
         &mut self,
         now: Micros,
         profile: Arc<Profile>,
         update: &Update<'_>,
         out: &mut Vec<Output>,
     ) {
-        if !update.state.is_live() && !is_told(age_of(update), self.table.tombstone_ttl()) {
+        if !update.state.is_live() && !is_gossiped(age_of(update), self.table.tombstone_ttl()) {
             return;
         }
-        if !self.make_room(out) {
+        if !self.evict_if_full(out) {
             return report_drop(DropReason::Overloaded, out);
         }
         self.replace(now, profile, update, out);
@@ -233,7 +235,7 @@ impl Members {
             suspicion: self.suspicion(now, update.accusers),
             age: age_of(update),
         };
-        let held = Held {
+        let held = Entry {
             profile,
             incarnation: update.incarnation,
             state: update.state,
@@ -245,7 +247,7 @@ impl Members {
         clippy::too_many_arguments,
         reason = "the parts of one update, of distinct types"
     )]
-    fn admit_known(
+    fn apply_to_known(
         &mut self,
         now: Micros,
         slot: Slot,
@@ -255,17 +257,17 @@ impl Members {
         by: Endpoint,
         out: &mut Vec<Output>,
     ) {
-        let Some((held_profile, row)) = self.table.get(slot) else {
+        let Some((stored_profile, row)) = self.table.get(slot) else {
             return;
         };
         let held = (row.incarnation, row.state);
-        let collides = |p: &Arc<Profile>| p.info.name != held_profile.info.name;
+        let collides = |p: &Arc<Profile>| p.info.name != stored_profile.info.name;
         if profile.as_ref().is_some_and(collides) {
             return report_drop(DropReason::Implausible, out);
         }
-        if about.boot_id != held_profile.boot_id() {
+        if about.boot_id != stored_profile.boot_id() {
             // Ignore an older boot id. A newer one replaces the whole entry.
-            if let Some(profile) = profile.filter(|p| p.boot_id() > held_profile.boot_id()) {
+            if let Some(profile) = profile.filter(|p| p.boot_id() > stored_profile.boot_id()) {
                 self.replace(now, profile, update, out);
             }
             return;
@@ -274,8 +276,8 @@ impl Members {
             return report_drop(DropReason::Implausible, out);
         }
         // Apply a newer profile even if the rest of the update is rejected.
-        if let Some(newer) = profile.filter(|p| p.version > held_profile.version) {
-            self.renew_profile(now, slot, newer, out);
+        if let Some(newer) = profile.filter(|p| p.version > stored_profile.version) {
+            self.update_profile(now, slot, newer, out);
         }
         let mut offered = (update.incarnation, update.state);
         let mut suspicion = None;
@@ -285,11 +287,11 @@ impl Members {
         if offered.1 == MemberState::Dead && offered > held && held.1.is_live() {
             match death_report::judge(now, &self.table, slot, offered.0, self.suspicion_min()) {
                 Verdict::Accept => {}
-                Verdict::Shorten(hastened) => return self.table.suspect(slot, hastened),
+                Verdict::Shorten(shortened) => return self.table.suspect(slot, shortened),
                 Verdict::Ignore => return,
-                Verdict::Suspect(hearsay) => {
+                Verdict::Suspect(reported) => {
                     offered.1 = MemberState::Suspect;
-                    suspicion = Some(hearsay);
+                    suspicion = Some(reported);
                 }
             }
         }
@@ -306,7 +308,7 @@ impl Members {
             suspicion: suspicion.or_else(|| self.suspicion(now, update.accusers)),
             age: age_of(update),
         };
-        let held = Held {
+        let held = Entry {
             profile,
             incarnation: offered.0,
             state: offered.1,
@@ -326,7 +328,7 @@ impl Members {
         let mut confirmed = false;
         for accuser in accusers.as_slice() {
             let counts = *accuser != accused
-                && (*accuser == self.me.id() || self.table.find(*accuser).is_some());
+                && (*accuser == self.local.id() || self.table.find(*accuser).is_some());
             confirmed |= counts && suspicion.confirm(*accuser);
         }
         if confirmed {
@@ -341,11 +343,11 @@ impl Members {
         Some(Suspicion::new(now, self.suspicion_min(), others, accusers))
     }
 
-    fn make_room(&mut self, out: &mut Vec<Output>) -> bool {
+    fn evict_if_full(&mut self, out: &mut Vec<Output>) -> bool {
         if self.table.len() + 1 < self.max_members {
             return true;
         }
-        let Some(slot) = self.table.oldest_grave() else {
+        let Some(slot) = self.table.oldest_tombstone() else {
             return false;
         };
         self.forget(slot, out);
@@ -365,7 +367,7 @@ impl Members {
     }
 
     /// Stores a newer profile, keeping the member's state and timers.
-    fn renew_profile(
+    fn update_profile(
         &mut self,
         now: Micros,
         slot: Slot,
@@ -373,7 +375,7 @@ impl Members {
         out: &mut Vec<Output>,
     ) {
         let suspicion = self.table.suspicion(slot).copied();
-        let expires_at = self.table.grave(slot);
+        let expires_at = self.table.tombstone(slot);
         let Some((incarnation, state)) = self
             .table
             .get(slot)
@@ -384,7 +386,7 @@ impl Members {
         let name = profile.info.name.clone();
         self.table.store(
             now,
-            Held {
+            Entry {
                 profile,
                 incarnation,
                 state,
@@ -394,7 +396,7 @@ impl Members {
             self.table.suspect(slot, suspicion);
         }
         if let Some(expires_at) = expires_at {
-            self.table.bury(slot, expires_at);
+            self.table.set_tombstone(slot, expires_at);
         }
         self.version += 1;
         self.changed_at = self.changed_at.max(now);
@@ -403,7 +405,7 @@ impl Members {
     }
 
     /// Stores an update, starts its timers, queues it for gossip and emits its events.
-    fn set(&mut self, now: Micros, held: Held, timers: Timers, out: &mut Vec<Output>) {
+    fn set(&mut self, now: Micros, held: Entry, timers: Timers, out: &mut Vec<Output>) {
         let before = self.table.find(held.profile.id());
         let before = before.and_then(|slot| self.table.get(slot));
         let before = before.map(|(profile, row)| (profile.endpoint.boot_id, row.state));
@@ -420,19 +422,19 @@ impl Members {
             (MemberState::Suspect, Some(suspicion)) => {
                 self.table.suspect(slot, suspicion);
                 self.checks
-                    .consider(&self.table, self.me.id(), slot, &suspicion);
+                    .consider(&self.table, self.local.id(), slot, &suspicion);
             }
             (MemberState::Dead | MemberState::Left, _) => {
                 let remaining = self.table.tombstone_ttl() - timers.age;
-                self.table.bury(slot, now + remaining);
+                self.table.set_tombstone(slot, now + remaining);
             }
             _ => {}
         }
         self.version += 1;
         self.changed_at = self.changed_at.max(now);
-        let same_life = before.is_some_and(|(boot_id, _)| boot_id == profile.boot_id());
+        let same_boot_id = before.is_some_and(|(boot_id, _)| boot_id == profile.boot_id());
         let class = match state {
-            MemberState::Alive | MemberState::Suspect if !same_life => Class::Join,
+            MemberState::Alive | MemberState::Suspect if !same_boot_id => Class::Join,
             MemberState::Alive => Class::Refuted,
             MemberState::Suspect => Class::Suspect,
             MemberState::Dead => Class::Gone,
@@ -463,12 +465,12 @@ impl Members {
         let Some((profile, row)) = self.table.live_at(slot) else {
             return;
         };
-        let accusers = Accusers::one(self.me.id());
+        let accusers = Accusers::one(self.local.id());
         if row.state == MemberState::Suspect {
             self.confirm(now, slot, accusers);
         } else {
             let raised = u32::from(planted("swim.raises-anothers-incarnation"));
-            let held = Held {
+            let held = Entry {
                 profile: Arc::clone(profile),
                 incarnation: row.incarnation + raised,
                 state: MemberState::Suspect,
@@ -489,9 +491,9 @@ impl Members {
     /// is alive after all.
     pub(crate) fn step_suspicion(&mut self, now: Micros, out: &mut Vec<Output>) -> Option<Slot> {
         let slot = self.table.overdue(now)?;
-        if self.me.superseded_by().is_some() {
+        if self.local.superseded_by().is_some() {
             // Peers ignore a superseded node, so it receives no refutations.
-            self.table.put_off_suspicions(self.table.tombstone_ttl());
+            self.table.postpone_suspicions(self.table.tombstone_ttl());
             return None;
         }
         if let Some(mut suspicion) = self.table.suspicion(slot).copied()
@@ -501,7 +503,7 @@ impl Members {
             return Some(slot);
         }
         let (profile, row) = self.table.get(slot)?;
-        let held = Held {
+        let held = Entry {
             profile: Arc::clone(profile),
             incarnation: row.incarnation,
             state: MemberState::Dead,
@@ -511,7 +513,7 @@ impl Members {
     }
 
     /// Handles an update about this node, and refutes it if it is wrong.
-    fn admit_about_me(
+    fn apply_to_local(
         &mut self,
         now: Micros,
         about: Endpoint,
@@ -519,57 +521,57 @@ impl Members {
         health: &mut LocalHealth,
         out: &mut Vec<Output>,
     ) {
-        if about.boot_id > self.me.boot_id() {
+        if about.boot_id > self.local.boot_id() {
             return self.supersede(about.boot_id, out);
         }
-        let doubted =
-            update.state != MemberState::Alive && update.incarnation >= self.me.incarnation();
+        let accused =
+            update.state != MemberState::Alive && update.incarnation >= self.local.incarnation();
         // Only this node raises its incarnation. A greater one comes from an earlier process with
         // the same boot id, and must be exceeded.
-        let behind = update.incarnation > self.me.incarnation();
-        if about.boot_id == self.me.boot_id() && update.state != MemberState::Alive && !doubted {
+        let behind = update.incarnation > self.local.incarnation();
+        if about.boot_id == self.local.boot_id() && update.state != MemberState::Alive && !accused {
             // The sender missed an earlier refutation. The reply repeats it.
             self.missed_refutation = true;
         }
-        if about.boot_id < self.me.boot_id() || self.me.has_left() || !(doubted || behind) {
+        if about.boot_id < self.local.boot_id() || self.local.has_left() || !(accused || behind) {
             return;
         }
-        if update.incarnation > self.me.incarnation() + MAX_INCARNATION_JUMP {
+        if update.incarnation > self.local.incarnation() + MAX_INCARNATION_JUMP {
             return report_drop(DropReason::Implausible, out);
         }
         if !planted("swim.does-not-refute") {
-            self.me.refute(update.incarnation);
+            self.local.refute(update.incarnation);
         }
         health.worsen(1);
-        self.tell_about_me(now, Class::Me);
+        self.gossip_local_change(now, Class::Me);
         out.push(Output::Event(Event::Refuted {
-            incarnation: u64::from(self.me.incarnation()),
+            incarnation: u64::from(self.local.incarnation()),
         }));
     }
 
     /// Queues a change of this node's own state for gossip.
-    fn tell_about_me(&mut self, now: Micros, class: Class) {
-        let me = &self.me;
+    fn gossip_local_change(&mut self, now: Micros, class: Class) {
+        let local = &self.local;
         self.table
-            .set_own(me.profile(), me.incarnation(), me.has_left());
+            .set_own(local.profile(), local.incarnation(), local.has_left());
         self.version += 1;
         self.changed_at = self.changed_at.max(now);
         self.gossip.outbox.push(Slot::ME, class);
     }
 
     pub(crate) fn leave(&mut self, now: Micros) {
-        self.me.leave(now);
-        self.tell_about_me(now, Class::Leave);
+        self.local.leave(now);
+        self.gossip_local_change(now, Class::Leave);
     }
 
     pub(crate) fn set_local_profile(&mut self, now: Micros, profile: Profile) {
-        self.me.set_profile(profile);
-        self.tell_about_me(now, Class::Profile);
+        self.local.set_profile(profile);
+        self.gossip_local_change(now, Class::Profile);
     }
 
     /// Records that a newer process uses this node's name.
     pub(crate) fn supersede(&mut self, boot_id: u64, out: &mut Vec<Output>) {
-        if self.me.supersede(boot_id) {
+        if self.local.supersede(boot_id) {
             self.version += 1;
             out.push(Output::Event(Event::Superseded { boot_id }));
         }
@@ -578,8 +580,11 @@ impl Members {
     /// Adds members as alive, for simulations that start with a formed cluster.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn add_alive(&mut self, others: &[Arc<Profile>]) {
-        for profile in others.iter().filter(|profile| profile.id() != self.me.id()) {
-            let held = Held {
+        for profile in others
+            .iter()
+            .filter(|profile| profile.id() != self.local.id())
+        {
+            let held = Entry {
                 profile: Arc::clone(profile),
                 incarnation: 0,
                 state: MemberState::Alive,

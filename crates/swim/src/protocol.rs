@@ -20,7 +20,7 @@ use crate::event::{DropReason, Event, ProbeOutcome};
 use crate::members::Members;
 use crate::micros::Micros;
 use crate::protocol::anti_entropy::AntiEntropy;
-use crate::protocol::context::{Context, Mail};
+use crate::protocol::context::{Context, Incoming};
 use crate::protocol::introductions::Introductions;
 use crate::protocol::join::Joiner;
 use crate::protocol::leave::Departure;
@@ -28,11 +28,11 @@ use crate::protocol::probe::{MAX_SILENT_PERIODS, Prober};
 use crate::protocol::relay::Relays;
 use crate::protocol::urgent_gossip::UrgentGossip;
 use crate::wire::codec::Reader;
-use crate::wire::message::{Message, News};
+use crate::wire::message::{GossipItem, Message};
 use crate::wire::profile::Endpoint;
 
 /// Maximum number of gossip updates read from one datagram. More cannot fit.
-const MAX_NEWS_PER_DATAGRAM: usize = 128;
+const MAX_GOSSIP_ITEMS_PER_DATAGRAM: usize = 128;
 /// A tick that is late by more than this and by more than a period means that the process was
 /// paused. Missing acks are then this node's own fault.
 const PAUSE_TOLERANCE: Micros = Micros(200_000);
@@ -96,7 +96,7 @@ impl Protocol {
             return Err(DropReason::OwnDatagram);
         }
         let slot = cx.table().find(sender.id);
-        let mail = Mail {
+        let incoming = Incoming {
             from,
             sender,
             key: opened.key,
@@ -106,7 +106,7 @@ impl Protocol {
         if stored.is_some_and(|(profile, _)| profile.boot_id() > sender.boot_id) {
             // Send the sender its entry, or it would never learn that its boot id went backwards.
             // Old boot ids have no replay window, so these replies can only be rate limited.
-            self.introductions.correct_stale(cx, &mail, slot)?;
+            self.introductions.correct_stale(cx, &incoming, slot)?;
             return Err(DropReason::StaleSender);
         }
         // Check for replays first, so that a replayed datagram gets one reply and cannot use up the
@@ -114,28 +114,28 @@ impl Protocol {
         cx.members
             .check_replay(cx.now, slot, sender, opened.sequence)?;
         let Some(receiver_boot) = opened.receiver_boot else {
-            return self.introductions.welcome(cx, &mail, opened.body);
+            return self.introductions.welcome(cx, &incoming, opened.body);
         };
         if receiver_boot != local.boot_id {
             // The sender has another boot id for this node. Reply with the current one.
-            self.introductions.correct_stale(cx, &mail, None)?;
+            self.introductions.correct_stale(cx, &incoming, None)?;
             return Err(DropReason::StaleReceiver);
         }
         cx.health.end_silence(cx.now);
         cx.members.begin_datagram();
-        let (message, introduce, news) = Message::read(opened.body)?;
-        apply_gossip(cx, news, sender)?;
+        let (message, introduce, items) = Message::read(opened.body)?;
+        apply_gossip(cx, items, sender)?;
         self.joiner.on_contact(cx);
         if introduce {
-            self.introductions.introduce(cx, &mail, None)?;
+            self.introductions.introduce(cx, &incoming, None)?;
         }
-        self.on_message(cx, &mail, message)
+        self.on_message(cx, &incoming, message)
     }
 
     fn on_message(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         message: Message<'_>,
     ) -> Result<(), DropReason> {
         match message {
@@ -144,27 +144,33 @@ impl Protocol {
                     seq,
                     digest: cx.table().digest(),
                 };
-                cx.reply(mail, ack);
-                self.anti_entropy.compare(cx, mail, digest);
+                cx.reply(incoming, ack);
+                self.anti_entropy.compare(cx, incoming, digest);
             }
             Message::Ack { seq, digest } => {
                 if let Some(departure) = &mut self.departure {
-                    departure.on_ack(mail.sender.id);
+                    departure.on_ack(incoming.sender.id);
                 }
-                if !self.prober.on_ack(cx, mail.sender, seq) {
-                    self.relays.on_ack(cx, mail.sender, seq);
+                if !self.prober.on_ack(cx, incoming.sender, seq) {
+                    self.relays.on_ack(cx, incoming.sender, seq);
                 }
-                self.anti_entropy.compare(cx, mail, digest);
+                self.anti_entropy.compare(cx, incoming, digest);
             }
-            Message::PingReq { seq, target } => self.relays.on_ping_req(cx, mail, seq, target)?,
+            Message::PingReq { seq, target } => {
+                self.relays.on_ping_req(cx, incoming, seq, target)?
+            }
             Message::IndirectAck { seq } => {
                 self.prober.on_indirect_ack(cx, seq, ProbeOutcome::Indirect);
             }
             Message::Nack { seq } => self.prober.on_nack(seq),
-            Message::Gossip { digest } => self.anti_entropy.compare(cx, mail, digest),
-            Message::Welcome { .. } => self.anti_entropy.request_sync(cx, mail),
-            Message::SyncRequest { sums } => self.anti_entropy.on_sync_request(cx, mail, sums)?,
-            Message::SyncRows { buckets } => self.anti_entropy.on_sync_rows(cx, mail, buckets)?,
+            Message::Gossip { digest } => self.anti_entropy.compare(cx, incoming, digest),
+            Message::Welcome { .. } => self.anti_entropy.request_sync(cx, incoming),
+            Message::SyncRequest { sums } => {
+                self.anti_entropy.on_sync_request(cx, incoming, sums)?
+            }
+            Message::SyncRows { buckets } => {
+                self.anti_entropy.on_sync_rows(cx, incoming, buckets)?
+            }
             // A join request never names a receiver, so this datagram is invalid.
             Message::Join => return Err(DropReason::Malformed),
         }
@@ -177,7 +183,7 @@ impl Protocol {
         self.prober.step(cx);
         self.relays.step(cx);
         if seems_isolated(cx) && cx.table().overdue(cx.now).is_some() {
-            cx.members.put_off_suspicions(cx.interval());
+            cx.members.postpone_suspicions(cx.interval());
         }
         while let Some(slot) = cx.members.step_suspicion(cx.now, cx.out) {
             cx.ping(slot);
@@ -206,7 +212,7 @@ impl Protocol {
         if gap <= cx.interval().max(PAUSE_TOLERANCE) {
             return;
         }
-        cx.members.put_off_suspicions(gap);
+        cx.members.postpone_suspicions(gap);
         self.prober.cancel();
         self.next_tick = cx.now;
         cx.health.end_silence(cx.now);
@@ -240,16 +246,16 @@ impl Protocol {
 /// Applies the updates and user events that are piggybacked on a datagram.
 fn apply_gossip(
     cx: &mut Context<'_>,
-    mut news: Reader<'_>,
+    mut items: Reader<'_>,
     sender: Endpoint,
 ) -> Result<(), DropReason> {
-    for _ in 0..MAX_NEWS_PER_DATAGRAM {
-        match News::read(&mut news)? {
+    for _ in 0..MAX_GOSSIP_ITEMS_PER_DATAGRAM {
+        match GossipItem::read(&mut items)? {
             None => return Ok(()),
-            Some(News::Member(update)) => {
-                cx.members.admit(cx.now, &update, sender, cx.health, cx.out)
-            }
-            Some(News::Event {
+            Some(GossipItem::Member(update)) => cx
+                .members
+                .apply_update(cx.now, &update, sender, cx.health, cx.out),
+            Some(GossipItem::Event {
                 origin,
                 seq,
                 payload,

@@ -59,7 +59,7 @@ impl Row {
 
 /// An entry to store.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct Entry {
     pub(crate) profile: Arc<Profile>,
     pub(crate) incarnation: u32,
     pub(crate) state: MemberState,
@@ -80,11 +80,11 @@ pub(crate) struct Table {
     suspects: BTreeMap<Slot, Suspicion>,
     deadlines: BTreeSet<(Micros, Slot)>,
     /// The expiry time of each tombstone.
-    graves: BTreeMap<Slot, Micros>,
+    tombstones: BTreeMap<Slot, Micros>,
     round: Round,
     ring: Ring,
     /// Whether the latest probe went to the ring successor.
-    watches: bool,
+    probed_successor: bool,
     /// The protocol period, which spaces the warning pings.
     interval: Micros,
     tombstone_ttl: Micros,
@@ -102,10 +102,10 @@ impl Table {
             own: (MemberId(0), 0),
             suspects: BTreeMap::new(),
             deadlines: BTreeSet::new(),
-            graves: BTreeMap::new(),
+            tombstones: BTreeMap::new(),
             round: Round::default(),
             ring: Ring::default(),
-            watches: true,
+            probed_successor: true,
             interval,
             tombstone_ttl,
         }
@@ -158,9 +158,9 @@ impl Table {
     pub(crate) fn update(&self, slot: Slot, now: Micros, full: bool) -> Option<Update<'_>> {
         let (profile, row) = self.get(slot)?;
         let mut age = Micros(0);
-        if let Some(expires_at) = self.grave(slot) {
+        if let Some(expires_at) = self.tombstone(slot) {
             age = self.tombstone_ttl - (expires_at - now);
-            if !is_told(age, self.tombstone_ttl) {
+            if !is_gossiped(age, self.tombstone_ttl) {
                 return None;
             }
         }
@@ -177,8 +177,8 @@ impl Table {
     }
 
     /// Stores an entry and clears its timers. The caller has checked that it supersedes the stored
-    /// one, and sets new timers with [`Table::suspect`] or [`Table::bury`].
-    pub(crate) fn store(&mut self, now: Micros, held: Held) -> Slot {
+    /// one, and sets new timers with [`Table::suspect`] or [`Table::set_tombstone`].
+    pub(crate) fn store(&mut self, now: Micros, held: Entry) -> Slot {
         let slot = self.find(held.profile.id());
         let slot = slot.unwrap_or_else(|| self.registry.acquire(&held.profile));
         if self.rows.len() <= slot.index() {
@@ -273,12 +273,12 @@ impl Table {
     }
 
     /// Sets when the tombstone of a dead or departed member expires.
-    pub(crate) fn bury(&mut self, slot: Slot, expires_at: Micros) {
-        self.graves.insert(slot, expires_at);
+    pub(crate) fn set_tombstone(&mut self, slot: Slot, expires_at: Micros) {
+        self.tombstones.insert(slot, expires_at);
     }
 
-    pub(crate) fn grave(&self, slot: Slot) -> Option<Micros> {
-        self.graves.get(&slot).copied()
+    pub(crate) fn tombstone(&self, slot: Slot) -> Option<Micros> {
+        self.tombstones.get(&slot).copied()
     }
 
     fn clear_timers(&mut self, slot: Slot) {
@@ -286,7 +286,7 @@ impl Table {
             self.deadlines
                 .remove(&(before.next_step(self.interval), slot));
         }
-        self.graves.remove(&slot);
+        self.tombstones.remove(&slot);
     }
 
     /// Returns the earliest time at which a suspicion expires or needs a warning ping.
@@ -301,9 +301,9 @@ impl Table {
     }
 
     /// Extends the deadline of every running suspicion.
-    pub(crate) fn put_off_suspicions(&mut self, by: Micros) {
+    pub(crate) fn postpone_suspicions(&mut self, by: Micros) {
         for suspicion in self.suspects.values_mut() {
-            suspicion.put_off(by);
+            suspicion.postpone(by);
         }
         let steps = self.suspects.iter();
         let interval = self.interval;
@@ -314,14 +314,16 @@ impl Table {
 
     /// Returns an expired tombstone.
     pub(crate) fn expired(&self, now: Micros) -> Option<Slot> {
-        let mut graves = self.graves.iter();
-        graves.find(|(_, at)| **at <= now).map(|(slot, _)| *slot)
+        let mut tombstones = self.tombstones.iter();
+        tombstones
+            .find(|(_, at)| **at <= now)
+            .map(|(slot, _)| *slot)
     }
 
     /// Returns the tombstone that expires first.
-    pub(crate) fn oldest_grave(&self) -> Option<Slot> {
-        let graves = self.graves.iter().min_by_key(|(_, at)| **at);
-        graves.map(|(slot, _)| *slot)
+    pub(crate) fn oldest_tombstone(&self) -> Option<Slot> {
+        let tombstones = self.tombstones.iter().min_by_key(|(_, at)| **at);
+        tombstones.map(|(slot, _)| *slot)
     }
 
     /// Removes a member, and returns its profile and the index of its replay window.
@@ -339,8 +341,8 @@ impl Table {
     /// Returns the next member to probe, alternating between the ring successor and the round-robin
     /// order.
     pub(crate) fn next_turn(&mut self, rng: &mut Rng) -> Option<Slot> {
-        self.watches = !self.watches;
-        if self.watches {
+        self.probed_successor = !self.probed_successor;
+        if self.probed_successor {
             return self.next_on_ring();
         }
         self.next_in_round(rng)
@@ -398,14 +400,19 @@ impl Table {
 
     /// Returns a random dead member. It may be running and unaware of its state.
     pub(crate) fn random_dead(&self, rng: &mut Rng) -> Option<Slot> {
-        let at = rng.below(self.graves.len() as u64);
+        let at = rng.below(self.tombstones.len() as u64);
         let at = usize::try_from(at).unwrap_or(0);
-        let graves = self.graves.keys().cycle().skip(at).take(self.graves.len());
+        let tombstones = self
+            .tombstones
+            .keys()
+            .cycle()
+            .skip(at)
+            .take(self.tombstones.len());
         let dead = |slot: &Slot| {
             let held = self.get(*slot);
             held.is_some_and(|(_, row)| row.state == MemberState::Dead)
         };
-        graves.copied().find(dead)
+        tombstones.copied().find(dead)
     }
 }
 
@@ -434,7 +441,7 @@ fn digest_of(profile: &Profile, incarnation: u32) -> u32 {
 ///
 /// Nodes record a death at different times. Without silence in the last quarter of the TTL, a node
 /// that expires the tombstone late would reintroduce it on the others.
-pub(crate) fn is_told(age: Micros, tombstone_ttl: Micros) -> bool {
+pub(crate) fn is_gossiped(age: Micros, tombstone_ttl: Micros) -> bool {
     age <= Micros(tombstone_ttl.0 / 4 * 3)
 }
 

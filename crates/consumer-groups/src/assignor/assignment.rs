@@ -5,7 +5,7 @@ use std::iter::zip;
 use rivven_core_types::PartitionId;
 
 use super::claims::Claims;
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 /// The number of partitions compared in one chunk. Most chunks are unchanged.
 const STRIDE: usize = 256;
@@ -96,8 +96,8 @@ impl<'a> Assignment<'a> {
     /// Unassigns each partition that another member still owns.
     pub(super) fn withhold(&mut self) {
         for (before, owner) in self.before.owners.iter().zip(&mut self.owners) {
-            if *before != NOBODY && before != owner {
-                *owner = NOBODY;
+            if *before != NO_MEMBER && before != owner {
+                *owner = NO_MEMBER;
             }
         }
     }

@@ -4,7 +4,7 @@
 //! move from more to less loaded subscribers until no single move improves the balance. Two members
 //! with the same subscription thus differ by at most one partition.
 
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 /// Maximum number of passes over all topics. Every pass but the last improves the balance, which
 /// converges long before this limit.
@@ -16,7 +16,7 @@ pub(super) fn assign(spec: &GroupSpec, claims: &[u32]) -> Vec<u32> {
     let mut loads = loads(spec, &owners);
     let order = order(&subscribers);
     for topic in &order {
-        pour(spec, *topic, &subscribers[*topic], &mut owners, &mut loads);
+        fill_least_loaded(spec, *topic, &subscribers[*topic], &mut owners, &mut loads);
     }
     level_topics(spec, &subscribers, &order, &mut owners, &mut loads);
     owners
@@ -103,10 +103,16 @@ fn by_load(members: &[u32], loads: &[u32]) -> Vec<u32> {
 }
 
 /// Gives the topic's unassigned partitions to its least loaded subscribers.
-fn pour(spec: &GroupSpec, topic: usize, members: &[u32], owners: &mut [u32], loads: &mut [u32]) {
+fn fill_least_loaded(
+    spec: &GroupSpec,
+    topic: usize,
+    members: &[u32],
+    owners: &mut [u32],
+    loads: &mut [u32],
+) {
     let mut free = owners[partitions(spec, topic)]
         .iter_mut()
-        .filter(|owner| **owner == NOBODY)
+        .filter(|owner| **owner == NO_MEMBER)
         .peekable();
     if free.peek().is_none() {
         return;
@@ -147,7 +153,7 @@ fn level(
         .collect::<Vec<_>>();
     let mut moved = false;
     for owner in &mut owners[partitions(spec, topic)] {
-        if *owner == NOBODY || load(owner, loads) < least + 2 {
+        if *owner == NO_MEMBER || load(owner, loads) < least + 2 {
             continue;
         }
         let Some(taker) = takers.pop() else {

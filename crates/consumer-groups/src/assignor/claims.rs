@@ -1,6 +1,6 @@
 //! Determines each partition's owner before an assignment.
 
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 /// The valid claims of the highest generation. A partition with two such claims has no owner
 /// (KIP-792).
@@ -14,7 +14,7 @@ pub(crate) struct Claims {
 
 impl GroupSpec {
     pub(crate) fn claims(&self) -> Claims {
-        let mut owners = vec![NOBODY; self.total as usize];
+        let mut owners = vec![NO_MEMBER; self.total as usize];
         let mut counts = Vec::with_capacity(self.members.len());
         let mut contested = Vec::new();
         for (member, spec) in (0u32..).zip(&self.members) {
@@ -26,7 +26,7 @@ impl GroupSpec {
                 let Some(position) = run.first().and_then(|p| self.position(p.topic)) else {
                     continue;
                 };
-                let wanted = u32::try_from(position).unwrap_or(NOBODY);
+                let wanted = u32::try_from(position).unwrap_or(NO_MEMBER);
                 if !wants_all && spec.topics.binary_search(&wanted).is_err() {
                     continue;
                 }
@@ -34,7 +34,7 @@ impl GroupSpec {
                 let (first, of_topic) = (numbers.start, &mut owners[numbers]);
                 for index in run.iter().map(|p| p.index.get() as usize) {
                     match of_topic.get_mut(index) {
-                        Some(owner @ &mut NOBODY) => {
+                        Some(owner @ &mut NO_MEMBER) => {
                             *owner = member;
                             count += 1;
                         }
@@ -61,7 +61,7 @@ impl GroupSpec {
             let newest = all.clone().map(generation).max();
             let mut best = all.filter(|member| Some(generation(*member)) == newest);
             claims.counts[*owner as usize] -= 1;
-            *owner = NOBODY;
+            *owner = NO_MEMBER;
             if let (Some(alone), None) = (best.next(), best.next()) {
                 *owner = alone;
                 claims.counts[alone as usize] += 1;

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::RackId;
 
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 /// Maximum number of partitions examined in the search for swaps. Locality affects cost, not
 /// correctness, so the remaining partitions stay remote until the next plan.
-const MAX_LOOKS: usize = 4_000_000;
+const MAX_SEARCH_STEPS: usize = 4_000_000;
 
 /// The key of a search: the topic, the owner's class and partition count, and the wanted rack. If
 /// all members have the same subscription, the topic is irrelevant and set to 0.
@@ -29,7 +29,7 @@ fn classes(spec: &GroupSpec) -> Vec<u32> {
         } else {
             &member.topics
         };
-        let next = u32::try_from(known.len()).unwrap_or(NOBODY);
+        let next = u32::try_from(known.len()).unwrap_or(NO_MEMBER);
         let class = known.entry((topics, member.rack.as_ref()));
         classes.push(*class.or_insert(next));
     }
@@ -51,7 +51,7 @@ struct Search<'a> {
     /// Where each search resumes: the number of the rack's members already tried, and the number of
     /// the next member's partitions already tried.
     asked: BTreeMap<Seeker<'a>, (usize, usize)>,
-    looks: usize,
+    search_steps: usize,
 }
 
 /// Improves rack locality. Returns whether any partition moved.
@@ -95,16 +95,16 @@ impl<'a> Search<'a> {
             members,
             classes: classes(spec),
             asked: BTreeMap::new(),
-            looks: 0,
+            search_steps: 0,
         }
     }
 
     fn pass(&mut self, owners: &mut [u32]) -> bool {
         self.asked.clear();
         let mut moved = false;
-        for number in 0u32..self.topics.len().try_into().unwrap_or(NOBODY) {
+        for number in 0u32..self.topics.len().try_into().unwrap_or(NO_MEMBER) {
             let owner = owners[number as usize];
-            if owner == NOBODY || self.is_near(owner, number) {
+            if owner == NO_MEMBER || self.is_near(owner, number) {
                 continue;
             }
             let Some((taker, given)) = self.taker(owner, number) else {
@@ -133,8 +133,8 @@ impl<'a> Search<'a> {
             let seeker = (of_topic, self.classes[owner as usize], count, rack);
             let (asked, mut from) = self.asked.get(&seeker).copied().unwrap_or((0, 0));
             for (at, member) in members.iter().copied().enumerate().skip(asked) {
-                self.looks += 1;
-                if self.looks >= MAX_LOOKS {
+                self.search_steps += 1;
+                if self.search_steps >= MAX_SEARCH_STEPS {
                     return None;
                 }
                 let start = std::mem::take(&mut from);
@@ -152,7 +152,7 @@ impl<'a> Search<'a> {
                 };
                 let rest = held.get(start..).unwrap_or_default();
                 let found = rest.iter().position(fits);
-                self.looks += found.unwrap_or(rest.len());
+                self.search_steps += found.unwrap_or(rest.len());
                 if let Some(found) = found {
                     let given = rest[found];
                     self.asked.insert(seeker, (at, start + found + 1));
@@ -171,7 +171,7 @@ impl<'a> Search<'a> {
         self.places.swap(one, other);
         for number in [one, other] {
             let held = &mut self.held[owners[number] as usize];
-            held[self.places[number]] = u32::try_from(number).unwrap_or(NOBODY);
+            held[self.places[number]] = u32::try_from(number).unwrap_or(NO_MEMBER);
         }
     }
 

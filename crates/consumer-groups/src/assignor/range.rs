@@ -2,7 +2,7 @@
 //! count does not divide evenly, the first members get one extra partition. Topics with equal
 //! partition counts and the same subscribers are therefore co-partitioned.
 
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
     let mut owners = Vec::with_capacity(spec.total as usize);
@@ -11,7 +11,7 @@ pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
         // The group size limit bounds this count. A topic without subscribers stays unassigned.
         let members_count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         if members_count == 0 {
-            owners.extend(std::iter::repeat_n(NOBODY, count as usize));
+            owners.extend(std::iter::repeat_n(NO_MEMBER, count as usize));
             continue;
         }
         let (share, longer) = (count / members_count, count % members_count);

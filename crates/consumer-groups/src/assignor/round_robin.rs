@@ -1,7 +1,7 @@
 //! Kafka's round-robin assignor. It gives one partition to each member in turn, and skips members
 //! that do not subscribe to the topic.
 
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
     let mut owners = Vec::with_capacity(spec.total as usize);
@@ -12,7 +12,7 @@ pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
         let mut at = members.partition_point(|member| *member < next);
         for _ in 0..topic.partitions {
             let taker = members.get(at).or_else(|| members.first()).copied();
-            owners.push(taker.unwrap_or(NOBODY));
+            owners.push(taker.unwrap_or(NO_MEMBER));
             at = if at < members.len() { at + 1 } else { 1 };
             next = taker.map_or(next, |taker| taker + 1);
         }

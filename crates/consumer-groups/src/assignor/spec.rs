@@ -83,7 +83,7 @@ pub struct GroupSpec {
 }
 
 /// The owner of an unassigned partition.
-pub(super) const NOBODY: u32 = u32::MAX;
+pub(super) const NO_MEMBER: u32 = u32::MAX;
 
 impl GroupSpec {
     /// Validates and sorts the members. `topics` must be sorted by id and have no duplicates.

@@ -3,7 +3,7 @@
 
 use rivven_core_types::TopicId;
 
-use super::spec::{NOBODY, TopicSpec};
+use super::spec::{NO_MEMBER, TopicSpec};
 
 /// An open-addressed table of positions, at most half full.
 #[derive(Debug, Clone)]
@@ -35,10 +35,10 @@ impl TopicIndex {
     /// Builds the table. `topics` must be sorted by id and have no duplicates.
     pub(super) fn new(topics: &[TopicSpec]) -> Self {
         let size = (topics.len() * 2).next_power_of_two().max(2);
-        let mut slots = vec![NOBODY; size];
+        let mut slots = vec![NO_MEMBER; size];
         for (position, topic) in (0u32..).zip(topics) {
             let mut at = home(topic.id, size - 1);
-            while slots[at] != NOBODY {
+            while slots[at] != NO_MEMBER {
                 at = (at + 1) & (size - 1);
             }
             slots[at] = position;

@@ -8,7 +8,7 @@ use std::iter::repeat_n;
 use std::ops::Range;
 
 use super::claims::Claims;
-use super::spec::{GroupSpec, NOBODY};
+use super::spec::{GroupSpec, NO_MEMBER};
 
 pub(super) fn assign(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
     let mut owners = claims.owners.clone();
@@ -24,9 +24,9 @@ pub(super) fn assign(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
     for numbers in wanted(spec) {
         let owners = &mut owners[numbers];
         // This check is much faster than the loop, and most topics have no unassigned partition.
-        if owners.contains(&NOBODY) {
-            for owner in owners.iter_mut().filter(|owner| **owner == NOBODY) {
-                *owner = takers.next().unwrap_or(NOBODY);
+        if owners.contains(&NO_MEMBER) {
+            for owner in owners.iter_mut().filter(|owner| **owner == NO_MEMBER) {
+                *owner = takers.next().unwrap_or(NO_MEMBER);
             }
         }
     }
@@ -43,7 +43,7 @@ fn release(owners: &mut [u32], mut excess: Vec<u32>) {
         if let Some(excess @ 1..) = excess.get_mut(*owner as usize) {
             *excess -= 1;
             left -= 1;
-            *owner = NOBODY;
+            *owner = NO_MEMBER;
         }
     }
 }

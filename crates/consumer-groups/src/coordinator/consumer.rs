@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::flapping::Who;
+use super::flapping::ClientIdentity;
 use super::requests::{HeartbeatAnswer, Response, Ticket};
 use super::timers::Timer;
 use super::{GroupCoordinator, View, Waiter};
@@ -66,8 +66,8 @@ impl GroupCoordinator {
             }
             Ok(false) => {
                 self.touch(view, &beat.group, &beat.member);
-                let answer = self.answer(view, &beat, false);
-                self.replies.push((ticket, Response::Heartbeat(answer)));
+                let response = self.build_response(view, &beat, false);
+                self.replies.push((ticket, Response::Heartbeat(response)));
             }
         }
     }
@@ -86,7 +86,7 @@ impl GroupCoordinator {
         };
         let repeats = session.may_lack_a_grant
             && beat.epoch == member.epoch
-            && beat.says_nothing_new()
+            && beat.has_no_optional_fields()
             && member.assigned.iter().any(|p| !member.target.contains(p));
         session.may_lack_a_grant = changes && !repeats && member.state == MemberState::Unreleased;
         repeats
@@ -167,15 +167,16 @@ impl GroupCoordinator {
             if beat.epoch == Epoch::LEAVE {
                 let members = group.consumer().into_iter().flat_map(|c| c.members());
                 let flapping = &mut self.local(&beat.group).flapping;
-                flapping.left(view.now, Who::from(&*beat), members);
+                flapping.left(view.now, ClientIdentity::from(&*beat), members);
             }
-            let answer = HeartbeatAnswer {
+            let response = HeartbeatAnswer {
                 member: beat.member.clone(),
                 epoch: beat.epoch,
                 interval_ms: 0,
                 assignment: None,
             };
-            self.replies.push((ticket, Response::Heartbeat(Ok(answer))));
+            self.replies
+                .push((ticket, Response::Heartbeat(Ok(response))));
             return;
         }
         self.arm_session(view, group, &beat.member);
@@ -207,8 +208,8 @@ impl GroupCoordinator {
                 return;
             }
         }
-        let answer = self.answer(view, &beat, true);
-        self.replies.push((ticket, Response::Heartbeat(answer)));
+        let response = self.build_response(view, &beat, true);
+        self.replies.push((ticket, Response::Heartbeat(response)));
     }
 
     /// Fences a member whose join succeeded but whose response could not be delivered.
@@ -230,7 +231,7 @@ impl GroupCoordinator {
     }
 
     /// Builds the response from the applied state.
-    fn answer(
+    fn build_response(
         &mut self,
         view: View<'_>,
         beat: &Heartbeat,
@@ -243,14 +244,14 @@ impl GroupCoordinator {
         let member = member.ok_or(GroupError::UnknownMember)?;
         let interval_ms = self.interval_ms(group);
         let session = self.local(&beat.group).sessions.get_mut(&beat.member);
-        let mut tell = true;
+        let mut send_assignment = true;
         if let Some(session) = session {
             // A response may be lost, so the assignment is repeated until the client confirms it.
             if changed || beat.owned.is_some() {
                 let confirms = beat.owned.as_ref() == Some(&member.assigned);
                 session.confirmed = confirms.then(|| member.assigned.clone());
             }
-            tell = session.confirmed.as_ref() != Some(&member.assigned)
+            send_assignment = session.confirmed.as_ref() != Some(&member.assigned)
                 || beat.epoch != member.epoch
                 || member.state != MemberState::Stable;
         }
@@ -258,7 +259,7 @@ impl GroupCoordinator {
             member: member.id.clone(),
             epoch: member.epoch,
             interval_ms,
-            assignment: tell.then(|| member.assigned.clone()),
+            assignment: send_assignment.then(|| member.assigned.clone()),
         })
     }
 

@@ -57,14 +57,14 @@ pub(super) struct Flapping {
 
 /// The identity of a client that joins or leaves.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Who<'a> {
+pub(super) struct ClientIdentity<'a> {
     /// The client's member id, if it has one.
     member: Option<&'a MemberId>,
     instance: Option<&'a InstanceId>,
     client: &'a ClientInfo,
 }
 
-impl<'a> From<&'a Heartbeat> for Who<'a> {
+impl<'a> From<&'a Heartbeat> for ClientIdentity<'a> {
     fn from(beat: &'a Heartbeat) -> Self {
         Self {
             member: Some(&beat.member),
@@ -74,7 +74,7 @@ impl<'a> From<&'a Heartbeat> for Who<'a> {
     }
 }
 
-impl<'a> From<&'a Arc<ConsumerMember>> for Who<'a> {
+impl<'a> From<&'a Arc<ConsumerMember>> for ClientIdentity<'a> {
     fn from(member: &'a Arc<ConsumerMember>) -> Self {
         Self {
             member: Some(&member.id),
@@ -84,7 +84,7 @@ impl<'a> From<&'a Arc<ConsumerMember>> for Who<'a> {
     }
 }
 
-impl<'a> From<&'a ClassicMember> for Who<'a> {
+impl<'a> From<&'a ClassicMember> for ClientIdentity<'a> {
     fn from(member: &'a ClassicMember) -> Self {
         Self {
             member: Some(&member.id),
@@ -94,7 +94,7 @@ impl<'a> From<&'a ClassicMember> for Who<'a> {
     }
 }
 
-impl<'a> From<&'a JoinRequest> for Who<'a> {
+impl<'a> From<&'a JoinRequest> for ClientIdentity<'a> {
     fn from(join: &'a JoinRequest) -> Self {
         Self {
             member: join.member.as_ref(),
@@ -104,7 +104,7 @@ impl<'a> From<&'a JoinRequest> for Who<'a> {
     }
 }
 
-impl Who<'_> {
+impl ClientIdentity<'_> {
     /// Identifies a client by its instance id, or else by its client id and host.
     fn key(&self) -> String {
         self.instance.map_or_else(
@@ -114,7 +114,10 @@ impl Who<'_> {
     }
 
     /// Returns whether one of `members` belongs to this client.
-    pub(super) fn is_among<'m, M: Into<Who<'m>>>(&self, members: impl Iterator<Item = M>) -> bool {
+    pub(super) fn is_among<'m, M: Into<ClientIdentity<'m>>>(
+        &self,
+        members: impl Iterator<Item = M>,
+    ) -> bool {
         // Compare fields rather than keys, to avoid an allocation per member of a large group.
         members.map(Into::into).any(|m| {
             m.instance == self.instance && (self.instance.is_some() || m.client == self.client)
@@ -149,10 +152,10 @@ impl Flapping {
     ///
     /// A client with several members leaves only with the last of them, so the restart of a host
     /// counts once.
-    pub(super) fn left<'m, M: Into<Who<'m>>>(
+    pub(super) fn left<'m, M: Into<ClientIdentity<'m>>>(
         &mut self,
         now: MonoTime,
-        who: Who<'_>,
+        who: ClientIdentity<'_>,
         members: impl Iterator<Item = M>,
     ) {
         self.forget(now);
@@ -179,7 +182,7 @@ impl Flapping {
     pub(super) fn joins(
         &mut self,
         now: MonoTime,
-        who: Who<'_>,
+        who: ClientIdentity<'_>,
         group: Option<&ConsumerGroup>,
         max_delay: Duration,
     ) {
@@ -202,7 +205,7 @@ impl Flapping {
     pub(super) fn refuses<'m>(
         &mut self,
         now: MonoTime,
-        who: Who<'_>,
+        who: ClientIdentity<'_>,
         mut members: impl Iterator<Item = &'m ClassicMember>,
         max_delay: Duration,
     ) -> bool {

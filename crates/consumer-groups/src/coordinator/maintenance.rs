@@ -33,7 +33,7 @@ pub(super) struct Maintenance {
     shapes_hash: Option<u64>,
     topics: BTreeSet<TopicId>,
     /// The number of `TopicsChanged` operations that are queued or in flight, one per group.
-    telling: usize,
+    topic_changes_in_flight: usize,
     next_topics: MonoTime,
     /// The topics' version and the racks' version at the last check of the racks.
     racks_seen: (u64, u64),
@@ -58,15 +58,15 @@ impl Maintenance {
     }
 
     /// Records that a `TopicsChanged` operation was queued.
-    pub(super) const fn tells(&mut self) {
-        self.telling = self.telling.saturating_add(1);
+    pub(super) const fn topic_change_queued(&mut self) {
+        self.topic_changes_in_flight = self.topic_changes_in_flight.saturating_add(1);
     }
 
     /// Records the outcome of a `TopicsChanged` operation. No client retries a failed one, so the
     /// next check must detect the change again.
-    pub(super) const fn told(&mut self, heard: bool) {
-        self.telling = self.telling.saturating_sub(1);
-        if !heard {
+    pub(super) const fn topic_change_finished(&mut self, succeeded: bool) {
+        self.topic_changes_in_flight = self.topic_changes_in_flight.saturating_sub(1);
+        if !succeeded {
             self.shapes_hash = None;
         }
     }
@@ -92,7 +92,7 @@ impl GroupCoordinator {
                 || self.maintenance.shapes_hash.is_none();
             // Wait for pending notifications. Otherwise each check would notify the same groups
             // again, and the queue would grow while nothing commits.
-            if is_new && self.maintenance.telling == 0 {
+            if is_new && self.maintenance.topic_changes_in_flight == 0 {
                 self.maintenance.topics_version = version;
                 let shapes: Vec<(TopicId, u32)> = view
                     .topics
@@ -110,7 +110,7 @@ impl GroupCoordinator {
             }
             let (of_topics, of_racks) = self.maintenance.racks_seen;
             let is_new = version != of_topics && self.maintenance.next_racks <= view.now;
-            if is_new && self.maintenance.telling == 0 {
+            if is_new && self.maintenance.topic_changes_in_flight == 0 {
                 let racks = view.topics.racks_version();
                 self.maintenance.racks_seen = (version, racks);
                 self.maintenance.next_racks = view.now + RACKS_INTERVAL;
@@ -129,7 +129,7 @@ impl GroupCoordinator {
         }
         if self.maintenance.next_probe.is_some_and(|at| at <= view.now) {
             self.maintenance.next_probe = None;
-            if !self.unsure.is_empty() {
+            if !self.unknown_outcomes.is_empty() {
                 // A no-op. Once it is applied, the state shows the outcome of all earlier
                 // proposals.
                 self.push(Op::DeleteTopics { topics: Vec::new() }, Waiter::Nobody);

@@ -182,14 +182,14 @@ impl GroupCoordinator {
             // This includes groups that already need a plan. A plan in flight is based on the old
             // topics, and a plan that is delayed for a flapping client would delay the new
             // partitions too.
-            let fingerprint = Wanted::of(consumer, view.topics).fingerprint();
+            let fingerprint = SubscribedShapes::of(consumer, view.topics).fingerprint();
             if fingerprint != consumer.fingerprint {
                 let op = Op::TopicsChanged {
                     group: group.id().clone(),
                     epoch: group.epoch,
                     fingerprint,
                 };
-                self.maintenance.tells();
+                self.maintenance.topic_change_queued();
                 self.push(op, Waiter::Nobody);
             }
         }
@@ -197,7 +197,7 @@ impl GroupCoordinator {
 }
 
 /// A group's subscriptions, resolved against the catalog.
-struct Wanted {
+struct SubscribedShapes {
     /// The existing topics that any member subscribes to, by id.
     topics: BTreeMap<TopicId, TopicShape>,
     /// The topics of each distinct subscription.
@@ -211,7 +211,7 @@ fn has_racks(consumer: &ConsumerGroup) -> bool {
     consumer.members().any(|m| m.rack.is_some())
 }
 
-impl Wanted {
+impl SubscribedShapes {
     fn of(consumer: &ConsumerGroup, catalog: &dyn TopicCatalog) -> Self {
         let mut wanted = Self {
             topics: BTreeMap::new(),
@@ -273,7 +273,7 @@ fn target(
     left_out: &[MemberId],
     catalog: &dyn TopicCatalog,
 ) -> Result<SetTarget, AssignError> {
-    let wanted = Wanted::of(consumer, catalog);
+    let wanted = SubscribedShapes::of(consumer, catalog);
     let spec = spec(consumer, left_out, &wanted)?;
     let assignment = chosen_assignor(consumer).assign(&spec);
     let mut topics: Vec<TopicId> = Vec::new();
@@ -322,7 +322,7 @@ type Subscription<'a> = (&'a Shared<Vec<TopicName>>, &'a str);
 fn spec(
     consumer: &ConsumerGroup,
     left_out: &[MemberId],
-    wanted: &Wanted,
+    wanted: &SubscribedShapes,
 ) -> Result<GroupSpec, AssignError> {
     let mut racks = wanted.racks.iter().flatten();
     let topics: Vec<TopicSpec> = wanted

@@ -57,17 +57,17 @@ impl fmt::Debug for TopicPartition {
 /// The guard cannot outlast the member's session or its rebalance timeout: see
 /// [`MemberAssignment::is_lost`].
 #[derive(Clone)]
-pub struct MemberAssignment(Arc<Hold>);
+pub struct MemberAssignment(Arc<AssignmentGuard>);
 
 /// An entry in [`Ownership`]'s table of holds, removed on drop.
-struct Hold {
+struct AssignmentGuard {
     link: Arc<Link>,
     id: u64,
     generation: u64,
     partitions: Arc<[TopicPartition]>,
 }
 
-impl Drop for Hold {
+impl Drop for AssignmentGuard {
     fn drop(&mut self) {
         self.link.update(|state| state.release(self.id));
     }
@@ -80,7 +80,7 @@ impl MemberAssignment {
         state: &mut Ownership,
         partitions: Arc<[TopicPartition]>,
     ) -> Self {
-        Self(Arc::new(Hold {
+        Self(Arc::new(AssignmentGuard {
             link: Arc::clone(link),
             id: state.hold(Arc::clone(&partitions)),
             generation: state.generation,

@@ -333,9 +333,9 @@ impl ConsumerMember {
                 changed = true;
             }
         }
-        let mut set = |own: &mut String, said: &Option<String>| {
-            if let Some(said) = said.as_ref().filter(|said| *said != own) {
-                own.clone_from(said);
+        let mut set = |own: &mut String, reported: &Option<String>| {
+            if let Some(reported) = reported.as_ref().filter(|reported| *reported != own) {
+                own.clone_from(reported);
                 changed = true;
             }
         };

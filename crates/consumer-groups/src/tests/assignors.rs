@@ -221,7 +221,7 @@ fn two_claims_of_one_generation_cancel_out_and_an_older_one_yields() {
         spec.claims()
             .owners
             .iter()
-            .all(|owner| *owner == super::super::assignor::nobody())
+            .all(|owner| *owner == super::super::assignor::no_member())
     );
 }
 

@@ -216,7 +216,7 @@ fn generations_go_on_when_the_group_was_empty_or_deleted() {
 }
 
 #[test]
-fn a_static_member_comes_back_to_its_assignment_and_fences_its_old_life() {
+fn a_static_member_returns_to_its_assignment_and_fences_its_old_id() {
     let mut world = World::new();
     let fixed = |id, fresh| JoinRequest {
         instance: Some(InstanceId::new("i").unwrap()),
@@ -315,7 +315,7 @@ fn who_does_not_rejoin_in_time_is_out() {
 
 /// Their metadata may still look like a consumer's.
 #[test]
-fn nobody_can_tell_what_members_read_that_are_no_consumers() {
+fn the_topics_of_members_that_are_not_consumers_are_unknown() {
     for (protocol_type, known) in [("consumer", true), ("connect", false)] {
         let mut world = World::new();
         let metadata = Bytes::from_static(b"\0\x01\0\0\0\x01\0\x01t");

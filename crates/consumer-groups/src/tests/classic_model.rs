@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::{PartitionId, Rng, TopicId};
 
-use super::world::{Way, World, group, member};
+use super::world::{Pipeline, World, group, member};
 use crate::{
     ClassicHeartbeat, ClientInfo, Committer, Epoch, GroupError, GroupPhase, InstanceId,
     JoinRequest, Joined, LeaveRequest, Leaving, MemberId, OffsetToCommit, Op, Request, Response,
@@ -135,7 +135,7 @@ struct Model {
     world: World,
     rng: Rng,
     clients: Vec<Client>,
-    way: Way,
+    way: Pipeline,
     topic: TopicId,
     generation: Epoch,
     /// The client that was assigned each partition, by generation and partition.
@@ -152,7 +152,7 @@ impl Model {
             world,
             rng: Rng::new(seed),
             clients: (0..CLIENTS).map(|n| Client::new(n, 0)).collect(),
-            way: Way::default(),
+            way: Pipeline::default(),
             topic,
             generation: Epoch::default(),
             told: BTreeMap::new(),
@@ -318,7 +318,7 @@ impl Model {
 
     /// Checks that, without faults, all members that do not hang get an assignment of the same
     /// generation.
-    fn comes_to_rest(&mut self) {
+    fn converges(&mut self) {
         self.way.settle(&mut self.world);
         // A session and a round for those that are gone, and another round for those that hang.
         for _ in 0..(3 * REBALANCE).as_secs() {
@@ -361,11 +361,11 @@ fn no_disturbance_gives_a_partition_two_owners_in_a_generation_or_lets_anybody_w
         for _ in 0..per_run {
             model.step();
         }
-        model.comes_to_rest();
+        model.converges();
         for client in &mut model.clients {
             client.alive |= client.hangs;
             client.hangs = false;
         }
-        model.comes_to_rest();
+        model.converges();
     }
 }

@@ -66,7 +66,7 @@ fn the_last_member_leaves_an_empty_group_of_the_next_generation_and_no_round() {
 }
 
 #[test]
-fn the_first_round_waits_anew_for_each_newcomer_but_not_for_who_repeats_itself() {
+fn the_first_round_is_extended_by_new_members_but_not_by_repeated_joins() {
     let mut world = World::new();
     world.ask(Request::Join(join(None, "a")));
     world.pass(Duration::from_millis(200));
@@ -79,7 +79,7 @@ fn the_first_round_waits_anew_for_each_newcomer_but_not_for_who_repeats_itself()
 }
 
 #[test]
-fn a_round_has_only_the_last_life_of_a_static_member() {
+fn a_round_has_only_the_latest_id_of_a_static_member() {
     let mut world = World::new();
     let first = world.ask(Request::Join(of_instance("s1")));
     assert_eq!(enter(&mut world, of_instance("s2")).members.len(), 1);
@@ -157,7 +157,7 @@ fn only_the_member_that_has_an_instance_beats_and_leaves_in_its_name() {
 }
 
 #[test]
-fn who_is_out_again_when_its_round_is_answered_is_told_so() {
+fn a_member_removed_before_its_round_completes_gets_an_error() {
     let mut world = World::new();
     let a = world.ask(Request::Join(join(None, "a")));
     world.jump(Duration::from_secs(1));

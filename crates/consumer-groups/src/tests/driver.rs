@@ -29,7 +29,7 @@ struct Log {
     /// Proposals so far.
     asked: Arc<AtomicU64>,
     /// The current and the maximum number of proposals in flight.
-    under_way: Arc<(AtomicU64, AtomicU64)>,
+    in_flight: Arc<(AtomicU64, AtomicU64)>,
 }
 
 impl Proposer for Log {
@@ -41,28 +41,28 @@ impl Proposer for Log {
     ) -> BoxFuture<'static, Result<Proposed, ProposeError>> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         let (inner, permits) = (Arc::clone(&self.inner), Arc::clone(&self.permits));
-        let under_way = Arc::clone(&self.under_way);
-        let now = under_way.0.fetch_add(1, Ordering::SeqCst) + 1;
-        under_way.1.fetch_max(now, Ordering::SeqCst);
+        let in_flight = Arc::clone(&self.in_flight);
+        let now = in_flight.0.fetch_add(1, Ordering::SeqCst) + 1;
+        in_flight.1.fetch_max(now, Ordering::SeqCst);
         Box::pin(async move {
             permits.acquire().await.unwrap().forget();
-            under_way.0.fetch_sub(1, Ordering::SeqCst);
+            in_flight.0.fetch_sub(1, Ordering::SeqCst);
             Ok(apply(&mut inner.lock().unwrap(), command))
         })
     }
 }
 
 /// Lets the test report a proposal's outcome.
-type Tell = oneshot::Sender<Result<(), ProposeError>>;
+type OutcomeSender = oneshot::Sender<Result<(), ProposeError>>;
 
 /// A log that commits at once, but reports each outcome only when the test says so.
-struct Told {
+struct ManualLog {
     machine: Mutex<(u64, GroupsStateMachine)>,
     /// In the order of the log.
-    tell: Arc<Mutex<Vec<Tell>>>,
+    tell: Arc<Mutex<Vec<OutcomeSender>>>,
 }
 
-impl Proposer for Told {
+impl Proposer for ManualLog {
     fn propose(
         &self,
         _: RaftGroupId,
@@ -93,7 +93,7 @@ struct Driven {
     state: GroupsWatch,
     permits: Arc<Semaphore>,
     asked: Arc<AtomicU64>,
-    under_way: Arc<(AtomicU64, AtomicU64)>,
+    in_flight: Arc<(AtomicU64, AtomicU64)>,
 }
 
 fn leading(proposer: impl Proposer + 'static, state: &GroupsWatch) -> ConsumerCoordinator {
@@ -116,19 +116,19 @@ fn driven(permits: usize) -> Driven {
     let machine = GroupsStateMachine::new(state.publisher());
     let permits = Arc::new(Semaphore::new(permits));
     let asked = Arc::new(AtomicU64::new(0));
-    let under_way: Arc<(AtomicU64, AtomicU64)> = Arc::default();
+    let in_flight: Arc<(AtomicU64, AtomicU64)> = Arc::default();
     let log = Log {
         inner: Arc::new(Mutex::new((0, machine))),
         permits: Arc::clone(&permits),
         asked: Arc::clone(&asked),
-        under_way: Arc::clone(&under_way),
+        in_flight: Arc::clone(&in_flight),
     };
     Driven {
         coordinator: leading(log, &state),
         state,
         permits,
         asked,
-        under_way,
+        in_flight,
     }
 }
 
@@ -235,7 +235,7 @@ async fn proposals_are_under_way_beside_each_other_in_their_order_and_bounded() 
         state,
         permits,
         asked,
-        under_way,
+        in_flight,
     } = driven(0);
     let driver = coordinator.clone();
     let running = tokio::spawn(async move { driver.run().await });
@@ -257,7 +257,7 @@ async fn proposals_are_under_way_beside_each_other_in_their_order_and_bounded() 
         assert!(matches!(answer, Response::Done(Ok(()))), "{answer:?}");
     }
     assert_eq!(asked.load(Ordering::SeqCst), 5);
-    assert_eq!(under_way.1.load(Ordering::SeqCst), 4);
+    assert_eq!(in_flight.1.load(Ordering::SeqCst), 4);
     let now = state.current();
     assert_eq!(committed(&now), Some(9));
     running.abort();
@@ -297,7 +297,7 @@ async fn what_waits_for_a_coordinator_is_taken_up_in_its_order_and_before_what_c
 async fn a_proposal_whose_outcome_is_known_first_is_settled_after_those_before_it() {
     let state = GroupsWatch::default();
     let tell = Arc::new(Mutex::new(Vec::new()));
-    let log = Told {
+    let log = ManualLog {
         machine: Mutex::new((0, GroupsStateMachine::new(state.publisher()))),
         tell: Arc::clone(&tell),
     };

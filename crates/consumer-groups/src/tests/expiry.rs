@@ -320,7 +320,7 @@ fn offsets_stay_while_the_first_members_join() {
 /// Regression: clients that use a new group for each run filled the cluster with empty groups for a
 /// week.
 #[test]
-fn a_group_without_members_and_offsets_goes_with_the_next_look() {
+fn a_group_without_members_and_offsets_is_deleted_at_the_next_check() {
     let mut world = World::new();
     world.topics.put("t", 1);
     call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
@@ -383,7 +383,7 @@ fn the_retention_ends_on_the_millisecond() {
 }
 
 #[test]
-fn each_look_at_the_offsets_moves_the_clock_unless_there_is_no_group() {
+fn each_offset_check_advances_the_clock_unless_there_is_no_group() {
     let mut world = World::new();
     let partition = PartitionId::new(world.topics.put("t", 1), 0);
     hours(&mut world, 1, |_| {});

@@ -49,7 +49,7 @@ pub(super) fn fixed(id: &str, epoch: Epoch) -> Heartbeat {
 /// committed later. The member had no session, and its partitions went unconsumed until the next
 /// failover.
 #[test]
-fn a_member_whose_join_came_through_unheard_is_out_when_it_stays_silent() {
+fn a_member_whose_join_had_an_unknown_outcome_expires_when_silent() {
     let mut world = World::new();
     world.topics.put("t", 2);
     let joining = world.ask(Request::Heartbeat(Box::new(beat("a", Epoch::JOIN, &[]))));
@@ -333,7 +333,7 @@ fn a_heartbeat_that_waits_for_the_log_is_a_sign_of_life() {
 /// The coordinator fails during a revocation. The Java consumer then reports all its partitions
 /// again, with the epoch that it knows. Regression: it was fenced and lost them all.
 #[test]
-fn a_member_that_did_not_hear_what_it_shall_give_up_next_is_told_again() {
+fn a_lost_revocation_is_repeated() {
     let mut world = World::new();
     world.topics.put("t", 6);
     let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();

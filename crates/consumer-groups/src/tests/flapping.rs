@@ -10,27 +10,27 @@ use super::world::{World, group, member};
 use crate::{ClientInfo, Epoch, GroupError, GroupPhase, Heartbeat, InstanceId, Op, Request};
 
 /// How often the client has left.
-const LIVES: u32 = 6;
+const RESTARTS: u32 = 6;
 
 /// Returns a heartbeat of a flapping client, which has a new member id after each restart.
-fn of_client(name: &str, life: u32, epoch: Epoch) -> Heartbeat {
+fn of_client(name: &str, restart: u32, epoch: Epoch) -> Heartbeat {
     Heartbeat {
         instance: Some(InstanceId::new(name).unwrap()),
-        ..beat(&format!("{name}{life}"), epoch, &[])
+        ..beat(&format!("{name}{restart}"), epoch, &[])
     }
 }
 
-fn flapping(life: u32, epoch: Epoch) -> Heartbeat {
-    of_client("f", life, epoch)
+fn flapping(restart: u32, epoch: Epoch) -> Heartbeat {
+    of_client("f", restart, epoch)
 }
 
 /// A client joins and leaves repeatedly, while members `a` and `b` stay.
-fn flap(world: &mut World, name: &str, lives: u32) {
-    for life in 0..lives {
-        let joined = call(world, of_client(name, life, Epoch::JOIN)).unwrap();
+fn flap(world: &mut World, name: &str, restarts: u32) {
+    for restart in 0..restarts {
+        let joined = call(world, of_client(name, restart, Epoch::JOIN)).unwrap();
         assert!(joined.epoch.get() > 0);
         settle(world, &["a", "b"]);
-        call(world, of_client(name, life, Epoch::LEAVE)).unwrap();
+        call(world, of_client(name, restart, Epoch::LEAVE)).unwrap();
         settle(world, &["a", "b"]);
     }
 }
@@ -40,7 +40,7 @@ fn flapped(world: &mut World) {
     world.topics.put("t", 6);
     call(world, beat("a", Epoch::JOIN, &[])).unwrap();
     call(world, beat("b", Epoch::JOIN, &[])).unwrap();
-    flap(world, "f", LIVES);
+    flap(world, "f", RESTARTS);
 }
 
 fn known(world: &World, id: &str) -> (Epoch, usize) {
@@ -68,7 +68,7 @@ fn a_dead_members_partitions_do_not_wait_for_a_client_that_flaps() {
     flapped(&mut world);
     let before = world.now;
     // The client rejoins and gets a response at once, but no partitions yet.
-    let joined = call(&mut world, flapping(LIVES, Epoch::JOIN)).unwrap();
+    let joined = call(&mut world, flapping(RESTARTS, Epoch::JOIN)).unwrap();
     assert!(joined.epoch.get() > 0 && owned(&joined).is_empty());
     settle(&mut world, &["a", "b"]);
     assert_eq!(
@@ -87,7 +87,7 @@ fn a_dead_members_partitions_do_not_wait_for_a_client_that_flaps() {
     settle(&mut world, &["b"]);
     assert_eq!(known(&world, "b").1, 6);
     assert!(world.now.since(before) < Duration::from_secs(5));
-    let last = format!("f{LIVES}");
+    let last = format!("f{RESTARTS}");
     assert_eq!(known(&world, &last).1, 0);
     // In the end it gets its share.
     for _ in 0..40 {
@@ -104,10 +104,10 @@ fn a_dead_members_partitions_do_not_wait_for_a_client_that_flaps() {
 fn a_client_that_flaps_is_not_kept_waiting_where_nobody_else_reads() {
     let mut world = World::new();
     world.topics.put("t", 6);
-    for life in 0..5 {
-        let joined = call(&mut world, flapping(life, Epoch::JOIN)).unwrap();
-        assert_eq!(owned(&joined).len(), 6, "life {life}");
-        call(&mut world, flapping(life, Epoch::LEAVE)).unwrap();
+    for restart in 0..5 {
+        let joined = call(&mut world, flapping(restart, Epoch::JOIN)).unwrap();
+        assert_eq!(owned(&joined).len(), 6, "life {restart}");
+        call(&mut world, flapping(restart, Epoch::LEAVE)).unwrap();
     }
 }
 
@@ -118,14 +118,14 @@ fn a_client_that_flaps_gets_at_once_what_nobody_else_wants() {
     world.topics.put("t", 2);
     world.topics.put("u", 3);
     call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
-    for life in 0..5 {
+    for restart in 0..5 {
         let joins = Heartbeat {
             topics: Some(vec![TopicName::new("u").unwrap()]),
-            ..flapping(life, Epoch::JOIN)
+            ..flapping(restart, Epoch::JOIN)
         };
         let joined = call(&mut world, joins).unwrap();
-        assert_eq!(owned(&joined).len(), 3, "life {life}");
-        call(&mut world, flapping(life, Epoch::LEAVE)).unwrap();
+        assert_eq!(owned(&joined).len(), 3, "life {restart}");
+        call(&mut world, flapping(restart, Epoch::LEAVE)).unwrap();
     }
 }
 
@@ -133,14 +133,14 @@ fn a_client_that_flaps_gets_at_once_what_nobody_else_wants() {
 fn of_two_clients_that_flap_neither_waits_for_the_other() {
     let mut world = World::new();
     flapped(&mut world);
-    flap(&mut world, "f", LIVES);
+    flap(&mut world, "f", RESTARTS);
     // Half a minute for the one, two seconds for the other.
     flap(&mut world, "o", 4);
     for client in ["f", "o"] {
-        let joined = call(&mut world, of_client(client, LIVES, Epoch::JOIN)).unwrap();
+        let joined = call(&mut world, of_client(client, RESTARTS, Epoch::JOIN)).unwrap();
         assert_eq!(owned(&joined), []);
     }
-    let (f, o) = (format!("f{LIVES}"), format!("o{LIVES}"));
+    let (f, o) = (format!("f{RESTARTS}"), format!("o{RESTARTS}"));
     settle(&mut world, &["a", "b", &f, &o]);
     settle(&mut world, &["a", "b", &f, &o]);
     assert_eq!([&f, &o].map(|id| known(&world, id).1), [0, 2]);
@@ -206,10 +206,10 @@ fn a_static_member_that_leaves_for_a_while_again_and_again_disturbs_nobody() {
     call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
     call(&mut world, flapping(0, Epoch::JOIN)).unwrap();
     settle(&mut world, &["a", "f0"]);
-    for life in 0..6 {
-        call(&mut world, flapping(life, Epoch::LEAVE_STATIC)).unwrap();
-        let back = call(&mut world, flapping(life + 1, Epoch::JOIN)).unwrap();
-        assert_eq!(owned(&back).len(), 3, "life {life}");
+    for restart in 0..6 {
+        call(&mut world, flapping(restart, Epoch::LEAVE_STATIC)).unwrap();
+        let back = call(&mut world, flapping(restart + 1, Epoch::JOIN)).unwrap();
+        assert_eq!(owned(&back).len(), 3, "life {restart}");
     }
 }
 
@@ -218,7 +218,7 @@ fn new_partitions_do_not_wait_for_a_client_that_flaps() {
     let mut world = World::new();
     flapped(&mut world);
     let before = world.now;
-    call(&mut world, flapping(LIVES, Epoch::JOIN)).unwrap();
+    call(&mut world, flapping(RESTARTS, Epoch::JOIN)).unwrap();
     world.topics.put("t", 10);
     settle(&mut world, &["a", "b"]);
     assert_eq!([known(&world, "a").1, known(&world, "b").1], [5, 5]);
@@ -265,9 +265,9 @@ fn a_client_that_dies_again_and_again_waits_too() {
     world.topics.put("t", 6);
     call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
     call(&mut world, beat("b", Epoch::JOIN, &[])).unwrap();
-    for life in 0..LIVES {
-        let died = format!("f{life}");
-        let joined = call(&mut world, flapping(life, Epoch::JOIN)).unwrap();
+    for restart in 0..RESTARTS {
+        let died = format!("f{restart}");
+        let joined = call(&mut world, flapping(restart, Epoch::JOIN)).unwrap();
         assert!(joined.epoch.get() > 0);
         let is_there = |world: &World| {
             let state = world.state();
@@ -279,7 +279,7 @@ fn a_client_that_dies_again_and_again_waits_too() {
             settle(&mut world, &["a", "b"]);
         }
     }
-    let joined = call(&mut world, flapping(LIVES, Epoch::JOIN)).unwrap();
+    let joined = call(&mut world, flapping(RESTARTS, Epoch::JOIN)).unwrap();
     settle(&mut world, &["a", "b"]);
     assert!(owned(&joined).is_empty());
     assert_eq!([known(&world, "a").1, known(&world, "b").1], [3, 3]);

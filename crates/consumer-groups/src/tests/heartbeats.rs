@@ -72,7 +72,7 @@ fn members_beat_faster_while_unsettled_and_slower_among_thousands() {
 }
 
 #[test]
-fn a_stranger_is_refused_without_the_log() {
+fn an_unknown_member_is_rejected_without_a_proposal() {
     let mut world = alone();
     let ticket = ask(&mut world, beat("x", Epoch::new(1), &[]));
     assert_eq!(
@@ -91,7 +91,7 @@ fn an_epoch_from_before_a_member_joined_is_no_lost_answer() {
 }
 
 #[test]
-fn only_who_may_have_missed_a_grant_is_told_it_again_before_it_is_taken_away() {
+fn a_grant_is_repeated_before_its_revocation_only_if_it_may_have_been_missed() {
     for (id, fails_over) in [("a", false), ("b", false), ("a", true)] {
         let mut world = alone();
         let changes = Heartbeat {
@@ -158,7 +158,7 @@ fn an_instance_is_free_once_its_member_has_left_whoever_has_that_id_now() {
 }
 
 #[test]
-fn a_dynamic_member_whose_join_nobody_heard_is_taken_out_by_whoever_leads() {
+fn a_dynamic_member_with_an_undelivered_join_response_is_removed() {
     let watched = |beat| Request::Heartbeat(Box::new(beat)).joins();
     assert_eq!(
         watched(beat("b", Epoch::JOIN, &[])),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rivven_core_types::{PartitionId, Rng, TopicName};
 
-use super::world::{Way, World, group, member};
+use super::world::{Pipeline, World, group, member};
 use crate::{
     Committer, ConsumerGroup, Epoch, GroupConfig, GroupError, GroupPhase, Heartbeat,
     HeartbeatAnswer, InstanceId, OffsetToCommit, Op, Partitions, Request, Response, Ticket,
@@ -106,7 +106,7 @@ struct Model {
     world: World,
     rng: Rng,
     clients: Vec<Client>,
-    way: Way,
+    way: Pipeline,
     epochs: BTreeMap<String, Epoch>,
     group_epoch: Epoch,
     committed: BTreeMap<PartitionId, i64>,
@@ -123,7 +123,7 @@ impl Model {
             world,
             rng: Rng::new(seed),
             clients: (0..CLIENTS).map(Client::new).collect(),
-            way: Way::default(),
+            way: Pipeline::default(),
             epochs: BTreeMap::new(),
             group_epoch: Epoch::default(),
             committed: BTreeMap::new(),

@@ -50,7 +50,7 @@ pub(super) fn owned(answer: &HeartbeatAnswer) -> Vec<PartitionId> {
 
 /// No client waits for a `TopicsChanged` operation, so no client would retry it.
 #[test]
-fn new_partitions_are_read_though_the_command_that_tells_of_them_was_lost() {
+fn new_partitions_are_assigned_even_if_the_topic_change_was_lost() {
     let mut world = World::new();
     world.topics.put("t", 2);
     let a = call(&mut world, beat("a", Epoch::JOIN, &[])).unwrap();
@@ -78,7 +78,7 @@ fn new_partitions_are_read_though_the_command_that_tells_of_them_was_lost() {
 /// while topics change and nothing is committed. One that fails for any reason is proposed again
 /// later.
 #[test]
-fn a_group_is_told_of_its_topics_once_at_a_time() {
+fn a_group_has_one_topic_change_in_flight_at_a_time() {
     let mut world = World::new();
     let (first, second) = (world.topics.put("t", 2), world.topics.put("u", 2));
     assert_ne!(first, second);
@@ -152,7 +152,7 @@ fn a_partition_moves_only_after_its_owner_has_given_it_up() {
 }
 
 #[test]
-fn of_a_member_that_joins_twice_only_the_last_word_counts() {
+fn only_the_latest_join_of_a_member_counts() {
     // Regression: both joins were repeated after each plan, so the group was replanned forever.
     let mut world = World::new();
     world.topics.put("t", 2);
@@ -462,7 +462,7 @@ fn replicas_that_come_into_other_racks_take_their_readers_along() {
 /// A rebuilt Raft core applies the log again. That must not bring back removed members, or roll
 /// back committed offsets.
 #[test]
-fn a_state_machine_that_begins_anew_takes_nothing_back() {
+fn a_rebuilt_state_machine_publishes_no_older_state() {
     let watch = GroupsWatch::default();
     let partition = PartitionId::new(rivven_core_types::TopicId::from_bytes([1; 16]), 0);
     let entry = |index: u64| {

@@ -85,7 +85,7 @@ fn a_round_does_not_replace_members_of_the_other_protocol() {
 }
 
 #[test]
-fn the_removal_of_a_stranger_changes_nothing() {
+fn the_removal_of_an_unknown_member_changes_nothing() {
     for members in [0, 2] {
         let mut world = World::new();
         world.apply_ops(vec![round_of("g", Epoch::JOIN, members)]);
@@ -139,7 +139,7 @@ fn an_image_is_published_when_it_is_installed_and_not_before() {
 }
 
 #[test]
-fn a_record_of_an_image_that_is_cut_is_told_from_one_that_is_too_long() {
+fn truncated_and_oversized_snapshot_records_give_different_errors() {
     let most: u32 = 16 * 1024 * 1024;
     for (length, why) in [(most, "ends within"), (most + 1, "exceeds the limit")] {
         let image = length.to_le_bytes();

@@ -82,7 +82,7 @@ fn a_second_after_a_change_of_members_was_lost_the_log_is_probed() {
 }
 
 #[test]
-fn a_lost_commit_does_not_have_a_group_told_of_its_topics_twice() {
+fn a_lost_commit_does_not_repeat_a_topic_change() {
     let mut world = alone();
     world.topics.put("t", 7);
     world.jump(Duration::from_secs(1));

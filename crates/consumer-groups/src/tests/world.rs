@@ -272,15 +272,15 @@ impl World {
 
 /// The proposals in flight to the log. Some of them are lost.
 #[derive(Default)]
-pub(super) struct Way(VecDeque<Carried>);
+pub(super) struct Pipeline(VecDeque<PendingBatch>);
 
-enum Carried {
+enum PendingBatch {
     Proposed(Vec<Proposal>),
     /// A proposal that commits after the coordinator was told that its outcome is unknown.
     GivenUp(Vec<Op>),
 }
 
-impl Carried {
+impl PendingBatch {
     fn commit(self, world: &mut World) {
         match self {
             Self::Proposed(batch) => world.commit(batch),
@@ -297,23 +297,23 @@ impl Carried {
     }
 }
 
-impl Way {
+impl Pipeline {
     /// Moves what is to be proposed into the log, or loses it on the way.
     pub(super) fn carry(&mut self, world: &mut World, rng: &mut Rng) {
         if self.0.len() < MAX_IN_FLIGHT && rng.below(2) == 0 {
             let batch = world.take_batch();
             self.0
-                .extend((!batch.is_empty()).then_some(Carried::Proposed(batch)));
+                .extend((!batch.is_empty()).then_some(PendingBatch::Proposed(batch)));
             return;
         }
         match self.0.pop_front() {
             None => {}
-            Some(Carried::Proposed(batch)) if rng.below(10) == 0 => {
+            Some(PendingBatch::Proposed(batch)) if rng.below(10) == 0 => {
                 // Report an unknown outcome. The proposal commits now, later or never.
                 let ops: Vec<Op> = batch.iter().map(|p| p.op.clone()).collect();
                 match rng.below(3) {
                     0 => drop(world.apply_ops(ops)),
-                    1 => self.0.push_front(Carried::GivenUp(ops)),
+                    1 => self.0.push_front(PendingBatch::GivenUp(ops)),
                     _ => {}
                 }
                 world.lose(batch);

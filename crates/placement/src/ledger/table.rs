@@ -5,12 +5,12 @@ use smallvec::SmallVec;
 use crate::ledger::Slot;
 
 /// The replicas of a partition, preferred leader first. Up to four are stored inline.
-pub(crate) type Held = SmallVec<[Slot; 4]>;
+pub(crate) type ReplicaSlots = SmallVec<[Slot; 4]>;
 
 /// The partitions sorted by index. Most are appended in order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
-    rows: Vec<(u32, Held)>,
+    rows: Vec<(u32, ReplicaSlots)>,
 }
 
 impl Table {
@@ -43,23 +43,24 @@ impl Table {
     pub(crate) fn push(&mut self, partition: u32, replicas: &[Slot]) -> bool {
         let last = self.rows.last().is_none_or(|(last, _)| *last < partition);
         if last {
-            self.rows.push((partition, Held::from_slice(replicas)));
+            self.rows
+                .push((partition, ReplicaSlots::from_slice(replicas)));
         }
         last
     }
 
     /// Sets a partition's replicas and returns the previous ones. An empty list removes the
     /// partition.
-    pub(crate) fn replace(&mut self, partition: u32, replicas: &[Slot]) -> Held {
+    pub(crate) fn replace(&mut self, partition: u32, replicas: &[Slot]) -> ReplicaSlots {
         match self.find(partition) {
             Ok(at) if replicas.is_empty() => self.rows.remove(at).1,
-            Ok(at) => std::mem::replace(&mut self.rows[at].1, Held::from_slice(replicas)),
+            Ok(at) => std::mem::replace(&mut self.rows[at].1, ReplicaSlots::from_slice(replicas)),
             Err(at) => {
                 if !replicas.is_empty() {
                     self.rows
-                        .insert(at, (partition, Held::from_slice(replicas)));
+                        .insert(at, (partition, ReplicaSlots::from_slice(replicas)));
                 }
-                Held::new()
+                ReplicaSlots::new()
             }
         }
     }

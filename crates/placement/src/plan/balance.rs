@@ -1,6 +1,6 @@
 //! The phases that move replicas.
 
-use super::model::{Model, NOBODY, number};
+use super::model::{Model, NO_NODE, number};
 use super::types::{Limiting, NodeState, Phase};
 use crate::config::RackMode;
 use crate::hash::pair_hash;
@@ -12,7 +12,7 @@ pub(super) fn repair(model: &mut Model<'_>) {
             for place in 0..model.replicas(partition).len() {
                 let slot = model.replicas(partition)[place];
                 let due = match phase {
-                    Phase::Repair => slot == NOBODY,
+                    Phase::Repair => slot == NO_NODE,
                     _ => model
                         .node(slot)
                         .is_some_and(|node| model.nodes[node].state == NodeState::Draining),
@@ -123,11 +123,11 @@ fn report(model: &mut Model<'_>, partition: usize, place: usize) {
         let racks = model.racks.iter().filter(|rack| !rack.is_empty()).count();
         (Limiting::Racks, racks as u64)
     };
-    model.fall_short(limiting, (needed, available), example);
+    model.record_shortage(limiting, (needed, available), example);
     let places = cap.saturating_mul(model.racks.iter().flatten().count() as u64);
     if limiting == Limiting::Capacity && places < model.total_slots() {
         let total = model.total_slots();
-        model.fall_short(Limiting::TotalCapacity, (total, places), None);
+        model.record_shortage(Limiting::TotalCapacity, (total, places), None);
     }
 }
 
@@ -187,8 +187,8 @@ pub(super) fn even_out(model: &mut Model<'_>) {
     // because every move reduces the total deviation.
     loop {
         let before = model.shifts;
-        fill_the_short(model);
-        relieve_the_full(model);
+        fill_underloaded(model);
+        relieve_overloaded(model);
         if model.shifts == before {
             return;
         }
@@ -214,7 +214,7 @@ fn usable(model: &Model<'_>) -> Vec<usize> {
 }
 
 /// Raises every node to its share.
-fn fill_the_short(model: &mut Model<'_>) {
+fn fill_underloaded(model: &mut Model<'_>) {
     let mut short: Vec<usize> = usable(model);
     short.retain(|node| model.nodes[*node].load() < model.shares[*node].low);
     // A node that cannot be filled is dropped from the list, because filling others does not change
@@ -269,7 +269,7 @@ fn givers(model: &Model<'_>, to: usize) -> Vec<usize> {
 }
 
 /// Lowers every node to its share, by moving replicas to nodes below the top of theirs.
-fn relieve_the_full(model: &mut Model<'_>) {
+fn relieve_overloaded(model: &mut Model<'_>) {
     for from in usable(model) {
         while model.nodes[from].load() > model.shares[from].high {
             let mut takers: Vec<(bool, (u8, u64), usize)> = usable(model)

@@ -173,15 +173,15 @@ impl Search {
     /// Finds the shortest path from `from` to a node that satisfies `wanted`, and moves one
     /// leadership along it.
     ///
-    /// A failed search marks the nodes that it reached as `barren`. No path leads from them to a
+    /// A failed search marks the nodes that it reached as `no_path`. No path leads from them to a
     /// wanted node, so later searches with the same goal skip them.
     fn augment(
         &mut self,
         from: usize,
-        barren: &mut [bool],
+        no_path: &mut [bool],
         wanted: impl Fn(&Self, usize) -> bool,
     ) -> bool {
-        if barren[from] {
+        if no_path[from] {
             return false;
         }
         self.searches += 1;
@@ -195,7 +195,7 @@ impl Search {
                 led = self.leads.next[partition];
                 for place in 0..self.candidates.of(partition).len() {
                     let next = self.candidates.of(partition)[place];
-                    if self.reached[next].0 == self.searches || barren[next] {
+                    if self.reached[next].0 == self.searches || no_path[next] {
                         continue;
                     }
                     self.reached[next] = (self.searches, partition);
@@ -207,7 +207,7 @@ impl Search {
                 }
             }
         }
-        queue.into_iter().for_each(|node| barren[node] = true);
+        queue.into_iter().for_each(|node| no_path[node] = true);
         false
     }
 
@@ -257,12 +257,12 @@ pub(crate) fn even_out(
     };
     let nodes = search.leaders.len();
     let short = |s: &Search, n: usize| s.leaders[n] < s.bounds.low[n];
-    let room = |s: &Search, n: usize| s.leaders[n] < s.bounds.high[n];
-    let (mut without_short, mut without_room) = (vec![false; nodes], vec![false; nodes]);
+    let spare = |s: &Search, n: usize| s.leaders[n] < s.bounds.high[n];
+    let (mut no_path_to_short, mut no_path_to_spare) = (vec![false; nodes], vec![false; nodes]);
     for node in 0..nodes {
         while search.leaders[node] > search.bounds.high[node]
-            && (search.augment(node, &mut without_short, short)
-                || search.augment(node, &mut without_room, room))
+            && (search.augment(node, &mut no_path_to_short, short)
+                || search.augment(node, &mut no_path_to_spare, spare))
         {}
         // If the node is still above its share, reduce the excess as far as possible.
         while search.leaders[node] > search.bounds.high[node]
@@ -284,10 +284,10 @@ fn lift(search: &mut Search) {
     if !(0..nodes).any(|node| short(search, node)) {
         return;
     }
-    let mut barren = vec![false; nodes];
+    let mut no_path = vec![false; nodes];
     for node in 0..nodes {
         while search.leaders[node] > search.bounds.low[node]
-            && search.augment(node, &mut barren, short)
+            && search.augment(node, &mut no_path, short)
         {}
     }
 }

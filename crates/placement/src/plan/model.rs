@@ -12,7 +12,7 @@ use crate::config::RackMode;
 use crate::hash::{NODE_SEED, xxh64};
 
 /// Marks a replica that is missing or was on a lost node.
-pub(super) const NOBODY: u32 = u32::MAX;
+pub(super) const NO_NODE: u32 = u32::MAX;
 
 #[derive(Debug, Clone)]
 pub(super) struct Node {
@@ -71,7 +71,7 @@ pub(super) struct Model<'a> {
 
 /// Narrows an index to 32 bits. There are at most a few million of anything.
 pub(super) fn number(index: usize) -> u32 {
-    u32::try_from(index).unwrap_or(NOBODY)
+    u32::try_from(index).unwrap_or(NO_NODE)
 }
 
 impl<'a> Model<'a> {
@@ -119,14 +119,14 @@ impl<'a> Model<'a> {
                 .filter(|node| self.nodes[*node].state != NodeState::Gone)
                 .map(number)
                 .filter(|node| !self.slots[start..].contains(node));
-            self.slots.push(known.unwrap_or(NOBODY));
+            self.slots.push(known.unwrap_or(NO_NODE));
             self.original.push(Some(*broker));
             if let Some(node) = known {
                 self.nodes[node as usize].held.push(number(partition));
             }
         }
         while self.slots.len() - start < wanted {
-            self.slots.push(NOBODY);
+            self.slots.push(NO_NODE);
             self.original.push(None);
         }
         self.begin.push(self.slots.len());
@@ -169,7 +169,7 @@ impl<'a> Model<'a> {
     }
 
     pub(super) fn node(&self, slot: u32) -> Option<usize> {
-        (slot != NOBODY).then_some(slot as usize)
+        (slot != NO_NODE).then_some(slot as usize)
     }
 
     pub(super) fn broker(&self, slot: u32) -> Option<BrokerId> {
@@ -198,7 +198,7 @@ impl<'a> Model<'a> {
         let replicas = self.replicas(partition).iter().enumerate();
         replicas
             .filter(|(place, slot)| {
-                *place != except && **slot != NOBODY && self.nodes[**slot as usize].rack == rack
+                *place != except && **slot != NO_NODE && self.nodes[**slot as usize].rack == rack
             })
             .count()
     }
@@ -246,7 +246,7 @@ impl<'a> Model<'a> {
     }
 
     /// Records that a replica cannot be placed.
-    pub(super) fn fall_short(
+    pub(super) fn record_shortage(
         &mut self,
         limiting: Limiting,
         (needed, available): (u64, u64),

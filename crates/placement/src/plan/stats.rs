@@ -2,7 +2,7 @@
 
 use rivven_core_types::BrokerId;
 
-use super::model::{Model, NOBODY};
+use super::model::{Model, NO_NODE};
 use super::types::NodeState;
 
 /// How balanced an assignment is.
@@ -82,7 +82,7 @@ pub(super) fn summarize(model: &Model<'_>) -> Stats {
         debug_assert!(
             replicas
                 .iter()
-                .all(|s| *s == NOBODY || (*s as usize) < loads.len())
+                .all(|s| *s == NO_NODE || (*s as usize) < loads.len())
         );
     }
     stats

@@ -45,7 +45,7 @@ fn place(topic_number: u8, index: u32, replicas: &[usize], factor: usize) -> Pla
 }
 
 /// Returns `count` partitions without replicas.
-fn blank(topic_number: u8, count: u32, factor: usize) -> Vec<PlacedPartition> {
+fn unplaced(topic_number: u8, count: u32, factor: usize) -> Vec<PlacedPartition> {
     (0..count)
         .map(|p| place(topic_number, p, &[], factor))
         .collect()

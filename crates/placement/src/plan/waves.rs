@@ -51,9 +51,9 @@ struct Busy {
     bytes_out: u64,
 }
 
-/// Returns whether `more` bytes fit in addition to `under_way`, given the limit `most`.
-const fn fits(under_way: u64, more: u64, most: u64) -> bool {
-    most == 0 || under_way == 0 || under_way.saturating_add(more) <= most
+/// Returns whether `more` bytes fit in addition to `in_flight`, given the limit `most`.
+const fn fits(in_flight: u64, more: u64, most: u64) -> bool {
+    most == 0 || in_flight == 0 || in_flight.saturating_add(more) <= most
 }
 
 /// The moves in flight in the cluster.

@@ -354,7 +354,7 @@ impl Balancer {
         // The racks that received a replica in this round, and the racks that cannot take any.
         let mut served = Few::new();
         let mut exhausted = Few::new();
-        let mut heed_skew = racks_matter && request.rules.max_skew_percent > 0;
+        let mut limit_skew = racks_matter && request.rules.max_skew_percent > 0;
         if racks_matter {
             self.serve_survivors(request, &choice, &mut served);
         }
@@ -366,8 +366,8 @@ impl Balancer {
                     served.clear();
                     continue;
                 }
-                if heed_skew {
-                    heed_skew = false;
+                if limit_skew {
+                    limit_skew = false;
                     exhausted.clear();
                     continue;
                 }
@@ -379,7 +379,7 @@ impl Balancer {
             };
             let nodes = &self.racks[rack].nodes;
             let found = self.racks[rack].follower(hash, |at| chosen.contains(&nodes[at]));
-            let overloaded = |at: &usize| heed_skew && choice.is_overloaded(nodes[*at]);
+            let overloaded = |at: &usize| limit_skew && choice.is_overloaded(nodes[*at]);
             match found.filter(|at| !overloaded(at)) {
                 Some(at) => {
                     chosen.push(nodes[at]);

@@ -136,13 +136,13 @@ impl<'a> Choice<'a> {
     /// Returns whether the node can be chosen: it has a weight, is not full, and is not chosen yet.
     #[inline]
     pub(crate) fn is_open(&self, node: usize) -> bool {
-        self.weight(node) > 0 && self.has_room(node, self.load(node))
+        self.weight(node) > 0 && self.has_capacity(node, self.load(node))
     }
 
     /// Returns whether a node with `load` is below the cap and not chosen yet. The caller checks
     /// the weight.
     #[inline]
-    pub(crate) fn has_room(&self, node: usize, load: NodeLoad) -> bool {
+    pub(crate) fn has_capacity(&self, node: usize, load: NodeLoad) -> bool {
         load.replicas < self.rules.cap && !self.chosen.contains(&node)
     }
 

@@ -103,7 +103,7 @@ fn first_free(
                 *bounds = Bounds::new(choice, weight);
             }
             let loads = choice.loads(node);
-            if breaches(loads, bounds, leads) == 0 && choice.has_room(node, loads.all) {
+            if breaches(loads, bounds, leads) == 0 && choice.has_capacity(node, loads.all) {
                 return Some((step, node));
             }
         }
@@ -124,7 +124,7 @@ fn least_bad(
     while let Some(node) = walk.nth_node(step) {
         step += 1;
         let loads = choice.loads(node);
-        if !choice.has_room(node, loads.all) {
+        if !choice.has_capacity(node, loads.all) {
             continue;
         }
         let weight = choice.weight(node);

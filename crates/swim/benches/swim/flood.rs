@@ -75,7 +75,7 @@ async fn start(number: usize, captured: Arc<Mutex<Vec<Vec<u8>>>>) -> Membership 
 }
 
 /// Sends junk, a capture with a flipped bit and an intact capture in turn, until it is stopped.
-fn stranger(to: SocketAddr, captured: &[Vec<u8>], stop: &AtomicBool, sent: &AtomicU64) {
+fn attacker(to: SocketAddr, captured: &[Vec<u8>], stop: &AtomicBool, sent: &AtomicU64) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut rng = Rng::new(1);
     let mut junk = vec![0u8; 1_200];
@@ -129,7 +129,7 @@ async fn flooded() {
     );
     let thread = {
         let (stop, sent) = (Arc::clone(&stop), Arc::clone(&sent));
-        std::thread::spawn(move || stranger(target, &captured, &stop, &sent))
+        std::thread::spawn(move || attacker(target, &captured, &stop, &sent))
     };
     let before = crate::cost::computed_by_all();
     tokio::time::sleep(Duration::from_secs(SECONDS)).await; // sleep-ok: the span that is measured

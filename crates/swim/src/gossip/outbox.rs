@@ -44,7 +44,7 @@ pub(crate) enum Written {
     /// The update was written.
     Yes,
     /// The update does not fit.
-    NoRoom,
+    DoesNotFit,
     /// The update no longer exists.
     Obsolete,
 }
@@ -94,7 +94,7 @@ impl Outbox {
     }
 
     /// Returns whether a non-urgent update is queued.
-    pub(crate) fn has_patient(&self) -> bool {
+    pub(crate) fn has_non_urgent(&self) -> bool {
         self.order
             .last()
             .is_some_and(|(class, ..)| !class.is_urgent())
@@ -118,17 +118,17 @@ impl Outbox {
             let (class, _, _, slot) = *order;
             match write(slot, class) {
                 Written::Yes | Written::Obsolete => picked.push(*order),
-                Written::NoRoom => misfits += 1,
+                Written::DoesNotFit => misfits += 1,
             }
             if misfits == MAX_MISFITS {
                 break;
             }
         }
         for order in picked.drain(..) {
-            let (class, told, age, slot) = order;
+            let (class, transmits, age, slot) = order;
             self.remove(slot);
-            if told + 1 < limit || planted("swim.tells-for-ever") {
-                self.insert((class, told + 1, age, slot));
+            if transmits + 1 < limit || planted("swim.tells-for-ever") {
+                self.insert((class, transmits + 1, age, slot));
             }
         }
         self.picked = picked;
@@ -136,9 +136,9 @@ impl Outbox {
 
     /// Returns the highest transmit count in the queue.
     #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn most_told(&self) -> u16 {
-        let told = self.pending.values().map(|(_, told, ..)| *told);
-        told.max().unwrap_or(0)
+    pub(crate) fn max_transmits(&self) -> u16 {
+        let transmits = self.pending.values().map(|(_, transmits, ..)| *transmits);
+        transmits.max().unwrap_or(0)
     }
 
     fn insert(&mut self, order: Order) {
@@ -147,8 +147,8 @@ impl Outbox {
         self.pending.insert(order.3, order);
     }
 
-    fn is_urgent(&self, (class, told, ..): &Order) -> bool {
-        class.is_urgent() && *told < self.urgent_until
+    fn is_urgent(&self, (class, transmits, ..): &Order) -> bool {
+        class.is_urgent() && *transmits < self.urgent_until
     }
 }
 
@@ -157,27 +157,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_urgent_and_least_told_goes_first_and_nothing_is_told_for_ever() {
+    fn updates_are_sent_by_priority_then_transmit_count_up_to_a_limit() {
         let mut outbox = Outbox::default();
         outbox.set_urgent_until(1);
         outbox.push(Slot(1), Class::Profile);
         outbox.push(Slot(2), Class::Gone);
         outbox.push(Slot(3), Class::Suspect);
         outbox.push(Slot(4), Class::Gone);
-        assert!(outbox.has_urgent() && outbox.has_patient());
-        let mut told = Vec::new();
+        assert!(outbox.has_urgent() && outbox.has_non_urgent());
+        let mut transmits = Vec::new();
         for _ in 0..3 {
             let mut room = 2;
             outbox.pick(2, |slot, _| {
                 if room == 0 {
-                    return Written::NoRoom;
+                    return Written::DoesNotFit;
                 }
                 room -= 1;
-                told.push(slot.0);
+                transmits.push(slot.0);
                 Written::Yes
             });
         }
-        assert_eq!(told, [3, 4, 3, 2, 4, 2]);
+        assert_eq!(transmits, [3, 4, 3, 2, 4, 2]);
         assert!(!outbox.has_urgent() && !outbox.is_empty());
         outbox.push(Slot(1), Class::Leave);
         assert!(outbox.has_urgent());

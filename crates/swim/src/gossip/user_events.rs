@@ -16,7 +16,7 @@ struct Pending {
     origin: Endpoint,
     seq: u32,
     payload: Bytes,
-    told: u16,
+    transmits: u16,
 }
 
 /// The events being gossiped, and the record of those already received.
@@ -58,7 +58,7 @@ impl UserEvents {
             origin,
             seq,
             payload,
-            told: 0,
+            transmits: 0,
         });
     }
 
@@ -69,7 +69,7 @@ impl UserEvents {
             return false;
         }
         if origin.boot_id > window.boot_id {
-            *window = Window::of_life(origin.boot_id);
+            *window = Window::for_boot_id(origin.boot_id);
         }
         // Sequence numbers start at 1, because the window starts at zero.
         window.note(u64::from(seq))
@@ -83,16 +83,16 @@ impl UserEvents {
     /// Appends the events that fit, least transmitted first.
     pub(crate) fn pick(&mut self, limit: u16, bytes: &mut Vec<u8>, end: usize) {
         let mut order: Vec<&mut Pending> = self.pending.iter_mut().collect();
-        order.sort_by_key(|pending| pending.told);
+        order.sort_by_key(|pending| pending.transmits);
         for pending in order {
             let mark = bytes.len();
             put_event(bytes, pending.origin, pending.seq, &pending.payload);
             if bytes.len() > end {
                 bytes.truncate(mark);
             } else {
-                pending.told += 1;
+                pending.transmits += 1;
             }
         }
-        self.pending.retain(|pending| pending.told < limit);
+        self.pending.retain(|pending| pending.transmits < limit);
     }
 }

@@ -41,10 +41,10 @@ impl Checks {
         let Some((profile, row)) = table.get(slot).filter(|_| !settled) else {
             return;
         };
-        let life = mix(profile.boot_id() ^ u64::from(row.incarnation));
-        let lot = mix(local.0 ^ mix(profile.id().0 ^ life));
+        let episode = mix(profile.boot_id() ^ u64::from(row.incarnation));
+        let draw_hash = mix(local.0 ^ mix(profile.id().0 ^ episode));
         let others = table.live().max(1) as u64;
-        if lot % others < CHECKERS && self.0.len() < MAX_CHECKS {
+        if draw_hash % others < CHECKERS && self.0.len() < MAX_CHECKS {
             self.0.push_back(slot);
         }
     }

@@ -30,19 +30,19 @@ pub(super) fn judge(
     incarnation: u32,
     min_timeout: Micros,
 ) -> Verdict {
-    let hearsay = Suspicion::by_hearsay(now, min_timeout);
+    let reported = Suspicion::from_death_report(now, min_timeout);
     let held = table.get(slot).map(|(_, row)| row.incarnation);
     match table.suspicion(slot) {
         Some(running) if held == Some(incarnation) => {
-            if running.is_ripe(now) || planted("swim.believes-hearsay") {
+            if running.accepts_death_report(now) || planted("swim.believes-hearsay") {
                 Verdict::Accept
-            } else if hearsay.deadline() < running.deadline() {
-                Verdict::Shorten(running.hastened(&hearsay))
+            } else if reported.deadline() < running.deadline() {
+                Verdict::Shorten(running.shortened(&reported))
             } else {
                 Verdict::Ignore
             }
         }
         _ if planted("swim.believes-hearsay") => Verdict::Accept,
-        _ => Verdict::Suspect(hearsay),
+        _ => Verdict::Suspect(reported),
     }
 }

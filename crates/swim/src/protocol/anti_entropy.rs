@@ -9,81 +9,85 @@ use rivven_core_types::planted;
 use crate::event::{DropReason, Output};
 use crate::gossip::put_update;
 use crate::micros::Micros;
-use crate::protocol::context::{Context, Mail};
+use crate::protocol::context::{Context, Incoming};
 use crate::table::bucket_of;
 use crate::wire::message::{BUCKETS, Message};
 use crate::wire::profile::Endpoint;
 
 /// Consecutive digest mismatches that trigger a sync when the table has been stable for two
 /// periods. While updates spread, digests differ although nothing is lost.
-const PATIENCE: u32 = 3;
+const MAX_QUIET_DIGEST_MISMATCHES: u32 = 3;
 /// Consecutive digest mismatches that trigger a sync even while the table keeps changing.
-const GREAT_PATIENCE: u32 = 16;
+const MAX_DIGEST_MISMATCHES: u32 = 16;
 /// Maximum number of datagrams in the reply to one sync.
 const MAX_DATAGRAMS: usize = 40;
 /// Maximum number of sync requests served per period.
-const MAX_ANSWERS_PER_PERIOD: u32 = 32;
+const MAX_REPLIES_PER_PERIOD: u32 = 32;
 
 /// The anti-entropy state of this node.
 #[derive(Debug)]
 pub(crate) struct AntiEntropy {
     /// Consecutive digests that differed from the local one.
-    unequal: u32,
+    mismatches: u32,
     next_at: Micros,
     /// The peer of the pending sync, and the deadline for its reply.
     asked: Option<(Endpoint, Micros)>,
-    answers_left: u32,
+    replies_left: u32,
 }
 
 impl Default for AntiEntropy {
     fn default() -> Self {
         Self {
-            unequal: 0,
+            mismatches: 0,
             next_at: Micros(0),
             asked: None,
-            answers_left: MAX_ANSWERS_PER_PERIOD,
+            replies_left: MAX_REPLIES_PER_PERIOD,
         }
     }
 }
 
 impl AntiEntropy {
     pub(crate) const fn refill(&mut self) {
-        self.answers_left = MAX_ANSWERS_PER_PERIOD;
+        self.replies_left = MAX_REPLIES_PER_PERIOD;
     }
 
     /// Compares a peer's digest with the local one, and requests a sync after repeated mismatches.
-    pub(crate) fn compare(&mut self, cx: &mut Context<'_>, mail: &Mail, digest: u32) {
+    pub(crate) fn compare(&mut self, cx: &mut Context<'_>, incoming: &Incoming, digest: u32) {
         if digest == cx.table().digest() || planted("swim.never-compares") {
-            self.unequal = 0;
+            self.mismatches = 0;
             return;
         }
-        self.unequal = self.unequal.saturating_add(1);
+        self.mismatches = self.mismatches.saturating_add(1);
         let quiet = cx.now - cx.members.changed_at() >= cx.interval().times(2);
-        let wanted = if quiet { PATIENCE } else { GREAT_PATIENCE };
-        if self.unequal >= wanted && self.next_at <= cx.now && !cx.members.local().has_left() {
-            self.request_sync(cx, mail);
+        let wanted = if quiet {
+            MAX_QUIET_DIGEST_MISMATCHES
+        } else {
+            MAX_DIGEST_MISMATCHES
+        };
+        if self.mismatches >= wanted && self.next_at <= cx.now && !cx.members.local().has_left() {
+            self.request_sync(cx, incoming);
         }
     }
 
-    pub(crate) fn request_sync(&mut self, cx: &mut Context<'_>, mail: &Mail) {
+    pub(crate) fn request_sync(&mut self, cx: &mut Context<'_>, incoming: &Incoming) {
         let interval = cx.interval();
         let jitter = Micros(cx.rng.below(interval.0));
-        self.unequal = 0;
+        self.mismatches = 0;
         self.next_at = cx.now + interval.times(2) + jitter;
-        self.asked = Some((mail.sender, cx.now + interval.times(2)));
+        self.asked = Some((incoming.sender, cx.now + interval.times(2)));
         let mut sums = Vec::with_capacity(BUCKETS * 4);
         for sum in cx.table().sums() {
             sums.extend_from_slice(&sum.to_be_bytes());
         }
-        let mut letter = cx.answer(mail);
-        letter.introduce = true;
-        cx.send(&letter, Message::SyncRequest { sums: &sums });
+        let mut outgoing = cx.reply_to(incoming);
+        outgoing.introduce = true;
+        cx.send(&outgoing, Message::SyncRequest { sums: &sums });
     }
 
     pub(crate) fn on_sync_request(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         sums: &[u8],
     ) -> Result<(), DropReason> {
         let mut buckets = [0u8; BUCKETS / 8];
@@ -96,28 +100,28 @@ impl AntiEntropy {
         if buckets.iter().all(|byte| *byte == 0) {
             return Ok(());
         }
-        let left = self.answers_left.checked_sub(1);
-        self.answers_left = left.ok_or(DropReason::Overloaded)?;
+        let left = self.replies_left.checked_sub(1);
+        self.replies_left = left.ok_or(DropReason::Overloaded)?;
         let message = Message::SyncRows { buckets: &buckets };
-        send_rows(cx, mail, message, &buckets);
+        send_rows(cx, incoming, message, &buckets);
         Ok(())
     }
 
     pub(crate) fn on_sync_rows(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         buckets: &[u8],
     ) -> Result<(), DropReason> {
         // Reply only to the peer that this node asked, and only once.
         let asked = self.asked.take();
-        let Some((_, until)) = asked.filter(|(peer, _)| *peer == mail.sender) else {
+        let Some((_, until)) = asked.filter(|(peer, _)| *peer == incoming.sender) else {
             self.asked = asked;
             return Ok(());
         };
         if until >= cx.now {
             let digest = cx.table().digest();
-            send_rows(cx, mail, Message::Gossip { digest }, buckets);
+            send_rows(cx, incoming, Message::Gossip { digest }, buckets);
         }
         Ok(())
     }
@@ -125,13 +129,13 @@ impl AntiEntropy {
 
 /// Sends the entries in `buckets`, including this node's own, in at most [`MAX_DATAGRAMS`]
 /// datagrams. The next sync sends any remainder.
-fn send_rows(cx: &mut Context<'_>, mail: &Mail, first: Message<'_>, buckets: &[u8]) {
-    let mut letter = cx.answer(mail);
-    letter.about = None;
+fn send_rows(cx: &mut Context<'_>, incoming: &Incoming, first: Message<'_>, buckets: &[u8]) {
+    let mut outgoing = cx.reply_to(incoming);
+    outgoing.about = None;
     let end = cx.envelope.body_end();
     let digest = cx.table().digest();
-    let mut bytes = cx.envelope.begin(&letter.binding);
-    first.put(&mut bytes, letter.ask_introduction);
+    let mut bytes = cx.envelope.begin(&outgoing.binding);
+    first.put(&mut bytes, outgoing.ask_introduction);
     let mut sent = 0;
     if bucket_bit(buckets, bucket_of(cx.members.local().id())) {
         put_update(&mut bytes, end, &cx.members.local().update(true));
@@ -159,15 +163,15 @@ fn send_rows(cx: &mut Context<'_>, mail: &Mail, first: Message<'_>, buckets: &[u
         if sent == MAX_DATAGRAMS {
             break;
         }
-        let payload = cx.envelope.seal(bytes, &letter.binding);
-        let to = letter.to.clone();
+        let payload = cx.envelope.finish(bytes, &outgoing.binding);
+        let to = outgoing.to.clone();
         cx.out.push(Output::Send { to, payload });
-        bytes = cx.envelope.begin(&letter.binding);
+        bytes = cx.envelope.begin(&outgoing.binding);
         Message::Gossip { digest }.put(&mut bytes, false);
         put_update(&mut bytes, end, &update);
     }
-    let payload = cx.envelope.seal(bytes, &letter.binding);
-    let to = letter.to;
+    let payload = cx.envelope.finish(bytes, &outgoing.binding);
+    let to = outgoing.to;
     cx.out.push(Output::Send { to, payload });
 }
 

@@ -19,7 +19,7 @@ use crate::wire::profile::Endpoint;
 
 /// The origin of an incoming datagram, as needed for the reply.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mail {
+pub(crate) struct Incoming {
     pub(crate) from: SocketAddr,
     pub(crate) sender: Endpoint,
     pub(crate) key: u8,
@@ -29,7 +29,7 @@ pub(crate) struct Mail {
 
 /// The addressing and options of an outgoing datagram.
 #[derive(Debug, Clone)]
-pub(crate) struct Letter {
+pub(crate) struct Outgoing {
     pub(crate) to: Destination,
     pub(crate) binding: Binding,
     /// A member whose state is sent as the first update, unless it is alive.
@@ -42,7 +42,7 @@ pub(crate) struct Letter {
     pub(crate) refute: bool,
 }
 
-impl Letter {
+impl Outgoing {
     pub(crate) const fn new(to: Destination, receiver: Option<Endpoint>, key: u8) -> Self {
         Self {
             to,
@@ -109,21 +109,23 @@ impl Context<'_> {
     }
 
     /// Addresses a reply to the source address of a datagram.
-    pub(crate) fn answer(&self, mail: &Mail) -> Letter {
-        let there = mail.slot.and_then(|slot| self.table().get(slot));
-        let unmoved = there.is_some_and(|(profile, _)| profile.id() == mail.sender.id);
+    pub(crate) fn reply_to(&self, incoming: &Incoming) -> Outgoing {
+        let there = incoming.slot.and_then(|slot| self.table().get(slot));
+        let unmoved = there.is_some_and(|(profile, _)| profile.id() == incoming.sender.id);
         let slot = if unmoved {
-            mail.slot
+            incoming.slot
         } else {
-            self.table().find(mail.sender.id)
+            self.table().find(incoming.sender.id)
         };
         let held = slot.and_then(|slot| self.table().get(slot));
-        let known = held.filter(|(profile, _)| profile.boot_id() == mail.sender.boot_id);
-        Letter {
-            to: Destination::Socket(mail.from),
+        let known = held.filter(|(profile, _)| profile.boot_id() == incoming.sender.boot_id);
+        Outgoing {
+            to: Destination::Socket(incoming.from),
             binding: Binding {
-                receiver: Some(mail.sender),
-                key: known.map_or(mail.key, |(profile, _)| self.envelope.key_for(profile.keys)),
+                receiver: Some(incoming.sender),
+                key: known.map_or(incoming.key, |(profile, _)| {
+                    self.envelope.key_for(profile.keys)
+                }),
             },
             about: slot,
             introduce: false,
@@ -132,8 +134,8 @@ impl Context<'_> {
         }
     }
 
-    pub(crate) fn reply(&mut self, mail: &Mail, message: Message<'_>) {
-        self.send(&self.answer(mail), message);
+    pub(crate) fn reply(&mut self, incoming: &Incoming, message: Message<'_>) {
+        self.send(&self.reply_to(incoming), message);
     }
 
     /// Pings a member outside the probe cycle, only to exchange piggybacked updates.
@@ -154,25 +156,25 @@ impl Context<'_> {
             return;
         };
         let key = self.envelope.key_for(profile.keys);
-        let mut letter = Letter::new(profile.destination.clone(), Some(profile.endpoint), key);
-        letter.about = Some(slot);
-        self.send(&letter, message);
+        let mut outgoing = Outgoing::new(profile.destination.clone(), Some(profile.endpoint), key);
+        outgoing.about = Some(slot);
+        self.send(&outgoing, message);
     }
 
     /// Builds and tags one datagram, with the message and as many updates as fit.
-    pub(crate) fn send(&mut self, letter: &Letter, message: Message<'_>) {
-        let mut bytes = self.envelope.begin(&letter.binding);
+    pub(crate) fn send(&mut self, outgoing: &Outgoing, message: Message<'_>) {
+        let mut bytes = self.envelope.begin(&outgoing.binding);
         let end = self.envelope.body_end();
-        message.put(&mut bytes, letter.ask_introduction);
-        if letter.introduce || letter.refute {
+        message.put(&mut bytes, outgoing.ask_introduction);
+        if outgoing.introduce || outgoing.refute {
             put_update(
                 &mut bytes,
                 end,
-                &self.members.local().update(letter.introduce),
+                &self.members.local().update(outgoing.introduce),
             );
         }
-        if letter.binding.receiver.is_some() {
-            if let Some(slot) = letter.about
+        if outgoing.binding.receiver.is_some() {
+            if let Some(slot) = outgoing.about
                 && let Some(update) = self.table().update(slot, self.now, false)
                 && update.state != MemberState::Alive
             {
@@ -180,8 +182,8 @@ impl Context<'_> {
             }
             self.members.piggyback(self.now, &mut bytes, end);
         }
-        let payload = self.envelope.seal(bytes, &letter.binding);
-        let to = letter.to.clone();
+        let payload = self.envelope.finish(bytes, &outgoing.binding);
+        let to = outgoing.to.clone();
         self.out.push(Output::Send { to, payload });
     }
 }

@@ -1,7 +1,7 @@
 //! Rate-limited replies that carry this node's profile.
 
 use crate::event::DropReason;
-use crate::protocol::context::{Context, Mail};
+use crate::protocol::context::{Context, Incoming};
 use crate::table::registry::Slot;
 use crate::wire::message::Message;
 
@@ -34,54 +34,54 @@ impl Introductions {
     pub(crate) fn welcome(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         body: &[u8],
     ) -> Result<(), DropReason> {
-        let (message, _, news) = Message::read(body)?;
-        if message != Message::Join || !news.is_empty() {
+        let (message, _, items) = Message::read(body)?;
+        if message != Message::Join || !items.is_empty() {
             return Err(DropReason::Malformed);
         }
         let digest = cx.table().digest();
-        self.send(cx, mail, None, Message::Welcome { digest })
+        self.send(cx, incoming, None, Message::Welcome { digest })
     }
 
     /// Sends this node's profile to the sender of a datagram, followed by the entry of `about`.
     pub(crate) fn introduce(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         about: Option<Slot>,
     ) -> Result<(), DropReason> {
         let digest = cx.table().digest();
-        self.send(cx, mail, about, Message::Gossip { digest })
+        self.send(cx, incoming, about, Message::Gossip { digest })
     }
 
     /// Like [`Self::introduce`], with the lower limit for datagrams that have a stale boot id.
     pub(crate) fn correct_stale(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         about: Option<Slot>,
     ) -> Result<(), DropReason> {
         self.stale_left = self
             .stale_left
             .checked_sub(1)
             .ok_or(DropReason::Overloaded)?;
-        self.introduce(cx, mail, about)
+        self.introduce(cx, incoming, about)
     }
 
     fn send(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         about: Option<Slot>,
         message: Message<'_>,
     ) -> Result<(), DropReason> {
         self.left = self.left.checked_sub(1).ok_or(DropReason::Overloaded)?;
-        let mut letter = cx.answer(mail);
-        letter.introduce = true;
-        letter.about = about.or(letter.about);
-        cx.send(&letter, message);
+        let mut outgoing = cx.reply_to(incoming);
+        outgoing.introduce = true;
+        outgoing.about = about.or(outgoing.about);
+        cx.send(&outgoing, message);
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use crate::destination::Destination;
 use crate::event::Event;
 use crate::gossip::outbox::Class;
 use crate::micros::Micros;
-use crate::protocol::context::{Context, Letter};
+use crate::protocol::context::{Context, Outgoing};
 use crate::table::registry::Slot;
 use crate::wire::message::Message;
 
@@ -140,6 +140,6 @@ fn send_join(cx: &mut Context<'_>, seed: &Address) {
         keys => keys,
     };
     for key in keys {
-        cx.send(&Letter::new(seed.into(), None, *key), Message::Join);
+        cx.send(&Outgoing::new(seed.into(), None, *key), Message::Join);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::event::DropReason;
 use crate::micros::Micros;
-use crate::protocol::context::{Context, Letter, Mail};
+use crate::protocol::context::{Context, Incoming, Outgoing};
 use crate::table::registry::Slot;
 use crate::wire::message::Message;
 use crate::wire::profile::Endpoint;
@@ -15,7 +15,7 @@ const MAX_RELAYS: usize = 256;
 /// An indirect probe that this node relays for another member.
 #[derive(Debug)]
 struct Relay {
-    origin: Letter,
+    origin: Outgoing,
     origin_seq: u32,
     target: Endpoint,
     /// When to send a nack to the origin. `None` once it is sent.
@@ -49,7 +49,7 @@ impl Relays {
     pub(crate) fn on_ping_req(
         &mut self,
         cx: &mut Context<'_>,
-        mail: &Mail,
+        incoming: &Incoming,
         origin_seq: u32,
         target: Endpoint,
     ) -> Result<(), DropReason> {
@@ -60,7 +60,7 @@ impl Relays {
         };
         let Some(slot) = slot.filter(known) else {
             // The nack shows the origin that its own network works.
-            cx.reply(mail, Message::Nack { seq: origin_seq });
+            cx.reply(incoming, Message::Nack { seq: origin_seq });
             return Ok(());
         };
         if self.pending.len() >= MAX_RELAYS {
@@ -69,7 +69,7 @@ impl Relays {
         let seq = cx.pings.next();
         // Send the nack at two fifths of the timeout, before the origin gives up (as in Lifeguard).
         let nack_delay = Micros(self.ping_timeout.0 / 10 * 4);
-        let mut origin = cx.answer(mail);
+        let mut origin = cx.reply_to(incoming);
         origin.about = Some(slot);
         let relay = Relay {
             origin,
@@ -88,7 +88,7 @@ impl Relays {
         if self.due > cx.now {
             return;
         }
-        let mut nacks: Vec<(Letter, u32)> = Vec::new();
+        let mut nacks: Vec<(Outgoing, u32)> = Vec::new();
         self.pending.retain(|_, relay| {
             if relay.nack_at.is_some_and(|at| at <= cx.now) {
                 relay.nack_at = None;

@@ -212,8 +212,8 @@ impl Membership {
             return Ok(());
         }
         check_seed_count(&addresses)?;
-        let heard = self.contact(addresses.clone()).await?;
-        match tokio::time::timeout(self.join_timeout, heard).await {
+        let first_contact = self.contact(addresses.clone()).await?;
+        match tokio::time::timeout(self.join_timeout, first_contact).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(SwimError::Stopped),
             Err(_) => Err(SwimError::NoSeedAnswered {
@@ -229,11 +229,11 @@ impl Membership {
         &self,
         mut seeds: Vec<Address>,
     ) -> Result<oneshot::Receiver<()>, SwimError> {
-        let (contacted, heard) = oneshot::channel();
+        let (contacted, first_contact) = oneshot::channel();
         seeds.extend(self.remembered.iter().cloned());
         seeds.truncate(MAX_SEEDS);
         let sent = self.commands.send(Command::Join { seeds, contacted }).await;
-        sent.map(|()| heard).map_err(|_| SwimError::Stopped)
+        sent.map(|()| first_contact).map_err(|_| SwimError::Stopped)
     }
 
     /// Returns the members that are alive or suspected, including this node, sorted by name.
@@ -400,8 +400,8 @@ impl Membership {
     /// # Errors
     /// [`SwimError::Stopped`] if the membership had already stopped.
     pub async fn leave(&self) -> Result<(), SwimError> {
-        let (done, told) = oneshot::channel();
-        self.ask(Command::Leave { done }, told).await
+        let (done, finished) = oneshot::channel();
+        self.ask(Command::Leave { done }, finished).await
     }
 }
 

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_comes_back_and_damage_is_noticed() {
+    fn saved_state_round_trips_and_corruption_is_detected() {
         let state = SavedState {
             boot_id: 42,
             peers: vec!["10.0.0.1:9093".parse().unwrap(), "b:1".parse().unwrap()],

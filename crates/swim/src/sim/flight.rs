@@ -10,7 +10,7 @@ pub(super) enum Kind {
     /// The datagram is duplicated. All copies have the same `sent` number.
     OneOfSeveral,
     /// The datagram is corrupted.
-    Damaged,
+    Corrupt,
 }
 
 /// A datagram in flight.

@@ -1,12 +1,12 @@
 //! The invariants that must hold at every step under any network faults.
 
 use super::flight::Kind;
-use super::network::{Held, Simulation};
+use super::network::{Entry, Simulation};
 use crate::table::binary_digits;
 use crate::{DropReason, Event, MemberState, ProbeOutcome};
 
 /// Number of inputs between two checks of a node's gossip queue.
-const LOOKS_EVERY: u64 = 256;
+const CHECK_EVERY: u64 = 256;
 
 impl Simulation {
     /// Reports a violated invariant. Panics unless [`Simulation::tolerate`] was called.
@@ -81,7 +81,7 @@ impl Simulation {
         }
         match kind {
             Kind::Only => {}
-            Kind::Damaged => self.violate(format!("{to} took a damaged datagram")),
+            Kind::Corrupt => self.violate(format!("{to} took a damaged datagram")),
             Kind::OneOfSeveral => {
                 if !self.taken.insert(number) {
                     self.violate(format!("{to} took a datagram twice"));
@@ -93,25 +93,25 @@ impl Simulation {
     /// Checks that no queued update was transmitted more often than the limit.
     pub(super) fn check_bounds(&mut self, node: u32) {
         self.inputs += 1;
-        if !self.inputs.is_multiple_of(LOOKS_EVERY) {
+        if !self.inputs.is_multiple_of(CHECK_EVERY) {
             return;
         }
         let most = 2 * binary_digits(self.nodes.len() + 1) + 1;
-        let Some(told) = self
+        let Some(transmits) = self
             .detector(node)
-            .map(|d| d.members.gossip().outbox.most_told())
+            .map(|d| d.members.gossip().outbox.max_transmits())
         else {
             return;
         };
-        if u32::from(told) > most {
+        if u32::from(transmits) > most {
             self.violate(format!(
-                "{node} told a piece of news {told} times, at most {most}"
+                "{node} told a piece of news {transmits} times, at most {most}"
             ));
         }
     }
 
     /// Checks the invariants that a change of a member's entry can violate.
-    fn check(&mut self, observer: u32, subject: u32, held: Held) {
+    fn check(&mut self, observer: u32, subject: u32, held: Entry) {
         let before = self.held.insert((observer, subject), held);
         if before >= Some(held) {
             self.violate(format!(

@@ -35,15 +35,15 @@ pub(super) struct Node {
     pub(super) incarnation: u64,
     paused_until: u64,
     buffered: usize,
-    lossy_from: u64,
-    lossy_until: u64,
+    burst_from: u64,
+    burst_until: u64,
     /// Microseconds that the node's clock gains per second.
     drift_ppm: i64,
 }
 
 type Cut = Box<dyn Fn(u32, u32) -> bool>;
 /// An observer's entry for a member: boot id, incarnation and state.
-pub(super) type Held = (u64, u64, MemberState);
+pub(super) type Entry = (u64, u64, MemberState);
 
 /// A set of detectors and the network between them, in virtual time.
 pub struct Simulation {
@@ -63,7 +63,7 @@ pub struct Simulation {
     /// Member changes as (time, observer, event). The caller clears it.
     pub trace: Vec<(Duration, u32, Event)>,
     pub(super) names: HashMap<NodeName, u32>,
-    pub(super) held: BTreeMap<(u32, u32), Held>,
+    pub(super) held: BTreeMap<(u32, u32), Entry>,
     out: Vec<Output>,
     pub(super) first_failed: Option<u64>,
     hash: u64,
@@ -201,8 +201,8 @@ impl Simulation {
             incarnation: 0,
             paused_until: 0,
             buffered: 0,
-            lossy_from: 0,
-            lossy_until: 0,
+            burst_from: 0,
+            burst_until: 0,
             drift_ppm: 0,
         });
         self.held.retain(|(observer, _), _| *observer != node);
@@ -324,7 +324,7 @@ impl Simulation {
             let local = at(running.local(now));
             running.detector.handle(local, input, &mut out);
         }
-        self.carry_out(node, &mut out);
+        self.apply_outputs(node, &mut out);
         self.check_bounds(node);
         self.out = out;
         self.schedule(node);
@@ -341,7 +341,7 @@ impl Simulation {
         let running = self.node_mut(node)?;
         let local = at(running.local(now));
         let result = call(&mut running.detector, local, &mut out);
-        self.carry_out(node, &mut out);
+        self.apply_outputs(node, &mut out);
         self.schedule(node);
         Some(result)
     }
@@ -363,7 +363,7 @@ impl Simulation {
         self.input(to, Input::Datagram { from, payload });
     }
 
-    fn carry_out(&mut self, node: u32, out: &mut Vec<Output>) {
+    fn apply_outputs(&mut self, node: u32, out: &mut Vec<Output>) {
         for output in out.drain(..) {
             match output {
                 Output::Send {
@@ -455,7 +455,7 @@ impl Simulation {
             kind,
         };
         for again in copies {
-            self.fly(Flight {
+            self.enqueue(Flight {
                 at: again,
                 payload: flight.payload.clone(),
                 ..flight
@@ -470,12 +470,12 @@ impl Simulation {
                 *byte ^= 1 << self.rng.below(8);
             }
             flight.payload = bytes.into();
-            flight.kind = Kind::Damaged;
+            flight.kind = Kind::Corrupt;
         }
-        self.fly(flight);
+        self.enqueue(flight);
     }
 
-    fn fly(&mut self, flight: Flight) {
+    fn enqueue(&mut self, flight: Flight) {
         self.number += 1;
         let number = self.number;
         self.flights.push(Reverse(Flight { number, ..flight }));
@@ -522,15 +522,15 @@ impl Simulation {
     fn step(&mut self, end: u64) -> bool {
         let flight = self.flights.peek().map(|Reverse(flight)| flight.at);
         let timer = self.timers.peek().map(|Reverse((due, _))| *due);
-        let flies = flight.is_some_and(|at| timer.is_none_or(|due| at <= due));
-        if flies && flight <= Some(end) {
+        let flight_is_next = flight.is_some_and(|at| timer.is_none_or(|due| at <= due));
+        if flight_is_next && flight <= Some(end) {
             if let Some(Reverse(flight)) = self.flights.pop() {
                 self.now = self.now.max(flight.at);
                 self.arrive(flight);
             }
             return true;
         }
-        if flies || timer.is_none_or(|due| due > end) {
+        if flight_is_next || timer.is_none_or(|due| due > end) {
             return false;
         }
         if let Some(Reverse((due, node))) = self.timers.pop() {
@@ -566,7 +566,7 @@ impl Simulation {
                 node.buffered += 1;
                 // Deliver after the timer that resumes the node.
                 let at = node.paused_until + 1;
-                self.fly(Flight { at, ..flight });
+                self.enqueue(Flight { at, ..flight });
             }
             return;
         }
@@ -595,11 +595,11 @@ impl Simulation {
         let Some(node) = self.node_mut(node) else {
             return false;
         };
-        if node.lossy_until <= now {
-            node.lossy_from = now + drawn % (2 * 60_000_000 / faults.bursts_per_minute);
-            node.lossy_until = node.lossy_from + faults.burst_ms * 1000;
+        if node.burst_until <= now {
+            node.burst_from = now + drawn % (2 * 60_000_000 / faults.bursts_per_minute);
+            node.burst_until = node.burst_from + faults.burst_ms * 1000;
         }
-        node.lossy_from <= now
+        node.burst_from <= now
     }
 }
 

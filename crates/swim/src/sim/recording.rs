@@ -41,6 +41,6 @@ impl Simulation {
         };
         let mut bytes = envelope.begin(&binding);
         bytes.extend_from_slice(opened.body);
-        Some(envelope.seal(bytes, &binding))
+        Some(envelope.finish(bytes, &binding))
     }
 }

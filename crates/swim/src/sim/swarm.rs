@@ -14,10 +14,10 @@ use crate::Input;
 
 /// Time allowed for the views to converge after the faults stop. A node contacts only one dead
 /// member every 5 s.
-const PEACE: Duration = Duration::from_secs(45);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time allowed for all nodes to detect a crash in the fault-free phase.
-const NOTICED: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(100);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a run.
 #[derive(Debug, Clone)]
@@ -32,30 +32,30 @@ pub struct Played {
 
 /// Runs the scenario that `seed` determines.
 pub fn swarm(seed: u64) -> Played {
-    let mut story = Story::new(seed);
+    let mut scenario = Scenario::new(seed);
     let broken = match seed % 4 {
-        0 => story.mild(),
-        1 => story.partition(),
-        _ => story.wild(),
+        0 => scenario.mild(),
+        1 => scenario.partition(),
+        _ => scenario.wild(),
     };
-    let broken = broken.and_then(|()| story.peace());
-    let rule = story.network.broken().map(str::to_owned);
+    let broken = broken.and_then(|()| scenario.converge());
+    let rule = scenario.network.broken().map(str::to_owned);
     Played {
         broken: rule.or_else(|| broken.err()),
-        measured: story.network.measured(),
-        trace_hash: story.network.trace_hash(),
+        measured: scenario.network.measured(),
+        trace_hash: scenario.network.trace_hash(),
     }
 }
 
-struct Story {
+struct Scenario {
     network: Simulation,
     rng: Rng,
     count: u32,
     /// Each node's latest boot id, and whether it is running.
-    lives: BTreeMap<u32, (u64, bool)>,
+    processes: BTreeMap<u32, (u64, bool)>,
 }
 
-impl Story {
+impl Scenario {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x5714_0000);
         let count = [3, 5, 8, 13, 32]
@@ -72,7 +72,7 @@ impl Story {
             network,
             rng,
             count,
-            lives: (0..count).map(|node| (node, (1, true))).collect(),
+            processes: (0..count).map(|node| (node, (1, true))).collect(),
         }
     }
 
@@ -175,7 +175,7 @@ impl Story {
     }
 
     fn crash(&mut self, node: u32) {
-        if let Some((_, running)) = self.lives.get_mut(&node) {
+        if let Some((_, running)) = self.processes.get_mut(&node) {
             *running = false;
             self.network.kill(node);
         }
@@ -183,7 +183,7 @@ impl Story {
 
     fn restart(&mut self, node: u32) {
         let seed = (node + 1) % self.count;
-        if let Some((boot_id, running)) = self.lives.get_mut(&node) {
+        if let Some((boot_id, running)) = self.processes.get_mut(&node) {
             *boot_id += 1;
             *running = true;
             self.network.kill(node);
@@ -225,11 +225,11 @@ impl Story {
 
     /// Stops all faults and restarts all nodes. Then checks that the views converge, that no member
     /// is suspected, and that a crash is detected.
-    fn peace(&mut self) -> Result<(), String> {
+    fn converge(&mut self) -> Result<(), String> {
         self.network.heal();
         self.network.faults = Faults::default();
         let down: Vec<u32> = self
-            .lives
+            .processes
             .iter()
             .filter(|(_, l)| !l.1)
             .map(|(n, _)| *n)
@@ -239,8 +239,14 @@ impl Story {
         }
         let others = usize::try_from(self.count).unwrap_or(0) - 1;
         let whole = move |network: &Simulation| network.all_know(others) && network.is_agreed();
-        if self.network.until(PEACE, LOOK, whole).is_none() {
-            return Err(format!("the views do not agree after {PEACE:?} of peace"));
+        if self
+            .network
+            .until(CONVERGENCE_TIMEOUT, POLL_INTERVAL, whole)
+            .is_none()
+        {
+            return Err(format!(
+                "the views do not agree after {CONVERGENCE_TIMEOUT:?} of peace"
+            ));
         }
         self.run(Duration::from_secs(3))?;
         self.network.reset();
@@ -252,10 +258,12 @@ impl Story {
         self.crash(victim);
         let noticed = self
             .network
-            .until(NOTICED, LOOK, move |network| network.all_know(others - 1));
+            .until(DETECTION_TIMEOUT, POLL_INTERVAL, move |network| {
+                network.all_know(others - 1)
+            });
         match noticed {
             Some(_) => self.run(Duration::from_secs(1)),
-            None => Err(format!("a crash is not noticed in {NOTICED:?}")),
+            None => Err(format!("a crash is not noticed in {DETECTION_TIMEOUT:?}")),
         }
     }
 }

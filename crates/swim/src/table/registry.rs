@@ -43,7 +43,7 @@ impl Hasher for IdHasher {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct RegistryEntry {
     id: Option<MemberId>,
     /// The number of tables that contain the member.
     holders: u32,
@@ -54,7 +54,7 @@ struct Known {
 #[derive(Debug, Default)]
 struct Inner {
     index: HashMap<MemberId, Slot, BuildHasherDefault<IdHasher>>,
-    known: Vec<Known>,
+    known: Vec<RegistryEntry>,
     free: Vec<Slot>,
 }
 
@@ -82,7 +82,7 @@ impl Registry {
             let fresh = Slot(u32::try_from(inner.known.len()).unwrap_or(u32::MAX));
             let slot = inner.free.pop().unwrap_or(fresh);
             if slot == fresh {
-                inner.known.push(Known::default());
+                inner.known.push(RegistryEntry::default());
             }
             inner.index.insert(id, slot);
             slot

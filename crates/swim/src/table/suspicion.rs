@@ -27,13 +27,13 @@ pub(crate) struct Suspicion {
     confirmations_wanted: usize,
     pub(crate) accusers: Accusers,
     /// Time added to the deadline because this process was paused or received no datagrams.
-    put_off: Micros,
+    postponed: Micros,
     /// Remaining pings to the suspect before the deadline.
     warnings_left: u8,
     /// The time from which another member's report of the death is accepted.
-    ripe_at: Micros,
-    /// An upper bound on the deadline before `put_off` is added. Set by a report of the death that
-    /// arrives before `ripe_at`.
+    accept_death_at: Micros,
+    /// An upper bound on the deadline before `postponed` is added. Set by a report of the death that
+    /// arrives before `accept_death_at`.
     latest: Option<Micros>,
 }
 
@@ -45,25 +45,25 @@ impl Suspicion {
             min,
             confirmations_wanted: others.min(WANTED_CONFIRMATIONS),
             accusers,
-            put_off: Micros(0),
+            postponed: Micros(0),
             warnings_left: WARNINGS,
-            ripe_at: now + Micros(min.0 / 2),
+            accept_death_at: now + Micros(min.0 / 2),
             latest: None,
         }
     }
 
     /// Starts a suspicion from another member's report of a death. The timeout is twice the
     /// minimum, regardless of confirmations.
-    pub(crate) fn by_hearsay(now: Micros, min: Micros) -> Self {
+    pub(crate) fn from_death_report(now: Micros, min: Micros) -> Self {
         Self::new(now, min.times(2), 0, Accusers::default())
     }
 
-    /// Returns this suspicion, limited to end no later than `hearsay`. Its accusers still count,
+    /// Returns this suspicion, limited to end no later than `reported`. Its accusers still count,
     /// and further ones still shorten it.
-    pub(crate) fn hastened(self, hearsay: &Self) -> Self {
+    pub(crate) fn shortened(self, reported: &Self) -> Self {
         Self {
-            ripe_at: hearsay.ripe_at,
-            latest: Some(hearsay.deadline() - self.put_off),
+            accept_death_at: reported.accept_death_at,
+            latest: Some(reported.deadline() - self.postponed),
             ..self
         }
     }
@@ -87,7 +87,7 @@ impl Suspicion {
         };
         let shorter = Micros((max - self.min).0 / 1000 * thousandths);
         let end = self.started + (max - shorter);
-        self.latest.map_or(end, |latest| end.min(latest)) + self.put_off
+        self.latest.map_or(end, |latest| end.min(latest)) + self.postponed
     }
 
     /// Returns the time of the next warning ping, or the deadline after the last one.
@@ -106,17 +106,17 @@ impl Suspicion {
             return false;
         }
         let least = now + Micros(interval.0 / 2);
-        self.put_off(least - self.deadline());
+        self.postpone(least - self.deadline());
         true
     }
 
-    pub(crate) fn put_off(&mut self, by: Micros) {
-        self.put_off = self.put_off + by;
+    pub(crate) fn postpone(&mut self, by: Micros) {
+        self.postponed = self.postponed + by;
     }
 
     /// Returns whether the suspicion is old enough to accept another member's report of the death.
-    pub(crate) fn is_ripe(&self, now: Micros) -> bool {
-        now >= self.ripe_at
+    pub(crate) fn accepts_death_report(&self, now: Micros) -> bool {
+        now >= self.accept_death_at
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
         assert!(suspicion.confirm(MemberId(3)));
         assert_eq!(suspicion.deadline() - start, min);
         assert!(!suspicion.confirm(MemberId(4)), "no more are wanted");
-        suspicion.put_off(Micros(5));
+        suspicion.postpone(Micros(5));
         assert_eq!(suspicion.deadline() - start, Micros(400_005));
     }
 

@@ -9,12 +9,12 @@ use crate::{Detector, Input};
 fn say(detector: &mut Detector, millis: u64, peer: &mut Peer, message: Message<'_>) -> Vec<Sent> {
     // A first contact would be gossiped in extra datagrams.
     detector.protocol.joiner.set_contacted();
-    let datagram = peer.sealed(endpoint(0, 7), message, &[]);
+    let datagram = peer.encode(endpoint(0, 7), message, &[]);
     Sent::all(&give(detector, at(millis), peer.node, &datagram))
 }
 
 /// Returns the number of digest mismatches after which the detector requests a sync.
-fn patience(detector: &mut Detector, millis: u64, peer: &mut Peer) -> Option<u32> {
+fn threshold(detector: &mut Detector, millis: u64, peer: &mut Peer) -> Option<u32> {
     let digest = !detector.members.table().digest();
     (1..=20).find(|_| {
         let sent = say(detector, millis, peer, Message::Gossip { digest });
@@ -29,27 +29,27 @@ fn three_unequal_sums_bring_a_comparison_but_sixteen_within_two_periods_of_a_cha
         let mut detector = among(1);
         handle(&mut detector, at(1_000), Input::SetMetadata(zeros(1)));
         assert_eq!(
-            patience(&mut detector, now, &mut Peer::new(1, 1)),
+            threshold(&mut detector, now, &mut Peer::new(1, 1)),
             Some(sums)
         );
     }
     // The start counts as a change, and there is no pause before the first comparison.
-    assert_eq!(patience(&mut among(1), 0, &mut Peer::new(1, 1)), Some(16));
+    assert_eq!(threshold(&mut among(1), 0, &mut Peer::new(1, 1)), Some(16));
 }
 
 #[test]
 fn comparisons_are_two_to_three_periods_apart() {
     let (mut detector, mut peer) = (among(1), Peer::new(1, 1));
-    assert_eq!(patience(&mut detector, 1_000, &mut peer), Some(3));
-    assert_eq!(patience(&mut detector, 1_199, &mut peer), None);
-    assert_eq!(patience(&mut detector, 1_300, &mut peer), Some(1));
+    assert_eq!(threshold(&mut detector, 1_000, &mut peer), Some(3));
+    assert_eq!(threshold(&mut detector, 1_199, &mut peer), None);
+    assert_eq!(threshold(&mut detector, 1_300, &mut peer), Some(1));
 }
 
 #[test]
 fn who_has_left_asks_for_no_comparison() {
     let mut detector = among(1);
     handle(&mut detector, at(0), Input::Leave);
-    assert_eq!(patience(&mut detector, 1_000, &mut Peer::new(1, 1)), None);
+    assert_eq!(threshold(&mut detector, 1_000, &mut Peer::new(1, 1)), None);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn only_who_was_asked_gets_rows_back_once_and_within_two_periods() {
     };
     for (now, answers) in [(1_001, 1), (1_200, 1), (1_201, 0)] {
         let (mut detector, mut asked) = (among(2), Peer::new(1, 1));
-        patience(&mut detector, 1_000, &mut asked).unwrap();
+        threshold(&mut detector, 1_000, &mut asked).unwrap();
         assert!(say(&mut detector, now, &mut Peer::new(2, 1), rows).is_empty());
         assert_eq!(say(&mut detector, now, &mut asked, rows).len(), answers);
         assert!(say(&mut detector, now, &mut asked, rows).is_empty());
@@ -87,7 +87,7 @@ fn a_comparison_is_answered_with_the_buckets_that_differ_and_no_others() {
         &mut peer,
         Message::SyncRequest { sums: &sums },
     );
-    assert_eq!(sent.iter().flat_map(Sent::news).count(), 1);
+    assert_eq!(sent.iter().flat_map(Sent::items).count(), 1);
 }
 
 #[test]

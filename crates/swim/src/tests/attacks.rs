@@ -83,7 +83,7 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
 }
 
 #[test]
-fn a_replay_has_no_effect_at_the_receiver_at_others_or_at_its_next_life() {
+fn a_replay_has_no_effect_at_the_receiver_at_others_or_after_a_restart() {
     let mut peer = Peer::new(1, 1);
     let datagram = peer.datagram(7, PING, &[]);
     let mut receiver = detector();
@@ -100,10 +100,10 @@ fn a_replay_has_no_effect_at_the_receiver_at_others_or_at_its_next_life() {
     assert_eq!(dropped(&elsewhere), Some(DropReason::Unauthenticated));
     assert_eq!(other.version(), 1);
 
-    let mut next_life = Detector::new(info(0), config(8), 1, at(0)).unwrap();
-    let later = give(&mut next_life, at(2), 1, &datagram);
+    let mut restarted = Detector::new(info(0), config(8), 1, at(0)).unwrap();
+    let later = give(&mut restarted, at(2), 1, &datagram);
     assert_eq!(dropped(&later), Some(DropReason::StaleReceiver));
-    assert_eq!(next_life.version(), 1);
+    assert_eq!(restarted.version(), 1);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_replayed_leave_does_not_evict_who_has_come_back() {
     let mut first_life = Peer::new(1, 1);
     gossip(&mut detector, at(0), &mut first_life, &[]);
     let left = [hints(1, 1, 0, MemberState::Left)];
-    let leave = first_life.sealed(endpoint(0, 7), GOSSIP, &left);
+    let leave = first_life.encode(endpoint(0, 7), GOSSIP, &left);
     give(&mut detector, at(1), 1, &leave);
     assert_eq!(detector.state_of(&name(1)), Some(MemberState::Left));
     let mut second_life = Peer::new(1, 2);
@@ -229,7 +229,7 @@ fn events_of_two_thousand_members_are_delivered_once() {
                 teller.put(&mut bytes, claim);
             }
             crate::wire::message::put_event(&mut bytes, endpoint(member, 1), 1, b"something");
-            let payload = teller.envelope.seal(bytes, &binding);
+            let payload = teller.envelope.finish(bytes, &binding);
             // Stay below the rate limit.
             let now = at(10_000 * round + u64::from(member));
             let out = give(&mut node, now, 1, &payload);
@@ -391,7 +391,7 @@ proptest! {
             };
             let mut bytes = peer.envelope.begin(&binding);
             bytes.extend_from_slice(&body);
-            let payload = peer.envelope.seal(bytes, &binding);
+            let payload = peer.envelope.finish(bytes, &binding);
             for output in give(&mut detector, at(1), 1, &payload) {
                 if let Output::Send { payload, .. } = output {
                     prop_assert!(payload.len() <= MAX_SWIM_DATAGRAM_BYTES);

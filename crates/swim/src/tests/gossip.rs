@@ -4,9 +4,9 @@ use super::outgoing::{Sent, among, handle, zeros};
 use super::peer::{Peer, addr, at, dropped, endpoint, give, gossip, says};
 use crate::gossip::outbox::{Class, Outbox, Written};
 use crate::gossip::put_update;
-use crate::protocol::context::Mail;
+use crate::protocol::context::Incoming;
 use crate::table::registry::Slot;
-use crate::wire::message::{Message, News, put_event};
+use crate::wire::message::{GossipItem, Message, put_event};
 use crate::{Detector, DropReason, Event, Input, MAX_EVENT_BYTES, MemberState, Output};
 
 fn slot(detector: &Detector, node: u16) -> Slot {
@@ -22,12 +22,12 @@ fn next_datagram(detector: &mut Detector) -> Sent {
 
 /// The numbers of the events in the next datagram.
 fn next_events(detector: &mut Detector) -> Vec<u32> {
-    let number = |news: &News<'_>| match news {
-        News::Event { seq, .. } => Some(*seq),
-        News::Member(_) => None,
+    let number = |items: &GossipItem<'_>| match items {
+        GossipItem::Event { seq, .. } => Some(*seq),
+        GossipItem::Member(_) => None,
     };
     next_datagram(detector)
-        .news()
+        .items()
         .iter()
         .filter_map(number)
         .collect()
@@ -38,12 +38,12 @@ fn broadcast(detector: &mut Detector, length: usize) -> Option<DropReason> {
 }
 
 #[test]
-fn an_event_is_told_twice_per_binary_digit_of_the_cluster_size_and_once_more() {
+fn an_event_is_sent_twice_per_binary_digit_of_the_cluster_size_and_once_more() {
     for (members, times) in [(3, 5), (4, 7), (8, 9)] {
         let mut detector = among(members - 1);
         broadcast(&mut detector, 1);
-        let told = (0..12).flat_map(|_| next_events(&mut detector));
-        assert_eq!(told.count(), times);
+        let transmits = (0..12).flat_map(|_| next_events(&mut detector));
+        assert_eq!(transmits.count(), times);
         assert!(!detector.members.gossip_mut().events.has_pending());
     }
 }
@@ -69,15 +69,20 @@ fn the_sixty_fifth_event_pushes_out_the_oldest() {
 }
 
 #[test]
-fn events_are_numbered_anew_in_a_new_life_and_once_their_origin_is_forgotten() {
+fn event_numbers_reset_when_their_origin_restarts_or_is_forgotten() {
     let (mut detector, mut peer) = (among(2), Peer::new(1, 1));
-    let mut is_new = |detector: &mut Detector, life| {
-        let out = give(detector, at(0), 1, &peer.event(endpoint(2, life), 1, b"x"));
+    let mut is_new = |detector: &mut Detector, boot_id| {
+        let out = give(
+            detector,
+            at(0),
+            1,
+            &peer.event(endpoint(2, boot_id), 1, b"x"),
+        );
         out.iter()
             .any(|output| matches!(output, Output::Event(Event::User { .. })))
     };
-    for (life, new) in [(1, true), (1, false), (2, true), (2, false), (1, false)] {
-        assert_eq!(is_new(&mut detector, life), new);
+    for (boot_id, new) in [(1, true), (1, false), (2, true), (2, false), (1, false)] {
+        assert_eq!(is_new(&mut detector, boot_id), new);
     }
     detector
         .members
@@ -88,7 +93,7 @@ fn events_are_numbered_anew_in_a_new_life_and_once_their_origin_is_forgotten() {
 }
 
 #[test]
-fn news_and_events_may_fill_the_room_to_the_last_byte() {
+fn updates_and_events_may_fill_a_datagram_to_the_last_byte() {
     let mut detector = among(1);
     broadcast(&mut detector, 3);
     let (mut event, mut update) = (Vec::new(), Vec::new());
@@ -111,7 +116,7 @@ fn news_and_events_may_fill_the_room_to_the_last_byte() {
 }
 
 #[test]
-fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
+fn urgent_updates_leave_a_sixth_of_a_datagram_to_waiting_events() {
     let mut detector = among(120);
     for node in 1..=120 {
         let slot = slot(&detector, node);
@@ -122,14 +127,14 @@ fn urgent_news_leaves_a_sixth_of_a_datagram_to_events_if_any_wait() {
             .push(slot, Class::Refuted);
     }
     // 1,161 bytes are left for updates, and each takes 12.
-    assert_eq!(next_datagram(&mut detector).news().len(), 96);
+    assert_eq!(next_datagram(&mut detector).items().len(), 96);
     broadcast(&mut detector, 150);
-    assert_eq!(next_datagram(&mut detector).news().len(), 80 + 1);
+    assert_eq!(next_datagram(&mut detector).items().len(), 80 + 1);
     assert_eq!(next_events(&mut detector), [1]);
 }
 
 #[test]
-fn urgent_news_goes_to_three_different_members_four_times_a_period() {
+fn urgent_updates_go_to_three_members_four_times_a_period() {
     let mut detector = among(3);
     // The first datagram that carries updates sets how long an update stays urgent.
     detector
@@ -147,20 +152,20 @@ fn urgent_news_goes_to_three_different_members_four_times_a_period() {
         let mut out = Vec::new();
         let (protocol, mut cx) = detector.split(at(millis), &mut out);
         protocol.urgent_gossip.step(&mut cx);
-        let mut told: Vec<u16> = Sent::all(&out).iter().map(|sent| sent.to).collect();
-        told.sort_unstable();
+        let mut receivers: Vec<u16> = Sent::all(&out).iter().map(|sent| sent.to).collect();
+        receivers.sort_unstable();
         let expected: &[u16] = if millis % 25 == 0 { &[1, 2, 3] } else { &[] };
-        assert_eq!(told, expected, "{millis}");
+        assert_eq!(receivers, expected, "{millis}");
     }
 }
 
 #[test]
-fn news_is_urgent_until_it_was_told_often_enough() {
+fn an_update_is_urgent_until_it_was_sent_often_enough() {
     let mut outbox = Outbox::default();
     outbox.set_urgent_until(2);
     outbox.push(Slot(1), Class::Gone);
     for expected in [(0, true), (1, true), (2, false)] {
-        assert_eq!((outbox.most_told(), outbox.has_urgent()), expected);
+        assert_eq!((outbox.max_transmits(), outbox.has_urgent()), expected);
         outbox.pick(5, |_, _| Written::Yes);
     }
 }
@@ -178,12 +183,12 @@ fn a_tombstone_travels_with_its_age_rounded_up() {
 #[test]
 fn an_answer_is_about_its_receiver_although_another_member_has_taken_its_slot() {
     let mut detector = among(2);
-    let mail = Mail {
+    let incoming = Incoming {
         from: addr(1),
         sender: endpoint(1, 1),
         key: 0,
         slot: Some(slot(&detector, 2)),
     };
-    let reply = detector.split(at(0), &mut Vec::new()).1.answer(&mail);
+    let reply = detector.split(at(0), &mut Vec::new()).1.reply_to(&incoming);
     assert_eq!(reply.about, Some(slot(&detector, 1)));
 }

@@ -59,7 +59,7 @@ fn a_seed_counts_as_lost_unless_it_is_a_live_member() {
 
 #[test]
 fn a_datagram_without_a_receiver_is_a_bare_join_request_or_malformed() {
-    for (message, news) in [(Message::Join, true), (Message::Nack { seq: 1 }, false)] {
+    for (message, items) in [(Message::Join, true), (Message::Nack { seq: 1 }, false)] {
         let mut peer = Peer::new(1, 1);
         let key = peer.envelope.key_for(peer.envelope.keys());
         let binding = Binding {
@@ -68,14 +68,14 @@ fn a_datagram_without_a_receiver_is_a_bare_join_request_or_malformed() {
         };
         let mut bytes = peer.envelope.begin(&binding);
         message.put(&mut bytes, false);
-        if news {
+        if items {
             peer.put(&mut bytes, &says(1, 1, 0, MemberState::Alive));
         }
         let out = give(
             &mut detector(),
             at(0),
             1,
-            &peer.envelope.seal(bytes, &binding),
+            &peer.envelope.finish(bytes, &binding),
         );
         assert_eq!(dropped(&out), Some(DropReason::Malformed));
         assert!(is_silent(&out));
@@ -83,12 +83,12 @@ fn a_datagram_without_a_receiver_is_a_bare_join_request_or_malformed() {
 }
 
 #[test]
-fn a_departure_is_told_to_eight_different_members() {
+fn a_departure_is_announced_to_eight_different_members() {
     let mut sent = Sent::all(&handle(&mut among(8), at(0), Input::Leave));
     sent.retain(|sent| matches!(sent.message(), Message::Ping { .. }));
-    let mut told: Vec<u16> = sent.iter().map(|sent| sent.to).collect();
-    told.sort_unstable();
-    assert_eq!(told, [1, 2, 3, 4, 5, 6, 7, 8]);
+    let mut receivers: Vec<u16> = sent.iter().map(|sent| sent.to).collect();
+    receivers.sort_unstable();
+    assert_eq!(receivers, [1, 2, 3, 4, 5, 6, 7, 8]);
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn a_key_that_is_removed_or_replaced_opens_for_ten_seconds_more() {
 }
 
 #[test]
-fn eight_keys_are_held_and_told_but_no_ninth() {
+fn at_most_eight_keys_are_installed_and_advertised() {
     let eight = secrets(&[1, 2, 3, 4, 5, 6, 7, 8]);
     let mut held = ring(&[9]);
     held.replace(&eight, at(0).into()).unwrap();

@@ -55,7 +55,7 @@ fn a_tombstone_keeps_its_age_and_is_not_taken_over_in_its_last_quarter() {
             age_secs,
             ..gone.members.local().update(true)
         };
-        detector.members.admit(
+        detector.members.apply_update(
             Micros(0),
             &update,
             endpoint(1, 1),
@@ -69,7 +69,7 @@ fn a_tombstone_keeps_its_age_and_is_not_taken_over_in_its_last_quarter() {
         version: 1,
         ..says(2, 7, 0, Alive)
     };
-    let datagram = Peer::new(1, 1).sealed(endpoint(0, 7), Message::Gossip { digest: 0 }, &[late]);
+    let datagram = Peer::new(1, 1).encode(endpoint(0, 7), Message::Gossip { digest: 0 }, &[late]);
     give(&mut detector, at(0), 1, &datagram);
     let version = detector.version();
     let forgotten = Output::Event(Event::MemberForgotten { name: name(2) });
@@ -80,7 +80,7 @@ fn a_tombstone_keeps_its_age_and_is_not_taken_over_in_its_last_quarter() {
 
 /// A window is 400 ms here.
 #[test]
-fn early_word_of_a_death_cuts_a_suspicion_to_two_windows_and_never_prolongs_it() {
+fn an_early_death_report_shortens_a_suspicion_to_two_windows_and_never_extends_it() {
     let (mut detector, mut peer) = among(3, config(7));
     gossip(&mut detector, at(0), &mut peer, &[accuses(1, 2, 0)]);
     let death = [hints(2, 1, 0, Dead)];
@@ -108,7 +108,7 @@ fn a_hastened_suspicion_keeps_its_accusers_and_counts_further_ones() {
 }
 
 #[test]
-fn neither_a_stranger_nor_the_accused_confirms_a_suspicion() {
+fn neither_a_non_member_nor_the_suspect_confirms_a_suspicion() {
     let (mut detector, mut peer) = among(3, config(7));
     for accuser in [1, 2, 9] {
         gossip(&mut detector, at(0), &mut peer, &[accuses(accuser, 2, 0)]);
@@ -125,7 +125,7 @@ fn the_window_grows_with_the_logarithm_of_more_than_sixteen_members() {
 }
 
 #[test]
-fn only_news_of_a_new_life_is_passed_on_with_its_profile() {
+fn only_a_new_boot_id_is_gossiped_with_its_profile() {
     for (claim, profiles) in [
         (says(3, 1, 0, Alive), 1),
         (says(2, 2, 0, Suspect), 1),
@@ -145,7 +145,7 @@ fn only_news_of_a_new_life_is_passed_on_with_its_profile() {
 }
 
 #[test]
-fn urgent_news_waits_for_a_quarter_of_a_period_at_most() {
+fn an_urgent_update_waits_at_most_a_quarter_of_a_period() {
     let (mut detector, mut peer) = among(2, config(7));
     // A round of urgent gossip goes out now.
     run(&mut detector, at(0));
@@ -167,7 +167,7 @@ fn a_refutation_is_repeated_only_to_one_who_has_missed_it() {
         let ping = peer.datagram(7, Message::Ping { seq: 1, digest: 0 }, &[claim]);
         let bodies = peer.received(&give(&mut detector, at(1), 1, &ping));
         let own = (endpoint(0, 7).id, 7, 1, Alive);
-        assert_eq!(bodies[0].heard.contains(&own), repeated, "{claim:?}");
+        assert_eq!(bodies[0].updates.contains(&own), repeated, "{claim:?}");
     }
 }
 
@@ -181,7 +181,7 @@ fn only_the_first_contact_is_reported() {
 }
 
 #[test]
-fn a_datagram_under_the_own_name_is_reported_once_for_each_newer_life() {
+fn a_datagram_with_the_local_name_is_reported_once_per_newer_boot_id() {
     let mut detector = detector();
     for (boot_id, reported) in [(6, false), (7, false), (8, true), (8, false), (9, true)] {
         let version = detector.version();
@@ -193,7 +193,7 @@ fn a_datagram_under_the_own_name_is_reported_once_for_each_newer_life() {
 }
 
 #[test]
-fn since_moves_with_the_state_and_the_life_but_not_with_the_incarnation() {
+fn since_changes_with_state_and_boot_id_but_not_with_incarnation() {
     let (mut detector, mut peer) = among(1, config(7));
     for (now, claim, since) in [
         (1_000, says(2, 1, 0, Alive), 1_000),
@@ -208,7 +208,7 @@ fn since_moves_with_the_state_and_the_life_but_not_with_the_incarnation() {
 }
 
 #[test]
-fn tables_that_differ_in_a_name_a_life_an_incarnation_or_a_profile_sum_up_differently() {
+fn the_digest_depends_on_name_boot_id_incarnation_and_profile() {
     let mut digests = BTreeSet::new();
     for (node, boot_id, incarnation, version) in [
         (2, 1, 0, 0),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_core_types::MonoTime;
 
 use super::peer::{Peer, addr, detector, info};
-use crate::wire::message::{Message, News};
+use crate::wire::message::{GossipItem, Message};
 use crate::wire::profile::Profile;
 use crate::{Destination, Detector, Input, Output};
 
@@ -68,8 +68,8 @@ impl Sent {
         Message::read(&self.body).unwrap().0
     }
 
-    pub(super) fn news(&self) -> Vec<News<'_>> {
+    pub(super) fn items(&self) -> Vec<GossipItem<'_>> {
         let (.., mut reader) = Message::read(&self.body).unwrap();
-        std::iter::from_fn(|| News::read(&mut reader).unwrap()).collect()
+        std::iter::from_fn(|| GossipItem::read(&mut reader).unwrap()).collect()
     }
 }

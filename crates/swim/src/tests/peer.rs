@@ -9,7 +9,7 @@ use rivven_core_types::{MonoTime, NodeInfo, NodeName};
 use crate::destination::Destination;
 use crate::detector::Detector;
 use crate::wire::envelope::{Binding, Envelope};
-use crate::wire::message::{Accusers, Message, News, Update, put_event};
+use crate::wire::message::{Accusers, GossipItem, Message, Update, put_event};
 use crate::wire::profile::{Endpoint, MemberId, Profile};
 use crate::{
     DropReason, Event, Input, MemberState, Output, SharedSecret, SwimConfig, SwimSecurity,
@@ -99,14 +99,14 @@ pub(super) fn accuses(accuser: u16, node: u16, incarnation: u32) -> Claim {
 }
 
 /// A decoded update.
-pub(super) type Heard = (MemberId, u64, u32, MemberState);
+pub(super) type DecodedUpdate = (MemberId, u64, u32, MemberState);
 
 /// A decoded datagram.
 #[derive(Debug, Clone)]
 pub(super) struct Body {
     pub(super) kind: u8,
     pub(super) seq: u32,
-    pub(super) heard: Vec<Heard>,
+    pub(super) updates: Vec<DecodedUpdate>,
     pub(super) profiles: usize,
 }
 
@@ -173,10 +173,10 @@ impl Peer {
     ) -> Vec<u8> {
         let me = says(self.node, self.boot_id, 0, MemberState::Alive);
         let all: Vec<Claim> = std::iter::once(me).chain(claims.iter().copied()).collect();
-        self.sealed(endpoint(0, receiver_boot), message, &all)
+        self.encode(endpoint(0, receiver_boot), message, &all)
     }
 
-    pub(super) fn sealed(
+    pub(super) fn encode(
         &mut self,
         receiver: Endpoint,
         message: Message<'_>,
@@ -191,7 +191,7 @@ impl Peer {
         for claim in claims {
             self.put(&mut bytes, claim);
         }
-        self.envelope.seal(bytes, &binding).to_vec()
+        self.envelope.finish(bytes, &binding).to_vec()
     }
 
     pub(super) fn event(&mut self, origin: Endpoint, seq: u32, payload: &[u8]) -> Vec<u8> {
@@ -202,13 +202,13 @@ impl Peer {
         let mut bytes = self.envelope.begin(&binding);
         Message::Gossip { digest: 0 }.put(&mut bytes, false);
         put_event(&mut bytes, origin, seq, payload);
-        self.envelope.seal(bytes, &binding).to_vec()
+        self.envelope.finish(bytes, &binding).to_vec()
     }
 
     /// Decodes what was sent to this peer.
     pub(super) fn read(&self, payload: &[u8]) -> Body {
         let opened = self.envelope.open(payload).unwrap();
-        let (message, _, mut news) = Message::read(opened.body).unwrap();
+        let (message, _, mut items) = Message::read(opened.body).unwrap();
         let (kind, seq) = match message {
             Message::Ping { seq, .. } => (PING, seq),
             Message::Ack { seq, .. } => (ACK, seq),
@@ -219,16 +219,16 @@ impl Peer {
         let mut body = Body {
             kind,
             seq,
-            heard: Vec::new(),
+            updates: Vec::new(),
             profiles: 0,
         };
-        while let Some(piece) = News::read(&mut news).unwrap() {
-            if let News::Member(update) = piece {
+        while let Some(piece) = GossipItem::read(&mut items).unwrap() {
+            if let GossipItem::Member(update) = piece {
                 let decoded = update.profile.map(|bytes| Profile::decode(bytes).unwrap());
                 body.profiles += usize::from(decoded.is_some());
                 let about = decoded.map_or(update.about, |profile| profile.endpoint);
-                let heard = (about.id, about.boot_id, update.incarnation, update.state);
-                body.heard.push(heard);
+                let updates = (about.id, about.boot_id, update.incarnation, update.state);
+                body.updates.push(updates);
             }
         }
         body

@@ -58,7 +58,7 @@ fn a_silent_member_is_asked_again_in_two_waves_and_once_over_the_stream() {
 /// RFC 6298, section 2; no less than 10 ms and no more than the timeout.
 #[test]
 fn others_are_asked_after_the_mean_round_trip_and_four_deviations() {
-    for (round_trips, patience) in [
+    for (round_trips, direct_timeout) in [
         (&[8][..], 8 + 4 * 4),
         (&[8, 16], 9 + 4 * 5),
         (&[16, 8], 15 + 4 * 8),
@@ -74,7 +74,11 @@ fn others_are_asked_after_the_mean_round_trip_and_four_deviations() {
         }
         run(&mut detector, at(now));
         let asks_at = detector.protocol.prober.next_due();
-        assert_eq!(asks_at.as_mono(), at(now + patience), "{round_trips:?}");
+        assert_eq!(
+            asks_at.as_mono(),
+            at(now + direct_timeout),
+            "{round_trips:?}"
+        );
     }
 }
 
@@ -88,7 +92,7 @@ fn a_late_tick_keeps_the_rhythm_but_leaves_half_a_period_to_the_next() {
 }
 
 #[test]
-fn a_process_that_stood_still_doubts_itself_and_prolongs_its_suspicions() {
+fn a_pause_worsens_local_health_and_extends_suspicions() {
     for (late, paused, health, end) in [(200, false, 0, 2_400), (201, true, 2, 2_601)] {
         let (mut detector, mut peer) = among(3, config(7));
         gossip(&mut detector, at(0), &mut peer, &[accuses(1, 2, 0)]);
@@ -101,7 +105,7 @@ fn a_process_that_stood_still_doubts_itself_and_prolongs_its_suspicions() {
 
 #[test]
 fn suspicions_wait_while_none_of_several_was_heard_for_two_to_ten_periods() {
-    for (others, silence, put_off) in [
+    for (others, silence, postponed) in [
         (2, 200, 0),
         (2, 201, 100),
         (2, 999, 100),
@@ -111,7 +115,7 @@ fn suspicions_wait_while_none_of_several_was_heard_for_two_to_ten_periods() {
         let (mut detector, mut peer) = among(others, config(7));
         *detector.protocol.next_tick_mut() = Micros::NEVER;
         gossip(&mut detector, at(1_000), &mut peer, &[accuses(0, 1, 0)]);
-        let end = suspected_until(&detector, 1) + Duration::from_millis(put_off);
+        let end = suspected_until(&detector, 1) + Duration::from_millis(postponed);
         let due = detector.members.table().next_deadline();
         detector
             .health
@@ -212,7 +216,7 @@ fn a_relay_carries_256_probes_at_once() {
 }
 
 #[test]
-fn a_life_that_is_over_probes_nobody() {
+fn a_departed_or_superseded_node_sends_no_probes() {
     for left in [false, true] {
         let (mut detector, mut peer) = among(1, config(7));
         if left {
@@ -273,10 +277,10 @@ fn no_turn_is_spent_on_a_member_that_has_left() {
 #[test]
 fn only_anothers_accusation_that_still_stands_is_checked_out_of_turn() {
     let (mut detector, mut peer) = among(5, config(7));
-    let (own, hearsay) = (accuses(0, 2, 0), hints(3, 1, 0, Dead));
+    let (own, reported) = (accuses(0, 2, 0), hints(3, 1, 0, Dead));
     let claims = [
         own,
-        hearsay,
+        reported,
         accuses(1, 4, 0),
         accuses(1, 5, 0),
         hints(4, 1, 1, Alive),

@@ -33,7 +33,7 @@ fn first_ping(peer: &Peer, sent: &[(MonoTime, Output)]) -> (MonoTime, u32) {
 }
 
 #[test]
-fn only_an_ack_of_the_same_number_from_the_same_life_counts() {
+fn only_an_ack_with_the_same_sequence_number_and_boot_id_counts() {
     for (right_seq, boot_id, suspected) in [(true, 1, false), (false, 1, true), (true, 2, true)] {
         let mut detector = detector();
         let mut peer = Peer::new(1, 1);
@@ -47,7 +47,7 @@ fn only_an_ack_of_the_same_number_from_the_same_life_counts() {
         let answering = if boot_id == 1 { &mut peer } else { &mut other };
         let digest = detector.members.table().digest();
         let ack = Message::Ack { seq, digest };
-        let datagram = answering.sealed(endpoint(0, 7), ack, &[]);
+        let datagram = answering.encode(endpoint(0, 7), ack, &[]);
         give(&mut detector, asked, 1, &datagram);
         run(&mut detector, asked + config(1).ping_interval);
         let state = detector.state_of(&name(1)).unwrap();
@@ -103,7 +103,7 @@ fn a_suspicion_that_two_others_confirm_lasts_one_window() {
 }
 
 #[test]
-fn a_death_by_hearsay_gives_the_member_its_window_unless_a_suspicion_has_run_here() {
+fn a_reported_death_starts_a_suspicion_unless_one_has_run_locally() {
     let mut detector = detector();
     let mut peer = Peer::new(1, 1);
     let others: Vec<_> = (2..6).map(|node| says(node, 1, 0, Alive)).collect();
@@ -137,14 +137,14 @@ fn an_accused_node_refutes_with_a_greater_incarnation_at_once() {
             .iter()
             .find(|body| (body.kind, body.seq) == (ACK, 99));
         let own = (endpoint(0, 7).id, 7, 5, Alive);
-        assert!(ack.unwrap().heard.contains(&own), "{bodies:?}");
+        assert!(ack.unwrap().updates.contains(&own), "{bodies:?}");
         // Having to refute is a sign of being slow.
         assert_eq!(detector.health(), 1);
     }
 }
 
 #[test]
-fn accusations_of_an_earlier_life_or_incarnation_are_ignored() {
+fn accusations_of_an_earlier_boot_id_or_incarnation_are_ignored() {
     let mut detector = detector();
     let mut peer = Peer::new(1, 1);
     gossip(&mut detector, at(0), &mut peer, &[hints(0, 6, 9, Dead)]);
@@ -157,7 +157,7 @@ fn accusations_of_an_earlier_life_or_incarnation_are_ignored() {
 }
 
 #[test]
-fn a_newer_life_of_the_own_name_is_reported_and_not_fought() {
+fn a_newer_boot_id_of_the_local_name_is_reported_and_not_refuted() {
     let mut detector = detector();
     let mut peer = Peer::new(1, 1);
     gossip(&mut detector, at(0), &mut peer, &[says(0, 8, 0, Alive)]);
@@ -166,7 +166,7 @@ fn a_newer_life_of_the_own_name_is_reported_and_not_fought() {
 }
 
 #[test]
-fn a_newer_life_replaces_the_old_one_even_while_it_is_suspected() {
+fn a_newer_boot_id_replaces_the_old_one_even_while_it_is_suspected() {
     let mut detector = detector();
     let mut peer = Peer::new(1, 1);
     gossip(&mut detector, at(0), &mut peer, &[says(2, 1, 3, Alive)]);
@@ -242,7 +242,7 @@ fn a_node_whose_relays_are_silent_doubts_itself_and_slows_down() {
                     for body in peer.received(std::slice::from_ref(output)) {
                         if body.kind == PING_REQ {
                             let nack = Message::Nack { seq: body.seq };
-                            let datagram = peer.sealed(endpoint(0, 7), nack, &[]);
+                            let datagram = peer.encode(endpoint(0, 7), nack, &[]);
                             give(&mut detector, *now, peer.node, &datagram);
                         }
                     }
@@ -353,7 +353,7 @@ fn metadata_travels_with_a_version_and_is_bounded() {
 }
 
 #[test]
-fn a_user_event_is_delivered_once_whoever_tells_it() {
+fn a_user_event_is_delivered_once_from_any_sender() {
     let mut detector = detector();
     let (mut one, mut two) = (Peer::new(1, 1), Peer::new(2, 1));
     gossip(&mut detector, at(0), &mut one, &[]);
@@ -391,8 +391,8 @@ fn a_departure_is_repeated_until_it_is_acknowledged() {
     };
     for round in 0..3 {
         let bodies = peer.received(&out);
-        let told = bodies.iter().find(|body| body.kind == PING);
-        assert!(told.unwrap().heard.contains(&own), "round {round}");
+        let transmits = bodies.iter().find(|body| body.kind == PING);
+        assert!(transmits.unwrap().updates.contains(&own), "round {round}");
         let sent = run(&mut detector, at(1 + 50 * (round + 1)));
         assert_eq!(finished(&sent), None);
         out = sent.into_iter().map(|(_, output)| output).collect();
@@ -404,7 +404,7 @@ fn a_departure_is_repeated_until_it_is_acknowledged() {
         .unwrap()
         .seq;
     let digest = 0;
-    let ack = peer.sealed(endpoint(0, 7), Message::Ack { seq, digest }, &[]);
+    let ack = peer.encode(endpoint(0, 7), Message::Ack { seq, digest }, &[]);
     give(&mut detector, at(160), 1, &ack);
     let sent = run(&mut detector, at(260));
     assert_eq!(finished(&sent), Some(1));
@@ -421,8 +421,8 @@ fn a_profile_of_the_longest_names_still_fits_its_datagrams() {
     let mut one = Detector::new(longest(1), config(1), 1, at(0)).unwrap();
     let mut two = Detector::new(longest(2), config(1), 2, at(0)).unwrap();
     // They find each other through datagrams alone.
-    let mut mail = Vec::new();
-    one.handle(at(0), Input::Join(vec![addr(2).into()]), &mut mail);
+    let mut incoming = Vec::new();
+    one.handle(at(0), Input::Join(vec![addr(2).into()]), &mut incoming);
     for round in 0..10 {
         let mut answers = Vec::new();
         let (to, from) = if round % 2 == 0 {
@@ -430,14 +430,14 @@ fn a_profile_of_the_longest_names_still_fits_its_datagrams() {
         } else {
             (&mut one, addr(2))
         };
-        for output in mail.drain(..) {
+        for output in incoming.drain(..) {
             if let Output::Send { payload, .. } = output {
                 assert!(payload.len() <= crate::MAX_SWIM_DATAGRAM_BYTES);
                 let payload = &payload;
                 to.handle(at(1), Input::Datagram { from, payload }, &mut answers);
             }
         }
-        mail = answers;
+        incoming = answers;
     }
     assert_eq!(one.live_others(), 1);
     assert_eq!(two.live_others(), 1);

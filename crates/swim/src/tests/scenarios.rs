@@ -249,7 +249,7 @@ fn flapping_links_and_drifting_clocks_end_in_agreement() {
 }
 
 #[test]
-fn of_two_nodes_with_one_name_the_newer_life_wins_and_the_older_learns_it() {
+fn of_two_nodes_with_one_name_the_newer_boot_id_wins_and_the_older_learns_it() {
     let mut network = Simulation::acquainted(11, 4, |_| {});
     network.run(secs(1));
     // The new process has the same address, and the old one's datagrams are still in flight.
@@ -272,7 +272,7 @@ fn of_two_nodes_with_one_name_the_newer_life_wins_and_the_older_learns_it() {
 /// The older process still runs at another address. It learns that it is superseded, and does not
 /// disturb the cluster.
 #[test]
-fn of_two_running_processes_with_one_name_the_newer_life_is_the_member() {
+fn of_two_running_processes_with_one_name_the_newer_is_the_member() {
     let mut network = Simulation::acquainted(14, 8, |_| {});
     network.run(secs(1));
     network.impersonate(20, 1, 2, 0);

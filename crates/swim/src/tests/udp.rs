@@ -170,12 +170,12 @@ async fn events_come_in_order_and_keys_rotate_while_running() {
     b.set_metadata(Bytes::from_static(b"zone=1")).await.unwrap();
     b.broadcast(Bytes::from_static(b"hello")).await.unwrap();
     assert!(b.broadcast(Bytes::from(vec![0; 513])).await.is_err());
-    let mut heard = false;
+    let mut updates = false;
     let deadline = tokio::time::Instant::now() + DEADLINE;
-    while !heard {
+    while !updates {
         let next = tokio::time::timeout_at(deadline, events.next()).await;
         let delivery = next.expect("in time").expect("still running");
-        heard =
+        updates =
             matches!(delivery, Delivery::Event(Event::User { payload, .. }) if payload == "hello");
     }
     until(&a, |view| {
@@ -186,7 +186,7 @@ async fn events_come_in_order_and_keys_rotate_while_running() {
 }
 
 #[tokio::test]
-async fn the_next_life_is_newer_and_remembers_where_the_others_were() {
+async fn a_restart_raises_the_boot_id_and_remembers_the_peers() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("swim-state");
     let mut boot_ids = Vec::new();

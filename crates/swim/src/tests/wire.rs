@@ -8,7 +8,7 @@ use crate::config::fnv1a;
 use crate::wire::codec::Reader;
 use crate::wire::envelope::{Binding, Envelope};
 use crate::wire::keyring::KeyIds;
-use crate::wire::message::{MAX_ACCUSERS, News};
+use crate::wire::message::{GossipItem, MAX_ACCUSERS};
 use crate::wire::profile::{MAX_PROFILE_BYTES, MemberId, Profile};
 use crate::{
     Destination, DropReason, Input, MAX_METADATA_BYTES, MAX_SWIM_DATAGRAM_BYTES, MemberState,
@@ -18,7 +18,7 @@ use crate::{
 use DropReason::{ForeignCluster, Malformed, Unauthenticated};
 
 /// Builds a datagram from node 1 to node 0 with these boot ids, and edits it before it is tagged.
-fn sealed(config: &SwimConfig, from: u64, to: u64, change: impl Fn(&mut Vec<u8>)) -> Vec<u8> {
+fn tagged(config: &SwimConfig, from: u64, to: u64, change: impl Fn(&mut Vec<u8>)) -> Vec<u8> {
     let mut envelope = Envelope::new(config, endpoint(1, from)).unwrap();
     let binding = Binding {
         receiver: Some(endpoint(0, to)),
@@ -26,7 +26,7 @@ fn sealed(config: &SwimConfig, from: u64, to: u64, change: impl Fn(&mut Vec<u8>)
     };
     let mut bytes = envelope.begin(&binding);
     change(&mut bytes);
-    envelope.seal(bytes, &binding).to_vec()
+    envelope.finish(bytes, &binding).to_vec()
 }
 
 fn refusal(config: &SwimConfig, datagram: &[u8]) -> Option<DropReason> {
@@ -65,20 +65,20 @@ fn the_length_of_a_datagram_is_checked_before_its_cluster() {
 #[test]
 fn a_datagram_that_claims_the_other_kind_of_security_is_refused_although_its_tag_holds() {
     for config in [config(7), SwimConfig::default()] {
-        let datagram = sealed(&config, 1, 7, |bytes| bytes[1] ^= 1);
+        let datagram = tagged(&config, 1, 7, |bytes| bytes[1] ^= 1);
         assert_eq!(refusal(&config, &datagram), Some(Unauthenticated));
     }
 }
 
 #[test]
-fn no_life_has_the_number_zero() {
+fn boot_id_zero_is_rejected() {
     for (from, to, reason) in [
         (1, 7, None),
         (0, 7, Some(Malformed)),
         (1, 0, Some(Malformed)),
     ] {
         assert_eq!(
-            refusal(&config(7), &sealed(&config(7), from, to, |_| {})),
+            refusal(&config(7), &tagged(&config(7), from, to, |_| {})),
             reason
         );
     }
@@ -90,7 +90,7 @@ fn no_life_has_the_number_zero() {
 
 #[test]
 fn the_checksum_is_the_folded_fnv_of_datagram_and_receiver() {
-    let datagram = sealed(&SwimConfig::default(), 1, 7, |_| {});
+    let datagram = tagged(&SwimConfig::default(), 1, 7, |_| {});
     let (signed, sum) = datagram.split_last_chunk::<4>().unwrap();
     let hash = fnv1a(&[signed, &endpoint(0, 7).id.0.to_be_bytes()].concat());
     assert_eq!(sum[..], (hash ^ (hash >> 32)).to_be_bytes()[4..]);
@@ -106,8 +106,8 @@ fn a_suspicion_travels_with_all_its_accusers() {
     }
     let mut bytes = Vec::new();
     update.put(&mut bytes);
-    let read = News::read(&mut Reader(&bytes)).unwrap();
-    assert!(matches!(read, Some(News::Member(read)) if read.accusers == update.accusers));
+    let read = GossipItem::read(&mut Reader(&bytes)).unwrap();
+    assert!(matches!(read, Some(GossipItem::Member(read)) if read.accusers == update.accusers));
 }
 
 #[test]

@@ -31,7 +31,7 @@ const FLAG_UNBOUND: u8 = 2;
 /// Size of the fixed part of the header, in bytes.
 const PREFIX_BYTES: usize = 15;
 const CHECKSUM_BYTES: usize = 4;
-const NOBODY: MemberId = MemberId(0);
+const NO_RECEIVER: MemberId = MemberId(0);
 
 /// A datagram whose tag has been verified.
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +56,7 @@ impl Binding {
     const fn receiver_id(&self) -> MemberId {
         match self.receiver {
             Some(receiver) => receiver.id,
-            None => NOBODY,
+            None => NO_RECEIVER,
         }
     }
 }
@@ -103,7 +103,7 @@ impl Envelope {
     }
 
     /// Writes the header. The caller appends the body, up to [`Envelope::body_end`] bytes in total,
-    /// and passes the buffer to [`Envelope::seal`].
+    /// and passes the buffer to [`Envelope::finish`].
     pub(crate) fn begin(&mut self, binding: &Binding) -> Vec<u8> {
         let mut out = std::mem::take(&mut self.scratch);
         out.clear();
@@ -124,7 +124,7 @@ impl Envelope {
         out
     }
 
-    pub(crate) fn seal(&mut self, mut out: Vec<u8>, binding: &Binding) -> Bytes {
+    pub(crate) fn finish(&mut self, mut out: Vec<u8>, binding: &Binding) -> Bytes {
         let receiver = binding.receiver_id();
         match &self.ring {
             Some(ring) => {
@@ -138,9 +138,9 @@ impl Envelope {
                 out.extend_from_slice(&sum.to_be_bytes());
             }
         }
-        let sealed = Bytes::copy_from_slice(&out);
+        let finished = Bytes::copy_from_slice(&out);
         self.scratch = out;
-        sealed
+        finished
     }
 
     /// Checks length, version, cluster and tag, in that order, before parsing the rest of the
@@ -159,7 +159,7 @@ impl Envelope {
             return Err(DropReason::ForeignCluster);
         }
         let bound = flags & FLAG_UNBOUND == 0;
-        let receiver = if bound { self.local.id } else { NOBODY };
+        let receiver = if bound { self.local.id } else { NO_RECEIVER };
         let authenticated = flags & FLAG_AUTHENTICATED != 0;
         let signed = match &self.ring {
             Some(ring) if authenticated => {
@@ -215,7 +215,7 @@ pub(crate) fn reseal(receiver: MemberId, datagram: &mut [u8]) {
         return;
     };
     let (signed, sum) = datagram.split_at_mut(end);
-    let receiver = if bound { receiver } else { NOBODY };
+    let receiver = if bound { receiver } else { NO_RECEIVER };
     sum.copy_from_slice(&checksum(signed, receiver).to_be_bytes());
 }
 

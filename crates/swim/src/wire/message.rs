@@ -222,7 +222,7 @@ pub(crate) struct Update<'a> {
 
 /// A piggybacked item: a member update or a user event.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum News<'a> {
+pub(crate) enum GossipItem<'a> {
     Member(Update<'a>),
     Event {
         origin: Endpoint,
@@ -271,7 +271,7 @@ pub(crate) fn put_event(out: &mut Vec<u8>, origin: Endpoint, seq: u32, payload: 
     out.extend_from_slice(payload);
 }
 
-impl<'a> News<'a> {
+impl<'a> GossipItem<'a> {
     /// Reads the next item, or returns `None` at the end.
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Option<Self>, DropReason> {
         if reader.is_empty() {
@@ -320,7 +320,7 @@ impl<'a> News<'a> {
     }
 }
 
-fn read_event<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<News<'a>, DropReason> {
+fn read_event<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<GossipItem<'a>, DropReason> {
     if tag != TAG_EVENT {
         return Err(DropReason::Malformed);
     }
@@ -331,7 +331,7 @@ fn read_event<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<News<'a>, DropReas
         return Err(DropReason::Malformed);
     }
     let payload = reader.take(length)?;
-    Ok(News::Event {
+    Ok(GossipItem::Event {
         origin,
         seq,
         payload,

@@ -31,7 +31,7 @@ pub(crate) struct Window {
 
 impl Window {
     /// Creates an empty window for a boot id.
-    pub(crate) fn of_life(boot_id: u64) -> Self {
+    pub(crate) fn for_boot_id(boot_id: u64) -> Self {
         Self {
             boot_id,
             ..Self::default()
@@ -49,7 +49,7 @@ impl Window {
             return Err(DropReason::StaleSender);
         }
         if boot_id > self.boot_id {
-            *self = Self::of_life(boot_id);
+            *self = Self::for_boot_id(boot_id);
         }
         if !self.note(sequence) && !planted("swim.takes-replays") {
             return Err(DropReason::Replayed);
@@ -92,17 +92,17 @@ impl Window {
 pub(crate) struct Windows {
     members: Vec<Window>,
     free: Vec<u32>,
-    strangers: BTreeMap<MemberId, Window>,
-    max_strangers: usize,
+    non_members: BTreeMap<MemberId, Window>,
+    max_non_members: usize,
 }
 
 impl Windows {
-    pub(crate) const fn new(max_strangers: usize) -> Self {
+    pub(crate) const fn new(max_non_members: usize) -> Self {
         Self {
             members: Vec::new(),
             free: Vec::new(),
-            strangers: BTreeMap::new(),
-            max_strangers,
+            non_members: BTreeMap::new(),
+            max_non_members,
         }
     }
 
@@ -123,34 +123,36 @@ impl Windows {
     }
 
     /// Records a datagram from a non-member.
-    pub(crate) fn accept_stranger(
+    pub(crate) fn accept_non_member(
         &mut self,
         now: Micros,
         sender: Endpoint,
         sequence: u64,
     ) -> Result<(), DropReason> {
-        if !self.strangers.contains_key(&sender.id) && self.strangers.len() >= self.max_strangers {
+        if !self.non_members.contains_key(&sender.id)
+            && self.non_members.len() >= self.max_non_members
+        {
             // Evict the sender that has been silent longest.
             let oldest = self
-                .strangers
+                .non_members
                 .iter()
                 .min_by_key(|(_, window)| window.second);
             if let Some(id) = oldest.map(|(id, _)| *id) {
-                self.strangers.remove(&id);
+                self.non_members.remove(&id);
             }
         }
-        let window = self.strangers.entry(sender.id).or_default();
+        let window = self.non_members.entry(sender.id).or_default();
         window.accept(now, sender.boot_id, sequence)
     }
 
     /// Returns the newest boot id received from a non-member.
-    pub(crate) fn stranger_boot(&self, id: MemberId) -> Option<u64> {
-        self.strangers.get(&id).map(|window| window.boot_id)
+    pub(crate) fn non_member_boot_id(&self, id: MemberId) -> Option<u64> {
+        self.non_members.get(&id).map(|window| window.boot_id)
     }
 
     /// Moves a non-member's window to the members, and returns the index for its row.
     pub(crate) fn adopt(&mut self, id: MemberId) -> u32 {
-        let Some(window) = self.strangers.remove(&id) else {
+        let Some(window) = self.non_members.remove(&id) else {
             return NO_WINDOW;
         };
         let number = self.allocate();
@@ -166,8 +168,8 @@ impl Windows {
         }
         let at = usize::try_from(number).unwrap_or(usize::MAX);
         if let Some(window) = self.members.get_mut(at) {
-            if self.strangers.len() < self.max_strangers {
-                self.strangers.insert(id, *window);
+            if self.non_members.len() < self.max_non_members {
+                self.non_members.insert(id, *window);
             }
             *window = Window::default();
             self.free.push(number);
@@ -235,17 +237,17 @@ mod tests {
             .accept_member(now, &mut number, sender(1), 7)
             .unwrap();
         windows.dismiss(number, MemberId(1));
-        let replayed = windows.accept_stranger(now, sender(1), 7);
+        let replayed = windows.accept_non_member(now, sender(1), 7);
         assert_eq!(replayed, Err(DropReason::Replayed));
         // The number of windows for non-members is bounded.
         for id in 2..100 {
-            windows.accept_stranger(now, sender(id), 1).unwrap();
+            windows.accept_non_member(now, sender(id), 1).unwrap();
         }
-        assert_eq!(windows.strangers.len(), 2);
+        assert_eq!(windows.non_members.len(), 2);
     }
 
     #[test]
-    fn the_lives_of_forgotten_members_are_kept_only_while_there_is_room() {
+    fn windows_of_forgotten_members_are_kept_only_up_to_the_limit() {
         let mut windows = Windows::new(1);
         for (id, kept) in [(MemberId(1), Some(5)), (MemberId(2), None)] {
             let (sender, mut number) = (Endpoint { id, boot_id: 5 }, NO_WINDOW);
@@ -253,7 +255,7 @@ mod tests {
                 .accept_member(Micros(0), &mut number, sender, 1)
                 .unwrap();
             windows.dismiss(number, id);
-            assert_eq!(windows.stranger_boot(id), kept);
+            assert_eq!(windows.non_member_boot_id(id), kept);
         }
     }
 

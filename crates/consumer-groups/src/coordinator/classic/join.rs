@@ -18,7 +18,7 @@ use crate::ids::{GroupId, MAX_GROUP_MEMBERS, MemberId};
 use crate::state::{ClassicGroup, Group, MAX_GROUPS};
 
 /// Maximum time for which an issued member id stays valid if it is not used.
-const PENDING_ID_LIFE: Duration = Duration::from_secs(60);
+const PENDING_ID_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of issued but unused member ids per group.
 const MAX_PENDING_IDS: usize = 20_000;
 /// How long an otherwise complete round waits for clients that were issued an id. Clients rejoin
@@ -135,7 +135,7 @@ impl GroupCoordinator {
         if !accepted {
             return Err(GroupError::InconsistentProtocol);
         }
-        check_room(barrier, classic, before, request)?;
+        check_capacity(barrier, classic, before, request)?;
         let members = barrier.map_or_else(
             || classic.map_or(0, ClassicGroup::member_count),
             Barrier::len,
@@ -174,7 +174,7 @@ impl GroupCoordinator {
                 if local.pending_ids.len() >= MAX_PENDING_IDS {
                     return Err(GroupError::GroupMaxSize(MAX_PENDING_IDS));
                 }
-                let end = view.now + session.min(PENDING_ID_LIFE);
+                let end = view.now + session.min(PENDING_ID_TTL);
                 local.pending_ids.insert(request.fresh_id.clone(), end);
                 self.timers.at(end, Timer::Group(request.group.clone()));
                 Err(GroupError::MemberIdRequired(request.fresh_id.clone()))
@@ -197,7 +197,7 @@ impl GroupCoordinator {
             let old = request.instance.as_ref().and_then(|i| classic.member_of(i));
             if let Some(old) = old.filter(|old| old.id != id) {
                 // A static member has returned.
-                if classic.settled && assignment_stands(classic, old, &request) {
+                if classic.settled && assignment_still_valid(classic, old, &request) {
                     let op = Op::ClassicReplace {
                         group: group.id.clone(),
                         generation: group.epoch,
@@ -212,8 +212,8 @@ impl GroupCoordinator {
             if let Some(member) = classic.member(&id) {
                 let same = member.protocols == request.protocols;
                 let leads = classic.leader.as_ref() == Some(&id);
-                let stands = !classic.settled || !leads;
-                if same && stands && !self.is_adrift(view, &request.group) {
+                let still_valid = !classic.settled || !leads;
+                if same && still_valid && !self.needs_rebalance(view, &request.group) {
                     self.arm_session(view, group, &id);
                     let skip = request.knows_skip_assignment;
                     let joined = joined(group, classic, &id, skip && classic.settled);
@@ -448,7 +448,7 @@ impl GroupCoordinator {
         let longest = millis(barrier.rebalance_timeout_ms());
         let found = view.state.group(group);
         let joined_now = barrier.into_joined();
-        let anybody = !joined_now.is_empty();
+        let any_joined = !joined_now.is_empty();
         for (ticket, id) in joined_now {
             let answer = match (&result, found, found.and_then(Group::classic)) {
                 (Err(error), ..) => Err(error.clone()),
@@ -465,7 +465,7 @@ impl GroupCoordinator {
             let members = group.classic().into_iter().flat_map(ClassicGroup::members);
             members.for_each(|m| self.adopt_member(view, group, &m.id));
         }
-        if result.is_ok() && anybody {
+        if result.is_ok() && any_joined {
             let deadline = view.now + longest;
             self.local(group).sync_deadline = Some(deadline);
             self.timers.at(deadline, Timer::Group(group.clone()));
@@ -527,7 +527,7 @@ impl GroupCoordinator {
 
 /// Rejects a join that would make the round too large for the log, which would fail it for all
 /// members. `before` is the member's previous id, if any.
-fn check_room(
+fn check_capacity(
     barrier: Option<&Barrier>,
     classic: Option<&ClassicGroup>,
     before: Option<&MemberId>,
@@ -555,7 +555,11 @@ fn check_room(
 ///
 /// For consumers, only the topics are compared. The rest of the subscription lists owned
 /// partitions, and is empty after a restart.
-fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &JoinRequest) -> bool {
+fn assignment_still_valid(
+    classic: &ClassicGroup,
+    old: &ClassicMember,
+    request: &JoinRequest,
+) -> bool {
     let of = |protocols: &[(String, bytes::Bytes)]| {
         let found = protocols.iter().find(|(name, _)| *name == classic.protocol);
         found.map(|(_, metadata)| metadata.clone())
@@ -577,7 +581,7 @@ fn assignment_stands(classic: &ClassicGroup, old: &ClassicMember, request: &Join
 }
 
 /// Builds the join response for a member of the current generation.
-fn joined(group: &Group, classic: &ClassicGroup, id: &MemberId, stands: bool) -> Joined {
+fn joined(group: &Group, classic: &ClassicGroup, id: &MemberId, still_valid: bool) -> Joined {
     let leads = classic.leader.as_ref() == Some(id);
     let members = classic.members().filter(|_| leads).map(|m| {
         let metadata = m
@@ -598,6 +602,6 @@ fn joined(group: &Group, classic: &ClassicGroup, id: &MemberId, stands: bool) ->
             .unwrap_or_default(),
         member: id.clone(),
         members: members.collect(),
-        skip_assignment: stands && leads,
+        skip_assignment: still_valid && leads,
     }
 }

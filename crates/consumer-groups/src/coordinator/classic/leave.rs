@@ -1,7 +1,7 @@
 //! Handles LeaveGroup, and the rebalance that follows a removal.
 
 use crate::command::{Op, OpResult};
-use crate::coordinator::flapping::Who;
+use crate::coordinator::flapping::ClientIdentity;
 use crate::coordinator::requests::{LeaveRequest, Leaving, Response, Ticket};
 use crate::coordinator::{GroupCoordinator, View, Waiter};
 use crate::epoch::Epoch;
@@ -56,11 +56,11 @@ impl GroupCoordinator {
         });
         let id = match (by_instance, &leaving.member) {
             (Some(None), _) => return (Err(GroupError::UnknownMember), None),
-            (Some(Some(current)), Some(said)) if current != *said => {
+            (Some(Some(current)), Some(reported)) if current != *reported => {
                 return (Err(GroupError::FencedInstance), None);
             }
             (Some(Some(current)), _) => current,
-            (None, Some(said)) => said.clone(),
+            (None, Some(reported)) => reported.clone(),
             (None, None) => return (Err(GroupError::UnknownMember), None),
         };
         let pending = local.pending_ids.remove(&id).is_some();
@@ -104,7 +104,7 @@ impl GroupCoordinator {
             for gone in members.iter().filter_map(|id| classic.member(id)) {
                 let stay = classic.members().filter(|m| !members.contains(&m.id));
                 let flapping = &mut self.local(group).flapping;
-                flapping.left(view.now, Who::from(gone), stay);
+                flapping.left(view.now, ClientIdentity::from(gone), stay);
             }
         }
         if let Some(barrier) = &mut self.local(group).barrier {
@@ -119,15 +119,15 @@ impl GroupCoordinator {
         self.barrier_due(view, group);
     }
 
-    pub(in crate::coordinator) fn rejoin_rest(&mut self, view: View<'_>, group: &GroupId) {
+    pub(in crate::coordinator) fn rebalance_remaining(&mut self, view: View<'_>, group: &GroupId) {
         let classic = view.state.group(group).and_then(Group::classic);
-        let rest = classic.is_some_and(|c| c.rejoin);
+        let must_rejoin = classic.is_some_and(|c| c.rejoin);
         match &mut self.local(group).barrier {
             // The barrier may have opened while the removal was being committed.
             Some(barrier) => {
                 barrier.retain(|id| classic.is_some_and(|c| c.member(id).is_some()));
             }
-            None if rest => self.start_barrier(view, group, false),
+            None if must_rejoin => self.start_barrier(view, group, false),
             None => {}
         }
         self.barrier_due(view, group);

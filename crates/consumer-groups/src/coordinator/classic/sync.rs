@@ -4,7 +4,7 @@ use super::join::millis;
 use crate::command::{Op, OpResult};
 use crate::coordinator::requests::{ClassicHeartbeat, Response, SyncRequest, Synced, Ticket};
 use crate::coordinator::timers::Timer;
-use crate::coordinator::{GroupCoordinator, Local, View, Waiter};
+use crate::coordinator::{GroupCoordinator, LocalGroup, View, Waiter};
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::state::{ClassicGroup, Group};
@@ -59,7 +59,8 @@ impl GroupCoordinator {
         if request.generation != group.epoch {
             return Err(GroupError::IllegalGeneration);
         }
-        let differs = |said: &Option<String>, is: &str| said.as_ref().is_some_and(|s| s != is);
+        let differs =
+            |reported: &Option<String>, is: &str| reported.as_ref().is_some_and(|s| s != is);
         if differs(&request.protocol_type, &classic.protocol_type)
             || differs(&request.protocol, &classic.protocol)
         {
@@ -149,7 +150,7 @@ impl GroupCoordinator {
         request: &ClassicHeartbeat,
     ) {
         let mut outcome = self.check_heartbeat(view, request);
-        if outcome.is_ok() && self.is_adrift(view, &request.group) {
+        if outcome.is_ok() && self.needs_rebalance(view, &request.group) {
             self.start_barrier(view, &request.group, false);
             outcome = Err(GroupError::RebalanceInProgress);
         }
@@ -161,9 +162,9 @@ impl GroupCoordinator {
 
     /// Returns whether the group needs a rebalance that is not in progress. This happens when only
     /// absent static members remain; the first one that returns starts the rebalance.
-    pub(in crate::coordinator) fn is_adrift(&self, view: View<'_>, group: &GroupId) -> bool {
+    pub(in crate::coordinator) fn needs_rebalance(&self, view: View<'_>, group: &GroupId) -> bool {
         let classic = view.state.group(group).and_then(Group::classic);
-        let is_awaited = |l: &Local| l.sync_deadline.is_some() || l.sync_in_flight;
+        let is_awaited = |l: &LocalGroup| l.sync_deadline.is_some() || l.sync_in_flight;
         let is_awaited = self.groups.get(group).is_some_and(is_awaited);
         classic.is_some_and(|c| c.rejoin || !c.settled && !is_awaited)
     }

@@ -21,13 +21,13 @@ fn check_epoch(member: &ConsumerMember, heartbeat: &Heartbeat) -> Result<(), Gro
     }
     // The response with the newer epoch was lost, or arrived after the client's timeout. librdkafka
     // then sends a heartbeat without its owned partitions, which means that they are unchanged.
-    let lost_answer = !member.is_away()
+    let lost_response = !member.is_away()
         && member.was_at(heartbeat.epoch)
         && heartbeat
             .owned
             .as_ref()
             .is_none_or(|owned| owned.iter().all(|p| member.assigned.contains(p)));
-    if lost_answer {
+    if lost_response {
         Ok(())
     } else {
         Err(GroupError::FencedMemberEpoch(member.epoch))

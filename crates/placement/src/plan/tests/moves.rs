@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn nothing_placed_becomes_even_at_once() {
     let view = view(10, 3);
-    let current = table([blank(1, 100, 3), blank(2, 7, 2)].concat());
+    let current = table([unplaced(1, 100, 3), unplaced(2, 7, 2)].concat());
     let plan = run(&current, &view);
     assert_eq!(plan.moves.len(), 314);
     let after = after(&current, &plan);
@@ -20,7 +20,7 @@ fn nothing_placed_becomes_even_at_once() {
 #[test]
 fn a_new_node_gets_its_share_and_not_one_move_more_is_made() {
     let small = view(99, 3);
-    let current = table(blank(1, 1_000, 3));
+    let current = table(unplaced(1, 1_000, 3));
     let current = after(&current, &run(&current, &small));
     let large = view(100, 3);
     let plan = run(&current, &large);
@@ -40,7 +40,7 @@ fn a_new_node_gets_its_share_and_not_one_move_more_is_made() {
 #[test]
 fn a_lost_node_costs_what_it_held() {
     let mut view = view(100, 3);
-    let current = table(blank(1, 1_000, 3));
+    let current = table(unplaced(1, 1_000, 3));
     let current = after(&current, &run(&current, &view));
     let lost = loads(&current, &view)[&b(50)].0;
     view.nodes[50].state = NodeState::Gone;
@@ -64,7 +64,7 @@ fn a_lost_node_costs_what_it_held() {
 #[test]
 fn a_draining_node_gives_everything_away_and_gets_nothing() {
     let mut view = view(9, 3);
-    let current = table(blank(1, 60, 3));
+    let current = table(unplaced(1, 60, 3));
     let current = after(&current, &run(&current, &view));
     view.nodes[4].state = NodeState::Draining;
     let plan = run(&current, &view);
@@ -101,7 +101,7 @@ fn a_crowded_rack_is_spread_and_no_leader_moves_without_need() {
 #[test]
 fn a_change_of_rack_is_followed() {
     let before = view(6, 3);
-    let current = table(blank(1, 30, 3));
+    let current = table(unplaced(1, 30, 3));
     let current = after(&current, &run(&current, &before));
     let mut moved = before;
     moved.nodes[3].rack = Some(RackId::new("r1").unwrap());
@@ -131,7 +131,7 @@ fn shortages_are_named_with_their_figures() {
         max_partitions_per_node: 2,
         ..Goals::default()
     };
-    let current = table(blank(1, 3, 3));
+    let current = table(unplaced(1, 3, 3));
     let plan = make(&current, &view(4, 2), &full);
     assert_eq!(plan.moves.len(), 8);
     let total = plan
@@ -148,7 +148,7 @@ fn shortages_are_named_with_their_figures() {
     };
     let mut lopsided = view(4, 1);
     lopsided.nodes[0].rack = Some(RackId::new("lone").unwrap());
-    let plan = make(&table(blank(1, 2, 2)), &lopsided, &strict);
+    let plan = make(&table(unplaced(1, 2, 2)), &lopsided, &strict);
     assert_eq!(plan.moves.len(), 3);
     assert_eq!(plan.shortages[0].limiting, Limiting::Racks);
     let relaxed = Goals {
@@ -156,7 +156,7 @@ fn shortages_are_named_with_their_figures() {
         ..strict
     };
     assert!(
-        make(&table(blank(1, 2, 2)), &lopsided, &relaxed)
+        make(&table(unplaced(1, 2, 2)), &lopsided, &relaxed)
             .shortages
             .is_empty()
     );
@@ -168,7 +168,7 @@ fn racks_of_one_five_and_six_nodes_put_no_more_on_the_lone_one_than_they_must() 
     nodes.extend((1..6).map(|i| node(i, 1)));
     nodes.extend((6..12).map(|i| node(i, 2)));
     let view = ClusterView { nodes };
-    let current = table(blank(1, 120, 3));
+    let current = table(unplaced(1, 120, 3));
     let plan = run(&current, &view);
     assert_eq!(
         loads(&after(&current, &plan), &view)[&b(0)].0,
@@ -189,7 +189,7 @@ fn racks_of_one_five_and_six_nodes_put_no_more_on_the_lone_one_than_they_must() 
 fn a_giant_weight_holds_one_of_each() {
     let mut view = view(5, 5);
     view.nodes[2].weight = u32::MAX;
-    let current = table(blank(1, 40, 3));
+    let current = table(unplaced(1, 40, 3));
     let plan = run(&current, &view);
     let loads = loads(&after(&current, &plan), &view);
     assert_eq!(loads[&b(2)].0, 40);
@@ -199,7 +199,7 @@ fn a_giant_weight_holds_one_of_each() {
 #[test]
 fn a_node_of_weight_zero_keeps_what_it_has_but_does_not_lead() {
     let mut view = view(4, 1);
-    let current = table(blank(1, 20, 2));
+    let current = table(unplaced(1, 20, 2));
     let current = after(&current, &run(&current, &view));
     view.nodes[1].weight = 0;
     let plan = run(&current, &view);

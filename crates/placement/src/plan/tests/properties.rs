@@ -11,7 +11,7 @@ fn after_any_history_the_plan_is_exact_and_minimal() {
         usize::try_from(state % below as u64).unwrap()
     };
     let mut view = view(12, 3);
-    let mut current = table(blank(0, 50, 3));
+    let mut current = table(unplaced(0, 50, 3));
     let mut next_node = 12;
     for step in 1..=150u8 {
         match random(6) {
@@ -31,9 +31,11 @@ fn after_any_history_the_plan_is_exact_and_minimal() {
                 let gone = topic(u8::try_from(random(usize::from(step))).unwrap());
                 current.partitions.retain(|p| p.id.topic != gone);
             }
-            _ => current
-                .partitions
-                .extend(blank(step, 1 + u32::try_from(random(30)).unwrap(), 3)),
+            _ => {
+                current
+                    .partitions
+                    .extend(unplaced(step, 1 + u32::try_from(random(30)).unwrap(), 3))
+            }
         }
         if current.partitions.is_empty() {
             continue;

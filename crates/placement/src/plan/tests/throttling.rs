@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn waves_stay_within_their_limits_and_hold_everything() {
     let mut view = view(30, 3);
-    let current = table(blank(1, 300, 3));
+    let current = table(unplaced(1, 300, 3));
     let current = after(&current, &run(&current, &view));
     for gone in [3, 4, 5] {
         view.nodes[gone].state = NodeState::Draining;
@@ -49,7 +49,7 @@ fn waves_stay_within_their_limits_and_hold_everything() {
 #[test]
 fn waves_heed_the_bytes_of_each_node() {
     let mut view = view(30, 3);
-    let mut current = table(blank(1, 300, 3));
+    let mut current = table(unplaced(1, 300, 3));
     current.partitions[7].bytes = 50_000;
     let current = after(&current, &run(&current, &view));
     for gone in [3, 4, 5] {
