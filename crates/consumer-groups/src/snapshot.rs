@@ -109,7 +109,7 @@ fn read_record(image: &mut dyn Read) -> Result<ImageRecord, RestoreError> {
     let limit = u64::try_from(length).unwrap_or(u64::MAX);
     image.take(limit).read_to_end(&mut bytes)?;
     if bytes.len() < length {
-        return Err(malformed("the image ends within a record".to_owned()));
+        return Err(malformed("the snapshot ends within a record".to_owned()));
     }
     Ok(wire::decode(IMAGE_VERSION, &bytes, MAX_IMAGE_RECORD_BYTES)?)
 }
@@ -127,12 +127,15 @@ pub(crate) fn read(image: &mut dyn Read) -> Result<GroupsState, RestoreError> {
         epoch_floor,
     } = read_record(image)?
     else {
-        return Err(malformed("the image does not begin with a header".into()));
+        return Err(malformed(
+            "the snapshot does not begin with a header".into(),
+        ));
     };
     let mut state = GroupsState::begin(applied, clock, epoch_floor);
     let mut current: Option<Group> = None;
     loop {
-        let stray = || malformed("a member or offset of no group, or of another kind".to_owned());
+        let stray =
+            || malformed("a member or offset record does not match the preceding group".to_owned());
         match read_record(image)? {
             ImageRecord::Header { .. } => return Err(malformed("a second header".into())),
             ImageRecord::Group(head) => {

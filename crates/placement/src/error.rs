@@ -31,7 +31,9 @@ pub enum PlacementError {
     },
     /// [`crate::RackMode::Strict`] requires more racks than have free capacity. Add nodes to other
     /// racks, or use [`crate::RackMode::Prefer`].
-    #[error("{needed} distinct racks are needed, but only {available} have a node with room")]
+    #[error(
+        "{needed} distinct racks are needed, but only {available} have a node with free capacity"
+    )]
     NoRackCapacity {
         /// The required number of racks: the replication factor, or all racks if there are fewer.
         needed: usize,
@@ -83,8 +85,8 @@ pub enum PlacementError {
     /// The topic was placed by a newer algorithm version. Send the request to a node that has that
     /// version.
     #[error(
-        "the topic was placed by version {found} of the algorithms, and this node knows no later one \
-         than {known}: upgrade it, or ask a node that is"
+        "the topic was placed by version {found} of the algorithms, and this node supports none later \
+         than {known}: upgrade it, or ask an upgraded node"
     )]
     NewerAlgorithm {
         /// The topic's algorithm version.

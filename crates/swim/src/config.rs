@@ -151,7 +151,7 @@ impl SwimConfig {
             return Err(SwimError::config("join_timeout", "must be above zero"));
         }
         if self.boot_id == Some(0) {
-            let reason = "must be above zero: zero stands for a receiver not yet known";
+            let reason = "must be above zero: zero denotes an unknown receiver";
             return Err(SwimError::config("boot_id", reason));
         }
         Ok(())
@@ -224,7 +224,7 @@ impl SharedSecret {
     /// total.
     pub fn with_previous(mut self, secret: impl Into<Vec<u8>>) -> Result<Self, SwimError> {
         if self.0.len() >= MAX_SECRETS {
-            let reason = format!("at most {MAX_SECRETS} secrets can be held at once");
+            let reason = format!("at most {MAX_SECRETS} secrets can be installed at once");
             return Err(SwimError::config("security", reason));
         }
         self.0.push(checked(secret.into())?);

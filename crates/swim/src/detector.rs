@@ -97,9 +97,12 @@ impl Detector {
         registry: Arc<Registry>,
     ) -> Result<Self, SwimError> {
         config.validate_for(&local)?;
-        let boot_id = config
-            .boot_id
-            .ok_or_else(|| SwimError::config("boot_id", "the core needs one: it has no clock"))?;
+        let boot_id = config.boot_id.ok_or_else(|| {
+            SwimError::config(
+                "boot_id",
+                "must be set, because the detector has no clock to derive it from",
+            )
+        })?;
         let now = Micros::from(now);
         let endpoint = Endpoint {
             id: MemberId::of(&local.name),

@@ -51,7 +51,9 @@ pub enum SwimError {
     },
     /// No seed replied in time. The node keeps retrying the seeds in the background while it has no
     /// live peer, so waiting or joining again may succeed.
-    #[error("no seed of {seeds:?} answered within {waited:?}; they are asked again while alone")]
+    #[error(
+        "no seed of {seeds:?} answered within {waited:?}; they are retried while this node has no peer"
+    )]
     NoSeedAnswered {
         /// The seeds that were contacted.
         seeds: Vec<Address>,
@@ -59,13 +61,13 @@ pub enum SwimError {
         waited: Duration,
     },
     /// The key is not installed. Nothing changed. Install its secret first.
-    #[error("no key {id} is held: install its secret first")]
+    #[error("key {id} is not installed: install its secret first")]
     UnknownKey {
         /// The key id.
         id: u8,
     },
     /// The primary key cannot be removed. Nothing changed. Make another key primary first.
-    #[error("key {id} is the primary one: use another before it is removed")]
+    #[error("key {id} is the primary key: switch to another key before removing it")]
     PrimaryKey {
         /// The key id.
         id: u8,

@@ -28,7 +28,7 @@ mod wire;
 #[expect(
     clippy::expect_used,
     clippy::as_conversions,
-    reason = "a simulation stops at its own mistakes"
+    reason = "a simulation may panic on its own bugs"
 )]
 #[doc(hidden)]
 pub mod sim;
@@ -36,7 +36,7 @@ pub mod sim;
 #[cfg(test)]
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a test looks for one kind of output and passes over the rest"
+    reason = "a test looks for one kind of output and ignores the others"
 )]
 mod tests;
 

@@ -126,7 +126,7 @@ impl GroupCoordinator {
             let nothing = beat.topics.is_none() && beat.pattern.is_none();
             if nothing || beat.rebalance_timeout_ms.is_none() {
                 return Err(GroupError::InvalidRequest(
-                    "a joining member names its topics and its rebalance time-out".to_owned(),
+                    "a joining member must send its topics and its rebalance timeout".to_owned(),
                 ));
             }
             let group = view.state.group_or_new(&beat.group)?;
@@ -134,7 +134,7 @@ impl GroupCoordinator {
             // Otherwise two members could have the same instance id, which the assignors reject.
             if before.is_some_and(|m| beat.instance.is_some() && m.instance != beat.instance) {
                 return Err(GroupError::InvalidRequest(
-                    "a member keeps its group.instance.id".to_owned(),
+                    "a member cannot change its group.instance.id".to_owned(),
                 ));
             }
             group
@@ -366,7 +366,10 @@ pub(super) fn compile(pattern: &str) -> Result<Option<regex_lite::Regex>, GroupE
         return Ok(None);
     }
     if pattern.len() > MAX_PATTERN_BYTES {
-        let text = format!("it has {} bytes of {MAX_PATTERN_BYTES}", pattern.len());
+        let text = format!(
+            "it has {} bytes; the limit is {MAX_PATTERN_BYTES}",
+            pattern.len()
+        );
         return Err(GroupError::InvalidRegex(text));
     }
     let build = |pattern: &str| {

@@ -226,7 +226,7 @@ impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.limiting {
             Limiting::Nodes => "nodes that may be given replicas",
-            Limiting::Capacity => "nodes with room under max_partitions_per_node",
+            Limiting::Capacity => "nodes with free capacity under max_partitions_per_node",
             Limiting::Racks => "racks",
             Limiting::Replicas => "replicas of a partition, the old one beside the new,",
             Limiting::TotalCapacity => "places under max_partitions_per_node in all",

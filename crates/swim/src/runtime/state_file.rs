@@ -66,8 +66,8 @@ impl SavedState {
         let mut text = String::new();
         file.take(MAX_FILE_BYTES).read_to_string(&mut text)?;
         Self::from_text(&text).ok_or_else(|| {
-            let advice = "it is damaged: remove it once no peer remembers this node's last life \
-                          (swim.tombstone_ttl), or set swim.boot_id above that life's";
+            let advice = "it is corrupt: remove it once no peer remembers this node's last boot id \
+                          (swim.tombstone_ttl), or set swim.boot_id above that boot id";
             std::io::Error::new(ErrorKind::InvalidData, advice)
         })
     }

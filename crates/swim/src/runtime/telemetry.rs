@@ -29,15 +29,17 @@ pub(crate) fn record(event: &Event) {
             boot_id,
             incarnation,
         } => tracing::info!(member = %name, %state, boot_id, incarnation, "membership changed"),
-        Event::MemberForgotten { name } => tracing::info!(member = %name, "forgot a member"),
+        Event::MemberForgotten { name } => tracing::info!(member = %name, "removed a tombstone"),
         Event::Refuted { incarnation } => tracing::info!(incarnation, "refuted a suspicion"),
         Event::Superseded { boot_id } => tracing::error!(
             boot_id,
             "a newer life of this node's name exists: the name is used twice, or the boot id went \
              back; peers ignore this node"
         ),
-        Event::Paused => tracing::warn!("this process stood still; suspicions are prolonged"),
-        Event::Contacted => tracing::debug!("heard from a member"),
+        Event::Paused => {
+            tracing::warn!("this process was paused; extending the suspicion timeouts")
+        }
+        Event::Contacted => tracing::debug!("received the first datagram from a member"),
         Event::LeaveFinished { acknowledged } => {
             tracing::info!(acknowledged, "left the cluster");
         }
@@ -48,7 +50,9 @@ pub(crate) fn record(event: &Event) {
         }
         Event::Deaf => {
             counter!("rivven_swim_deaf_probes_total").increment(1);
-            tracing::warn!("hearing nobody: a failed probe was not held against its target");
+            tracing::warn!(
+                "no datagrams received from any member; not suspecting the target of the failed probe"
+            );
         }
     }
 }

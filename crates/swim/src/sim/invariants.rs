@@ -57,7 +57,9 @@ impl Simulation {
                 incarnation,
             } => {
                 let Some(subject) = self.names.get(name).copied() else {
-                    return self.violate(format!("{observer} holds {name}, which never was"));
+                    return self.violate(format!(
+                        "{observer} has an entry for {name}, which never existed"
+                    ));
                 };
                 self.check(observer, subject, (*boot_id, *incarnation, *state));
                 self.mix(&self.now.to_be_bytes());
@@ -67,7 +69,7 @@ impl Simulation {
                 self.dropped = true;
                 // An honest member must never trigger a peer's rate limit.
                 if *reason == DropReason::RateLimited {
-                    self.violate(format!("{observer} had to cut off a member"));
+                    self.violate(format!("{observer} rate limited a member"));
                 }
             }
             _ => {}
@@ -81,10 +83,10 @@ impl Simulation {
         }
         match kind {
             Kind::Only => {}
-            Kind::Corrupt => self.violate(format!("{to} took a damaged datagram")),
+            Kind::Corrupt => self.violate(format!("{to} accepted a corrupt datagram")),
             Kind::OneOfSeveral => {
                 if !self.taken.insert(number) {
-                    self.violate(format!("{to} took a datagram twice"));
+                    self.violate(format!("{to} accepted a datagram twice"));
                 }
             }
         }
@@ -105,7 +107,7 @@ impl Simulation {
         };
         if u32::from(transmits) > most {
             self.violate(format!(
-                "{node} told a piece of news {transmits} times, at most {most}"
+                "{node} transmitted an update {transmits} times, at most {most}"
             ));
         }
     }

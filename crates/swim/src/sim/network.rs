@@ -193,7 +193,10 @@ impl Simulation {
             self.nodes.resize_with(index + 1, || None);
         }
         self.names.entry(name(node)).or_insert(node);
-        let place = self.nodes.get_mut(index).expect("it was made above");
+        let place = self
+            .nodes
+            .get_mut(index)
+            .expect("the vector was resized above");
         *place = Some(Node {
             detector,
             due: u64::MAX,

@@ -133,7 +133,7 @@ impl Scenario {
                 .any(|n| is_death_of(&event, n))
             {
                 return Err(format!(
-                    "{observer} killed one of its own side: {event:?} at {time:?}"
+                    "{observer} declared a member on its own side dead: {event:?} at {time:?}"
                 ));
             }
         }
@@ -245,14 +245,14 @@ impl Scenario {
             .is_none()
         {
             return Err(format!(
-                "the views do not agree after {CONVERGENCE_TIMEOUT:?} of peace"
+                "the views do not agree after {CONVERGENCE_TIMEOUT:?} without faults"
             ));
         }
         self.run(Duration::from_secs(3))?;
         self.network.reset();
         self.run(Duration::from_secs(5))?;
         if self.network.measured().suspicions > 0 {
-            return Err("somebody is suspected in peace".to_owned());
+            return Err("a member is suspected without faults".to_owned());
         }
         let victim = self.count - 1;
         self.crash(victim);
@@ -263,7 +263,7 @@ impl Scenario {
             });
         match noticed {
             Some(_) => self.run(Duration::from_secs(1)),
-            None => Err(format!("a crash is not noticed in {DETECTION_TIMEOUT:?}")),
+            None => Err(format!("a crash is not detected in {DETECTION_TIMEOUT:?}")),
         }
     }
 }

@@ -194,7 +194,7 @@ fn two_secrets_with_one_number_are_refused_and_nothing_changes() {
         .expect("one in 255 has that number");
     let refused = |result: Result<u8, SwimError>| {
         let error = result.expect_err("it is refused");
-        assert!(error.to_string().contains("draw another"), "{error}");
+        assert!(error.to_string().contains("generate another"), "{error}");
     };
     let secret = SharedSecret::new(first).unwrap();
     let both = secret.clone().with_previous(same.clone()).unwrap();

@@ -110,7 +110,7 @@ impl Keyring {
             return Ok(id);
         }
         if self.keys.len() >= MAX_SECRETS {
-            let reason = format!("{MAX_SECRETS} keys are held: remove one first");
+            let reason = format!("{MAX_SECRETS} keys are installed: remove one first");
             return Err(SwimError::config("security", reason));
         }
         self.keys.push(key);
@@ -207,7 +207,7 @@ fn derive(secret: &SharedSecret, cluster: ClusterTag) -> Result<Vec<Key>, SwimEr
 /// The error for two secrets with the same key id, which happens for one pair in 255.
 fn collision(id: u8) -> SwimError {
     let reason = format!(
-        "two different secrets have the key number {id}: they cannot be held together, draw another secret"
+        "two different secrets have the key id {id} and cannot be installed together: generate another secret"
     );
     SwimError::config("security", reason)
 }

@@ -97,7 +97,8 @@ impl GroupCoordinator {
             return Err(GroupError::InconsistentProtocol);
         }
         if bytes > MAX_PROTOCOL_BYTES {
-            let text = format!("the subscriptions have {bytes} bytes of {MAX_PROTOCOL_BYTES}");
+            let text =
+                format!("the subscriptions have {bytes} bytes; the limit is {MAX_PROTOCOL_BYTES}");
             return Err(GroupError::InvalidRequest(text));
         }
         if let Some(group) = group
