@@ -8,7 +8,7 @@ pub(crate) mod health;
 
 use std::sync::Arc;
 
-use rivven_core_types::{Rng, planted};
+use rivven_core_types::Rng;
 
 use crate::config::SwimConfig;
 use crate::event::{DropReason, Event, Output, report_drop};
@@ -295,9 +295,7 @@ impl Members {
                 }
             }
         }
-        let risen =
-            planted("swim.rises-from-the-dead") && offered.1 < held.1 && offered.0 == held.0;
-        if offered <= held && !risen {
+        if offered <= held {
             return;
         }
         let Some((profile, _)) = self.table.get(slot) else {
@@ -469,10 +467,9 @@ impl Members {
         if row.state == MemberState::Suspect {
             self.confirm(now, slot, accusers);
         } else {
-            let raised = u32::from(planted("swim.raises-anothers-incarnation"));
             let held = Entry {
                 profile: Arc::clone(profile),
-                incarnation: row.incarnation + raised,
+                incarnation: row.incarnation,
                 state: MemberState::Suspect,
             };
             let suspicion = self.suspicion(now, accusers);
@@ -539,9 +536,7 @@ impl Members {
         if update.incarnation > self.local.incarnation() + MAX_INCARNATION_JUMP {
             return report_drop(DropReason::Implausible, out);
         }
-        if !planted("swim.does-not-refute") {
-            self.local.refute(update.incarnation);
-        }
+        self.local.refute(update.incarnation);
         health.worsen(1);
         self.gossip_local_change(now, Class::Me);
         out.push(Output::Event(Event::Refuted {

@@ -3,8 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::planted;
-
 use crate::table::registry::Slot;
 
 /// The priority of an update, highest first.
@@ -127,7 +125,7 @@ impl Outbox {
         for order in picked.drain(..) {
             let (class, transmits, age, slot) = order;
             self.remove(slot);
-            if transmits + 1 < limit || planted("swim.tells-for-ever") {
+            if transmits + 1 < limit {
                 self.insert((class, transmits + 1, age, slot));
             }
         }

@@ -1,7 +1,5 @@
 //! When this node accepts another member's report of a death.
 
-use rivven_core_types::planted;
-
 use crate::micros::Micros;
 use crate::table::Table;
 use crate::table::registry::Slot;
@@ -34,7 +32,7 @@ pub(super) fn judge(
     let held = table.get(slot).map(|(_, row)| row.incarnation);
     match table.suspicion(slot) {
         Some(running) if held == Some(incarnation) => {
-            if running.accepts_death_report(now) || planted("swim.believes-hearsay") {
+            if running.accepts_death_report(now) {
                 Verdict::Accept
             } else if reported.deadline() < running.deadline() {
                 Verdict::Shorten(running.shortened(&reported))
@@ -42,7 +40,6 @@ pub(super) fn judge(
                 Verdict::Ignore
             }
         }
-        _ if planted("swim.believes-hearsay") => Verdict::Accept,
         _ => Verdict::Suspect(reported),
     }
 }

@@ -4,8 +4,6 @@
 //! differing, the node requests a sync and sends 256 sums, one per bucket of members. The peer
 //! replies with its entries in the buckets that differ, and receives the node's entries in return.
 
-use rivven_core_types::planted;
-
 use crate::event::{DropReason, Output};
 use crate::gossip::put_update;
 use crate::micros::Micros;
@@ -53,7 +51,7 @@ impl AntiEntropy {
 
     /// Compares a peer's digest with the local one, and requests a sync after repeated mismatches.
     pub(crate) fn compare(&mut self, cx: &mut Context<'_>, incoming: &Incoming, digest: u32) {
-        if digest == cx.table().digest() || planted("swim.never-compares") {
+        if digest == cx.table().digest() {
             self.mismatches = 0;
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{Address, planted};
+use rivven_core_types::Address;
 
 use crate::config::SwimConfig;
 use crate::destination::Destination;
@@ -108,9 +108,6 @@ impl Joiner {
     /// outlasted the suspicion timeout: the ping shows a dead member its own state, which it then
     /// refutes.
     pub(crate) fn contact_lost(&self, cx: &mut Context<'_>) {
-        if planted("swim.gives-up-the-lost") {
-            return;
-        }
         if let Some(slot) = cx.members.table().random_dead(cx.rng) {
             cx.ping(slot);
         }

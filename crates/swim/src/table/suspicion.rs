@@ -1,7 +1,5 @@
 //! Lifeguard's dynamic suspicion timeout: how long a suspect has to refute.
 
-use rivven_core_types::planted;
-
 use crate::micros::Micros;
 use crate::wire::message::Accusers;
 use crate::wire::profile::MemberId;
@@ -74,9 +72,6 @@ impl Suspicion {
     }
 
     pub(crate) fn deadline(&self) -> Micros {
-        if planted("swim.no-time-to-refute") {
-            return self.started;
-        }
         let confirmations = self.accusers.as_slice().len().saturating_sub(1);
         let max = self.min.times(MAX_OVER_MIN);
         // log(n + 1) / log(k + 1) in thousandths, where k is at most two.
@@ -102,9 +97,6 @@ impl Suspicion {
             return false;
         };
         self.warnings_left = left;
-        if planted("swim.no-time-to-refute") {
-            return false;
-        }
         let least = now + Micros(interval.0 / 2);
         self.postpone(least - self.deadline());
         true

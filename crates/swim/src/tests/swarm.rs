@@ -31,6 +31,7 @@ fn a_story_repeats_itself() {
 }
 
 #[test]
+#[ignore = "runs in cargo xtask soak planted"]
 fn every_planted_bug_is_found() {
     let mut counts = Vec::new();
     for bug in PLANTED_BUGS

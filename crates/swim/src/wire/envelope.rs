@@ -10,7 +10,6 @@
 //! HMAC-SHA256. Without authentication it is a 4-byte checksum, which detects only accidents.
 
 use bytes::Bytes;
-use rivven_core_types::planted;
 
 use crate::config::{SwimConfig, SwimSecurity};
 use crate::error::SwimError;
@@ -165,7 +164,7 @@ impl Envelope {
             Some(ring) if authenticated => {
                 let (signed, tag) = split_tag::<TAG_BYTES>(datagram)?;
                 let holds = ring.verify(key, signed, receiver, tag);
-                if !holds && !planted("swim.takes-wrong-tags") {
+                if !holds {
                     return Err(DropReason::Unauthenticated);
                 }
                 signed

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::planted;
-
 use crate::event::DropReason;
 use crate::micros::Micros;
 use crate::wire::profile::{Endpoint, MemberId};
@@ -51,7 +49,7 @@ impl Window {
         if boot_id > self.boot_id {
             *self = Self::for_boot_id(boot_id);
         }
-        if !self.note(sequence) && !planted("swim.takes-replays") {
+        if !self.note(sequence) {
             return Err(DropReason::Replayed);
         }
         // 32 bits of seconds last for 136 years.
