@@ -16,7 +16,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use hashring::HashRing;
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, median};
 use rivven_core_types::{Address, BrokerId, NodeInfo, NodeName, PartitionId, RackId, TopicId};
 use rivven_placement::{
     Assignment, ClusterView, Goals, NodeState, PartitionPlacer, PlacedPartition, PlacementConfig,
@@ -49,10 +49,9 @@ fn timed<T>(run: impl FnOnce() -> T) -> (Duration, T) {
     (computed(origin).saturating_sub(start), result)
 }
 
-fn median(mut run: impl FnMut() -> Duration) -> Duration {
+fn median_time(mut run: impl FnMut() -> Duration) -> Duration {
     let mut times: Vec<Duration> = (0..RUNS).map(|_| run()).collect();
-    times.sort();
-    times[RUNS / 2]
+    median(&mut times).unwrap()
 }
 
 fn nodes(count: usize) -> Vec<NodeInfo> {
@@ -107,7 +106,7 @@ fn assign(
         .map(|t| format!("topic-{t}"))
         .collect();
     let mut last = empty.clone();
-    let time = median(|| {
+    let time = median_time(|| {
         let mut placer = empty.clone();
         let (time, ()) = timed(|| {
             for topic in &topics {
@@ -238,7 +237,7 @@ fn plans(case: &str, nodes: usize, partitions: usize) {
     let gone = nodes / 2;
     fewer.nodes[gone].state = NodeState::Gone;
     let mut shorter = None;
-    let time = median(|| {
+    let time = median_time(|| {
         let (time, plan) = timed(|| plan(&current, &fewer, &goals));
         shorter = Some(plan);
         time
@@ -269,7 +268,7 @@ fn plans(case: &str, nodes: usize, partitions: usize) {
 fn report_growth(case: &str, current: &Assignment, nodes: usize, more: usize) -> Duration {
     let (partitions, total) = (current.partitions.len(), nodes + more);
     let mut longer = None;
-    let time = median(|| {
+    let time = median_time(|| {
         let (time, plan) = timed(|| plan(current, &view(total), &Goals::default()));
         longer = Some(plan);
         time

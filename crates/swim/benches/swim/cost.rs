@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, median};
 use rivven_swim::sim::{Recorded, Simulation};
 use rivven_swim::{Detector, Input, Output};
 
@@ -138,8 +138,14 @@ fn alone(count: u32) {
         envelope.push(computed().saturating_sub(start).as_secs_f64() * 1e6 / messages);
     }
     let case = format!("quiet, one of {count} nodes by itself, authenticated");
-    figure(&case, "CPU per message", median(whole), "us", Some(0.7));
-    let of_it = median(envelope);
+    figure(
+        &case,
+        "CPU per message",
+        median(&mut whole).unwrap(),
+        "us",
+        Some(0.7),
+    );
+    let of_it = median(&mut envelope).unwrap();
     figure(&case, "of it to open one and seal one", of_it, "us", None);
 }
 
@@ -155,11 +161,6 @@ fn replay(detector: &mut Detector, inputs: &[Recorded], out: &mut Vec<Output>) {
         detector.handle(*now, input, out);
         out.clear();
     }
-}
-
-fn median(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    all[all.len() / 2]
 }
 
 /// Measures the cost of dropping an unauthenticated datagram.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::test_util::{Figure, Target};
+use rivven_core_types::test_util::{Figure, Target, median, percentile};
 use rivven_swim::sim::{Crash, Faults, crash};
 
 use crate::{Curves, mean, millis, peer, secs};
@@ -34,9 +34,8 @@ pub(crate) fn run(compare: bool, curves: &mut Curves) {
             .map(|(last, first)| last - first)
             .collect();
         let mut sorted = last.clone();
-        sorted.sort_by(f64::total_cmp);
-        let median = sorted[sorted.len() / 2];
-        let worst = sorted[sorted.len() - 1];
+        let median = median(&mut sorted).unwrap();
+        let worst = percentile(&mut sorted, 100.0).unwrap();
         let foca = (compare && count <= 512).then(|| peer::crashes(count, 8));
         let case = format!("crash, {count} nodes");
         let figure = |metric, value, target: Option<f64>, baseline| {

@@ -13,6 +13,7 @@ use foca::{
     Config, Foca, Identity, Member, NoCustomBroadcast, Notification, PostcardCodec, Runtime, Timer,
 };
 use rivven_core_types::Rng;
+use rivven_core_types::test_util::{median, percentile};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -323,12 +324,11 @@ pub(crate) fn crashes(count: u32, runs: u64) -> Crashes {
             failed.push((at - start) as f64 / 1e3);
         }
     }
-    all.sort_by(f64::total_cmp);
     Crashes {
         failed: crate::mean(&failed),
         first: crate::mean(&first),
         all: crate::mean(&all),
-        straggler: all[all.len() - 1] / all[all.len() / 2],
+        straggler: percentile(&mut all, 100.0).unwrap() / median(&mut all).unwrap(),
     }
 }
 
