@@ -6,7 +6,7 @@ use rivven_isr::{BrokerId, Offset, PartitionId, ReplicationManager, StaticContro
 use rivven_segment_log::SegmentLogStore;
 use rivven_transport::Listener;
 
-const SECRET: &str = "one shared secret of at least 32 bytes";
+const SECRET: &str = "at least 16 bytes, the same on every node";
 const WAIT: Duration = Duration::from_secs(30);
 
 #[tokio::main]
