@@ -1,7 +1,7 @@
-//! `cargo xtask bench`: figures in release, with their baselines in the same run.
+//! `cargo xtask bench`: runs optimised benchmarks, each with its baseline in the same run.
 //!
-//! A bench prints one JSON object per figure on a line of its own; what it says to people goes to
-//! standard error. This command collects the figures into the one report that scripts read.
+//! A benchmark prints one JSON object per figure on standard output, and its progress on standard
+//! error. This command collects the figures into one report.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "bench",
-    about: "measures in release, each figure with its target and baseline",
+    about: "runs optimised benchmarks, each figure with its target and baseline",
     help: "Usage: cargo xtask bench [NAME | -p CRATE] [--compare] [--json] [arguments of the bench]\n\n\
         Without a name it lists what there is. -p runs the benchmarks of one crate and builds only\n\
         that crate and its dependencies. --compare also runs the peers that are installed.\n\
@@ -38,7 +38,7 @@ struct Bench {
     peer: Peer,
 }
 
-/// Whom `--compare` runs under the same load, where the bench does not bring it along anyway.
+/// The other system that `--compare` runs under the same load.
 enum Peer {
     None,
     /// Its client is compiled in by this feature.
@@ -62,7 +62,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 8] = [
+const BENCHES: [Bench; 9] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -113,6 +113,15 @@ const BENCHES: [Bench; 8] = [
         peer: Peer::None,
     },
     Bench {
+        name: "replication",
+        about: "acks=all appends on three replicas in one process, against a single replica",
+        subject: "rivven-isr",
+        package: "rivven-isr",
+        target: Target::Bench("replication"),
+        features: &[],
+        peer: Peer::None,
+    },
+    Bench {
         name: "commits",
         about: "durable offset commits through the Kafka port of three processes; a part of groups",
         subject: "rivven-node",
@@ -141,7 +150,7 @@ const BENCHES: [Bench; 8] = [
     },
 ];
 
-/// Benches that belong to another one, which runs them after itself.
+/// Pairs of a benchmark and another one that runs after it, as a part of it.
 const PARTS: [(&str, &str); 1] = [("groups", "commits")];
 
 fn run(args: &Args) -> Result<Report, Failure> {
@@ -239,7 +248,7 @@ fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-/// Builds a program to compare with; where it is.
+/// Builds a program to compare with, and returns its path.
 fn build(peer: &PeerProgram) -> Result<PathBuf, Failure> {
     let root = root()?;
     let target = root.join("target/peers");

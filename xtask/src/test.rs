@@ -1,4 +1,5 @@
-//! `cargo xtask test`: all tests, and which of them could not run for want of a tool.
+//! `cargo xtask test`: runs the tests, and reports those that were skipped because a tool is
+//! missing.
 
 use std::process::Command as Process;
 
@@ -28,19 +29,31 @@ pub(crate) const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let mut report = Report::new("test");
     let workspace = Workspace::load()?;
-    let mut cargo = cargo(&workspace.root);
-    cargo.args(["test", "--no-fail-fast"]);
     let (names, others) = args.split_packages()?;
     let mut uses_clients = names.is_empty();
+    let mut selection = Vec::new();
     if args.rest.is_empty() {
-        cargo.arg("--workspace");
+        selection.push("--workspace");
     }
     for name in names {
         let package = workspace.resolve(name)?;
         uses_clients |= package == "rivven-tests";
-        cargo.args(["--package", package]);
+        selection.extend(["--package", package]);
     }
-    let (ok, counts) = run_counted(cargo.args(&others.rest))?;
+    // Naming the targets keeps cargo from building the examples, which already run as doctests.
+    let runs: &[&[&str]] = if args.rest.is_empty() {
+        &[&["--tests"], &["--doc"]]
+    } else {
+        &[&[]]
+    };
+    let (mut ok, mut counts) = (true, Counts::default());
+    for targets in runs {
+        let mut tests = cargo(&workspace.root);
+        tests.args(["test", "--no-fail-fast"]).args(&selection);
+        ok &= run_lines(tests.args(*targets).args(&others.rest), |line| {
+            counts.add(line)
+        })?;
+    }
     report.check("cargo test", ok);
     report.count("tests", "passed", counts.passed);
     report.count("tests", "failed", counts.failed);
