@@ -45,11 +45,14 @@ pub enum Input<'a> {
     /// Contacts these seeds now, and again whenever this node has no live peer. Seeds beyond 64 are
     /// ignored.
     Join(Vec<Address>),
-    /// Replaces this node's metadata. More than 512 bytes are rejected with [`Event::Dropped`].
+    /// Replaces this node's metadata. More than 512 bytes are rejected with
+    /// [`Event::Dropped`](crate::Event::Dropped).
     SetMetadata(Bytes),
-    /// Broadcasts at most 512 bytes to all members, which receive them as [`Event::User`].
+    /// Broadcasts at most 512 bytes to all members, which receive them as
+    /// [`Event::User`](crate::Event::User).
     Broadcast(Bytes),
-    /// Announces this node's departure. [`Event::LeaveFinished`] follows.
+    /// Announces this node's departure. [`Event::LeaveFinished`](crate::Event::LeaveFinished)
+    /// follows.
     Leave,
 }
 
