@@ -5,7 +5,7 @@ use crate::view::MemberState;
 use crate::wire::codec::{Reader, put_varint};
 use crate::wire::profile::{Endpoint, MemberId, Profile};
 
-/// Number of buckets into which anti-entropy divides the table. See `sync.rs`.
+/// Number of buckets into which anti-entropy divides the table. See `anti_entropy.rs`.
 pub(crate) const BUCKETS: usize = 256;
 /// Maximum size of a broadcast payload, in bytes.
 pub const MAX_EVENT_BYTES: usize = 512;
