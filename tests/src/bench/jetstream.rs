@@ -127,7 +127,7 @@ fn create_stream(servers: &[SocketAddr]) -> Result<SocketAddr, LoadError> {
     Err(LoadError::Broken("JetStream did not create the stream"))
 }
 
-/// The address of the server that an answer names as the stream's leader.
+/// The address of the server that a response names as the stream's leader.
 fn leader_in(response: &[u8], servers: &[SocketAddr]) -> Option<SocketAddr> {
     let text = String::from_utf8_lossy(response);
     let (_, rest) = text.split_once("\"leader\":\"s")?;
