@@ -7,10 +7,9 @@ pub(crate) mod log_sizes;
 pub(crate) mod rebalancer;
 mod sessions;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rivven_core_types::{
     Clock, FencedState, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposer, RaftGroupId,
     Reply, RpcError, RpcRequest, RpcResponse, Term,
@@ -28,6 +27,7 @@ use crate::membership::failure_detector::FailureDetector;
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
 use crate::raft::proposals;
 use crate::raft::state_watch::StateWatch;
+use crate::sync::lock;
 
 /// How often the sessions are checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -147,7 +147,7 @@ impl Controller {
     /// process was paused.
     fn follow_leadership(&self, was_paused: bool) {
         let status = self.raft.status();
-        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = lock(&self.sessions);
         let held = sessions.as_ref().map(|(term, _)| *term);
         if status.state != RaftState::Leader {
             if held.is_some() {
@@ -208,7 +208,7 @@ impl Controller {
 
     fn due(&self, trusts_swim: bool) -> Vec<Command> {
         let state = self.state.current();
-        let sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let sessions = lock(&self.sessions);
         let Some((_, sessions)) = sessions.as_ref() else {
             return Vec::new();
         };
@@ -239,7 +239,7 @@ impl Controller {
         request: &HeartbeatRequest,
         sizes: &SizeReport,
     ) -> HeartbeatReply {
-        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = lock(&self.sessions);
         // A session table from an earlier term must not extend a session. Neither must a
         // partitioned controller: an openraft leader does not step down, so this node's broker
         // would keep serving partitions that other brokers now lead. A leader that has applied no
@@ -265,10 +265,7 @@ impl Controller {
             let sizes = SizeReport::decode(&request.body)?;
             let request: HeartbeatRequest = messages::decode(&request.meta)?;
             let reply = self.heartbeat(&peer.name, &request, &sizes);
-            Ok(RpcResponse {
-                meta: messages::encode(&reply)?,
-                body: Bytes::new(),
-            })
+            messages::response(&reply)
         };
         Reply::Now(respond())
     }

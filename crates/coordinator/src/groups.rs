@@ -14,7 +14,7 @@ use rivven_consumer_groups::{
 };
 use rivven_core_types::{
     BoxFuture, Clock, Entropy, Lane, NodeName, PeerRpc, ProposeError, Proposer as _, RaftGroupId,
-    Reply, RpcKind, RpcRequest, RpcResponse, Term, UnixMillis, watch,
+    Reply, RpcKind, RpcRequest, Term, UnixMillis, watch,
 };
 use rivven_metadata::BrokerRecord;
 use rivven_raft_store::{RaftHandle, RaftState, RaftStatus};
@@ -278,11 +278,7 @@ impl GroupService {
     pub(crate) fn handle_leader_query(&self) -> Reply {
         let leader = self.leader();
         let formed = self.raft.is_initialized();
-        let reply = messages::encode(&GroupLeaderReply { leader, formed });
-        Reply::Now(reply.map(|meta| RpcResponse {
-            meta,
-            body: Bytes::new(),
-        }))
+        Reply::Now(messages::response(&GroupLeaderReply { leader, formed }))
     }
 
     /// Runs the coordinator and tracks Raft leadership until the caller aborts it.
@@ -431,6 +427,7 @@ async fn ask(rpc: &Arc<dyn PeerRpc>, peer: &NodeName) -> Option<GroupLeaderReply
 
 #[cfg(test)]
 mod tests {
+    use rivven_core_types::RpcResponse;
     use std::sync::Mutex as SyncMutex;
 
     use futures_util::future::join_all;

@@ -21,6 +21,7 @@ mod node;
 mod raft;
 mod recovery;
 pub mod settings;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod topics;

@@ -1,10 +1,12 @@
 //! The messages between nodes, other than those of Raft, replication and the in-process client.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use rivven_core_types::{
-    Address, BrokerId, ClusterId, Incarnation, LeaderEpoch, LogIndex, NodeEpoch, NodeName, Offset,
-    PartitionEpoch, PartitionId, Proposed, RaftGroupId, RaftNodeId, RpcError, RpcResponse, limits,
-    wire,
+    Address, BrokerId, ClusterId, Incarnation, Lane, LeaderEpoch, LogIndex, NodeEpoch, NodeName,
+    Offset, PartitionEpoch, PartitionId, Proposed, RaftGroupId, RaftNodeId, RpcError, RpcKind,
+    RpcRequest, RpcResponse, limits, wire,
 };
 use rivven_metadata::{LevelRange, Rejection};
 use serde::de::DeserializeOwned;
@@ -21,6 +23,27 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, RpcError> {
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
     wire::decode(VERSION, bytes, limits::MAX_RPC_META_BYTES)
         .map_err(|e| RpcError::Malformed(e.to_string()))
+}
+
+/// A request on the RPC lane that carries `message` and no body.
+pub(crate) fn request<T: Serialize>(
+    kind: RpcKind,
+    message: &T,
+    deadline: Duration,
+) -> Result<RpcRequest, RpcError> {
+    Ok(RpcRequest {
+        kind,
+        lane: Lane::Rpc,
+        meta: encode(message)?,
+        body: Bytes::new(),
+        deadline,
+    })
+}
+
+/// A response that carries `message` and no body.
+pub(crate) fn response<T: Serialize>(message: &T) -> Result<RpcResponse, RpcError> {
+    let (meta, body) = (encode(message)?, Bytes::new());
+    Ok(RpcResponse { meta, body })
 }
 
 /// A node's progress in joining a cluster.

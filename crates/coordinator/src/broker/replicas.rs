@@ -1,7 +1,7 @@
 //! The partition replicas on this node: starts replication and passes follower fetches to it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use rivven_core_types::{
@@ -14,6 +14,7 @@ use rivven_raft_store::RuntimeHooks;
 use super::metadata_feed::{self, AlterPartitions, FeedProgress};
 use super::session::BrokerSession;
 use crate::context::NodeContext;
+use crate::sync::lock;
 
 /// The replicas on this node. They are served once the broker has registered.
 pub(crate) struct Replicas {
@@ -96,21 +97,14 @@ impl Replicas {
         let Some(manager) = self.manager() else {
             return Reply::Now(Err(RpcError::Refused("not registered yet".to_owned())));
         };
-        self.last_fetches()
-            .insert(peer.name.clone(), self.clock.now());
+        lock(&self.last_fetches).insert(peer.name.clone(), self.clock.now());
         manager.handle_rpc(peer, request)
     }
 
     /// Whether `follower` has sent no fetch within the last `period`.
     pub(crate) fn is_silent(&self, follower: &NodeName, period: Duration) -> bool {
-        self.last_fetches()
+        lock(&self.last_fetches)
             .get(follower)
             .is_none_or(|at| self.clock.now().since(*at) > period)
-    }
-
-    fn last_fetches(&self) -> MutexGuard<'_, BTreeMap<NodeName, MonoTime>> {
-        self.last_fetches
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

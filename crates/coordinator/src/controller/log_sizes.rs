@@ -6,7 +6,7 @@
 //! metadata. A new controller learns them within one reporting interval.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::controller::layout::Sizes;
 use crate::messages;
+use crate::sync::lock;
 
 /// How often a partition leader reports the sizes of its logs.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -91,7 +92,7 @@ struct ReportedSizes {
 
 impl LogSizes {
     fn lock(&self) -> MutexGuard<'_, ReportedSizes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Records a broker's disk state and the sizes of the partitions that it leads.

@@ -1,14 +1,13 @@
 //! Forms or joins a cluster: probes the other members, announces the cluster id and initializes
-//! Raft. [`crate::formation::decision`] makes the decisions.
+//! Raft. [`super::decision`] makes the decisions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rivven_core_types::{
-    Address, ClusterId, Entropy, FencedState, Incarnation, Lane, LogDirId, NodeName, PeerIdentity,
-    Reply, RpcError, RpcKind, RpcRequest, RpcResponse, SharedIoExecutor,
+    Address, ClusterId, Entropy, FencedState, Incarnation, LogDirId, NodeName, PeerIdentity, Reply,
+    RpcError, RpcKind, SharedIoExecutor,
 };
 use rivven_metadata::LevelRange;
 use rivven_raft_store::{Identity, RaftStoreError, Voter};
@@ -25,6 +24,7 @@ use crate::messages::{
 };
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
+use crate::sync::lock;
 
 /// Pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -85,13 +85,9 @@ impl Bootstrapper {
         }
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Describes why this node has not formed or joined a cluster yet.
     pub(crate) fn waiting_for(&self) -> Vec<String> {
-        let progress = self.progress();
+        let progress = lock(&self.progress);
         if progress.reasons.is_empty() {
             let pending =
                 |member: &ClusterMember| format!("{} has not replied yet", member.address);
@@ -103,34 +99,21 @@ impl Bootstrapper {
     }
 
     pub(crate) fn founders(&self) -> Vec<NodeName> {
-        self.progress().founders.clone()
+        lock(&self.progress).founders.clone()
     }
 
     pub(crate) fn forget_founders(&self) {
-        self.progress().founders.clear();
-    }
-
-    fn identity(&self) -> Identity {
-        self.identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.progress).founders.clear();
     }
 
     /// The cluster id in this node's identity, if it has one.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
-        self.identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .cluster_id
+        lock(&self.identity).cluster_id
     }
 
     /// The id of this node's log directory.
     pub(crate) fn log_dir_id(&self) -> LogDirId {
-        self.identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .log_dir_id
+        lock(&self.identity).log_dir_id
     }
 
     fn formation(&self) -> Formation {
@@ -143,12 +126,12 @@ impl Bootstrapper {
 
     /// Makes the cluster id durable and passes it to the network.
     async fn join_cluster(&self, cluster: ClusterId) -> Result<(), CoordinatorError> {
-        let mut identity = self.identity();
+        let mut identity = lock(&self.identity).clone();
         let identity = blocking::run(&self.io, "rivven-identity", move || {
             identity.set_cluster_id(cluster).map(|()| identity)
         })
         .await??;
-        *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity;
+        *lock(&self.identity) = identity;
         self.network.set_cluster_id(cluster);
         Ok(())
     }
@@ -172,19 +155,19 @@ impl Bootstrapper {
             let mut own = self.own_view();
             decision::remove_aliases(&mut own, &mut replies);
             if let Some(names) = decision::member_names(&own, &replies) {
-                *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
+                *lock(&self.names) = names;
             }
             match decision::decide(&own, &replies) {
                 Decision::Wait(reasons) => {
                     if round % REPORT_INTERVAL_ROUNDS == REPORT_INTERVAL_ROUNDS - 1 {
                         tracing::warn!(waiting_for = %reasons.join("; "), "cluster not formed yet");
                     }
-                    self.progress().reasons = reasons;
+                    lock(&self.progress).reasons = reasons;
                 }
                 Decision::Initialize { announced, voters } => {
                     if let Err(error) = self.initialize(announced, voters).await {
                         tracing::warn!(%error, "forming the cluster failed; trying again");
-                        self.progress().reasons = vec![format!("forming it failed: {error}")];
+                        lock(&self.progress).reasons = vec![format!("forming it failed: {error}")];
                     }
                 }
                 Decision::Join { cluster, members } => {
@@ -192,19 +175,18 @@ impl Bootstrapper {
                     let asked: Vec<_> = members.iter().map(Address::to_string).collect();
                     let asked = format!("it has asked [{}] to admit it", asked.join(", "));
                     // Keep the previous refusal while the next request is in flight.
-                    if !self
-                        .progress()
+                    if !lock(&self.progress)
                         .reasons
                         .iter()
                         .any(|r| r.starts_with(&asked))
                     {
-                        self.progress().reasons = vec![asked.clone()];
+                        lock(&self.progress).reasons = vec![asked.clone()];
                     }
                     if let Some(reason) = self.join(cluster, &members).await? {
                         if report {
                             tracing::warn!(%cluster, %reason, "not admitted to the cluster yet");
                         }
-                        self.progress().reasons = vec![format!("{asked}: {reason}")];
+                        lock(&self.progress).reasons = vec![format!("{asked}: {reason}")];
                     }
                 }
                 Decision::NameTaken { by, known } => return Err(self.name_taken(by, known)),
@@ -258,10 +240,7 @@ impl Bootstrapper {
                 node: self.own.clone(),
                 forwarded: false,
             };
-            let request = RpcRequest {
-                deadline: JOIN_DEADLINE,
-                ..request_of(RpcKind::CLUSTER_JOIN, &request)?
-            };
+            let request = messages::request(RpcKind::CLUSTER_JOIN, &request, JOIN_DEADLINE)?;
             let response = self.network.call_address(address, request).await;
             match response.and_then(|(peer, r)| Ok((peer, messages::decode(&r.meta)?))) {
                 Ok((_, JoinReply::Accepted)) => return Ok(None),
@@ -380,7 +359,8 @@ impl Bootstrapper {
             let request = ProbeRequest {
                 name: self.own.name.clone(),
             };
-            let Ok(request) = request_of(RpcKind::BOOTSTRAP_PROBE, &request) else {
+            let Ok(request) = messages::request(RpcKind::BOOTSTRAP_PROBE, &request, CALL_DEADLINE)
+            else {
                 continue;
             };
             let call = self.network.call_address(&address, request);
@@ -409,7 +389,7 @@ impl Bootstrapper {
                 }
             }
         }
-        self.progress().probe_errors = errors;
+        lock(&self.progress).probe_errors = errors;
         replies
     }
 
@@ -425,14 +405,14 @@ impl Bootstrapper {
                 cluster,
                 voters: voters.clone(),
             };
-            let request = request_of(RpcKind::BOOTSTRAP_COMMIT, &commit)?;
+            let request = messages::request(RpcKind::BOOTSTRAP_COMMIT, &commit, CALL_DEADLINE)?;
             let (_, response) = self.network.call_address(&voter.address, request).await?;
             if let CommitReply::Refused(reason) = messages::decode(&response.meta)? {
                 let refused = format!("{} refuses cluster {cluster}: {reason}", voter.name);
                 return Err(RpcError::Refused(refused).into());
             }
         }
-        self.progress().founders = voters.iter().map(|v| v.name.clone()).collect();
+        lock(&self.progress).founders = voters.iter().map(|v| v.name.clone()).collect();
         let voters: Vec<Voter> = voters
             .into_iter()
             .map(|v| Voter {
@@ -459,11 +439,7 @@ impl Bootstrapper {
         let reply = ProbeReply {
             node: self.own.clone(),
             formation: self.formation(),
-            members: self
-                .names
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone(),
+            members: lock(&self.names).clone(),
             known_as: known,
             levels: LevelRange::SUPPORTED,
         };
@@ -482,20 +458,13 @@ impl Bootstrapper {
                 Ok(()) => CommitReply::Accepted,
                 Err(reason) => CommitReply::Refused(reason),
             };
-            Ok(RpcResponse {
-                meta: messages::encode(&reply)?,
-                body: Bytes::new(),
-            })
+            messages::response(&reply)
         }))
     }
 
     async fn accept(&self, from: &NodeName, commit: &CommitRequest) -> Result<(), String> {
         let named: Vec<_> = commit.voters.iter().map(|v| v.name.clone()).collect();
-        let ours = self
-            .names
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let ours = lock(&self.names).clone();
         if named != ours {
             return Err(format!(
                 "{} has a different list of initial members",
@@ -511,7 +480,7 @@ impl Bootstrapper {
         }
         match self.join_cluster(commit.cluster).await {
             Ok(()) => {
-                self.progress().founders = named;
+                lock(&self.progress).founders = named;
                 Ok(())
             }
             Err(CoordinatorError::RaftStore(RaftStoreError::ForeignCluster { ours, .. })) => {
@@ -520,14 +489,4 @@ impl Bootstrapper {
             Err(e) => Err(e.to_string()),
         }
     }
-}
-
-fn request_of<T: serde::Serialize>(kind: RpcKind, message: &T) -> Result<RpcRequest, RpcError> {
-    Ok(RpcRequest {
-        kind,
-        lane: Lane::Rpc,
-        meta: messages::encode(message)?,
-        body: Bytes::new(),
-        deadline: CALL_DEADLINE,
-    })
 }

@@ -2,13 +2,12 @@
 //! the changes, by the rules in [`crate::raft::voters`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rivven_core_types::{
-    Clock, FencedState, Lane, LogIndex, MonoTime, NodeName, PeerIdentity, PeerRpc, RaftNodeId,
-    Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+    Clock, FencedState, LogIndex, MonoTime, NodeName, PeerIdentity, PeerRpc, RaftNodeId, Reply,
+    RpcError, RpcKind,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
@@ -22,6 +21,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::raft::voters::{self, MemberStatus, Step, View};
+use crate::sync::lock;
 
 /// How often the leader checks whether a change is needed.
 const TICK: Duration = Duration::from_millis(200);
@@ -90,18 +90,12 @@ impl Members {
             if self.raft.is_leader() {
                 self.act().await;
             } else {
-                self.away_since().clear();
+                lock(&self.away_since).clear();
             }
             if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
                 return;
             }
         }
-    }
-
-    fn away_since(&self) -> std::sync::MutexGuard<'_, BTreeMap<RaftNodeId, MonoTime>> {
-        self.away_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until this node has applied all committed metadata, and returns whether it has. A new
@@ -158,7 +152,7 @@ impl Members {
         state.cluster_id()?;
         let membership = self.raft.membership().ok()?;
         let now = self.clock.now();
-        let mut away = self.away_since();
+        let mut away = lock(&self.away_since);
         away.retain(|id, _| membership.members().any(|m| m.raft_id == *id));
         let mut statuses = BTreeMap::new();
         for member in membership.members() {
@@ -196,11 +190,7 @@ impl Members {
         }
         let this = Arc::clone(self);
         Reply::Later(Box::pin(async move {
-            let reply = this.join(request).await;
-            Ok(RpcResponse {
-                meta: messages::encode(&reply)?,
-                body: Bytes::new(),
-            })
+            messages::response(&this.join(request).await)
         }))
     }
 
@@ -326,11 +316,7 @@ impl Members {
         let this = Arc::clone(self);
         let deadline = Duration::from_millis(request.deadline_ms).min(MAX_FORWARDED_DEADLINE);
         Reply::Later(Box::pin(async move {
-            let reply = this.remove_here(&request.target, deadline).await;
-            Ok(RpcResponse {
-                meta: messages::encode(&reply)?,
-                body: Bytes::new(),
-            })
+            messages::response(&this.remove_here(&request.target, deadline).await)
         }))
     }
 
@@ -437,13 +423,7 @@ impl Members {
         M: serde::Serialize,
         A: serde::de::DeserializeOwned,
     {
-        let request = RpcRequest {
-            kind,
-            lane: Lane::Rpc,
-            meta: messages::encode(message)?,
-            body: Bytes::new(),
-            deadline,
-        };
+        let request = messages::request(kind, message, deadline)?;
         messages::decode(&self.rpc.call(peer, request).await?.meta)
     }
 }

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{
-    BoxFuture, Lane, NodeName, PeerRpc, Reply, RpcKind, RpcRequest, RpcResponse,
-};
+use rivven_core_types::{BoxFuture, Lane, NodeName, PeerRpc, Reply, RpcKind, RpcRequest};
 use rivven_swim::{Destination, StreamProbe};
 
 use crate::messages;
@@ -40,15 +38,13 @@ impl StreamProbe for MemberProbe {
 
 /// Handles `MEMBER_PROBE`: responds with this process's boot id.
 pub(crate) fn handle(boot_id: u64) -> Reply {
-    Reply::Now(messages::encode(&boot_id).map(|meta| RpcResponse {
-        meta,
-        body: Bytes::new(),
-    }))
+    Reply::Now(messages::response(&boot_id))
 }
 
 #[cfg(test)]
 mod tests {
     use rivven_core_types::RpcError;
+    use rivven_core_types::RpcResponse;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! A node's background tasks, and whether it has failed, is leaving or has stopped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rivven_raft_store::RuntimeHooks;
 use tokio::runtime::Handle;
@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use crate::environment::CoordinatorPorts;
 use crate::error::CoordinatorError;
+use crate::sync::lock;
 
 /// Spawns the tasks of a node, and aborts them when the node stops.
 pub(crate) struct Lifecycle {
@@ -38,17 +39,13 @@ impl Lifecycle {
     /// Spawns a task on the runtime of Raft, SWIM and the broker sessions.
     pub(super) fn spawn_control(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.control.spawn(self.hooks.hold(task));
-        self.tasks().push(task);
+        lock(&self.tasks).push(task);
     }
 
     /// Spawns a task on the runtime of record I/O.
     pub(super) fn spawn_data(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.data.spawn(self.hooks.hold(task));
-        self.tasks().push(task);
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.tasks).push(task);
     }
 
     /// Publishes a fatal error. The tasks keep running until the application stops the node.
@@ -81,7 +78,7 @@ impl Lifecycle {
     /// Marks the node as stopped and aborts its tasks.
     pub(super) fn stop(&self) {
         self.stopped.send_replace(true);
-        let tasks = std::mem::take(&mut *self.tasks());
+        let tasks = std::mem::take(&mut *lock(&self.tasks));
         for task in tasks {
             task.abort();
         }

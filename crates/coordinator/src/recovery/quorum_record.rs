@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rivven_core_types::{PeerIdentity, RaftNodeId, RpcError, Vfs, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::error::CoordinatorError;
+use crate::sync::lock;
 
 const FILE_NAME: &str = "RECOVERY";
 const VERSION: u8 = 1;
@@ -111,10 +112,6 @@ impl RecoveryFile {
         })
     }
 
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) const fn cohort(&self) -> &Cohort {
         &self.cohort
     }
@@ -138,7 +135,7 @@ impl RecoveryFile {
 
     /// Whether the lost brokers have yet to be fenced.
     pub(crate) fn is_pending(&self) -> bool {
-        self.record().stage == Stage::Forced
+        lock(&self.record).stage == Stage::Forced
     }
 
     /// Whether this node must compare its Raft logs with those of other survivors before it votes.
@@ -147,7 +144,7 @@ impl RecoveryFile {
     }
 
     pub(crate) fn accepts_loss(&self) -> bool {
-        self.record().accept_loss
+        lock(&self.record).accept_loss
     }
 
     pub(crate) fn finish_fencing(&self) -> Result<(), CoordinatorError> {
@@ -159,10 +156,10 @@ impl RecoveryFile {
     }
 
     fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), CoordinatorError> {
-        let mut record = self.record().clone();
+        let mut record = lock(&self.record).clone();
         change(&mut record);
         record.store(&*self.vfs, &self.data_dir)?;
-        *self.record() = record;
+        *lock(&self.record) = record;
         Ok(())
     }
 }

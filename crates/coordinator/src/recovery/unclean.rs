@@ -20,13 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{self, join_all};
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
-    BrokerId, FencedState, Lane, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
-    RpcKind, RpcRequest, limits,
+    BrokerId, FencedState, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
+    RpcKind, limits,
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
@@ -261,13 +260,7 @@ impl UncleanRecovery {
         if name == self.own_name {
             return self.claims(request);
         }
-        let call = RpcRequest {
-            kind: RpcKind::LOG_CLAIMS,
-            lane: Lane::Rpc,
-            meta: messages::encode(request)?,
-            body: Bytes::new(),
-            deadline: CALL_DEADLINE,
-        };
+        let call = messages::request(RpcKind::LOG_CLAIMS, request, CALL_DEADLINE)?;
         let response = self.rpc.call(&name, call).await?;
         ClaimsReply::from_response(&response)
     }
@@ -407,6 +400,7 @@ fn claims_of_all(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use rivven_core_types::test_util::ManualClock;
     use rivven_core_types::{
         Durability, LeaderEpoch, LogConfig, Offset, RpcResponse, TopicId, TopicName,

@@ -3,14 +3,13 @@
 //! which elects the most up-to-date log among them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, Incarnation, Lane, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind,
-    RpcRequest, RpcResponse, SharedIoExecutor,
+    Address, Incarnation, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind,
+    RpcResponse, SharedIoExecutor,
 };
 
 use super::gate::{Access, SharedGate};
@@ -25,6 +24,7 @@ use crate::messages;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
+use crate::sync::lock;
 
 /// How often a node advances and announces its generation.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -122,10 +122,6 @@ impl Generations {
         &self.gate
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) const fn recovery(&self) -> &Arc<RecoveryFile> {
         &self.recovery
     }
@@ -143,7 +139,7 @@ impl Generations {
     pub(crate) fn quarantine_reason(&self) -> Option<&'static str> {
         if self.recovery.awaits_survivors() {
             Some("it waits for all other survivors of the lost quorum")
-        } else if self.file.is_stale() || self.progress().contradiction.is_some() {
+        } else if self.file.is_stale() || lock(&self.progress).contradiction.is_some() {
             Some("its data directory is an older copy, and it must catch up from the other voters")
         } else {
             None
@@ -152,7 +148,7 @@ impl Generations {
 
     /// Describes the voters that did not respond to the last announcement.
     pub(crate) fn unresponsive_peers(&self) -> Vec<String> {
-        let (voters, progress) = (self.other_voters(), self.progress());
+        let (voters, progress) = (self.other_voters(), lock(&self.progress));
         let describe = |peer: &NodeName| {
             let error = progress.unresponsive.get(peer)?;
             Some(format!("{peer} does not respond: {error}"))
@@ -189,7 +185,7 @@ impl Generations {
         }
         match self.save().await {
             Ok(saved) => {
-                let announced = &mut self.progress().announced;
+                let announced = &mut lock(&self.progress).announced;
                 announced.current = announced.current.max(saved);
             }
             // The previous generation stays in force. The stores report a failed disk.
@@ -198,13 +194,7 @@ impl Generations {
     }
 
     async fn announce(&self, peer: &NodeName, sent: &Announcement) -> Result<Report, RpcError> {
-        let request = RpcRequest {
-            kind: RpcKind::GENERATION,
-            lane: Lane::Rpc,
-            meta: messages::encode(sent)?,
-            body: Bytes::new(),
-            deadline: CALL_DEADLINE,
-        };
+        let request = messages::request(RpcKind::GENERATION, sent, CALL_DEADLINE)?;
         let response = self.network.call(peer, request).await;
         let response = response.inspect_err(|error| self.gate.note_failure(peer, error))?;
         let mut report: Report = messages::decode(&response.meta)?;
@@ -218,7 +208,7 @@ impl Generations {
 
     /// Compares generations with a peer, and opens the gate to it if they agree.
     async fn compare_with(&self, peer: &NodeName) -> Option<Report> {
-        let generation = self.progress().announced;
+        let generation = lock(&self.progress).announced;
         let sent = Announcement {
             generation,
             address: self.address.clone(),
@@ -234,11 +224,13 @@ impl Generations {
             }
             Err(error) => {
                 let error = error.to_string();
-                self.progress().unresponsive.insert(peer.clone(), error);
+                lock(&self.progress)
+                    .unresponsive
+                    .insert(peer.clone(), error);
                 return None;
             }
         };
-        let mut progress = self.progress();
+        let mut progress = lock(&self.progress);
         progress.unresponsive.remove(peer);
         let own = progress.announced;
         if let Some(seen) = report.seen.filter(|seen| own.is_older_copy_than(*seen)) {
@@ -279,7 +271,7 @@ impl Generations {
     }
 
     fn needs_first_advance(&self) -> bool {
-        let progress = self.progress();
+        let progress = lock(&self.progress);
         progress.contradiction.is_none() && !progress.announced.has_advanced()
     }
 
@@ -296,8 +288,8 @@ impl Generations {
                 let name = self.name.clone();
                 return CoordinatorError::Excluded { name, by };
             }
-            self.progress().has_asked_all = true;
-            let contradiction = self.progress().contradiction.clone();
+            lock(&self.progress).has_asked_all = true;
+            let contradiction = lock(&self.progress).contradiction.clone();
             if let Some((witness, seen)) = contradiction {
                 if let Some(by) = self.find_original((&witness, seen), &reports).await {
                     let name = self.name.clone();
@@ -354,7 +346,7 @@ impl Generations {
         (witness, seen): (&NodeName, Generation),
         reports: &BTreeMap<NodeName, Report>,
     ) -> Option<NodeName> {
-        let own = self.progress().announced.process;
+        let own = lock(&self.progress).announced.process;
         let of_original = |report: &Report| {
             let seen = report.seen.filter(|seen| seen.process != own);
             seen.map(|seen| seen.current)
@@ -394,7 +386,7 @@ impl Generations {
             record.generation
         };
         self.save().await?;
-        let mut progress = self.progress();
+        let mut progress = lock(&self.progress);
         if progress.is_registering {
             return Err(CoordinatorError::StaleDataDir { name, by });
         }
@@ -432,7 +424,7 @@ impl Generations {
         let mut record = self.file.record();
         record.peers.retain(|name, _| members.contains(name));
         if record.condition == Condition::Restored
-            && self.progress().is_registering
+            && lock(&self.progress).is_registering
             && let Some(own) = state.broker_by_name(&self.name)
             && own.is_active()
             && state.partitions_of(own.id).all(|p| p.leader.is_some())
@@ -444,7 +436,7 @@ impl Generations {
     /// Waits until every voter has been asked and any quarantine is over. Unlike
     /// [`Self::wait_until_checked`] it needs no quorum.
     pub(crate) async fn wait_until_uncontradicted(&self) {
-        while !(self.progress().has_asked_all && self.gate.lock().is_open()) {
+        while !(lock(&self.progress).has_asked_all && self.gate.lock().is_open()) {
             tokio::time::sleep(RETRY_INTERVAL / 2).await;
         }
     }
@@ -462,7 +454,7 @@ impl Generations {
                 .await
                 .is_ok()
             {
-                let mut progress = self.progress();
+                let mut progress = lock(&self.progress);
                 if progress.has_asked_all && self.gate.lock().is_open() {
                     progress.is_registering = true;
                     break;
@@ -483,7 +475,7 @@ impl Generations {
     /// earlier copy of the other's data directory.
     pub(crate) async fn exchange_at_shutdown(&self) {
         let witnesses = self.witnesses();
-        if witnesses.is_empty() || !self.progress().announced.has_advanced() {
+        if witnesses.is_empty() || !lock(&self.progress).announced.has_advanced() {
             return;
         }
         let exchange = async {
@@ -502,7 +494,7 @@ impl Generations {
 
     fn request_to_advance(&self) -> Announcement {
         Announcement {
-            generation: self.progress().announced,
+            generation: lock(&self.progress).announced,
             address: self.address.clone(),
             is_stale: false,
             asks_to_advance: true,
@@ -553,7 +545,7 @@ impl Generations {
         if seen.is_some_and(|seen| seen.process == sent.generation.process) {
             self.network.add_peer(peer.name.clone(), sent.address);
         }
-        if sent.asks_to_advance && self.progress().announced.has_advanced() {
+        if sent.asks_to_advance && lock(&self.progress).announced.has_advanced() {
             self.advance().await;
         } else if (is_new_process || sent.asks_to_advance)
             && let Err(error) = self.save().await
@@ -569,7 +561,7 @@ impl Generations {
         }
         Report {
             incarnation: self.incarnation,
-            generation: self.progress().announced,
+            generation: lock(&self.progress).announced,
             seen,
             groups,
             cohort: sent.is_stale.then(|| self.recovery.cohort().clone()),

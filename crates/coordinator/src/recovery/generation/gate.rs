@@ -1,7 +1,7 @@
 //! Decides which Raft messages may pass between this node and a peer.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use rivven_core_types::{
     BoxFuture, NodeName, PeerRpc, RaftGroupId, RpcError, RpcKind, RpcRequest, RpcResponse,
@@ -10,6 +10,7 @@ use rivven_raft_store::raft_group_of;
 
 use crate::raft::registry::{GROUP_COUNT, index_of};
 use crate::recovery::quorum_record::is_exclusion;
+use crate::sync::lock;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
@@ -65,7 +66,7 @@ pub(crate) struct SharedGate(Arc<Mutex<Gate>>);
 
 impl SharedGate {
     pub(super) fn lock(&self) -> MutexGuard<'_, Gate> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(crate) fn is_open(&self) -> bool {

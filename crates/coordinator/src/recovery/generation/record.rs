@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use rivven_core_types::{Incarnation, NodeName, OpenMode, UnixMillis, Vfs};
 
 use super::messages::Generation;
+use crate::sync::lock;
 
 const FILE_NAME: &str = "GENERATIONS";
 const FORMAT: u32 = 1;
@@ -169,12 +170,12 @@ impl RecordFile {
     }
 
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.record)
     }
 
     /// Writes the record durably and returns the generation that it holds.
     pub(super) fn save(&self) -> io::Result<u64> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = lock(&self.writing);
         let record = self.record().clone();
         let text = record.encode();
         self.vfs
