@@ -6,8 +6,8 @@ pub(crate) mod quota;
 use std::collections::BTreeMap;
 
 use rivven_core_types::{BrokerId, Durability, LogConfig, NodeName, TopicName};
-use rivven_metadata::{ClusterState, TopicRecord};
-use rivven_placement::{PartitionPlacer, PlacementConfig, PlacementError};
+use rivven_metadata::{ClusterState, TopicLayout, TopicRecord};
+use rivven_placement::{PartitionPlacer, PlacementConfig};
 
 use crate::config::TopicDefaults;
 use crate::controller::layout::populate;
@@ -63,20 +63,12 @@ pub(crate) fn place(
     let factor = topic
         .replication_factor
         .unwrap_or(defaults.replication_factor);
+    let layout = TopicLayout::Counts {
+        partitions: Some(partitions),
+        replication_factor: Some(factor),
+    };
+    layout.validate(None)?;
     let factor = usize::try_from(factor).unwrap_or(usize::MAX);
-    if partitions == 0 {
-        return Err(CoordinatorError::InvalidRequest(
-            "a topic needs a partition".to_owned(),
-        ));
-    }
-    if partitions > rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC {
-        let max = rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC;
-        return Err(PlacementError::PartitionOutOfRange {
-            partition: partitions,
-            max,
-        }
-        .into());
-    }
     let mut placer = PartitionPlacer::new(config.clone());
     let ids = populate(&mut placer, state, None)?;
     let placed = placer.place_topic(topic.name.as_str(), partitions, factor)?;

@@ -91,7 +91,7 @@ pub enum Rejection {
         partition: PartitionId,
     },
     /// Too few or too many partitions. (INVALID_PARTITIONS)
-    #[error("{found} partitions are out of range 1..={max}")]
+    #[error("a partition count of {found} is out of range 1..={max}")]
     InvalidPartitionCount {
         /// The requested number of partitions.
         found: u32,

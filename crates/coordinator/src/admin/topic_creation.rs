@@ -15,6 +15,9 @@ use crate::topics::{self, NewTopic};
 /// caller's runtime.
 const MAX_PLACED_INLINE: usize = 1_000;
 
+/// The topic id of a dry run. No created topic has it.
+const DRY_RUN_ID: TopicId = TopicId::from_bytes([0; 16]);
+
 /// The replicas of each partition.
 type Placed = Result<Vec<Vec<BrokerId>>, CoordinatorError>;
 
@@ -45,7 +48,7 @@ impl ClusterCoordinator {
         options: Vec<TopicOption>,
         deadline: Duration,
     ) -> Result<TopicId, CoordinatorError> {
-        let (config, end) = (self.config(), self.now() + deadline);
+        let end = self.now() + deadline;
         let reserved = self.reserve_topic(topic)?;
         let placing = topic.clone();
         let replicas = self.run_placement(self.partitions_of(topic), move |this| {
@@ -54,23 +57,8 @@ impl ClusterCoordinator {
         let replicas = tokio::time::timeout(deadline, replicas)
             .await
             .map_err(|_| CoordinatorError::NotYet)??;
-        let factor = u32::try_from(replicas.first().map_or(0, Vec::len)).unwrap_or(u32::MAX);
         let id = TopicId::random(self.ports().entropy.as_ref());
-        let spec = TopicSpec {
-            name: topic.name.clone(),
-            id,
-            replicas,
-            min_isr: topic
-                .min_isr
-                .unwrap_or_else(|| config.replication.min_isr.min(factor)),
-            durability: topic.durability,
-            log: topic.log,
-            placement: topic.assignment.is_none().then(|| TopicPlacement {
-                strategy: config.placement.strategy.to_string(),
-                algorithm_version: rivven_placement::ALGORITHM_VERSION,
-            }),
-        };
-        let command = spec.into_command(options);
+        let command = self.topic_spec(topic, id, replicas).into_command(options);
         let committed = self
             .proposer()
             .commit(&command, end.since(self.now()))
@@ -94,12 +82,15 @@ impl ClusterCoordinator {
     /// Validates a topic as [`Self::create_topic`] would, without creating it. Returns the replicas
     /// that each partition would get now.
     pub fn check_topic(&self, topic: &NewTopic) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
+        // Report a taken name even if the topic could not be placed.
         if self.cluster_state().topic(&topic.name).is_some() {
             let name = topic.name.clone();
             return Err(Rejection::TopicExists { name }.into());
         }
         drop(self.reserve_topic(topic)?);
-        self.place_topic(topic)
+        let spec = self.topic_spec(topic, DRY_RUN_ID, self.place_topic(topic)?);
+        spec.validate(&self.cluster_state())?;
+        Ok(spec.replicas)
     }
 
     /// Like [`Self::check_topic`], but places a large topic on another thread.
@@ -111,6 +102,26 @@ impl ClusterCoordinator {
             this.check_topic(&topic)
         })
         .await
+    }
+
+    /// Completes a placed topic with this node's defaults.
+    fn topic_spec(&self, topic: &NewTopic, id: TopicId, replicas: Vec<Vec<BrokerId>>) -> TopicSpec {
+        let config = self.config();
+        let factor = u32::try_from(replicas.first().map_or(0, Vec::len)).unwrap_or(u32::MAX);
+        TopicSpec {
+            name: topic.name.clone(),
+            id,
+            replicas,
+            min_isr: topic
+                .min_isr
+                .unwrap_or_else(|| config.replication.min_isr.min(factor)),
+            durability: topic.durability,
+            log: topic.log,
+            placement: topic.assignment.is_none().then(|| TopicPlacement {
+                strategy: config.placement.strategy.to_string(),
+                algorithm_version: rivven_placement::ALGORITHM_VERSION,
+            }),
+        }
     }
 
     fn place_topic(&self, topic: &NewTopic) -> Placed {

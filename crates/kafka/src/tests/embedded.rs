@@ -1,8 +1,11 @@
 //! The server on a real embedded node.
 
-use kafka_protocol::messages::MetadataRequest;
+use std::time::Duration;
+
+use kafka_protocol::messages::{CreateTopicsRequest, MetadataRequest};
 
 use super::server::Client;
+use super::topic_creation::{assigned, configured, create};
 use crate::{ClusterCoordinator, KafkaError, KafkaServer, ReservedAddress};
 
 fn reserve() -> ReservedAddress {
@@ -39,5 +42,33 @@ async fn a_node_that_would_send_clients_to_its_cluster_address_is_refused() {
     let node = node(&dir, None).await;
     let refused = KafkaServer::start(&node, reserve()).await.unwrap_err();
     assert!(refused.to_string().contains("client_addr"), "{refused}");
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_dry_run_gives_the_same_codes_as_creating_the_topics() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), reserve());
+    let node = node(&dir, Some(address.local_addr().to_string())).await;
+    node.ready(Duration::from_secs(60)).await.unwrap();
+    let server = KafkaServer::start(&node, address).await.unwrap();
+    let mut client = Client::connect(&server).await;
+    let min_isr = configured("min-isr", "min.insync.replicas", "2");
+    let topics = vec![
+        create("good", 1, 1),
+        create("too-few-brokers", 1, 2),
+        assigned("unknown-broker", &[(0, &[9])]),
+        min_isr.with_replication_factor(1),
+    ];
+    for validate_only in [true, false] {
+        let request = CreateTopicsRequest::default()
+            .with_topics(topics.clone())
+            .with_timeout_ms(30_000)
+            .with_validate_only(validate_only);
+        client.send(7, 7, &request).await;
+        let response = client.receive::<CreateTopicsRequest>(7, 7).await;
+        let codes: Vec<i16> = response.topics.iter().map(|t| t.error_code).collect();
+        assert_eq!(codes, [0, 38, 39, 40], "validate_only: {validate_only}");
+    }
+    server.shutdown().await;
     node.shutdown().await;
 }

@@ -11,21 +11,32 @@ use super::handlers::{errors, text};
 use crate::BrokerError;
 use crate::protocol::api::ApiKey;
 
-fn create(name: &str, partitions: i32, factor: i16) -> kp::create_topics_request::CreatableTopic {
+pub(super) fn create(
+    name: &str,
+    partitions: i32,
+    factor: i16,
+) -> kp::create_topics_request::CreatableTopic {
     kp::create_topics_request::CreatableTopic::default()
         .with_name(text(name).into())
         .with_num_partitions(partitions)
         .with_replication_factor(factor)
 }
 
-fn configured(name: &str, key: &str, value: &str) -> kp::create_topics_request::CreatableTopic {
+pub(super) fn configured(
+    name: &str,
+    key: &str,
+    value: &str,
+) -> kp::create_topics_request::CreatableTopic {
     let config = kp::create_topics_request::CreatableTopicConfig::default();
     create(name, -1, -1).with_configs(vec![
         config.with_name(text(key)).with_value(Some(text(value))),
     ])
 }
 
-fn assigned(name: &str, replicas: &[(i32, &[i32])]) -> kp::create_topics_request::CreatableTopic {
+pub(super) fn assigned(
+    name: &str,
+    replicas: &[(i32, &[i32])],
+) -> kp::create_topics_request::CreatableTopic {
     let assignment = |(index, brokers): &(i32, &[i32])| {
         kp::create_topics_request::CreatableReplicaAssignment::default()
             .with_partition_index(*index)
@@ -48,13 +59,17 @@ async fn create_topics_checks_each_topic_and_asks_the_broker_for_the_good_ones()
         (create("twice", 1, 1), 42),
         (create("zero", 0, 1), 37),
         (create("huge", 100_001, 1), 37),
+        (create("minus", -2, 1), 37),
         (create("none", 1, 0), 38),
+        (create("below", 1, -2), 38),
         (create("wide", 1, 16), 38),
         (configured("strange", "flush.ms", "1"), 40),
         (configured("compact", "cleanup.policy", "compact"), 40),
         (configured("nonsense", "min.insync.replicas", "0"), 40),
         (configured("lazy", "durability", "maybe"), 40),
         (assigned("gap", &[(0, &[1]), (2, &[1])]), 39),
+        (assigned("again", &[(0, &[1]), (0, &[2])]), 39),
+        (assigned("empty", &[(0, &[])]), 39),
         (assigned("repeat", &[(0, &[1, 1])]), 39),
         (assigned("ragged", &[(0, &[1, 2]), (1, &[1])]), 39),
         (assigned("both", &[(0, &[1])]).with_num_partitions(1), 42),
