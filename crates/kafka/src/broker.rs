@@ -388,6 +388,10 @@ impl TopicFailure {
         )
     }
 
+    pub(crate) fn timed_out() -> Self {
+        Self::new(BrokerError::TimedOut, "the cluster did not respond in time")
+    }
+
     pub(crate) fn new(error: BrokerError, message: impl Into<String>) -> Self {
         Self {
             error,

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use kafka_protocol::protocol::Encodable;
 use rivven_core_types::{BoxFuture, PartitionId};
 
 use crate::broker::Broker;
@@ -81,6 +82,15 @@ impl Reply {
             outcome,
             close: false,
         }
+    }
+
+    /// Encodes `response` as the reply to `call`.
+    fn encode(
+        call: Call,
+        response: &impl Encodable,
+        outcome: Outcome,
+    ) -> Result<Self, EncodeError> {
+        Ok(Self::write(Frame::encode(call, response)?, outcome))
     }
 
     /// Closes the connection without a response.

@@ -4,7 +4,7 @@ use kafka_protocol::messages::api_versions_response::ApiVersion;
 
 use super::{Outcome, Pending, Reply};
 use crate::protocol::api::{ApiKey, Call};
-use crate::protocol::frame::{EncodeError, Frame};
+use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::ApiVersionsRequest;
 
@@ -16,10 +16,7 @@ pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeEr
         "received ApiVersions from a Kafka client"
     );
     Ok(Box::pin(async move {
-        Ok(Reply::write(
-            Frame::encode(call, &response(0))?,
-            Outcome::Ok,
-        ))
+        Reply::encode(call, &response(0), Outcome::Ok)
     }))
 }
 
@@ -33,10 +30,7 @@ pub(crate) fn unsupported_version(correlation: i32) -> Result<Reply, EncodeError
         correlation,
     };
     let response = response(ResponseError::UnsupportedVersion.code());
-    Ok(Reply::write(
-        Frame::encode(call, &response)?,
-        Outcome::Error,
-    ))
+    Reply::encode(call, &response, Outcome::Error)
 }
 
 fn response(error: i16) -> ApiVersionsResponse {

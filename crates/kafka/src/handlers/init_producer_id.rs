@@ -4,7 +4,6 @@ use kafka_protocol::messages::InitProducerIdResponse;
 use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, within};
 use crate::broker::error::BrokerError;
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::InitProducerIdRequest;
 
@@ -42,6 +41,6 @@ pub(super) fn start(
                 .with_producer_epoch(-1),
         };
         let outcome = Outcome::of(response.error_code != 0);
-        Ok(Reply::write(Frame::encode(call, &response)?, outcome))
+        Reply::encode(call, &response, outcome)
     }))
 }

@@ -10,7 +10,6 @@ use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{Broker, ListedOffset, OffsetQuery};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{ListOffsetsPartitionRequest, ListOffsetsRequest};
 
@@ -66,10 +65,7 @@ pub(super) fn start(
             );
         }
         let response = ListOffsetsResponse::default().with_topics(topics);
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 

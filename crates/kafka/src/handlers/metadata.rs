@@ -16,7 +16,7 @@ use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::protocol::api::Call;
-use crate::protocol::frame::{EncodeError, Frame};
+use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{MetadataRequest, MetadataTopicRequest};
 
@@ -82,8 +82,7 @@ fn respond(
         .with_cluster_id(Some(text(cluster.cluster_id())))
         .with_controller_id(controller.into())
         .with_topics(topics);
-    let frame = Frame::encode(call, &response)?;
-    Ok(Reply::write(frame, Outcome::of(failed)))
+    Reply::encode(call, &response, Outcome::of(failed))
 }
 
 /// Creates the requested topics that are unknown, if auto-creation is allowed. Returns an error

@@ -14,7 +14,6 @@ use crate::broker::topic_config;
 use crate::broker::{Reassigning, TopicFailure};
 use crate::handlers::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{AlterResource, IncrementalAlterConfigsRequest};
 use crate::quote::Quoted;
@@ -61,7 +60,7 @@ pub(in crate::handlers) fn start(
             });
         }
         drop(cluster);
-        let late = TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time");
+        let late = TopicFailure::timed_out();
         let results = all_within(DEFAULT_TIMEOUT, changes, Err(late)).await;
         let failed = results.iter().any(Result::is_err);
         let resources = request.resources.iter().zip(results);
@@ -78,10 +77,7 @@ pub(in crate::handlers) fn start(
         });
         let responses = responses.collect();
         let response = IncrementalAlterConfigsResponse::default().with_responses(responses);
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 

@@ -10,7 +10,6 @@ use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{MorePartitions, TopicFailure};
 use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{CreatePartitionsRequest, PartitionsRequest};
 use crate::quote::Quoted;
@@ -49,9 +48,11 @@ pub(in crate::handlers) fn start(
         let mut failed = false;
         let mut results = Vec::with_capacity(slots.len());
         for (topic, slot) in request.topics.into_iter().zip(slots) {
-            let late =
-                || TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time");
-            let result = slot.and_then(|()| added.next().unwrap_or_else(|| Err(late())));
+            let result = slot.and_then(|()| {
+                added
+                    .next()
+                    .unwrap_or_else(|| Err(TopicFailure::timed_out()))
+            });
             failed |= result.is_err();
             let response = CreatePartitionsTopicResult::default().with_name(topic.name.into());
             results.push(match result {
@@ -62,10 +63,7 @@ pub(in crate::handlers) fn start(
             });
         }
         let response = CreatePartitionsResponse::default().with_results(results);
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 

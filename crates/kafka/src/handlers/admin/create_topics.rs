@@ -14,7 +14,6 @@ use crate::broker::topic_config;
 use crate::broker::{CreateTopics, CreatedTopic, TopicFailure};
 use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{CreateTopicsRequest, TopicRequest};
 use crate::quote::Quoted;
@@ -63,17 +62,16 @@ pub(in crate::handlers) fn start(
         let mut failed = false;
         let mut results = Vec::with_capacity(slots.len());
         for (topic, slot) in request.topics.into_iter().zip(slots) {
-            let late =
-                || TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time");
-            let result = slot.and_then(|()| created.next().unwrap_or_else(|| Err(late())));
+            let result = slot.and_then(|()| {
+                created
+                    .next()
+                    .unwrap_or_else(|| Err(TopicFailure::timed_out()))
+            });
             failed |= result.is_err();
             results.push(respond(topic.name, result));
         }
         let response = CreateTopicsResponse::default().with_topics(results);
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 

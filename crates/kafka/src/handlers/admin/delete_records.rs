@@ -8,7 +8,6 @@ use crate::broker::error::BrokerError;
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::DeleteRecordsRequest;
 
@@ -69,9 +68,6 @@ pub(in crate::handlers) fn start(
             );
         }
         let response = DeleteRecordsResponse::default().with_topics(topics);
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }

@@ -10,7 +10,6 @@ use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{DeleteTopic, DeleteTopicsRequest};
 use crate::quote::Quoted;
@@ -65,10 +64,7 @@ pub(in crate::handlers) fn start(
             }
         });
         let response = DeleteTopicsResponse::default().with_responses(responses.collect());
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 

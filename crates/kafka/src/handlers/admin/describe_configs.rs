@@ -9,7 +9,6 @@ use crate::broker::error::BrokerError;
 use crate::broker::topic_config::{self, ConfigEntry};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{DescribeConfigsRequest, DescribeResource};
 use crate::quote::Quoted;
@@ -36,8 +35,7 @@ pub(in crate::handlers) fn start(
             .collect();
         let failed = results.iter().any(|result| result.error_code != 0);
         let response = DescribeConfigsResponse::default().with_results(results);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(failed)))
+        Reply::encode(call, &response, Outcome::of(failed))
     };
     Ok(Box::pin(async move { context.respond(bytes, build).await }))
 }

@@ -14,7 +14,6 @@ use crate::broker::snapshot::{ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout, within};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::ElectLeadersRequest;
 
@@ -93,10 +92,7 @@ pub(in crate::handlers) fn start(
             replies.push(reply.with_partition_result(elected));
         }
         let response = ElectLeadersResponse::default().with_replica_election_results(replies);
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 
@@ -107,10 +103,7 @@ fn refuse(call: Call) -> Result<Reply, crate::protocol::frame::EncodeError> {
     if call.version >= 1 {
         response.error_code = ResponseError::InvalidRequest.code();
     }
-    Ok(Reply::write(
-        Frame::encode(call, &response)?,
-        Outcome::Error,
-    ))
+    Reply::encode(call, &response, Outcome::Error)
 }
 
 /// Runs the elections, and returns the results in request order.
@@ -125,7 +118,7 @@ async fn elect(
         message: message.to_owned(),
     };
     let unknown = failure(BrokerError::UnknownPartition, "there is no such partition");
-    let late = failure(BrokerError::TimedOut, "the cluster did not respond in time");
+    let late = TopicFailure::timed_out();
     let known: Vec<PartitionId> = ids.iter().copied().flatten().collect();
     let elected = match election {
         Election::Preferred if known.is_empty() => Vec::new(),

@@ -20,7 +20,6 @@ use crate::broker::{Reassigning, ReplicaChange, TopicFailure};
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
@@ -46,8 +45,7 @@ pub(in crate::handlers) fn alter(
             let response = response
                 .with_error_code(BrokerError::InvalidRequest.code())
                 .with_error_message(Some(StrBytes::from_string(message)));
-            let frame = Frame::encode(call, &response)?;
-            return Ok(Reply::write(frame, Outcome::Error));
+            return Reply::encode(call, &response, Outcome::Error);
         }
         let cluster = context.broker.cluster();
         let repeated = repeated(&request);
@@ -76,10 +74,11 @@ pub(in crate::handlers) fn alter(
         for (name, partitions) in request.topics {
             let mut results = Vec::with_capacity(partitions.len());
             for ((index, _), slot) in partitions.iter().zip(&mut slots) {
-                let late = || {
-                    TopicFailure::new(BrokerError::TimedOut, "the cluster did not respond in time")
-                };
-                let result = slot.and_then(|()| received.next().unwrap_or_else(|| Err(late())));
+                let result = slot.and_then(|()| {
+                    received
+                        .next()
+                        .unwrap_or_else(|| Err(TopicFailure::timed_out()))
+                });
                 failed |= result.is_err();
                 let result_of =
                     ReassignablePartitionResponse::default().with_partition_index(*index);
@@ -93,10 +92,7 @@ pub(in crate::handlers) fn alter(
             let topic = ReassignableTopicResponse::default().with_name(name.into());
             response.responses.push(topic.with_partitions(results));
         }
-        Ok(Reply::write(
-            Frame::encode(call, &response)?,
-            Outcome::of(failed),
-        ))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 
@@ -179,7 +175,7 @@ pub(in crate::handlers) fn list(
         let response = ListPartitionReassignmentsResponse::default()
             .with_error_message(None)
             .with_topics(replies.collect());
-        Ok(Reply::write(Frame::encode(call, &response)?, Outcome::Ok))
+        Reply::encode(call, &response, Outcome::Ok)
     }))
 }
 

@@ -15,7 +15,6 @@ use rivven_core_types::BoxFuture;
 use super::{client, done, fresh_id, group_id, instance_id, member_id, text};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
@@ -53,8 +52,7 @@ pub(in crate::handlers) fn join(
         };
         let failed = outcome.is_err();
         let response = join_response(call.version, requested_member, outcome);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(failed)))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 
@@ -149,8 +147,7 @@ pub(in crate::handlers) fn sync(
         };
         let failed = outcome.is_err();
         let response = sync_response(call.version, outcome);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(failed)))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }
 
@@ -214,8 +211,7 @@ pub(in crate::handlers) fn heartbeat(
         };
         let code = outcome.as_ref().map_or_else(GroupError::code, |()| 0);
         let response = HeartbeatResponse::default().with_error_code(code);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(code != 0)))
+        Reply::encode(call, &response, Outcome::of(code != 0))
     }))
 }
 
@@ -269,7 +265,6 @@ pub(in crate::handlers) fn leave(
             }
         };
         let failed = outcome.is_err();
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(failed)))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }

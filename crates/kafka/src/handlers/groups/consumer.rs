@@ -11,7 +11,6 @@ use uuid::Uuid;
 use super::{client, fresh_id, group_id, instance_id, member_id, text};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::ConsumerHeartbeatRequest;
 use crate::quote::shorten;
@@ -34,8 +33,7 @@ pub(in crate::handlers) fn heartbeat(
             },
         };
         let failed = outcome.is_err();
-        let frame = Frame::encode(call, &response(outcome))?;
-        Ok(Reply::write(frame, Outcome::of(failed)))
+        Reply::encode(call, &response(outcome), Outcome::of(failed))
     }))
 }
 

@@ -21,7 +21,6 @@ use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{GroupIdsRequest, ListGroupsRequest};
 use crate::quote::{Quoted, shorten};
@@ -73,8 +72,7 @@ pub(in crate::handlers) fn list(
                 }
             };
             let failed = response.error_code != 0;
-            let frame = Frame::encode(call, &response)?;
-            Ok(Reply::write(frame, Outcome::of(failed)))
+            Reply::encode(call, &response, Outcome::of(failed))
         };
         context.respond(bytes, build).await
     }))
@@ -124,8 +122,7 @@ pub(in crate::handlers) fn describe(
             });
             let response = DescribeGroupsResponse::default().with_groups(described.collect());
             let failed = response.groups.iter().any(|g| g.error_code != 0);
-            let frame = Frame::encode(call, &response)?;
-            Ok(Reply::write(frame, Outcome::of(failed)))
+            Reply::encode(call, &response, Outcome::of(failed))
         };
         context.respond(bytes, build).await
     }))
@@ -216,8 +213,7 @@ pub(in crate::handlers) fn consumer_describe(
             let response =
                 ConsumerGroupDescribeResponse::default().with_groups(described.collect());
             let failed = response.groups.iter().any(|g| g.error_code != 0);
-            let frame = Frame::encode(call, &response)?;
-            Ok(Reply::write(frame, Outcome::of(failed)))
+            Reply::encode(call, &response, Outcome::of(failed))
         };
         context.respond(bytes, build).await
     }))
@@ -312,7 +308,6 @@ pub(in crate::handlers) fn delete(
         }
         let failed = results.iter().any(|r| r.error_code != 0);
         let response = DeleteGroupsResponse::default().with_results(results);
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(failed)))
+        Reply::encode(call, &response, Outcome::of(failed))
     }))
 }

@@ -7,7 +7,6 @@ use rivven_core_types::BrokerId;
 use super::text;
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::FindCoordinatorRequest;
 
@@ -59,7 +58,6 @@ pub(in crate::handlers) fn start(
                 .with_port(port)
                 .with_error_code(code)
         };
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(code != 0)))
+        Reply::encode(call, &response, Outcome::of(code != 0))
     }))
 }

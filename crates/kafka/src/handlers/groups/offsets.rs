@@ -26,7 +26,6 @@ use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
-use crate::protocol::frame::Frame;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{
     CommitPartition, NamedPartitions, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
@@ -108,8 +107,7 @@ pub(in crate::handlers) fn commit(
                 .with_partitions(partitions.collect())
         });
         let response = OffsetCommitResponse::default().with_topics(topics.collect());
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(outcome.is_err())))
+        Reply::encode(call, &response, Outcome::of(outcome.is_err()))
     }))
 }
 
@@ -155,8 +153,7 @@ pub(in crate::handlers) fn fetch(
                 (group, found)
             });
             let response = fetch_response(call.version, found.collect(), code);
-            let frame = Frame::encode(call, &response)?;
-            Ok(Reply::write(frame, Outcome::of(code != 0)))
+            Reply::encode(call, &response, Outcome::of(code != 0))
         };
         context.respond(bytes, build).await
     }))
@@ -325,7 +322,6 @@ pub(in crate::handlers) fn delete(
         } else {
             response
         };
-        let frame = Frame::encode(call, &response)?;
-        Ok(Reply::write(frame, Outcome::of(code != 0)))
+        Reply::encode(call, &response, Outcome::of(code != 0))
     }))
 }
