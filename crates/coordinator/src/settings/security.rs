@@ -141,12 +141,12 @@ fn read_secrets(
         previous: None,
     };
     // Check the current secret alone first, so that the error names the right file.
-    held.swim().map_err(|e| invalid(e.to_string()))?;
+    held.transport().map_err(|e| invalid(e.to_string()))?;
     if let Some(file) = previous {
         let invalid = |reason: String| origin.invalid(file.display(), previous_key, reason);
         let secret = secret_file::read(file).map_err(invalid)?;
         held.previous = Some(secret).filter(|secret| !secret.is_empty());
-        held.swim().map_err(|e| invalid(e.to_string()))?;
+        held.transport().map_err(|e| invalid(e.to_string()))?;
     }
     Ok(SecretFiles {
         primary: file.clone(),

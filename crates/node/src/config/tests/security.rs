@@ -25,12 +25,9 @@ fn a_secret_is_read_from_its_file_without_the_line_end_and_never_shown() {
         "{error}"
     );
     std::fs::write(dir.path().join("secret"), "short\n").unwrap();
-    assert!(
-        parse(text, &path)
-            .unwrap_err()
-            .to_string()
-            .contains("secret_file")
-    );
+    let error = parse(text, &path).unwrap_err().to_string();
+    assert!(error.contains("secret_file"), "{error}");
+    assert!(error.contains("16..=1024 bytes"), "{error}");
     std::fs::write(dir.path().join("secret"), "correct horse battery staple\n").unwrap();
     let options = parse(text, &path).unwrap();
     assert!(!format!("{options:?}").contains("horse"));
