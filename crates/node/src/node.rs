@@ -126,7 +126,7 @@ async fn serve(
         // librdkafka forgets every broker that a response omits, and then has none left to ask.
         // Waiting for this node's new registration would take too long: it follows the recovery of
         // all logs, and by then this node may already be the group coordinator.
-        coordinator.wait_until_informed().await;
+        coordinator.wait_for_metadata().await;
         let broker = Arc::new(CoordinatorBroker::new(coordinator.clone()));
         let _data = data.enter();
         kafka = Some(KafkaServer::serve(client_port, options.kafka, broker)?);

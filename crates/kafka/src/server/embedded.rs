@@ -54,7 +54,7 @@ impl KafkaServer {
             ready = node.ready(timeout) => {
                 ready.map_err(|error| KafkaError::NodeNotReady(Box::new(error)))?;
             }
-            () = node.wait_until_informed() => {}
+            () = node.wait_for_metadata() => {}
         }
         let broker = CoordinatorBroker::new(node.clone());
         Self::serve(address, config, Arc::new(broker))
