@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    Address, Bind, Endpoint, PeerIdentity, PeerRpc, ProposeError, Proposed, Proposer, RpcHandler,
-    StateMachine,
+    Address, Bind, BoxFuture, Endpoint, PeerIdentity, PeerRpc, ProposeError, Proposed, Proposer,
+    RpcHandler, StateMachine,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -271,6 +271,17 @@ impl RaftNode {
     /// - [`RaftStoreError::Config`]: peers cannot connect to an address in `initial_members`.
     /// - [`RaftStoreError::Listen`], [`RaftStoreError::Raft`], [`RaftStoreError::Timeout`].
     pub async fn start(&mut self) -> Result<(), RaftStoreError> {
+        self.start_boxed().await
+    }
+
+    /// The body of an `async fn` is compiled in each crate that polls it, together with all generic
+    /// code that it reaches: here most of openraft. Boxing it in a plain function compiles it once.
+    #[inline(never)]
+    fn start_boxed(&mut self) -> BoxFuture<'_, Result<(), RaftStoreError>> {
+        Box::pin(self.start_core())
+    }
+
+    async fn start_core(&mut self) -> Result<(), RaftStoreError> {
         if matches!(self.stage, Stage::Opened(_)) {
             self.bind().await?;
         }

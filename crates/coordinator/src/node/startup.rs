@@ -10,7 +10,7 @@ mod registration;
 use std::sync::Arc;
 
 use rivven_consumer_groups::{GroupsStateMachine, GroupsWatch};
-use rivven_core_types::{LogStore, PeerRpc, RaftGroupId, StateMachine, watch};
+use rivven_core_types::{BoxFuture, LogStore, PeerRpc, RaftGroupId, StateMachine, watch};
 
 use super::lifecycle::Lifecycle;
 use super::router::Router;
@@ -54,6 +54,25 @@ impl ClusterCoordinator {
 
     /// Like [`Self::start`], with custom limits on the size of the replicated state.
     pub async fn start_with_limits(
+        config: CoordinatorConfig,
+        ports: CoordinatorPorts,
+        limits: StateLimits,
+    ) -> Result<Self, CoordinatorError> {
+        Self::start_boxed(config, ports, limits).await
+    }
+
+    /// The body of an `async fn` is compiled in each crate that polls it, together with the tasks
+    /// that it spawns. Boxing it in a plain function compiles it once.
+    #[inline(never)]
+    fn start_boxed(
+        config: CoordinatorConfig,
+        ports: CoordinatorPorts,
+        limits: StateLimits,
+    ) -> BoxFuture<'static, Result<Self, CoordinatorError>> {
+        Box::pin(Self::open_and_serve(config, ports, limits))
+    }
+
+    async fn open_and_serve(
         config: CoordinatorConfig,
         ports: CoordinatorPorts,
         limits: StateLimits,
