@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_harness::check::{compare_replicas, compare_records};
+use rivven_harness::check::{compare_records, compare_replicas};
 use rivven_harness::flights::{InputRecord, flights};
 use rivven_harness::kafka::{
     KafkaClient, Producer, ProducerOptions, Progress, TopicInfo, read_all,
