@@ -35,7 +35,7 @@ Commands about replicas and leaders, served by any running node on its admin por
   add-partitions TOPIC TOTAL   Add partitions to a topic
 
 Options:
-  --config FILE  The YAML configuration (docs/operations.md describes every key)
+  --config FILE  The YAML configuration (docs/configuration.md describes every key)
   --check        Validate the configuration and exit; changes nothing
   --version      Print the version and exit
   --help         Print this and exit
