@@ -41,7 +41,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer timeouts are reduced to this, so that adding one to an instant cannot overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// The state that all clients of one node share, and that of the handlers for remote clients.
+/// The producer that all clients of one node share, and the limits on the requests of clients on
+/// other nodes.
 #[derive(Default)]
 pub(crate) struct ClientState {
     producer: produce::Producer,

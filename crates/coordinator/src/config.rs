@@ -121,14 +121,14 @@ pub struct CoordinatorConfig {
     pub members: Vec<ClusterMember>,
     /// Timing and limits of Raft.
     pub raft: RaftTiming,
-    /// SWIM failure detection. The coordinator fills in the boot id and the cluster.
+    /// SWIM failure detection. The coordinator sets the fields `boot_id` and `cluster` itself.
     pub swim: SwimConfig,
     /// Replication of partitions.
     pub replication: ReplicationConfig,
     /// How many files of partition logs stay open. `None` takes the log store's default.
     pub max_open_log_files: Option<usize>,
-    /// The size of the journal through which all partition logs are flushed, in bytes. `None` takes
-    /// the log store's default.
+    /// The size of the journal in bytes. The journal is a write-ahead log that all partitions of
+    /// the node share, so that one fsync covers many logs. `None` takes the log store's default.
     pub log_journal_bytes: Option<usize>,
     /// Broker sessions.
     pub session: SessionConfig,

@@ -32,7 +32,7 @@ impl NodeContext {
         &self.own.name
     }
 
-    /// The network as a plain [`PeerRpc`].
+    /// The network as a [`PeerRpc`], for components that only send requests.
     pub(crate) fn rpc(&self) -> Arc<dyn PeerRpc> {
         Arc::clone(&self.network.rpc) as _
     }

@@ -41,8 +41,8 @@ pub(crate) struct Controller {
     state: StateWatch,
     clock: Arc<dyn Clock>,
     config: SessionConfig,
-    /// Maximum age of the last quorum acknowledgement. Beyond it, the controller stops extending
-    /// sessions.
+    /// How long after its last acknowledgement from a Raft quorum the controller still extends
+    /// broker sessions.
     quorum_timeout: Duration,
     bootstrapper: Arc<Bootstrapper>,
     groups: GroupService,
@@ -52,17 +52,19 @@ pub(crate) struct Controller {
     log_sizes: Arc<LogSizes>,
 }
 
-/// How long a controller keeps sessions alive without a quorum. Half a session timeout lets a
-/// partitioned controller extend its own broker's session by only that half. The minimum is one
-/// election timeout, because only Raft heartbeats confirm a quorum.
+/// How long a controller keeps broker sessions alive without an acknowledgement from a Raft quorum.
+/// It is half a session timeout, which bounds how long a partitioned controller can extend the
+/// session of its own broker. It is at least one election timeout, because only Raft heartbeats
+/// confirm a quorum.
 fn quorum_timeout(config: &CoordinatorConfig) -> Duration {
     let election = Duration::from_millis(config.raft.election_timeout_max_ms);
     election.max(config.session.timeout / 2)
 }
 
-/// The command that raises the metadata level, if it is safe. Every registered broker must support
-/// the next level. Every Raft member must also be the current incarnation of such a broker, because
-/// it will apply the new commands. A member that has not registered has not reported its levels.
+/// The command that raises the metadata level (the cluster's feature version, like Kafka's
+/// `metadata.version`), if that is safe. Every registered broker must support the next level. Every
+/// Raft member must also be such a broker, because it will apply the new commands. A member that
+/// has not registered with its current data directory has not reported which levels it supports.
 fn level_due(state: &ClusterState, raft: &RaftStatus) -> Option<Command> {
     let (from, to) = (state.level(), state.next_level()?);
     let has_reported_levels = |member: &Member| {
@@ -75,18 +77,18 @@ fn level_due(state: &ClusterState, raft: &RaftStatus) -> Option<Command> {
         .then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
-/// The command that raises a new cluster to this build's minimum level. A cluster starts at level
-/// 1, where a build with a higher minimum cannot register, so the leader raises the level before
-/// any broker registers. All founding members have the same minimum.
+/// The command that raises a new cluster to the lowest metadata level that this build supports. A
+/// cluster starts at level 1, where a build with a higher minimum cannot register, so the Raft
+/// leader raises the level before any broker registers. All founding members have the same minimum.
 fn first_level_due(state: &ClusterState, own: LevelRange) -> Option<Command> {
     let (from, to) = (state.level(), own.min);
     let has_no_brokers = state.brokers().all(|b| b.state == FencedState::Removed);
     (has_no_brokers && from < to).then_some(Command::Level(LevelCommand::Raise { from, to }))
 }
 
-/// Whether SWIM considers a majority of the voters dead. A Raft leader has a majority, so this
-/// means that a partition has healed and SWIM's view is stale. Acting on it would fence live
-/// brokers.
+/// Whether SWIM considers a majority of the voters dead. A Raft leader is in contact with a
+/// majority, so on the leader this means that a network partition has healed and SWIM's view is
+/// stale. Acting on it would fence live brokers.
 fn is_swim_stale(voters: &[Member], is_dead: impl Fn(&NodeName) -> bool) -> bool {
     let alive = voters.iter().filter(|voter| !is_dead(&voter.name)).count();
     alive * 2 <= voters.len()
@@ -123,8 +125,9 @@ impl Controller {
         let mut distrusts_swim_until = self.clock.now();
         loop {
             self.follow_leadership(was_paused);
-            // SWIM rediscovers members one by one, so it is trusted again only after a full session
-            // timeout. Followers track this too, because they may be elected in the meantime.
+            // After a process pause or a network partition, SWIM rediscovers members one by one, so
+            // it is trusted again only after a full session timeout. Raft followers track this too,
+            // because they may become the controller in the meantime.
             let now = self.clock.now();
             if was_paused || is_swim_stale(&self.raft.status().voters, |name| self.is_dead(name)) {
                 distrusts_swim_until = now + self.config.timeout;

@@ -20,7 +20,8 @@ pub struct CoordinatorPorts {
     pub clock: Arc<dyn Clock>,
     /// The source of random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// Runs the blocking I/O loops: the Raft log writer, each shard and the flusher.
+    /// Runs the loops that block on disk I/O, such as the Raft log writer and the flusher of the
+    /// partition logs.
     pub io: SharedIoExecutor,
     /// Binds the network.
     pub network: Arc<dyn NetworkFactory>,

@@ -59,13 +59,13 @@ pub enum CoordinatorError {
         name: NodeName,
         /// The peer that reported the conflict.
         by: NodeName,
-        /// The incarnation known to the cluster.
+        /// The incarnation (the id of a data directory) that the cluster knows under this name.
         known: Incarnation,
         /// The incarnation of this data directory.
         found: Incarnation,
     },
-    /// An operator has removed this incarnation of the data directory from the cluster. It can
-    /// never rejoin.
+    /// An operator has removed this node from the cluster. It can never rejoin with this data
+    /// directory.
     #[error(
         "{name} was removed from the cluster (reported by {by}). To join again as a new member, move the whole \
          data directory away and start with an empty one"
@@ -89,8 +89,8 @@ pub enum CoordinatorError {
         /// The peer that is in contact with the other process.
         by: NodeName,
     },
-    /// The node learned only after it had registered that its data directory is an older copy. It catches
-    /// up at its next start.
+    /// The data directory is an older copy, such as a restored backup, and the node learned that
+    /// only after it had registered. It catches up at its next start.
     #[error(
         "the data directory of {name} is an older copy (reported by {by}), and the node has already served from it. \
          Start it again: it then catches up from the other nodes. Records acknowledged after the copy was \
@@ -99,10 +99,11 @@ pub enum CoordinatorError {
     StaleDataDir {
         /// This node.
         name: NodeName,
-        /// The peer that remembers a later generation.
+        /// The peer that has seen a newer state of this data directory.
         by: NodeName,
     },
-    /// The cluster was recovered from a loss of quorum without this node, whose data no longer fits it.
+    /// The cluster was recovered from a loss of quorum without this node, so this node's data is no
+    /// longer consistent with the cluster's.
     #[error(
         "the cluster was recovered from a lost quorum without {name} (reported by {by}). Do not start it on this data \
          directory again. To add it as a new node, move the directory away, run `rivven-node cluster remove-node \
@@ -159,7 +160,7 @@ pub enum CoordinatorError {
     PreferredLeaderNotAvailable {
         /// The partition.
         partition: PartitionId,
-        /// The preferred replica, which is the first of the partition.
+        /// The preferred replica, which is the first in the partition's replica list.
         broker: BrokerId,
     },
     /// The command did not complete in time. It may still be applied, and it is safe to retry.

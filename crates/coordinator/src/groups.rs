@@ -25,7 +25,8 @@ use crate::messages::{self, GroupLeaderReply};
 use crate::raft::state_watch::StateWatch;
 use catalog::Catalog;
 
-/// Timeout of one attempt to get a quorum's confirmation.
+/// Timeout of one attempt to have a quorum confirm this node's leadership or that its state is
+/// current.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 /// How often the coordinator confirms its leadership with a quorum.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +43,8 @@ const READ_DEADLINE: Duration = Duration::from_secs(3);
 /// Timeout for asking a peer which node is the coordinator.
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
-/// How long the coordinator reported by peers is cached, unless that broker is fenced first.
+/// How long the group coordinator's name, as reported by peers, is cached. The entry expires early
+/// if that broker is fenced.
 const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The consumer group service of a node. Clones refer to the same service.
@@ -137,8 +139,9 @@ impl GroupService {
     }
 
     /// Handles a request if this node is the group coordinator. While a coordinator is being
-    /// elected or is loading, the request waits briefly. Otherwise it is queued before this
-    /// function returns. Requests are handled in the order of the calls.
+    /// elected or is loading, the request waits briefly. Otherwise the request is queued before
+    /// this function returns, without the future being polled. Requests are handled in the order of
+    /// the calls.
     pub fn call(&self, request: Request) -> BoxFuture<'static, Response> {
         if self.is_coordinator() || !is_undecided(&self.raft.status()) {
             return Box::pin(self.coordinator.call(request));
@@ -228,8 +231,8 @@ impl GroupService {
         metadata: &RaftStatus,
         rpc: &Arc<dyn PeerRpc>,
     ) -> Option<NodeName> {
-        // Only voters trust their own view. A former voter is not told of new leaders and still
-        // remembers the last one.
+        // Only voters trust their own view of the leader. A former voter no longer learns of new
+        // leaders and still remembers the last one.
         if metadata.voters.iter().any(|v| v.name == self.own_name) {
             self.wait_until_ready().await;
             if let Some(leader) = self.leader() {
@@ -254,15 +257,15 @@ impl GroupService {
         cached.as_ref()?.leader.clone()
     }
 
-    /// The coordinator, as far as this node knows. A partitioned Raft leader still reports itself
-    /// as leader, so this node counts only while it is the coordinator.
+    /// The group coordinator, as far as this node knows. A partitioned Raft leader still reports
+    /// itself as leader, so this node names itself only while it is acting as the coordinator.
     fn leader(&self) -> Option<NodeName> {
         let leader = self.raft.status().leader;
         leader.filter(|leader| *leader != self.own_name || self.is_coordinator())
     }
 
-    /// Asks the voters of the metadata group for the coordinator. Only they are members of Raft
-    /// group 1.
+    /// Asks the voters of the metadata group for the group coordinator. Only they are members of
+    /// the Raft group that stores the consumer groups.
     async fn ask_voters(&self, metadata: &RaftStatus, rpc: &Arc<dyn PeerRpc>) -> Option<NodeName> {
         let others = metadata.voters.iter().filter(|v| v.name != self.own_name);
         let mut replies: FuturesUnordered<_> = others.map(|v| ask(rpc, &v.name)).collect();
@@ -383,10 +386,11 @@ impl GroupService {
         groups && topics
     }
 
-    /// Forms Raft group 1 on the voters of the metadata group, unless a voter already has it. The
-    /// controller calls this. It covers clusters created before consumer groups existed, and
-    /// interrupted formations. Every voter is asked first, so that a new voter does not form a
-    /// second group beside the one that is about to add it.
+    /// Initializes Raft group 1, which stores the consumer groups, on the voters of the metadata
+    /// group, unless a voter has already initialized it. The controller calls this. It covers
+    /// clusters created before consumer groups existed, and clusters whose formation was
+    /// interrupted. Every voter is asked first, so that a new voter does not form a second Raft
+    /// group beside the one that is about to add it.
     pub(crate) async fn form(&self, metadata: &RaftStatus, rpc: &Arc<dyn PeerRpc>) {
         if self.raft.is_initialized() || metadata.voters.is_empty() {
             return;

@@ -25,7 +25,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
         .map_err(|e| RpcError::Malformed(e.to_string()))
 }
 
-/// A request on the RPC lane that carries `message` and no body.
+/// A request that carries `message` and no body, sent over the connection for metadata calls
+/// (`Lane::Rpc`).
 pub(crate) fn request<T: Serialize>(
     kind: RpcKind,
     message: &T,
@@ -82,8 +83,9 @@ pub(crate) struct ProbeReply {
     pub(crate) members: Vec<NodeName>,
     /// The cluster's record of the requester's name, if there is one.
     pub(crate) known_as: Option<KnownAs>,
-    /// The metadata levels that the responder's build supports. They are sent in the body, because
-    /// builds that know only level 1 neither send nor expect them.
+    /// The metadata levels (feature versions) that the responder's build supports. They are sent in
+    /// the response body, apart from the other fields, because builds that know only level 1
+    /// neither send nor expect them.
     #[serde(skip, default = "unreported_levels")]
     pub(crate) levels: LevelRange,
 }
@@ -112,7 +114,7 @@ impl ProbeReply {
     }
 }
 
-/// The incarnation that last registered under a name.
+/// The incarnation (data directory id) that last registered under a node name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownAs {
     pub(crate) incarnation: Incarnation,
@@ -134,9 +136,9 @@ pub(crate) enum JoinReply {
     Accepted,
     /// The node should retry later.
     Retry { reason: String },
-    /// The name belongs to another incarnation.
+    /// The name is registered with another data directory, whose incarnation is `known`.
     NameTaken { known: Incarnation },
-    /// An operator has removed this incarnation.
+    /// An operator has removed this node. It can never rejoin with this data directory.
     Removed,
 }
 
@@ -157,7 +159,7 @@ pub(crate) struct RemoveRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RemoveReply {
-    /// The node is no longer a member, and its incarnation can never rejoin.
+    /// The node is no longer a member, and can never rejoin with its data directory.
     Removed,
     /// The request was refused. Nothing changed.
     Rejected(Rejection),
@@ -244,22 +246,24 @@ pub(crate) enum HeartbeatReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupLeaderReply {
     pub(crate) leader: Option<NodeName>,
-    /// Whether the peer's Raft group 1 has members.
+    /// Whether the peer has initialized the Raft group that stores the consumer groups.
     pub(crate) formed: bool,
 }
 
-/// `LOG_CLAIMS`: asks for the last epoch and end offset of the peer's logs of leaderless
-/// partitions.
+/// `LOG_CLAIMS`: asks a broker for the last leader epoch and the end offset of its logs of
+/// leaderless partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClaimsRequest {
     /// Each partition, with the partition epoch at which it has no leader.
     pub(crate) partitions: Vec<(PartitionId, PartitionEpoch)>,
 }
 
-/// A replica's report on its log.
+/// A replica's report on the end of its log, from which the controller picks the leader of a
+/// leaderless partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LogClaim {
-    /// The replica has not applied that partition epoch, so its log may still change.
+    /// The replica has not applied the partition epoch named in the request, so its log may still
+    /// change.
     NotYet,
     /// The end of the log. The log with the greater (last epoch, end offset) has more of the
     /// committed records.
@@ -277,7 +281,8 @@ pub(crate) struct ClaimsReply {
     pub(crate) node_epoch: NodeEpoch,
     /// One claim per partition, in the order of the request.
     pub(crate) claims: Vec<LogClaim>,
-    /// Whether the broker was restored from a backup. Sent in the body, which earlier releases ignore.
+    /// Whether the broker was restored from a backup. Sent in the response body, apart from the
+    /// other fields, where earlier releases ignore it.
     #[serde(skip)]
     pub(crate) was_restored: bool,
 }

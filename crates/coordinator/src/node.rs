@@ -1,5 +1,5 @@
-//! The cluster node, [`ClusterCoordinator`]. It holds the components of the other folders, starts
-//! and stops them, and routes the requests of peers to them.
+//! The cluster node, [`ClusterCoordinator`]. It holds the components that the other modules define,
+//! starts and stops them, and routes the requests of peers to them.
 //!
 //! `startup` shows the order in which a node starts, and `shutdown` the order in which it stops.
 
@@ -195,7 +195,8 @@ impl ClusterCoordinator {
             .await
     }
 
-    /// The incarnation of this node's data directory.
+    /// The random id that this node's data directory got when it was created. It is not the SWIM
+    /// incarnation number.
     pub fn incarnation(&self) -> Incarnation {
         self.context().own.incarnation
     }

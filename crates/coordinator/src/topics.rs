@@ -28,7 +28,8 @@ pub struct NewTopic {
     /// `min.insync.replicas`. The default is the node's configured value, capped at the replication
     /// factor.
     pub min_isr: Option<u32>,
-    /// When a replica counts a record as stored.
+    /// Whether a replica acknowledges a record only after an fsync, or as soon as it has written
+    /// it.
     pub durability: Durability,
     /// The retention settings.
     pub log: LogConfig,

@@ -28,8 +28,9 @@ pub(crate) fn load_with_limits(path: &Path) -> Result<(NodeOptions, NodeLimits),
         .map_err(|error| ConfigError::in_file(error, path))
 }
 
-/// Validates the text of a configuration file. Errors name `path`, and relative paths are relative to
-/// its directory. Unlike [`load`], it does not lower budgets to the memory of this machine.
+/// Validates the text of a configuration file. Errors name `path`, and relative paths are relative
+/// to its directory. Unlike [`load`], it does not lower the default limits to fit the memory of
+/// this machine.
 pub fn parse(text: &str, path: &Path) -> Result<NodeOptions, ConfigError> {
     parse_with_limits(text, path, None).map(|(options, _)| options)
 }

@@ -12,8 +12,9 @@ const LOG_FILES: (u64, u64) = (512, 16_384);
 /// Raises the soft limit on open files to the hard limit. The soft limit exists for programs that
 /// use `select`.
 ///
-/// Sets `log_files` if it is not configured. Lowers the connection limit if the descriptors do not
-/// suffice, because refusing a client is better than failing to open a file.
+/// Sets `log_files`, the number of partition log files that stay open, if it is not configured.
+/// Lowers the connection limit if the descriptors do not suffice, because refusing a client is
+/// better than failing to open a file.
 pub(crate) fn apply_limit(kafka: &mut KafkaConfig, log_files: &mut Option<usize>) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -41,8 +42,9 @@ pub(crate) fn apply_limit(kafka: &mut KafkaConfig, log_files: &mut Option<usize>
     }
 }
 
-/// A generous share: if more partitions are written than files stay open, each write has to reopen
-/// several files.
+/// The default number of open partition log files: a quarter of `limit`, within `LOG_FILES`. The
+/// share is large because, if more partitions are written than files stay open, each write has to
+/// reopen several files.
 fn log_files_that_fit(limit: u64) -> usize {
     let (least, most) = LOG_FILES;
     usize::try_from((limit / 4).clamp(least, most)).unwrap_or(usize::MAX)
@@ -51,8 +53,8 @@ fn log_files_that_fit(limit: u64) -> usize {
 fn clients_that_fit(limit: u64, log_files: usize) -> usize {
     let logs = u64::try_from(log_files).unwrap_or(u64::MAX);
     let remaining = limit.saturating_sub(OWN_DESCRIPTORS).saturating_sub(logs);
-    // Admit some clients even if the reserve takes the whole limit, since most nodes use less than
-    // the reserve.
+    // Admit some clients even if `OWN_DESCRIPTORS` and the logs take the whole limit, since most
+    // nodes use fewer descriptors than are reserved.
     usize::try_from(remaining.max(limit / 4))
         .unwrap_or(usize::MAX)
         .max(1)

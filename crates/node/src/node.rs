@@ -20,8 +20,8 @@ use crate::config::{NodeLimits, NodeOptions};
 use crate::error::NodeError;
 use crate::{descriptors, telemetry};
 
-/// Worker threads of the control runtime, which runs consensus, membership, sessions, and the
-/// control and RPC lanes.
+/// Worker threads of the control runtime, which runs Raft, SWIM, broker sessions, and the
+/// connections between nodes that carry no records.
 const CONTROL_THREADS: usize = 1;
 /// How often the node-wide gauges are refreshed.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,8 +143,9 @@ async fn serve(
         tracing::info!("stopping");
         tokio::select! {
             () = async {
-                // Stop the coordinator first. It moves the leaderships away while the Kafka port
-                // still responds, so clients need a metadata refresh instead of a reconnect.
+                // Stop the `ClusterCoordinator` first. It moves the leaderships away while the
+                // Kafka port still responds, so clients need a metadata refresh instead of a
+                // reconnect.
                 coordinator.shutdown().await;
                 if let Some(kafka) = kafka {
                     kafka.shutdown().await;

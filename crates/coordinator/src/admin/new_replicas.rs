@@ -17,8 +17,9 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 
 impl ClusterCoordinator {
     /// Waits until the leaders of the topic's partitions from index `first` on have opened them.
-    /// The partitions exist whatever happens here, so a failure is only logged. This uses at most half
-    /// of `left`, which leaves time for the caller's next topic and for its response.
+    /// The partitions exist whatever happens here, so a failure is only logged. `left` is the time
+    /// until the caller's deadline. This uses at most half of it, which leaves time for the
+    /// caller's next topic and for its response.
     pub(crate) async fn wait_for_leaders(&self, topic: TopicId, first: u32, left: Duration) {
         let state = self.cluster_state();
         let (index, wait) = (state.applied(), MAX_WAIT.min(left / 2));

@@ -19,8 +19,8 @@ pub struct PlacementStatus {
     pub rebalancing: bool,
     /// Number of partitions with a reassignment in progress.
     pub reassigning: usize,
-    /// Number of partitions below their min ISR. While there are any, the only moves are those that
-    /// replace lost replicas.
+    /// Number of partitions below their min ISR. While there are any, the controller starts only
+    /// replica moves that replace lost replicas.
     pub under_min_isr: usize,
     /// Number of partitions whose preferred replica is in sync but is not the leader.
     pub not_preferred: usize,
@@ -57,7 +57,8 @@ impl ClusterCoordinator {
     }
 
     /// Starts or stops draining a broker. The controller moves its replicas to other brokers in the
-    /// background. A fenced broker cannot serve its data, so its replicas are replaced instead.
+    /// background. If the broker is fenced, its replicas count as lost, and their replacements are
+    /// copied from the other replicas.
     ///
     /// # Errors
     /// [`CoordinatorError::InvalidRequest`] if no broker has this name. Nothing changed.

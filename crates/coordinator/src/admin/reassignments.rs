@@ -81,8 +81,9 @@ impl ClusterCoordinator {
         outcomes
     }
 
-    /// Retries on a stale partition epoch: the caller gives no epoch, so a concurrent ISR change
-    /// must not fail the request. `before` is the metadata at the time of the request.
+    /// Reassigns one partition, and retries if its partition epoch is stale: the caller gives no
+    /// epoch, so a concurrent ISR change must not fail the request. `before` is the metadata at the
+    /// time of the request.
     async fn reassign_one(
         &self,
         before: &ClusterState,
@@ -106,7 +107,7 @@ impl ClusterCoordinator {
                     }
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                // This node's own first attempt succeeded, and its response was lost.
+                // An earlier attempt of this cancellation succeeded, and its response was lost.
                 Err(CoordinatorError::Rejected(Rejection::NoReassignment { .. }))
                     if cancelled_since(before, &self.cluster_state(), change) =>
                 {
@@ -200,7 +201,8 @@ impl ClusterCoordinator {
         Ok(())
     }
 
-    /// Like [`Self::check_partitions`], but places a large topic on another thread.
+    /// Like [`Self::check_partitions`], but chooses the replicas on an I/O thread if the topic has
+    /// many partitions.
     pub async fn validate_partitions(
         &self,
         topic: TopicName,
@@ -244,9 +246,10 @@ fn record<'a>(state: &'a ClusterState, name: &TopicName) -> Result<&'a TopicReco
     state.topic(name).ok_or_else(unknown)
 }
 
-/// Validates a change against the current metadata. A removed broker is refused as a target: it
-/// never catches up, so the reassignment would never complete. The replica count is checked here,
-/// together with reading the partition epoch, so a later change of the count makes the epoch stale.
+/// Validates a change against the current metadata, and adds the current partition epoch. A removed
+/// broker is refused as a target: it never catches up, so the reassignment would never complete.
+/// The replica count is checked against the state at that epoch, so the controller rejects the
+/// command as stale if the count changes later.
 pub(crate) fn target(
     state: &ClusterState,
     change: &ReassignTo,

@@ -18,7 +18,7 @@ const MAX_PLACED_INLINE: usize = 1_000;
 /// The topic id of a dry run. No created topic has it.
 const DRY_RUN_ID: TopicId = TopicId::from_bytes([0; 16]);
 
-/// The replicas of each partition.
+/// The replicas chosen for each partition, or why placement failed.
 type Placed = Result<Vec<Vec<BrokerId>>, CoordinatorError>;
 
 impl ClusterCoordinator {
@@ -41,7 +41,8 @@ impl ClusterCoordinator {
             .await
     }
 
-    /// Like [`Self::create_topic`], with topic options. Options need metadata level 3.
+    /// Like [`Self::create_topic`], with topic options. Options need metadata level 3 (the
+    /// cluster's feature version, like Kafka's `metadata.version`).
     pub async fn create_topic_with_options(
         &self,
         topic: &NewTopic,
@@ -66,7 +67,8 @@ impl ClusterCoordinator {
         let id = match committed.map(|committed| committed.result) {
             Ok(CommandResult::TopicCreated { id }) => Ok(id),
             Ok(other) => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
-            // A retry of this node's own command, whose first response was lost.
+            // The topic has the id chosen above, so an earlier attempt of this call created it and
+            // its response was lost.
             Err(CoordinatorError::Rejected(Rejection::TopicExists { .. }))
                 if self.cluster_state().topic_by_id(&id).is_some() =>
             {
@@ -93,7 +95,8 @@ impl ClusterCoordinator {
         Ok(spec.replicas)
     }
 
-    /// Like [`Self::check_topic`], but places a large topic on another thread.
+    /// Like [`Self::check_topic`], but chooses the replicas on an I/O thread if the topic has many
+    /// partitions.
     pub async fn validate_topic(
         &self,
         topic: NewTopic,
@@ -104,7 +107,8 @@ impl ClusterCoordinator {
         .await
     }
 
-    /// Completes a placed topic with this node's defaults.
+    /// Builds the full specification of a topic from its chosen `replicas`. Settings that `topic`
+    /// leaves out take this node's defaults.
     fn topic_spec(&self, topic: &NewTopic, id: TopicId, replicas: Vec<Vec<BrokerId>>) -> TopicSpec {
         let config = self.config();
         let factor = u32::try_from(replicas.first().map_or(0, Vec::len)).unwrap_or(u32::MAX);
@@ -141,8 +145,9 @@ impl ClusterCoordinator {
         topic.assignment.as_ref().map_or(count as usize, Vec::len)
     }
 
-    /// Reserves the topic's partitions in the quota. A topic that exists or is too large reserves
-    /// nothing, so that it is later refused for that reason.
+    /// Counts the topic's partitions against the cluster's partition limit while it is being
+    /// created. A topic that exists or is too large reserves nothing, so that it is later refused
+    /// for that reason and not for the limit.
     fn reserve_topic(&self, topic: &NewTopic) -> Result<Option<Reserved<'_>>, CoordinatorError> {
         let count = self.partitions_of(topic);
         let is_refused = count > limits::MAX_PARTITIONS_PER_TOPIC as usize

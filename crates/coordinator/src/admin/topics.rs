@@ -10,7 +10,8 @@ use crate::node::ClusterCoordinator;
 
 impl ClusterCoordinator {
     /// Deletes a topic and its records on all nodes, and waits until this node has applied the
-    /// deletion. `id` protects a newer topic of the same name.
+    /// deletion. `id` identifies the topic, so that a newer topic of the same name is not deleted
+    /// by mistake.
     ///
     /// # Errors
     /// [`CoordinatorError::Rejected`] if there is no such topic; nothing changed. After
@@ -27,8 +28,8 @@ impl ClusterCoordinator {
         proposer.commit_once(&command, deadline, is_gone).await
     }
 
-    /// Changes a topic's settings, and waits until this node has applied the change. `id` protects
-    /// a newer topic of the same name.
+    /// Changes a topic's settings, and waits until this node has applied the change. `id`
+    /// identifies the topic, so that a newer topic of the same name is not changed by mistake.
     ///
     /// # Errors
     /// [`CoordinatorError::Rejected`] changed nothing. After [`CoordinatorError::Propose`] the
@@ -45,7 +46,7 @@ impl ClusterCoordinator {
     }
 
     /// Like [`Self::alter_topic`], and sets `options` in the same command. Options need metadata
-    /// level 3.
+    /// level 3 (the cluster's feature version, like Kafka's `metadata.version`).
     pub async fn configure_topic(
         &self,
         name: &TopicName,

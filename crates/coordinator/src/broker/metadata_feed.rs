@@ -1,4 +1,5 @@
-//! Passes metadata changes to replication, and ISR proposals from replication to the controller.
+//! Passes metadata changes to this node's replication manager, and its proposed ISR changes to the
+//! controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,11 +23,12 @@ use crate::raft::state_watch::StateWatch;
 const ALTER_DEADLINE: Duration = Duration::from_secs(5);
 /// Pause before retrying a metadata update that the replication manager refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Maximum number of new partitions in one update. Shards serve no records while they apply an
-/// update, and followers list each new partition in their next fetch. A very large topic is
-/// therefore applied in steps.
+/// Maximum number of new partitions in one metadata update to the replication manager. Its shards
+/// (the tasks that serve partitions) serve no records while they apply an update, and followers
+/// list each new partition in their next fetch. A very large topic is therefore applied in steps.
 const NEW_PARTITIONS_PER_STEP: usize = 1_000;
-/// The pause after such a step, as a multiple of the step's duration.
+/// The pause between two updates that add the partitions of a large topic, as a multiple of the
+/// time that the first update took.
 const STEP_PAUSE_FACTOR: u32 = 3;
 
 /// Sends ISR proposals to the controller, with this broker's id and epoch.
@@ -77,22 +79,23 @@ fn all_stale(partitions: &[PartitionId]) -> Vec<AlterPartitionOutcome> {
     partitions.iter().map(outcome).collect()
 }
 
-/// How much of the metadata [`feed`] has passed to replication.
+/// How much of the metadata [`feed`] has passed to the replication manager.
 #[derive(Debug, Default)]
 pub(crate) struct FeedProgress {
     applied: Option<LogIndex>,
-    /// The topics with new partitions that a later step will pass on.
+    /// The topics with new partitions that have not been passed to the replication manager yet.
     incomplete: BTreeSet<TopicId>,
 }
 
 impl FeedProgress {
-    /// Whether replication has all local replicas of `topic` as of the metadata at `index`.
+    /// Whether the replication manager has been given all local replicas of `topic` as of the
+    /// metadata log index `index`.
     pub(crate) fn covers(&self, topic: TopicId, index: LogIndex) -> bool {
         self.applied >= Some(index) && !self.incomplete.contains(&topic)
     }
 }
 
-/// Passes each metadata change to replication, until the metadata channel closes.
+/// Passes each metadata change to the replication manager, until the metadata channel closes.
 pub(crate) async fn feed(
     state: StateWatch,
     mut local: watch::Receiver<Option<LocalBroker>>,
@@ -157,9 +160,9 @@ pub(crate) async fn feed(
     }
 }
 
-/// Logs and counts unclean elections on the new leader. The requester may never receive the result,
-/// but the leader always sees it: the partition stays in recovery until that leader reports
-/// otherwise.
+/// Logs and counts the unclean elections that made this broker a leader. The node that requested an
+/// election may never receive the result, but the new leader always sees it: the partition stays
+/// `Recovering` in the metadata until that leader reports otherwise.
 fn report_unclean_elections(update: &MetadataUpdate, earlier: Option<&ClusterState>) {
     let recovers_here = |p: &PartitionState| {
         p.recovery == RecoveryState::Recovering && p.leader == Some(update.local.id)
@@ -182,8 +185,9 @@ fn is_current(local: LocalBroker, state: &ClusterState) -> bool {
         .is_some_and(|record| record.node_epoch == local.node_epoch)
 }
 
-/// The full update for a new node epoch. `on_disk` lists the logs found at process start. `earlier`
-/// is the last applied metadata, under which more logs may have been created.
+/// Builds the update that lists all of this broker's partitions, for use after each registration.
+/// `on_disk` lists the logs found at process start. `earlier` is the last applied metadata, under
+/// which more logs may have been created.
 fn everything(
     local: LocalBroker,
     state: &ClusterState,
@@ -201,9 +205,9 @@ fn everything(
     update(local, state, changed, removed)
 }
 
-/// The changes since `earlier`, plus the next step of the `deferred` partitions. New partitions are
-/// added to `deferred`. The caller removes the update's partitions from it once the update is
-/// applied.
+/// Builds the update with the changes since `earlier`. New partitions first go into the backlog
+/// `deferred`, from which each update takes at most `NEW_PARTITIONS_PER_STEP`. The caller removes
+/// them from the backlog once the update is applied.
 fn changes(
     local: LocalBroker,
     earlier: &ClusterState,
@@ -222,8 +226,8 @@ fn changes(
         if is_held && (earlier.partition(&id).is_none() || deferred.contains(&id)) {
             deferred.insert(id);
         } else if is_held || is_replica(earlier, &id, local.id) {
-            // If the partition was reassigned away, this record makes replication delete the local
-            // replica.
+            // If the partition was reassigned away, its new state makes the replication manager
+            // delete the local replica.
             changed.push(partition);
         }
     }

@@ -1,7 +1,8 @@
 //! Logs and counts ISR changes, truncations, and partitions and replicas that go offline.
 //!
-//! An ISR change is reported by the broker that leads the partition after it, a truncation or an offline replica by its
-//! own broker. A partition without a leader is reported by every broker, since all its replicas may be down.
+//! An ISR change is reported by the broker that leads the partition after the change. A truncation
+//! or an offline replica is reported by the broker that holds the replica. A partition without a
+//! leader is reported by every broker, since all its replicas may be down.
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,11 +32,12 @@ const OFFLINE: &str = "rivven_partitions_gone_offline_total";
 /// Why a replica left the ISR.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reason {
-    /// The leader removed it: it was behind for the lag time, or its disk is full.
+    /// The leader removed the replica: it lagged for longer than `replica_lag_max_time`, or its
+    /// disk is full.
     Lagging,
     Fenced,
     Shutdown,
-    /// Its broker restarted, or reported lost records.
+    /// The replica's broker registered again, after a restart or to report lost records.
     Registered,
     Removed,
     Reassigned,
@@ -65,7 +67,8 @@ impl Reason {
         }
     }
 
-    /// Infers the reason from the other changes, because the metadata does not record it.
+    /// Infers why `broker` left the ISR by comparing the metadata before and after, because the
+    /// metadata does not record the reason.
     fn of(broker: BrokerId, new: &PartitionState, [before, after]: [&ClusterState; 2]) -> Self {
         let Some(record) = after
             .broker(broker)
@@ -147,7 +150,8 @@ impl Limiter {
         self.events <= LINES_PER_WINDOW
     }
 
-    /// Ends the window if it is over, and logs and returns how many lines it has suppressed.
+    /// Ends the rate-limit window if its time is up. Logs and returns how many lines were
+    /// suppressed in it.
     fn end_window(&mut self, now: MonoTime) -> u64 {
         if now < self.window_end {
             return 0;
@@ -254,7 +258,8 @@ impl EventLog {
         }
     }
 
-    /// Reports the logs that recovery has truncated or could not open, before replication started.
+    /// Logs and counts the partitions in `unclean`, whose logs were truncated or could not be
+    /// opened during log recovery at startup.
     fn recovered(&mut self, now: MonoTime, state: &ClusterState, unclean: &[PartitionId]) {
         let reason = "recovery";
         metrics::counter!(TRUNCATIONS, "reason" => reason).increment(unclean.len() as u64);
@@ -304,7 +309,8 @@ impl EventLog {
     }
 }
 
-/// Reports events as broker `me`, forever. Changes that are applied together are reported by their net effect.
+/// Logs and counts the events that broker `me` reports. Never returns. Metadata changes that are
+/// applied together are reported by their net effect.
 pub(crate) async fn run(
     me: BrokerId,
     state: &StateWatch,

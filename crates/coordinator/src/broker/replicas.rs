@@ -35,8 +35,9 @@ impl Replicas {
         }
     }
 
-    /// Starts replication on `logs`, which holds the partitions `on_disk`. Returns the manager, and
-    /// the task that passes metadata changes to it. The caller spawns that on the data runtime.
+    /// Starts replication on the log store `logs`. `on_disk` lists the partitions found in that
+    /// store. Returns the replication manager, and a future that passes metadata changes to it,
+    /// which the caller must spawn on the data runtime.
     pub(crate) fn start(
         &self,
         context: &NodeContext,
@@ -45,12 +46,14 @@ impl Replicas {
         logs: Arc<dyn LogStore>,
         on_disk: Vec<PartitionId>,
     ) -> (ReplicationManager, impl Future<Output = ()> + use<>) {
-        // The manager's fetchers, timers and shards run on the data runtime, like its callers.
+        // The manager's fetchers, timers and shards (the tasks that serve partitions) run on the
+        // data runtime, like its callers.
         let _data = context.ports.data.enter();
         let io = &context.ports.io;
         let shards: SharedIoExecutor = match context.ports.runtime {
             RuntimeHooks::Production => Arc::new(TokioExecutor::current()),
-            // In the simulator, all loops are tasks that end with their node.
+            // In the simulator, the shards run on the node's I/O executor, so that they end with
+            // their node.
             _ => Arc::clone(io),
         };
         let ports = ReplicationPorts {
@@ -82,7 +85,8 @@ impl Replicas {
         self.manager.get()
     }
 
-    /// Waits until this node has opened its replicas of `topic` as of the metadata at `index`.
+    /// Waits until this node has opened its replicas of `topic` as of the metadata log index
+    /// `index`.
     pub(crate) async fn wait_until_opened(&self, topic: TopicId, index: LogIndex) {
         let mut progress = self.feed_progress.subscribe();
         while !progress.borrow_and_update().covers(topic, index) {

@@ -28,7 +28,8 @@ use crate::raft::state_watch::StateWatch;
 
 /// Timeout of one registration attempt.
 const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
-/// Maximum number of logs with lost records in one registration. A command is limited to 4 MiB.
+/// Maximum number of logs that one registration reports as having lost records. It keeps the
+/// command within its limit of 4 MiB.
 const MAX_UNCLEAN_LOGS: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -43,7 +44,8 @@ fn register_pause(refusals: u32) -> Duration {
     RETRY_PAUSE.saturating_mul(doubled).min(MAX_REFUSED_PAUSE)
 }
 
-/// The registration command, or an error if the cluster's metadata level excludes this build.
+/// Builds the registration command. Fails if this build does not support the cluster's metadata
+/// level (its feature version).
 fn announcement(
     registration: &Registration,
     state: &ClusterState,
@@ -59,15 +61,16 @@ pub(crate) struct DiskInventory {
     pub(crate) partitions: Vec<PartitionId>,
     /// The partitions whose logs have lost bytes or cannot be read.
     pub(crate) unclean: Vec<PartitionId>,
-    /// Every partition that should have a log on this node; `None` if the disk has no such list.
+    /// The log store's durable list of the partitions that should have a log on this node; `None`
+    /// if it has no such list.
     pub(crate) remembered: Option<BTreeSet<PartitionId>>,
 }
 
 impl DiskInventory {
     /// The partitions whose log directory was deleted while the node was down: the metadata says
-    /// that `broker` holds their records, and the disk's list says that they were written. A
-    /// deleted log shows no truncation, so only the metadata reveals the loss. A log that was never
-    /// written has lost nothing, and its replica may lead immediately.
+    /// that `broker` holds their records, and `remembered` says that they were written. A deleted
+    /// log shows no truncation, so only the metadata reveals the loss. A log that was never written
+    /// has lost nothing, and its replica may lead immediately.
     pub(crate) fn missing(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
         let holds = |p: &&PartitionState| {
             [&p.isr, &p.elr, &p.last_known_isr]
@@ -82,7 +85,8 @@ impl DiskInventory {
     }
 }
 
-/// Opens every log once, so that log recovery has finished before the broker reports its losses.
+/// Opens every log once, so that log recovery has finished before the broker tells the controller
+/// which logs have lost records.
 pub(crate) async fn take_inventory(
     io: &SharedIoExecutor,
     logs: &Arc<dyn LogStore>,
@@ -105,7 +109,8 @@ pub(crate) async fn take_inventory(
             }
         }
         let remembered = logs.remembered()?;
-        // Each log has now recorded its own loss, so the store can be marked as running.
+        // Each log has now recorded on disk whether it lost records, so the store can be marked as
+        // running. From here on, a crash counts as an unclean shutdown.
         logs.mark_running()?;
         Ok::<_, CoordinatorError>(DiskInventory {
             partitions,
@@ -200,12 +205,13 @@ impl BrokerSession {
         self.local.subscribe()
     }
 
-    /// Registers the broker, retrying until it succeeds, and publishes the registration.
+    /// Registers the broker, retrying until it succeeds, and publishes the new broker id and node
+    /// epoch. `unclean` lists the partitions whose logs have lost records.
     pub(crate) async fn register(&self, unclean: &[PartitionId]) -> LocalBroker {
         let mut parts = unclean.chunks(MAX_UNCLEAN_LOGS);
         let mut local = self.announce(parts.next().unwrap_or_default()).await;
-        // A broker is not elected before its first heartbeat, so it can report the rest in further
-        // registrations.
+        // No replica of this broker is elected leader before the broker's first heartbeat, so it
+        // can report the remaining logs in further registrations.
         for more in parts {
             local = self.announce(more).await;
         }
@@ -295,7 +301,8 @@ impl BrokerSession {
                 local = self.register(&corrupt).await;
                 reported = corrupt.into_iter().collect();
             } else {
-                // A log that is not open yet is not known to be intact.
+                // Forget reported logs that are intact again, so that new corruption in them is
+                // reported. A log that is not open yet is not known to be intact.
                 reported.retain(|p| corrupt.contains(p) || replication.status(*p).is_none());
             }
             let sent = self.clock.now();
@@ -324,8 +331,8 @@ impl BrokerSession {
                         "the controller does not know this registration; registering again"
                     );
                     self.update_status(|status| status.fenced = true);
-                    // The process and its logs are unchanged, so only the losses already reported
-                    // apply.
+                    // The process and its logs are unchanged, so the new registration lists only
+                    // the logs already reported as having lost records.
                     let unclean: Vec<_> = reported.iter().copied().collect();
                     local = self.register(&unclean).await;
                     RETRY_PAUSE
@@ -383,9 +390,9 @@ impl BrokerSession {
         }
     }
 
-    /// Why this broker asks to be fenced, if it does. A failed log or a stalled disk moves all its leaderships to
-    /// replicas that work, as KIP-112 takes a whole log directory offline. A few corrupt logs do not: they are fetched
-    /// again from their leaders.
+    /// The storage fault for which this broker asks to be fenced, if any. A failed log or a stalled
+    /// disk moves all its leaderships to replicas that work, as KIP-112 takes a whole log directory
+    /// offline. A few corrupt logs are no such fault: they are fetched again from their leaders.
     fn storage_fault(&self, replication: &ReplicationManager) -> Option<StorageFault> {
         let is_raft_failed = self.raft.status().state == RaftState::Failed;
         let is_stalled = replication.is_disk_stalled();

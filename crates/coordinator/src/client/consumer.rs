@@ -82,7 +82,8 @@ impl Client {
 pub struct Consumer {
     client: Client,
     member: Arc<GroupMember>,
-    /// Holding this delays the revocation of its partitions.
+    /// The partitions being read. They are not handed to another member until this value is
+    /// dropped.
     assignment: MemberAssignment,
     reader: Reader,
 }
@@ -135,7 +136,8 @@ impl Consumer {
         let mut outcome = self.commit_once().await;
         let unknown = ClientError::Group(MemberError::Refused(GroupError::UnknownPartition));
         if outcome.as_ref().err() == Some(&unknown) {
-            // A topic was deleted. Its offsets are left out once this node knows that.
+            // A topic was deleted. Once this node has applied the deletion, the retried commit
+            // leaves out that topic's offsets.
             self.client.catch_up(&self.client.deadline()).await;
             outcome = self.commit_once().await;
         }
@@ -180,7 +182,7 @@ impl Consumer {
         }
     }
 
-    /// Follows the assignment and fetches, until a record is buffered or `until` has passed.
+    /// Adopts assignment changes and fetches, until a record is buffered or `until` has passed.
     async fn fill(&mut self, until: Instant) -> Result<(), ClientError> {
         loop {
             self.client.check_running()?;
@@ -204,8 +206,9 @@ impl Consumer {
             return Err(error.into());
         }
         if !self.assignment.is_current() {
-            // After a loss the new assignment is empty: the member rejoins only once the old one is
-            // dropped. So no position survives a time in which another member owned the partition.
+            // If the member has lost its partitions, the new assignment is empty: the member
+            // rejoins the group only once the old assignment is dropped. The reader therefore never
+            // keeps its position in a partition that another member has owned in the meantime.
             let assignment = self.member.assignment();
             self.reader.retain(&assignment);
             self.assignment = assignment;

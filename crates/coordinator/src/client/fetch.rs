@@ -16,7 +16,8 @@ use crate::node::ClusterCoordinator;
 
 /// Decoding of a response stops once its records take this much memory. The rest is fetched again.
 pub(super) const MAX_DECODED_BYTES: usize = 32 << 20;
-/// Minimum interval between fetches that return nothing. A busy leader does not hold long polls.
+/// Minimum interval between fetches that return nothing. It prevents spinning when a leader has too
+/// many long polls and responds at once.
 pub(super) const MIN_EMPTY_FETCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of [`Client::fetch`].
@@ -139,7 +140,8 @@ pub(super) async fn fetch_from(
         split(reply, body, partitions.len())
             .ok_or_else(|| format!("{leader}: the fetch response does not match the request"))
     };
-    // A broker that fails loses all its partitions at once, so watching one of them is enough.
+    // A broker that fails loses all its leaderships at once, so it is enough to watch the first
+    // partition for a leader change.
     let watched = Leader {
         name: leader.clone(),
         epoch: first.leader_epoch,
@@ -162,9 +164,9 @@ pub(super) fn split(
     Some(reply.into_iter().map(|r| r.map(&mut take)).collect())
 }
 
-/// Decodes the records from offset `from` on, and subtracts their memory from `budget`. Stops when
-/// the budget is used up, or before an unreadable batch. That batch is an error only if no record
-/// precedes it, so the caller first receives everything that is readable.
+/// Decodes the records from offset `from` on, and subtracts the bytes of memory that they take from
+/// `budget`. Stops when the budget is used up, or before an unreadable batch. That batch is an
+/// error only if no record precedes it, so the caller first receives everything that is readable.
 pub(super) fn decode(
     topic: &TopicName,
     partition: u32,
@@ -204,7 +206,8 @@ pub(super) fn decode(
     Ok(records)
 }
 
-/// Waits up to `wait` until `peer` has opened its replicas of `topic` as of the metadata at `index`.
+/// Waits up to `wait` until `peer` has opened its replicas of `topic` as of the metadata log index
+/// `index`.
 pub(crate) async fn await_remote_replicas(
     node: &ClusterCoordinator,
     peer: &NodeName,

@@ -20,7 +20,8 @@ impl GroupConnection for Client {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                // The error is not retriable, so the member stops and releases the node.
+                // The error is not retriable, so the group member stops and drops its handle to the
+                // node.
                 () = node.lifecycle().stopped() => {
                     let reason = ClientError::Shutdown.to_string();
                     MemberResponse::refused(GroupError::InvalidRequest(reason))

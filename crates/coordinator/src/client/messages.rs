@@ -28,8 +28,8 @@ pub(crate) enum FetchRequest {
         partitions: Vec<FetchFrom>,
         max_wait_ms: u32,
     },
-    /// Wait until the peer has opened its replicas of `topic` as of the metadata at `index`. The
-    /// response is an empty [`FetchReply`].
+    /// Wait until the receiver has opened its replicas of `topic` as of the metadata log index
+    /// `index`. The response is an empty [`FetchReply`].
     AwaitReplicas {
         topic: TopicId,
         index: LogIndex,
@@ -105,7 +105,7 @@ fn truncated(mut reason: String) -> String {
     reason
 }
 
-/// A duration as the messages carry it.
+/// Converts a duration to the milliseconds of a message field, saturating at `u32::MAX`.
 pub(super) fn millis(duration: std::time::Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

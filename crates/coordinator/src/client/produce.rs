@@ -43,7 +43,8 @@ const BUFFER_BYTES: usize = 32 << 20;
 pub(super) struct Producer {
     queues: Mutex<Queues>,
     buffer: Arc<Semaphore>,
-    /// Keeps the requests in flight below the limit that a leader allows each peer.
+    /// Limits this node's produce requests in flight to each leader, to stay below what a leader
+    /// accepts from one peer.
     in_flight: Slots<64>,
     /// Selects the partition of records without a key.
     round_robin: AtomicU32,
@@ -63,7 +64,7 @@ impl Default for Producer {
 #[derive(Default)]
 struct Queues {
     by_partition: BTreeMap<PartitionId, Queue>,
-    /// At this number of queues, those of deleted topics are removed.
+    /// When `by_partition` reaches this size, the queues of deleted topics are removed.
     prune_at: usize,
 }
 
@@ -71,7 +72,8 @@ struct Queues {
 struct Queue {
     waiting: VecDeque<Chunk>,
     is_draining: bool,
-    /// Kept here between two drain tasks.
+    /// The partition's producer id, epoch and next sequence number. Stored here so that they
+    /// outlive the task that drains the queue.
     sequence: Option<Sequence>,
     /// Why the last attempt failed, for callers that time out.
     last_failure: Option<String>,
@@ -82,13 +84,13 @@ struct Chunk {
     records: Vec<NewRecord>,
     timestamp: i64,
     deadline: Deadline,
-    /// One permit for each byte.
+    /// This chunk's share of the producer's buffer: one permit for each byte.
     buffered: OwnedSemaphorePermit,
     /// Receives the offset of the first record. Dropped if the deadline passes.
     done: oneshot::Sender<Result<Offset, ClientError>>,
 }
 
-/// The identity of a partition's next batch.
+/// The producer id, producer epoch and base sequence number of a partition's next batch.
 #[derive(Debug, Clone, Copy)]
 struct Sequence {
     id: ProducerId,
@@ -103,7 +105,8 @@ impl Sequence {
         Self { next, ..self }
     }
 
-    /// Starts the next epoch. Returns `None` if a new producer id is needed.
+    /// Starts the next producer epoch at sequence number 0. Returns `None` if the epoch overflows,
+    /// so that a new producer id is needed.
     fn next_epoch(self) -> Option<Self> {
         let (id, epoch) = (self.id, self.epoch.checked_add(1)?);
         Some(Self { id, epoch, next: 0 })
@@ -277,7 +280,7 @@ impl Client {
     }
 }
 
-/// Records for one partition, with their places in the caller's list.
+/// Records for one partition, with their indexes in the caller's list.
 #[derive(Default)]
 struct Draft {
     records: Vec<NewRecord>,
@@ -315,7 +318,8 @@ impl Drain {
             if !matches!(outcome, Ok(Ok(_))) {
                 self.sequence = self.sequence.and_then(Sequence::next_epoch);
             }
-            // After a timeout, each caller reports its own timeout when its sender is dropped.
+            // After a timeout, dropping the chunks closes their `done` channels, and each caller
+            // reports its own timeout.
             let Ok(mut outcome) = outcome else { continue };
             if matches!(outcome, Err(ClientError::Timeout { .. })) {
                 continue;
@@ -329,7 +333,8 @@ impl Drain {
         }
     }
 
-    /// Takes as many chunks as fit into a batch. If there are none, the task must end.
+    /// Takes as many queued chunks as fit into a batch. If there are none, it marks the queue as
+    /// having no drain task, and this task must end.
     fn next_batch(&self) -> Vec<Chunk> {
         self.producer().with_queue(self.partition, |queue| {
             let (mut chunks, mut bytes) = (Vec::new(), 0);

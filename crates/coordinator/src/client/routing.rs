@@ -154,8 +154,9 @@ pub(super) async fn while_leader<T>(
     }
 }
 
-/// Sends a request on the bulk lane that the peer may hold for `wait`. Returns the decoded response
-/// and its body, or the cause of a failure. Every failure is retriable.
+/// Sends a request over the connection for record traffic (`Lane::Bulk`). The peer may take up to
+/// `wait` to respond. Returns the decoded response and its body, or the cause of a failure. Every
+/// failure is retriable.
 pub(super) async fn call<R: DeserializeOwned>(
     node: &ClusterCoordinator,
     peer: &NodeName,
@@ -182,8 +183,9 @@ pub(super) async fn call<R: DeserializeOwned>(
     Ok((reply, response.body))
 }
 
-/// Describes a failed call. `UnknownKind` is retried like the rest, because a node that is still
-/// starting returns it too, and because leaders move during a rolling upgrade.
+/// Describes a failed call. `UnknownKind` (the peer has no handler for the request) is retried like
+/// other errors, because a node that is still starting returns it too, and because leaders move
+/// during a rolling upgrade.
 pub(super) fn describe(peer: &NodeName, error: &RpcError) -> String {
     match error {
         RpcError::UnknownKind { kind } => format!(

@@ -18,7 +18,8 @@ use super::slots::Slots;
 use crate::messages;
 use crate::node::ClusterCoordinator;
 
-/// Maximum time for which a leader holds one request.
+/// Maximum time that a leader waits for acknowledgements or new records before it responds to a
+/// client.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);
 /// Maximum record bytes in one fetch response, and for one partition in it. The first batch is
 /// returned even if it is larger.
@@ -28,15 +29,17 @@ const MAX_PARTITION_FETCH_BYTES: usize = 1 << 20;
 const NOT_REGISTERED: &str = "the broker is not registered yet";
 const ISOLATED: &str = "the leader has lost the controller and its followers";
 
-/// Limits the client requests of each peer that wait here.
+/// Limits how many client requests from each peer may be pending on this node.
 ///
 /// The transport stops reading a connection at 256 requests in flight. Replica fetches share the
-/// bulk connection, and a produce waits for them. Clients must therefore never fill it.
+/// bulk connection with client produces and fetches, and a produce cannot complete without replica
+/// fetches. Clients must therefore never use up that connection's limit.
 #[derive(Default)]
 pub(super) struct Admission {
     produces: Slots<96>,
     long_polls: Slots<64>,
-    /// These share the rpc connection with forwarded proposals.
+    /// Group requests share the connection for metadata calls (`Lane::Rpc`) with forwarded Raft
+    /// proposals.
     group_requests: Slots<128>,
 }
 
@@ -53,8 +56,9 @@ pub(super) async fn produce(
     }
     let replication = node.replication();
     let replication = replication.ok_or_else(|| Refusal::retry(NOT_REGISTERED))?;
-    // A client has one batch in flight per partition and waits for its acknowledgement. That is
-    // stricter than `ReplicationManager::backpressure`, which paces callers that pipeline.
+    // No backpressure check is needed: a client has one batch in flight per partition and waits for
+    // its acknowledgement. That is stricter than `ReplicationManager::backpressure`, which paces
+    // callers that pipeline.
     let written = replication.produce(Produce {
         partition,
         batch,
@@ -139,7 +143,8 @@ pub(super) async fn fetch(
     });
     let results = fetched.await.into_iter().map(|read| {
         let fetched = read.result?;
-        // An isolated leader would report "no new records" while its successor accepts writes.
+        // A leader that is partitioned from the cluster would report "no new records" while its
+        // successor accepts writes.
         if fetched.bytes.is_empty() && node.is_isolated_leader(read.partition) {
             return Err(Refusal::retry(ISOLATED));
         }
@@ -177,7 +182,8 @@ pub(crate) fn handle_produce(
     })))
 }
 
-/// Handles `CLIENT_FETCH`. Beyond the peer's limit of long polls, it responds without waiting.
+/// Handles `CLIENT_FETCH`. If the peer already has its maximum number of long polls pending here,
+/// this responds without waiting.
 pub(crate) fn handle_fetch(
     node: ClusterCoordinator,
     peer: &NodeName,

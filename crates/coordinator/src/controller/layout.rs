@@ -83,9 +83,9 @@ pub(crate) fn plan_for(state: &ClusterState, goals: &Goals, sizes: &Sizes) -> Pl
     plan
 }
 
-/// Replaces the moves of partitions at the maximum replication factor with a shortage. A move
-/// temporarily adds a replica, so it would be rejected every time. An operator must remove a
-/// replica first.
+/// Removes from `plan` the moves of partitions at the maximum replication factor, and reports them
+/// as a `Shortage` (a goal that cannot be met). A move temporarily adds a replica, so it would be
+/// rejected every time. An operator must remove a replica first.
 fn leave_full_out(state: &ClusterState, plan: &mut Plan) {
     let needed = |step: &Move| {
         let partition = state.partition(&step.partition)?;
@@ -117,16 +117,18 @@ fn to_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-/// Whether the broker's replicas count as lost: it is inactive and is not expected to keep them.
+/// Whether the broker's replicas count as lost: the broker is removed, or is both inactive and
+/// draining.
 fn is_gone(state: &ClusterState, broker: &BrokerRecord) -> bool {
     // A removed broker never returns with its data.
     let unwanted = broker.state == FencedState::Removed || state.is_draining(broker.id);
     unwanted && !broker.is_active()
 }
 
-/// The running reassignments, as moves. A move to a broker that is gone can never finish, so it is
-/// left out and can be planned again. A new replica that is already in sync is left out too, even
-/// if its reassignment still waits for such a move.
+/// The running reassignments, as one move per replica still to be copied. A move to a broker that
+/// is removed, or inactive and draining, can never finish, so it is left out and can be planned
+/// again. A new replica that is already in sync is left out too, even if its reassignment still
+/// waits for such a broker.
 pub(crate) fn in_flight(state: &ClusterState, sizes: &Sizes) -> Vec<Move> {
     let mut moves = Vec::new();
     for (id, reassignment) in state.reassignments() {
@@ -162,8 +164,9 @@ pub(crate) fn waits_for_absent(state: &ClusterState, id: &PartitionId) -> bool {
     in_progress.target.iter().any(lacks)
 }
 
-/// The load of each broker once the running reassignments are complete, without the partitions of `except`.
-/// Other partitions are not visited, so that creating a topic does not get slower as the cluster grows.
+/// The replica and preferred-leader counts of each broker once the running reassignments are
+/// complete, without the topic `except`. It visits only the partitions of that topic and of the
+/// reassignments, so that creating a topic does not get slower as the cluster grows.
 fn loads(state: &ClusterState, except: Option<TopicId>) -> BTreeMap<BrokerId, NodeLoad> {
     let current = |broker: &BrokerRecord| {
         let load = NodeLoad {

@@ -60,7 +60,8 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// The report for the heartbeat at `now`. `sizes` collects the sizes of all led logs.
+    /// The report for the heartbeat at `now`. `sizes` collects the log sizes of all partitions that
+    /// this broker leads.
     pub(crate) fn due(
         &mut self,
         now: MonoTime,
@@ -144,8 +145,8 @@ impl LogSizes {
     }
 }
 
-/// The size assumed for a log without a report. It equals the largest byte limit, so that such a
-/// log is copied alone if bytes are limited.
+/// The size assumed for a log whose size has not been reported. It equals the largest of the limits
+/// on bytes being moved, so that such a log is copied alone if any of them is set.
 pub(crate) fn unknown_size(limits: &Limits) -> u64 {
     let bounds = [
         limits.max_bytes_in_flight,

@@ -39,8 +39,8 @@ const ROUND: Duration = Duration::from_secs(1);
 /// How often preferred leaders are restored. The interval is long, so that a flapping broker does
 /// not keep taking leaderships.
 const LEADER_ROUND: Duration = Duration::from_secs(30);
-/// Maximum number of leaderships that a broker gains per round, so that its clients do not all
-/// arrive at once.
+/// Maximum number of leaderships that a broker gains each time leaders are balanced or restored, so
+/// that its clients do not all arrive at once.
 const MAX_LEADERS_PER_BROKER: usize = 100;
 /// Maximum number of concurrent proposals.
 const MAX_PROPOSALS: usize = 500;
@@ -94,7 +94,8 @@ impl Rebalancer {
                 continue;
             }
             let now = self.clock.now();
-            // A new controller first waits a full interval.
+            // A new controller waits a full `LEADER_ROUND` before it first restores preferred
+            // leaders.
             let due = *leaders_due.get_or_insert(now + LEADER_ROUND);
             if now >= due {
                 leaders_due = Some(now + LEADER_ROUND);
@@ -177,8 +178,9 @@ fn next_steps(
 ) -> Vec<PlacementCommand> {
     let mut plan = plan_for(state, goals, sizes);
     let planned = plan.moves.len();
-    // A requested reassignment is not overridden merely for balance. This is checked here because a
-    // reassignment that only removes replicas is not a move, so the wave does not see it.
+    // A reassignment in progress is not overridden merely for balance. `next_wave`, which picks the
+    // moves to start, cannot check this: a reassignment that only removes replicas is not among the
+    // moves in flight.
     let mut awaited = false;
     plan.moves.retain(|step| {
         let urgent = matches!(step.phase, Phase::Repair | Phase::Drain);
@@ -195,7 +197,8 @@ fn next_steps(
         let begin = |step: &Move| change(state, step.partition, |now| step.apply(now));
         return wave.iter().filter_map(begin).collect();
     }
-    // Balancing leaders now would move some back to a full disk.
+    // Leaders are not balanced while a disk is full, because that would move some back to its
+    // broker.
     let idle = plan.moves.is_empty() && in_flight.is_empty() && sizes.low_disks.is_empty();
     if goals.balance && idle && !awaited {
         return finish(state, &plan);
@@ -224,8 +227,8 @@ fn change(
 /// The last phase of a rebalance: the replicas are in place, so balance the leaders, which copies
 /// no data.
 fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
-    // A reassignment that waits for an absent broker has already chosen the partition's preferred
-    // leader.
+    // Skip partitions whose reassignment still waits for an inactive broker. That reassignment has
+    // already chosen their preferred leader.
     let free = |step: &&LeaderMove| state.reassignment(&step.partition).is_none();
     let moves = plan.leader_moves.iter().filter(free);
     let mut commands: Vec<PlacementCommand> = moves
@@ -241,8 +244,8 @@ fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
     commands
 }
 
-/// Returns a filter that accepts a broker until it has reached this round's limit of new
-/// leaderships.
+/// Returns a filter that accepts each broker at most `MAX_LEADERS_PER_BROKER` times, to limit the
+/// leaderships that it gains at once.
 fn paced() -> impl FnMut(BrokerId) -> bool {
     let mut given: BTreeMap<BrokerId, usize> = BTreeMap::new();
     move |broker| {
@@ -262,8 +265,8 @@ fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
     (!partitions.is_empty()).then_some(PlacementCommand::ElectPreferred { partitions })
 }
 
-/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. The
-/// replica first becomes the preferred one, and is elected in the next round.
+/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. Such a
+/// replica is first made the preferred leader, and the next call elects it.
 fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<PlacementCommand> {
     let has_free_space =
         |b: &BrokerId| state.is_active(*b) && !state.is_draining(*b) && !low.contains(b);
@@ -298,8 +301,8 @@ fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<Placem
 
 /// Balances the preferred leaders of the topics placed by [`PlacementStrategy::Balanced`]. Topic
 /// creation cannot keep them balanced when nodes are added and topics deleted later. No data is
-/// copied. This runs only in a stable cluster, because an absent broker regains its leaderships
-/// when it returns.
+/// copied. This runs only while all brokers are active and no replicas are moving, because an
+/// inactive broker regains its leaderships when it returns.
 fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<PlacementCommand> {
     let balanced = PlacementStrategy::Balanced.to_string();
     let placed_so = |topic: &&TopicRecord| {

@@ -13,7 +13,7 @@ use rivven_metadata::{BrokerRecord, ClusterState, Command};
 use crate::config::SessionConfig;
 use crate::messages::{HeartbeatReply, HeartbeatRequest};
 
-/// Number of heartbeats that a broker must miss before SWIM's verdict can fence it.
+/// Number of heartbeats that a broker must miss before it is fenced because SWIM considers it dead.
 const MISSED_BEFORE_SWIM_COUNTS: u32 = 2;
 
 #[derive(Debug, Clone)]
@@ -77,7 +77,8 @@ impl Sessions {
         }
     }
 
-    /// The session commands that are due now. `dead` returns whether SWIM considers a node dead.
+    /// The commands that fence, unfence or start shutting down brokers and are due now. `dead`
+    /// returns whether SWIM considers a node dead.
     pub(crate) fn due(
         &self,
         now: MonoTime,

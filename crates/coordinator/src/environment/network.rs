@@ -43,7 +43,7 @@ pub trait ClusterNetwork: PeerRpc {
 pub struct NetworkIdentity {
     /// The node's name.
     pub name: NodeName,
-    /// The incarnation of the node's data directory.
+    /// The random id that the node's data directory got when it was created.
     pub incarnation: Incarnation,
     /// The node's cluster, if it has joined one.
     pub cluster: Option<ClusterId>,
@@ -93,7 +93,7 @@ pub struct SocketNetwork {
     pub compression: Compression,
     /// Limits of the transport.
     pub limits: TransportLimits,
-    /// The runtimes that serve the lanes of the transport.
+    /// The runtimes for the transport's connections: one for control traffic and one for records.
     pub runtimes: TransportRuntimes,
     /// The source of nonces.
     pub entropy: SharedEntropy,

@@ -28,7 +28,7 @@ use crate::sync::lock;
 
 /// Pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a probe or an announcement may take.
+/// Timeout of a `BOOTSTRAP_PROBE` or `BOOTSTRAP_COMMIT` call.
 const CALL_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a request to join may take.
 const JOIN_DEADLINE: Duration = Duration::from_secs(10);
@@ -37,10 +37,10 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often, and how many times at most, a restarted node asks the seeds where its peers are.
 const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 const REDISCOVERY_ROUNDS: u32 = 20;
-/// How many members a node without an active session asks to readmit it in each round. They forward
-/// the request to the controller.
+/// How many members a node without an active broker session asks to readmit it at each check. They
+/// forward the request to the controller.
 const MAX_ASKED: usize = 3;
-/// How often the log reports what the node waits for, in rounds.
+/// The number of probe rounds between two log lines that say what the node waits for.
 const REPORT_INTERVAL_ROUNDS: u32 = 25;
 
 /// Bootstraps this node into a cluster.
@@ -61,11 +61,12 @@ pub(crate) struct Bootstrapper {
 /// What `ClusterCoordinator::ready` needs to know about formation.
 #[derive(Default)]
 struct Progress {
-    /// Why the last round did not form or join a cluster.
+    /// Why the last round of probes did not form or join a cluster.
     reasons: Vec<String>,
     /// Why the last probe of each address failed.
     probe_errors: BTreeMap<Address, String>,
-    /// The first voters, if this process took part in forming the cluster and has not been ready yet.
+    /// The initial voters, if this process took part in forming the cluster. Cleared once
+    /// `ClusterCoordinator::ready` has succeeded.
     founders: Vec<NodeName>,
 }
 
@@ -106,7 +107,7 @@ impl Bootstrapper {
         lock(&self.progress).founders.clear();
     }
 
-    /// The cluster id in this node's identity, if it has one.
+    /// The cluster id stored in this node's data directory, if there is one.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         lock(&self.identity).cluster_id
     }
@@ -255,11 +256,11 @@ impl Bootstrapper {
         Ok(Some(reason))
     }
 
-    /// Returns when peers report that this incarnation was removed, or that another incarnation has
-    /// its name.
+    /// Returns when peers report that this node was removed, or that its name is registered with
+    /// another data directory.
     ///
-    /// It probes only while this node has no active session. Raft does not notify a removed member,
-    /// so a node that was down has no other way to learn of its removal.
+    /// It probes only while this node has no active broker session. Raft does not notify a removed
+    /// member, so a node that was down has no other way to learn of its removal.
     ///
     /// The node also asks to be readmitted in two cases. If it is not a voter, the leader that
     /// admitted it may have failed before replicating that, leaving it unknown to the cluster. If a
@@ -302,8 +303,9 @@ impl Bootstrapper {
         }
     }
 
-    /// Asks the seeds where the peers are until this node is in session. Once is not enough: replaying the
-    /// metadata after a restart brings back addresses from before a move.
+    /// Probes the seeds for their current addresses until this node has an active broker session.
+    /// Once is not enough: replaying the metadata log after a restart brings back addresses that
+    /// the peers no longer have.
     pub(crate) async fn rediscover_peers(&self, is_in_session: impl Fn() -> bool) {
         for _ in 0..REDISCOVERY_ROUNDS {
             tokio::time::sleep(REDISCOVERY_INTERVAL).await;
@@ -316,8 +318,8 @@ impl Bootstrapper {
         }
     }
 
-    /// Passes the current addresses of the members that responded to the network. After all nodes
-    /// have moved, the seeds are the only way to find them.
+    /// Updates the transport's address book with the addresses in the members' probe replies. If
+    /// all nodes have changed their addresses, the seeds are the only way to find them.
     fn learn_addresses(&self, replies: &BTreeMap<Address, ProbeReply>) {
         let status = self.rafts.metadata().status();
         for node in replies.values().map(|reply| &reply.node) {

@@ -31,8 +31,8 @@ pub(crate) struct OwnView {
 pub(crate) enum Decision {
     /// Wait and probe again. The reasons name the nodes concerned.
     Wait(Vec<String>),
-    /// All conditions hold and this node has the smallest name: announce the cluster id and
-    /// initialize Raft.
+    /// All initial members have responded and agree, and this node has the smallest name: announce
+    /// the cluster id and initialize Raft.
     Initialize {
         /// The cluster id that has been announced already, if there is one.
         announced: Option<ClusterId>,
@@ -46,13 +46,14 @@ pub(crate) enum Decision {
         /// The addresses of the members that responded.
         members: Vec<Address>,
     },
-    /// An operator has removed this incarnation from the cluster. It can never rejoin.
+    /// An operator has removed this node from the cluster. It can never rejoin with this data
+    /// directory.
     Removed {
         /// The peer that reported the removal.
         by: NodeName,
     },
-    /// The cluster knows this node's name with another incarnation, so the data directory is empty
-    /// or is the wrong one. An operator must intervene.
+    /// The cluster knows this node's name with another incarnation (data directory id), so the data
+    /// directory is empty or is the wrong one. An operator must intervene.
     NameTaken {
         /// The peer that reported the conflict.
         by: NodeName,
@@ -148,7 +149,8 @@ pub(crate) fn refusal(own: &OwnView, reply: &ProbeReply) -> Option<Decision> {
     }
 }
 
-/// Removal is permanent, so a peer that still lists a removed incarnation as a member has stale
+/// Whether `refused` is a name conflict with an incarnation (data directory) that another peer
+/// reports as removed. Removal is permanent, so the peer that still lists it as a member has stale
 /// metadata.
 fn is_outdated(refused: &Decision, replies: &BTreeMap<Address, ProbeReply>) -> bool {
     let Decision::NameTaken { known, .. } = refused else {
@@ -203,8 +205,8 @@ fn objection(
         }
         (Formation::Uninitialized, _) => {}
     }
-    // The first leader raises the metadata level to its own minimum. That is safe only if all nodes
-    // have the same minimum.
+    // The first Raft leader raises the cluster's metadata level (its feature version) to the lowest
+    // level that its own build supports. That is safe only if all nodes have the same minimum.
     if own.levels.min != reply.levels.min {
         let (theirs, ours) = (reply.levels, own.levels);
         return Some(format!(

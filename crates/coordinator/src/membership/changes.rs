@@ -29,8 +29,8 @@ const TICK: Duration = Duration::from_millis(200);
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a read barrier.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
-/// A voter without a session for this long is replaced by a learner, if there is one. This is
-/// longer than any restart should take.
+/// A voter whose broker has had no session with the controller for this long is replaced by a
+/// learner, if there is one. This is longer than any restart should take.
 const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(60);
 /// Pause before a request to the leader is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -48,14 +48,14 @@ pub(crate) struct Members {
     proposer: MetadataProposer,
     rpc: Arc<dyn PeerRpc>,
     clock: Arc<dyn Clock>,
-    /// The time at which each voter was first seen without a session.
+    /// The time at which each Raft member was first seen without a broker session.
     away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
 }
 
 /// The cluster's record of a node name.
 enum NameRecord<'a> {
     Unregistered,
-    /// The name is registered to the same incarnation.
+    /// The name is registered with the same data directory (incarnation).
     Same(&'a BrokerRecord),
     Other(&'a BrokerRecord),
 }
@@ -100,8 +100,8 @@ impl Members {
 
     /// Waits until this node has applied all committed metadata, and returns whether it has. A new
     /// leader knows the Raft members from its log immediately, but their broker records only after
-    /// this. Until then, the new incarnation of a removed node appears to have taken another node's
-    /// name.
+    /// this. Until then, a removed node that has rejoined with a new data directory appears to have
+    /// taken another node's name.
     pub(crate) async fn is_current(&self) -> bool {
         self.raft.read_barrier(CONFIRM_DEADLINE).await.is_ok()
     }
@@ -132,10 +132,11 @@ impl Members {
     }
 
     /// Removes a member from the metadata group. It loses its vote first, and is removed only after
-    /// the secondary groups have removed it. They follow membership changes with a delay, and would
-    /// lose their majority permanently if two voters were shut down before they had caught up. With
-    /// this order, an operator may stop the next node as soon as a removal is reported. Nothing else
-    /// waits for them, because the metadata group must be able to recover on its own.
+    /// the other (secondary) Raft groups have removed it. Those groups copy the metadata group's
+    /// voters with a delay, and would lose their majority permanently if two voters were shut down
+    /// before they had caught up. With this order, an operator may stop the next node as soon as a
+    /// removal is reported. No other membership change waits for them, because the metadata group
+    /// must be able to recover on its own.
     async fn release(&self, id: RaftNodeId) -> Result<(), RaftStoreError> {
         let mut voters = self.raft.membership()?.voter_ids();
         if id != self.own.raft_id && voters.remove(&id) {
@@ -148,7 +149,8 @@ impl Members {
     /// The next membership change, assuming that `leaving` has been removed.
     fn due(&self, leaving: Option<RaftNodeId>) -> Option<Step> {
         let state = self.state.current();
-        // No broker is registered before the cluster's first command.
+        // Until the first command has set the cluster id, no broker is registered and there is
+        // nothing to decide.
         state.cluster_id()?;
         let membership = self.raft.membership().ok()?;
         let now = self.clock.now();
@@ -181,7 +183,8 @@ impl Members {
             Ok(request) => request,
             Err(error) => return Reply::Now(Err(error)),
         };
-        // A node may only ask for itself, but a member may forward a request.
+        // A node may ask only for its own admission, but a member may forward another node's
+        // request.
         let is_for_itself =
             request.node.name == peer.name && request.node.incarnation == peer.incarnation;
         if !is_for_itself && !request.forwarded {
@@ -439,8 +442,8 @@ fn member_status(
         return MemberStatus::Unknown;
     };
     if record.raft_id != member.raft_id {
-        // Either this member was removed and another incarnation has registered, or this member is
-        // a new incarnation that has not registered yet.
+        // The name is registered with another data directory. Either this member was removed and
+        // its successor has registered, or this member is the successor and has not registered yet.
         return if record.state == FencedState::Removed {
             MemberStatus::Unknown
         } else {

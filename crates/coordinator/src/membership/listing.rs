@@ -28,7 +28,8 @@ pub struct ClusterNode {
     pub role: MemberRole,
     /// The broker id and state, once the node has registered.
     pub broker: Option<(BrokerId, FencedState)>,
-    /// The incarnation of its data directory, once the node has registered.
+    /// The random id that its data directory got when it was created. Known once the node has
+    /// registered.
     pub incarnation: Option<Incarnation>,
     /// The address at which peers reach the node.
     pub address: rivven_core_types::Address,

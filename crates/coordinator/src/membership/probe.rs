@@ -10,7 +10,7 @@ use rivven_swim::{Destination, StreamProbe};
 
 use crate::messages;
 
-/// Probes members on the control lane.
+/// Probes members over the connection for Raft messages and heartbeats (`Lane::Control`).
 pub(crate) struct MemberProbe {
     pub(crate) rpc: Arc<dyn PeerRpc>,
     /// The timeout of a probe, which is SWIM's ping timeout.
@@ -29,14 +29,14 @@ impl StreamProbe for MemberProbe {
         let response = self.rpc.call(&member, request);
         Box::pin(async move {
             let response = response.await;
-            // A response with another boot id comes from another process and says nothing about the
-            // probed one.
+            // The boot id changes at each restart. A response with another boot id says nothing
+            // about the probed process.
             response.is_ok_and(|response| messages::decode::<u64>(&response.meta) == Ok(boot_id))
         })
     }
 }
 
-/// Handles `MEMBER_PROBE`: responds with this process's boot id.
+/// Handles `MEMBER_PROBE`: responds with the boot id, which identifies this start of the process.
 pub(crate) fn handle(boot_id: u64) -> Reply {
     Reply::Now(messages::response(&boot_id))
 }

@@ -1,4 +1,5 @@
-//! Detects that this node leads a partition only according to its own stale metadata.
+//! Detects that this node is partitioned from the cluster and is a partition's leader only
+//! according to its own stale metadata.
 
 use std::time::Duration;
 

@@ -61,7 +61,7 @@ impl Lifecycle {
         self.failure.subscribe()
     }
 
-    /// Starts a graceful shutdown.
+    /// Marks the node as shutting down, so that its heartbeats request a controlled shutdown.
     pub(super) fn start_leaving(&self) {
         self.leaving.store(true, Ordering::Relaxed);
     }

@@ -162,7 +162,8 @@ impl ClusterCoordinator {
         })
     }
 
-    /// Names the inactive founding brokers, or all inactive brokers if fewer than `count` are active.
+    /// Describes the inactive brokers among those that formed the cluster. If there are none but
+    /// fewer than `count` brokers are active, describes all inactive brokers.
     fn inactive_brokers(&self, count: usize) -> Vec<String> {
         let state = self.cluster_state();
         let describe = |name: &NodeName| match state.broker_by_name(name) {

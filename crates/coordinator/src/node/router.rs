@@ -85,7 +85,8 @@ impl RpcHandler for Router {
             }
             _ => {}
         }
-        // The handshake admits uninitialized nodes, but they may only send bootstrap requests.
+        // The transport handshake admits nodes that have no cluster id yet, but they may send only
+        // bootstrap requests.
         if peer.cluster.is_none() || peer.cluster != self.bootstrapper.cluster_id() {
             let text = format!(
                 "{} and this node are not members of one cluster yet",

@@ -52,8 +52,8 @@ async fn poll(
     let read = files.clone();
     let found = tokio::task::spawn_blocking(move || read.read()).await;
     let found = found.map_err(|e| e.to_string())??;
-    // Require two equal reads, so that a half-written file, or a change to only one of the two
-    // files, is not applied.
+    // Require two equal reads, so that a half-written file is not applied, nor a rotation that has
+    // changed only one of the current and the previous secret file so far.
     let settled = found == *seen;
     seen.clone_from(&found);
     if !settled || found == files.held {

@@ -31,8 +31,8 @@ impl ClusterCoordinator {
     pub async fn abandon(&self) {
         let inner = &self.inner;
         inner.lifecycle.stop();
-        // Redirects remaining requests to the next group coordinator, whose session timers already
-        // run.
+        // Pending group requests are refused, which sends their clients to the next group
+        // coordinator. Its timers for the members' sessions are already running.
         inner.groups.resign();
         if let Some(replication) = inner.replicas.manager() {
             replication.shutdown().await;

@@ -61,8 +61,9 @@ impl ClusterCoordinator {
         Self::start_boxed(config, ports, limits).await
     }
 
-    /// The body of an `async fn` is compiled in each crate that polls it, together with the tasks
-    /// that it spawns. Boxing it in a plain function compiles it once.
+    /// Boxes the start-up future to save compile time. The body of an `async fn` is compiled in
+    /// each crate that polls it, together with the tasks that it spawns. Boxed in a plain function,
+    /// it is compiled once.
     #[inline(never)]
     fn start_boxed(
         config: CoordinatorConfig,
@@ -181,8 +182,8 @@ impl ClusterCoordinator {
         for raft in context.rafts.iter() {
             tasks.spawn_control(watchers::watch_raft(Arc::clone(inner), raft.clone()));
         }
-        // On the data runtime: a large assignment or a burst of commits must not delay the
-        // controller.
+        // The group coordinator runs on the data runtime: a large partition assignment or a burst
+        // of offset commits must not delay the controller.
         tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
         for group in context.rafts.secondaries() {
             let metadata = context.rafts.metadata().clone();
@@ -217,7 +218,8 @@ impl ClusterCoordinator {
         if self.config().mode == ClusterMode::Standalone {
             return Ok(());
         }
-        // A cloned node's boot id would supersede the original's, and peers would declare the
+        // Start SWIM only after checking that the data directory is not a clone. A clone's boot id
+        // (its restart counter) would supersede the original's, and peers would declare the
         // original dead.
         inner.generations.wait_until_uncontradicted().await;
         let (cluster, stopped) = (

@@ -1,5 +1,5 @@
-//! Background tasks that find moved peers, and that detect a removal, a stale data directory or a
-//! failed Raft store.
+//! Background tasks that find peers at new addresses, and that detect this node's removal, a data
+//! directory that is an older copy, or a failed Raft store.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use rivven_raft_store::{RaftHandle, RaftState};
 use super::Inner;
 use crate::error::CoordinatorError;
 
-/// Finds peers that have moved while this node was down.
+/// Finds peers whose addresses changed while this node was down.
 pub(super) async fn rediscover_peers(inner: Arc<Inner>) {
     let is_in_session = || inner.session.borrow().is_active();
     inner.bootstrapper.rediscover_peers(is_in_session).await;
 }
 
-/// Reports a fatal error when this incarnation has been removed. The node learns that from its own
-/// metadata or, while it has no session, from its peers.
+/// Reports a fatal error when an operator has removed this node. The node learns that from its own
+/// metadata or, while it has no broker session, from its peers.
 pub(super) async fn watch_removal(inner: Arc<Inner>) {
     let own = &inner.context.own;
     let mut states = inner.context.state.subscribe();
@@ -47,8 +47,8 @@ pub(super) async fn watch_removal(inner: Arc<Inner>) {
     inner.lifecycle.fail(error);
 }
 
-/// Exchanges data directory generations with the voters. Reports a fatal error if the node must not
-/// run on its data directory.
+/// Compares generations with the voters. A generation is a counter on disk that reveals a restored
+/// or cloned data directory. Reports a fatal error if the node must not run on its data directory.
 pub(super) async fn watch_generations(inner: Arc<Inner>) {
     let exchange = async {
         let error = inner.generations.run().await;

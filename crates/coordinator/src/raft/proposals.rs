@@ -68,8 +68,8 @@ impl MetadataProposer {
     /// Commits `command` and waits until this node has applied it, so that the caller reads its own
     /// write. Transient failures are retried until `deadline`. That is safe because every command
     /// carries the epochs that it expects, so a second execution is refused or has no effect. If
-    /// the command's metadata level is not active on this node yet, this waits for it until
-    /// `deadline`.
+    /// the command needs a higher metadata level (feature version) than this node has applied, this
+    /// waits for that level until `deadline`.
     pub(crate) async fn commit(
         &self,
         command: &Command,
@@ -139,7 +139,8 @@ impl MetadataProposer {
         let result = CommandResult::decode(&proposed.result)
             .map_err(|e| CoordinatorError::UnexpectedAnswer(e.to_string()))?;
         let result = result.into_result();
-        // Other refusals imply no change that this node would have to wait for.
+        // Wait for the local apply after a success, or after a refusal that an earlier attempt of
+        // this command may have caused. Other refusals imply no change to wait for.
         if result.as_ref().err().is_none_or(may_follow_own_attempt) {
             self.raft.wait_applied(proposed.index, deadline).await?;
         }
@@ -236,8 +237,9 @@ impl MetadataProposer {
     }
 }
 
-/// Whether a repeat of an already applied command gets this refusal. The proposer detects that case
-/// from this node's metadata, so the node must first apply the log up to the refusal.
+/// Whether repeating an already applied command causes this refusal. The caller looks in this
+/// node's metadata to see whether its own earlier attempt succeeded, so the node must first apply
+/// the log up to the refused entry.
 const fn may_follow_own_attempt(refusal: &Rejection) -> bool {
     matches!(
         refusal,
@@ -250,8 +252,8 @@ const fn may_follow_own_attempt(refusal: &Rejection) -> bool {
 /// Checks and encodes a command. Every proposal passes through this function or [`admit`].
 ///
 /// # Errors
-/// [`CoordinatorError::Rejected`] if the command's metadata level is not active.
-/// [`CoordinatorError::InvalidRequest`] if the command is too large.
+/// [`CoordinatorError::Rejected`] if the command needs a higher metadata level (feature version)
+/// than the cluster has. [`CoordinatorError::InvalidRequest`] if the command is too large.
 pub(crate) fn encode(command: &Command, state: &ClusterState) -> Result<Bytes, CoordinatorError> {
     state.check_level(command)?;
     command
@@ -259,8 +261,8 @@ pub(crate) fn encode(command: &Command, state: &ClusterState) -> Result<Bytes, C
         .map_err(|e| CoordinatorError::InvalidRequest(e.to_string()))
 }
 
-/// Like [`encode`], but waits for the level, because this node may lag behind the node that raised
-/// it.
+/// Like [`encode`], but waits up to `deadline` for the metadata level that the command needs,
+/// because this node may not have applied the level's increase yet.
 async fn encode_when_active(
     command: &Command,
     state: &StateWatch,
@@ -322,8 +324,9 @@ fn admit(peer: &PeerIdentity, command: &[u8], state: &ClusterState) -> Result<()
     state.check_level(&command).map_err(early)
 }
 
-/// A peer may propose broker commands only for itself. Only the controller may propose session
-/// commands.
+/// Checks that `peer` may propose `command`. A peer may register, change ISRs and allocate producer
+/// ids only for its own broker. Commands such as fencing a broker are refused from every peer: only
+/// the controller may propose them.
 fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Result<(), String> {
     let sender = match command {
         Command::RegisterBroker { info, .. } => Some(info.name.clone()),

@@ -27,7 +27,8 @@ use crate::config::{ClusterMode, CoordinatorConfig};
 use crate::environment::CoordinatorPorts;
 
 /// The id of each Raft group, and its name in logs and errors. Groups start in this order and stop
-/// in reverse. `GENERATION` reports them in this order, so a new group goes at the end.
+/// in reverse. The response to the `GENERATION` request lists them in this order, so a new group
+/// goes at the end.
 pub(crate) const GROUPS: [(RaftGroupId, &str); 2] = [
     (RaftGroupId::METADATA, "metadata"),
     (RaftGroupId::GROUPS, "consumer groups"),
@@ -35,7 +36,8 @@ pub(crate) const GROUPS: [(RaftGroupId, &str); 2] = [
 
 pub(crate) const GROUP_COUNT: usize = GROUPS.len();
 
-/// How long a removed node that is not the leader of a group waits to lose its vote in it.
+/// How long a removed node waits to be dropped from the voters of a Raft group. If it leads the
+/// group, it waits without a limit.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The position of a group in [`GROUPS`]. An unknown id gets that of the metadata group, which
@@ -143,7 +145,8 @@ impl RaftGroups {
         Ok(())
     }
 
-    /// Fails unless every secondary group has committed the removal of this member.
+    /// Fails unless every Raft group other than the metadata group has committed the removal of
+    /// this member.
     pub(crate) async fn check_removed_from_secondaries(
         &self,
         member: RaftNodeId,
@@ -154,7 +157,8 @@ impl RaftGroups {
         Ok(())
     }
 
-    /// Transfers the leadership of each secondary group that the node `own` leads.
+    /// Transfers the leadership of each Raft group that the node `own` leads, except the metadata
+    /// group.
     pub(crate) async fn hand_over_secondaries(&self, own: &NodeName) {
         for group in self.secondaries() {
             group.hand_over(own).await;
@@ -166,8 +170,9 @@ impl RaftGroups {
     pub(crate) async fn wait_until_released(&self, own: RaftNodeId) {
         let is_free = |status: &RaftStatus| status.voters.iter().all(|v| v.raft_id != own);
         for raft in self.iter() {
-            // The others may commit the removal without notifying this node, so the wait is
-            // bounded. But they need this node while it is the leader.
+            // The other voters may commit the removal without notifying this node, so the wait is
+            // bounded. While this node is the leader they cannot do without it, so it keeps
+            // waiting.
             let release = || raft.wait_status(RELEASE_DEADLINE, "the release of its vote", is_free);
             while release().await.is_err() && raft.status().state == RaftState::Leader {}
         }

@@ -1,5 +1,5 @@
-//! Keeps a secondary Raft group, such as that of the consumer groups, on the voters of the metadata
-//! group.
+//! Keeps the voters of a secondary Raft group (any but the metadata group, such as that of the
+//! consumer groups) equal to those of the metadata group.
 
 use std::time::Duration;
 

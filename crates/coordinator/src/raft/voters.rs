@@ -18,13 +18,13 @@ const MAX_PROMOTION_SILENCE: Duration = Duration::from_secs(2);
 /// The status of a Raft member according to the metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberStatus {
-    /// Registered, with a live session.
+    /// Registered as a broker, with a live session at the controller.
     Active,
     /// Registered, but its session expired recently.
     Away,
     /// Registered, but without a session for so long that a learner should replace it as voter.
     Lost,
-    /// Removed by an operator, or replaced by another incarnation of the same name.
+    /// Removed by an operator, or replaced by a node with the same name and a new data directory.
     Removed,
     /// Not registered yet.
     Unknown,
@@ -52,7 +52,8 @@ pub(crate) enum Step {
     HandOver(NodeName),
 }
 
-/// The next membership change of a secondary group.
+/// The next membership change of a secondary Raft group, which copies the voters of the metadata
+/// group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FollowStep {
     /// Add a future voter as a learner.
@@ -125,8 +126,8 @@ pub(crate) fn next_step(
     removed.map(|learner| Step::Remove(learner.raft_id))
 }
 
-/// The next change that brings the voters of a secondary group (`groups`) closer to those of the
-/// metadata group. The leader of that group calls this.
+/// The next change that brings the voters of a secondary Raft group, whose membership is `groups`,
+/// closer to those of the metadata group. The leader of the secondary group calls this.
 pub(crate) fn next_to_follow(
     groups: &RaftMembership,
     metadata: &RaftMembership,
@@ -143,7 +144,8 @@ pub(crate) fn next_to_follow(
         .voters
         .iter()
         .partition(|voter| groups.members().any(|m| m.raft_id == voter.raft_id));
-    // A voter whose name is still held by an older incarnation waits until that one is removed.
+    // If this group still has a member with the same name and an older data directory, the new
+    // voter is added only after that member is removed.
     let is_free = |voter: &&&Member| groups.members().all(|m| m.name != voter.name);
     if let Some(missing) = missing.iter().find(is_free) {
         return Some(FollowStep::Add((*missing).clone()));

@@ -14,8 +14,8 @@ use crate::sync::lock;
 const FILE_NAME: &str = "RECOVERY";
 const VERSION: u8 = 1;
 const MAX_FILE_BYTES: usize = 1 << 20;
-/// The error text that a lost node receives. The lost node matches this text, so it is part of the
-/// protocol.
+/// The error text sent to a node that a recovery has excluded. That node matches this text, so it
+/// is part of the protocol.
 const EXCLUSION: &str = "the cluster was recovered without this node";
 
 /// Whether a peer rejected a request because a recovery excluded this node.
@@ -23,17 +23,19 @@ pub(crate) fn is_exclusion(error: &RpcError) -> bool {
     matches!(error, RpcError::Refused(text) if text.contains(EXCLUSION))
 }
 
-/// Identifies one recovery. All its survivors must agree on it before they elect a leader.
+/// Identifies one recovery from a lost quorum. All its survivors must agree on this value before
+/// they elect a leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cohort {
-    /// How often the voters of the metadata group have been forced, including this recovery.
+    /// How often an operator has overwritten the voters of the metadata group, including this
+    /// recovery.
     pub(super) times_forced: u64,
     pub(super) survivors: BTreeSet<RaftNodeId>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// The command is changing the Raft stores, or was interrupted.
+    /// `recover-quorum` or `raft force-single` is changing the Raft stores, or was interrupted.
     Forcing,
     /// The survivors have yet to elect leaders and fence the lost brokers.
     Forced,
@@ -87,7 +89,7 @@ impl Record {
     }
 }
 
-/// The record of a running node. `load` and the `finish_` methods block.
+/// The `RECOVERY` file of a running node. `load` and the `finish_` methods block.
 pub(crate) struct RecoveryFile {
     vfs: Arc<dyn Vfs>,
     data_dir: PathBuf,

@@ -64,7 +64,8 @@ struct BrokerClaims {
     was_restored: bool,
 }
 
-/// Both sides of recovery: the controller's requests and the broker's responses.
+/// Both sides of an unclean recovery: the controller asks for the ends of the replicas' logs, and
+/// each broker responds.
 pub(crate) struct UncleanRecovery {
     own_name: NodeName,
     state: StateWatch,
@@ -195,7 +196,8 @@ impl UncleanRecovery {
         }
     }
 
-    /// Whether the broker is active under a registration of its running process.
+    /// Whether the broker is active, and its running process confirms the node epoch in the
+    /// metadata. An epoch from before a restart does not count.
     pub(crate) async fn is_serving(&self, broker: &BrokerRecord, state: &ClusterState) -> bool {
         let partitions = Vec::new();
         let request = ClaimsRequest { partitions };
@@ -203,7 +205,7 @@ impl UncleanRecovery {
         broker.is_active() && reply.is_ok_and(|reply| reply.node_epoch == broker.node_epoch)
     }
 
-    /// Asks `broker` for its reports on the logs of these partitions.
+    /// Asks `broker` for the last leader epoch and the end offset of its logs of these partitions.
     async fn claims_by(
         &self,
         broker: BrokerId,
@@ -269,14 +271,15 @@ impl UncleanRecovery {
         let not_ready = || RpcError::Refused("not registered yet".to_owned());
         let replication = self.replicas.manager().ok_or_else(not_ready)?;
         let local = self.session.borrow().local.ok_or_else(not_ready)?;
-        // A level 1 build cannot decode a response that contains `Offline`.
+        // A build that supports only metadata level 1 cannot decode a response that contains
+        // `Offline`.
         let may_report_offline = self.state.current().level() >= MetadataLevel::SECOND;
         let claim = |(id, epoch): &(_, _)| match replication.status(*id) {
             Some(status) if status.role == ReplicaRole::Offline && may_report_offline => {
                 LogClaim::Offline
             }
-            // A replica's log is stable only once it has applied the partition epoch that has no
-            // leader.
+            // A replica's log stops changing only once the replica has applied the partition epoch
+            // at which the partition has no leader.
             Some(status)
                 if status.partition_epoch == *epoch && status.role == ReplicaRole::Idle =>
             {
@@ -339,9 +342,10 @@ fn replicas(partitions: &[PartitionState]) -> BTreeSet<BrokerId> {
         .collect()
 }
 
-/// The claims of all members of the last known ISR, plus those of active replicas whose logs extend
-/// the same history. Returns `None` while a member's claim is missing. If `waits` is true, it also
-/// returns `None` while an active replica has not responded or a fenced replica has a longer log.
+/// The reported log ends from which to elect a leader: those of all members of the last known ISR,
+/// plus those of other active replicas that extend the best member's log in the same leader epoch.
+/// Returns `None` while a member has not reported its log end. If `waits` is true, it also returns
+/// `None` while an active replica has not responded or a fenced replica has a longer log.
 fn claims_of(
     partition: &PartitionState,
     claims: &Claims,
@@ -355,8 +359,8 @@ fn claims_of(
         .map(|b| claim_of(b)?)
         .collect::<Option<_>>()?;
     let (epoch, end) = counted.iter().map(|c| (c.last_epoch, c.log_end)).max()?;
-    // Members without records have no epoch to compare, but they have an end offset: retention may
-    // have emptied their logs.
+    // Members of the last known ISR that have no records have no leader epoch to compare, but they
+    // have an end offset: retention may have emptied their logs.
     let has_more = |other: &ReplicaClaim| {
         other.log_end > end
             && other
@@ -376,8 +380,9 @@ fn claims_of(
     Some(counted)
 }
 
-/// The claims of all replicas that have not been removed. Returns `None` while one of them is
-/// inactive or has not responded, or while a member of the last known ISR has an offline log.
+/// The reported log ends of all replicas whose brokers have not been removed. Returns `None` while
+/// one of them is inactive or has not responded, or while a member of the last known ISR has an
+/// offline log.
 fn claims_of_all(
     partition: &PartitionState,
     claims: &Claims,

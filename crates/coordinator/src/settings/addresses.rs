@@ -62,7 +62,8 @@ impl ClusterConfig {
         Ok(Endpoint { listen, advertised })
     }
 
-    /// The addresses for peers. An embedded standalone node may use port 0, since it has no peers.
+    /// The addresses on which this node listens for peers and at which they reach it. An embedded
+    /// standalone node may use port 0, since it has no peers.
     pub(super) fn cluster_endpoint(&self, is_embedded: bool) -> Result<Endpoint, ConfigError> {
         let text = self.cluster_addr.as_deref().unwrap_or(DEFAULT_CLUSTER_ADDR);
         let allows_port_0 = is_embedded && self.mode == ClusterMode::Standalone && !self.has_quic();
@@ -82,8 +83,8 @@ impl ClusterConfig {
         self.endpoint((listen, CLIENT), (advertised, ADVERTISED_CLIENT))
     }
 
-    /// The client addresses of an embedded node, which only publishes them. Whatever is not set is
-    /// taken from `cluster`.
+    /// The client addresses of an embedded node, which publishes them in the metadata but does not
+    /// listen on them. Whatever is not set is taken from `cluster`, the addresses for peers.
     pub(super) fn embedded_client_endpoint(
         &self,
         cluster: &Endpoint,

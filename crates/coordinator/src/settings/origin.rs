@@ -42,8 +42,9 @@ impl Origin {
         directory.map_or_else(|| path.to_owned(), |directory| directory.join(path))
     }
 
-    /// Reports an invalid value. The error has no position if the program changed the value after
-    /// loading it. Of equal values in a list, it points at the last.
+    /// Builds the error for an invalid value. The error has no position if the program changed the
+    /// value after loading it. If a list has the same value twice, the position is that of the
+    /// last.
     pub(super) fn invalid(
         &self,
         value: impl Display,

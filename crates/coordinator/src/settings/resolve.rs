@@ -12,7 +12,8 @@ use crate::config::{ClusterMode, CoordinatorConfig, StateLimits};
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/rivven";
 const MIB: usize = 1024 * 1024;
-/// The smallest amount of memory for which budgets are computed.
+/// The smallest memory size from which the default limits on buffers, caches and replicated state
+/// are derived.
 const MIN_MEMORY_BYTES: usize = 512 * MIB;
 /// The memory per partition that the default partition limit assumes.
 const BYTES_PER_PARTITION: usize = 32 * 1024;
@@ -52,7 +53,7 @@ pub struct Resolved {
     pub quic: Option<ResolvedQuic>,
     /// Compression between nodes.
     pub compression: Compression,
-    /// The memory for which the budgets were computed, in bytes.
+    /// The memory size from which the default limits were derived, in bytes.
     pub memory_bytes: usize,
     /// Limits on the replicated state.
     pub state_limits: StateLimits,
@@ -75,7 +76,8 @@ pub struct ResolvedQuic {
 
 impl ClusterConfig {
     /// Validates the configuration and fills in the defaults. `memory` is the memory limit of the
-    /// process in bytes, to which the default budgets are lowered.
+    /// process in bytes. The default limits on buffers, caches and replicated state are lowered to
+    /// fit it.
     #[doc(hidden)]
     pub fn resolve(&self, host: Host<'_>, memory: Option<u64>) -> Result<Resolved, ConfigError> {
         let name = self.name()?;
@@ -118,7 +120,7 @@ impl ClusterConfig {
         let (memory_bytes, state_limits) = self.state_limits(memory)?;
         let mut transport_limits = TransportLimits::default();
         lower(&mut transport_limits.max_node_bytes, memory_bytes / 8);
-        // Each of the two Raft groups has such a cache.
+        // Each of the two Raft groups has its own cache of recent log entries of this size.
         let cache = &mut coordinator.raft.limits.tail_cache_bytes;
         lower(cache, memory_bytes / 64);
         let admin = self.admin_addr.as_deref();

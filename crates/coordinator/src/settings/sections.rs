@@ -200,11 +200,11 @@ pub struct ReplicationSettings {
     pub replica_lag_max_time_secs: Option<u64>,
     /// A follower's pause after a failed fetch: 1 to 60,000.
     pub fetch_interval_ms: Option<u64>,
-    /// The rate limit for throttled replication that this node sends: at least 1,024. Default:
-    /// none.
+    /// The rate limit on the records that this node sends to replicas that are catching up outside
+    /// the ISR (KIP-73): at least 1,024. Default: none.
     pub leader_throttled_bytes_per_second: Option<u64>,
-    /// The rate limit for throttled replication that this node fetches: at least 1,024. Default:
-    /// none.
+    /// The rate limit on the records that this node fetches for its replicas that are catching up
+    /// outside the ISR (KIP-73): at least 1,024. Default: none.
     pub follower_throttled_bytes_per_second: Option<u64>,
     /// How many files of partition logs stay open: 16 to 1,000,000. Default: 512 in an embedded
     /// node; `rivven-node` derives it from the limit on open files.
@@ -222,8 +222,8 @@ pub struct ReplicationSettings {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LimitSettings {
-    /// The memory for which the default budgets are computed: at least 512 MiB. Default: the memory
-    /// of the machine, or the cgroup limit if lower.
+    /// The memory size from which the default limits on buffers, caches and replicated state are
+    /// derived: at least 512 MiB. Default: the memory of the machine, or the cgroup limit if lower.
     pub memory_bytes: Option<usize>,
     /// The maximum number of partitions in the cluster. Default: 100,000, or one per 32 KiB of
     /// memory if lower.
@@ -269,8 +269,8 @@ pub struct GroupSettings {
     pub consumer_session_timeout_ms: Option<u64>,
     /// The shortest session timeout that a classic member may request: 1 to 86,400,000.
     pub min_session_timeout_ms: Option<u64>,
-    /// The longest session timeout that a classic member may request: from the shortest to
-    /// 86,400,000.
+    /// The longest session timeout that a classic member may request: from `min_session_timeout_ms`
+    /// to 86,400,000.
     pub max_session_timeout_ms: Option<u64>,
     /// How long the first rebalance of an empty group waits for more members: 0 to 60,000.
     pub initial_rebalance_delay_ms: Option<u64>,
@@ -299,7 +299,7 @@ pub struct PlacementSettings {
     pub strategy: Option<String>,
     /// Whether the replicas of a partition are spread over racks.
     pub rack_aware: Option<bool>,
-    /// The number of points per node on the hash ring.
+    /// The number of points per node on the ring of the consistent hashing strategy.
     pub virtual_nodes: Option<u32>,
     /// The maximum number of replicas on one node. 0 means no limit.
     pub max_partitions_per_node: Option<u32>,

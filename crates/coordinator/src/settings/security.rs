@@ -46,7 +46,8 @@ impl Chosen {
     }
 }
 
-/// `is_private` means a standalone node with only loopback addresses, which needs no security.
+/// Selects the security modes and reads their files. `is_private` means a standalone node with only
+/// loopback addresses, which needs no security.
 pub(super) fn choose(
     config: &ClusterConfig,
     host: Host<'_>,
@@ -90,7 +91,8 @@ fn supplied_secret(config: &ClusterConfig, secret: &[u8]) -> Result<Chosen, Conf
     Chosen::shared(&secrets).map_err(|reason| config.origin.invalid("", SECTION, reason))
 }
 
-/// Rejects keys that the mode does not use: the operator expects protection that is not there.
+/// Rejects settings that the security mode does not use, because the operator would expect
+/// protection that is not there.
 fn refuse_unused(origin: &Origin, security: &SecuritySettings) -> Result<(), ConfigError> {
     use SecurityKind::{MutualTls, SharedSecret};
     for (key, file, of) in [
@@ -129,7 +131,8 @@ fn shared_secret(origin: &Origin, security: &SecuritySettings) -> Result<Chosen,
     })
 }
 
-/// Reads the current and the previous secret. Each file comes with its key, for error messages.
+/// Reads the current and the previous secret. Each path comes with its YAML key, for error
+/// messages.
 fn read_secrets(
     origin: &Origin,
     (file, key): (&PathBuf, &'static str),

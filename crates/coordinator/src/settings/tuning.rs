@@ -274,7 +274,8 @@ pub(super) fn groups(origin: &Origin, groups: &GroupSettings) -> Result<GroupCon
     )?;
     Ok(GroupConfig {
         offsets_retention: Duration::from_secs(retention * 60),
-        // At peak load, members send a heartbeat only every ten seconds.
+        // The minimum is 30 seconds because, at peak load, members send a heartbeat only every ten
+        // seconds.
         consumer_session_timeout: millis(
             groups.consumer_session_timeout_ms,
             "cluster.groups.consumer_session_timeout_ms",

@@ -34,7 +34,8 @@ impl PartitionQuota {
         }
     }
 
-    /// Waits for the turn to place a large topic. Only one is placed at a time.
+    /// Takes the lock under which the replicas of a topic with many partitions are chosen. This
+    /// node places only one such topic at a time.
     pub(crate) async fn placement_turn(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.placing).lock_owned().await
     }

@@ -77,7 +77,8 @@ pub(crate) async fn show(
         "/placement" => Ok(status(coordinator, json)),
         "/placement/plan" => {
             let coordinator = coordinator.clone();
-            // Plan on another thread, because this one also runs consensus and sessions.
+            // Plan on a blocking thread, because this runtime also runs Raft and the broker
+            // sessions.
             let planned = tokio::task::spawn_blocking(move || plan(&coordinator, json));
             let lost = |error| CoordinatorError::Task(std::io::Error::other(error));
             Ok(planned.await.map_err(lost)?)

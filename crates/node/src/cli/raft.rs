@@ -195,8 +195,8 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
     }
 }
 
-/// Reports corruption as a finding, since these commands check for it. Any other failure is an
-/// error.
+/// Returns corruption as the command's output, since finding it is the purpose of these commands.
+/// Any other failure is an error.
 fn report_corruption(error: &RaftStoreError, json: bool) -> Result<Outcome, String> {
     let found = error.to_string();
     if !matches!(error, RaftStoreError::Corrupt { .. }) {

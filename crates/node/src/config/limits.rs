@@ -11,7 +11,7 @@ const BYTES_PER_CONNECTION: usize = 256 * 1024;
 /// The limits of a node that [`super::NodeOptions`] does not hold.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeLimits {
-    /// The memory for which the budgets are computed.
+    /// The memory size from which the default limits are derived.
     pub(crate) memory_bytes: usize,
     pub(crate) state: StateLimits,
     pub(crate) transport: TransportLimits,
@@ -28,7 +28,7 @@ pub(super) fn kafka(clients: &ClientSettings, memory: usize) -> KafkaConfig {
             clients.max_connections_per_address,
             default.max_connections_per_source,
         ),
-        // Responses get four times this budget.
+        // The Kafka port allows responses four times as much memory as requests.
         request_memory_bytes: default.request_memory_bytes.min(memory / 32),
         ..default
     }

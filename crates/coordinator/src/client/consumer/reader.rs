@@ -26,16 +26,18 @@ pub(super) struct Reader {
     member: Arc<GroupMember>,
     /// The assigned partitions whose start offset is known.
     cursors: BTreeMap<TopicPartition, Cursor>,
-    /// Seeks on assigned partitions that have no cursor yet.
+    /// The target offsets of seeks on assigned partitions that are not in `cursors` yet.
     early_seeks: BTreeMap<TopicPartition, Offset>,
     buffered: VecDeque<Record>,
     tasks: JoinSet<(u64, Event)>,
-    /// Counts the assignments. Results from an earlier one are ignored.
+    /// Incremented at each new assignment. Results of requests started under an earlier value are
+    /// ignored.
     generation: u64,
     is_resolving: bool,
     /// The number of fetches in flight to each leader.
     fetching: BTreeMap<NodeName, usize>,
-    /// Delays requests after an error, so that a caller who ignores it does not spin.
+    /// No request is sent before this time. It is set after an error, so that a caller that ignores
+    /// the error does not spin.
     not_before: Instant,
 }
 
@@ -44,7 +46,8 @@ struct Cursor {
     id: Option<PartitionId>,
     /// The offset to fetch next.
     next: Offset,
-    /// The offset after the last returned record, unless it is committed.
+    /// The offset after the last record returned to the caller; `None` once that offset is
+    /// committed.
     uncommitted: Option<i64>,
     is_fetching: bool,
     failing_since: Option<Instant>,
@@ -103,7 +106,7 @@ impl Reader {
         !self.buffered.is_empty()
     }
 
-    /// Takes the next buffered record, and moves the position to commit past it.
+    /// Takes the next buffered record, and advances its partition's offset to commit.
     pub(super) fn pop(&mut self) -> Option<Record> {
         let record = self.buffered.pop_front()?;
         if let Some(cursor) = self.cursors.get_mut(&partition_of(&record)) {
@@ -276,7 +279,8 @@ impl Reader {
         let committed = committed.and_then(|offset| Offset::new(offset).ok());
         let cursor = Cursor {
             id: topic.map(|topic| PartitionId::new(topic, partition.partition)),
-            // If the log starts after 0, the first fetch returns its start.
+            // If the log starts after offset 0, the first fetch is out of range and reports the log
+            // start offset.
             next: sought.or(committed).unwrap_or(Offset::ZERO),
             uncommitted: sought.map(Offset::get),
             is_fetching: false,

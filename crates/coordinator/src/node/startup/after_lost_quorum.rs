@@ -24,7 +24,8 @@ const SKIPPED_PRODUCER_BLOCKS: usize = 100;
 /// Maximum number of concurrent unclean elections.
 const MAX_ELECTIONS: usize = 64;
 
-/// Completes a recovery, if one is pending. Must return before this node's controller fences any broker.
+/// Completes a pending recovery from a lost quorum: fences the lost brokers, skips producer ids and
+/// raises high watermarks. Must return before this node's controller fences any broker.
 pub(super) async fn resume(
     inner: &Inner,
     logs: &Arc<dyn LogStore>,
@@ -63,9 +64,10 @@ fn is_lost(broker: BrokerId, state: &ClusterState, file: &RecoveryFile) -> bool 
         .is_some_and(|b| file.is_lost(b.raft_id))
 }
 
-/// Commits the whole log of each partition that has no other replica left, so that no leader can
-/// truncate it. The checkpoint lags, and the high watermark does not advance below min ISR. Without
-/// this, consumers would not see acknowledged records until new nodes have joined.
+/// Sets the checkpointed high watermark to the log end for each partition that has no other replica
+/// left, so that no leader can truncate this log. The checkpoint lags, and the high watermark does
+/// not advance while the ISR is below its minimum. Without this, consumers would not see
+/// acknowledged records until new nodes have joined.
 fn raise_high_watermarks(
     logs: &dyn LogStore,
     partitions: BTreeSet<PartitionId>,
@@ -83,7 +85,8 @@ fn raise_high_watermarks(
 }
 
 /// Fences the brokers that are not members of the metadata Raft group. Such brokers exist only
-/// after a forced membership change. This node's metadata must be current.
+/// after an operator has overwritten the voters on disk, as `recover-quorum` does. This node's
+/// metadata must be current.
 pub(super) async fn fence_non_members(inner: &Inner) {
     loop {
         let state = inner.context.state.current();
@@ -153,7 +156,8 @@ async fn survivors_serve(node: &ClusterCoordinator) -> bool {
     serving.into_iter().all(|is_serving| is_serving)
 }
 
-/// Returns false if an election must be retried.
+/// Runs an unclean election for each leaderless partition whose ISR and ELR were lost and that has
+/// an active replica. Returns false if an election must be retried.
 async fn elect_all(node: &ClusterCoordinator) -> bool {
     let state = node.cluster_state();
     let is_lost = |id: &BrokerId| is_lost(*id, &state, node.inner.generations.recovery());

@@ -1,5 +1,6 @@
-//! Opens a node's persistent state other than the Raft stores: its identity, boot counter,
-//! generations, recovery record and partition logs.
+//! Opens a node's persistent state other than the Raft stores: its identity, its restart counter,
+//! the generation counters that reveal a restored backup, the record of the last quorum recovery,
+//! and the partition logs.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -47,12 +48,12 @@ pub(super) async fn open_log_store(
     Ok(Arc::new(store.await??))
 }
 
-/// Increments the boot id of this data directory. SWIM uses it to tell a restarted node from its
-/// previous process, regardless of the wall clock.
+/// Increments and returns the boot id, a restart counter in the data directory. SWIM uses it to
+/// tell a restarted node from its previous process, regardless of the wall clock.
 ///
-/// A new directory starts at the wall clock's seconds. That exceeds the boot id of an earlier
-/// directory with the same node name, unless that one was restarted more than once per second on
-/// average.
+/// A new directory starts at the current Unix time in seconds. That exceeds the boot id of an
+/// earlier directory with the same node name, unless that one was restarted more than once per
+/// second on average.
 pub(super) async fn next_boot_id(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,

@@ -27,7 +27,8 @@ pub(super) async fn register(
     }
     let mut unclean: Vec<PartitionId> = unclean.into_iter().collect();
     let mut local = session.register(&unclean).await;
-    // A broker is not elected before its first heartbeat, so it can still correct its registration.
+    // No replica of this broker is elected leader before the broker's first heartbeat, so it can
+    // still register again to report deleted logs.
     let missing = inventory.missing(local.id, &inner.context.state.current());
     if !missing.is_empty() {
         tracing::error!(
@@ -40,7 +41,8 @@ pub(super) async fn register(
     if is_stale {
         inner.generations.finish_restore().await?;
     }
-    // The controller now knows of every loss, so the log store can clear its markers.
+    // The controller now knows every log that has lost records, so the log store can clear its
+    // on-disk records of those losses.
     let (logs, truncated) = (Arc::clone(logs), inventory.unclean.clone());
     let acknowledge = move || {
         logs.remember_stored()?;

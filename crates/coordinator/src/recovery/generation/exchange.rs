@@ -1,6 +1,8 @@
-//! Announces this node's generation to the voters, handles their announcements, and takes a stale
-//! node through its quarantine. The survivors of a lost quorum go through the same quarantine,
-//! which elects the most up-to-date log among them.
+//! Announces this node's generation (a counter on disk that reveals an older copy of the data
+//! directory) to the voters, and handles their announcements. A node found to run on an older copy
+//! is *stale*. It stays in *quarantine*, where it does not campaign and its vote is restricted,
+//! until it has caught up. The survivors of a lost quorum go through the same quarantine, which
+//! elects the most up-to-date log among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -28,17 +30,19 @@ use crate::sync::lock;
 
 /// How often a node advances and announces its generation.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two attempts to reach a voter after a start, and between a stale node's rounds.
+/// The pause between two attempts to reach a voter after a start, and between two polls of the
+/// peers by a node in quarantine.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
-/// A process that is running announces a new generation within this time.
+/// How long to wait before checking whether another process runs on a copy of this data directory.
+/// A running process announces a new generation within this time.
 const CLONE_CHECK: Duration = Duration::from_millis(2_500);
 /// How long a peer's earlier process gets to respond when a new one appears at another address.
 const ORIGINAL_DEADLINE: Duration = Duration::from_millis(500);
-/// How often a stale node logs that it is waiting, in rounds.
+/// The number of polls of the peers between two log lines of a node in quarantine.
 const REPORT_ROUNDS: u32 = 50;
-/// A stale node skips this many generations, which exceeds any generation that a stopped peer can
-/// have stored for it.
+/// A node that finds its data directory to be an older copy adds this to its generation. The result
+/// exceeds any generation that a peer which is currently down can have stored for this node.
 const SKIPPED_GENERATIONS: u64 = 1 << 32;
 /// If there are fewer other voters than this, learners also store this node's generation.
 const MIN_WITNESSES: usize = 2;
@@ -55,7 +59,8 @@ struct Progress {
     unresponsive: BTreeMap<NodeName, String>,
 }
 
-/// One node's side of the exchange.
+/// This node's side of the exchange of generations, the on-disk counters that reveal an older copy
+/// of a data directory.
 pub(crate) struct Generations {
     name: NodeName,
     address: Address,
@@ -73,7 +78,8 @@ pub(crate) struct Generations {
 }
 
 impl Generations {
-    /// Opens the gate for all peers but the voters, unless the node starts in quarantine. The Raft
+    /// Creates the exchange, and lets Raft messages pass to and from all peers but the voters,
+    /// which must first compare generations. If the node starts in quarantine, none pass. The Raft
     /// nodes must have started.
     pub(crate) fn new(
         context: &NodeContext,
@@ -146,7 +152,7 @@ impl Generations {
         }
     }
 
-    /// Describes the voters that did not respond to the last announcement.
+    /// Describes the voters that did not respond when this node last announced its generation.
     pub(crate) fn unresponsive_peers(&self) -> Vec<String> {
         let (voters, progress) = (self.other_voters(), lock(&self.progress));
         let describe = |peer: &NodeName| {
@@ -188,7 +194,8 @@ impl Generations {
                 let announced = &mut lock(&self.progress).announced;
                 announced.current = announced.current.max(saved);
             }
-            // The previous generation stays in force. The stores report a failed disk.
+            // The previous generation stays in force. A failed disk is reported by the Raft and log
+            // stores, not here.
             Err(error) => tracing::debug!(%error, "cannot advance the generation"),
         }
     }
@@ -206,7 +213,8 @@ impl Generations {
         Ok(report)
     }
 
-    /// Compares generations with a peer, and opens the gate to it if they agree.
+    /// Compares generations with a peer. Lets Raft messages to and from it pass, unless it has seen
+    /// a newer copy of this node's data directory.
     async fn compare_with(&self, peer: &NodeName) -> Option<Report> {
         let generation = lock(&self.progress).announced;
         let sent = Announcement {
@@ -244,7 +252,7 @@ impl Generations {
         Some(report)
     }
 
-    /// The reports of those `peers` that respond.
+    /// Compares generations with all `peers` at once. Returns the reports of those that respond.
     async fn compare_with_all(&self, peers: &BTreeSet<NodeName>) -> BTreeMap<NodeName, Report> {
         let compare = async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
         let reports = join_all(peers.iter().cloned().map(compare)).await;
@@ -256,8 +264,8 @@ impl Generations {
         let is_unchecked = |voter: &NodeName| self.gate.lock().unchecked.contains(voter);
         let check = async |voter: NodeName| {
             while is_unchecked(&voter) && self.other_voters().contains(&voter) {
-                // The first generation is advanced only once a peer has responded. Otherwise an isolated
-                // copy could overtake the original by restarting.
+                // A process first advances its generation only once a peer has responded. Otherwise
+                // an isolated copy of the data directory could overtake the original by restarting.
                 if self.compare_with(&voter).await.is_some() && self.needs_first_advance() {
                     self.advance().await;
                     self.compare_with(&voter).await;
@@ -275,6 +283,7 @@ impl Generations {
         progress.contradiction.is_none() && !progress.announced.has_advanced()
     }
 
+    /// Announces and advances this node's generation, and takes the node through any quarantine.
     /// Runs until the node must stop, and returns the reason.
     pub(crate) async fn run(&self) -> CoordinatorError {
         let mut quarantines = Quarantines::default();
@@ -300,7 +309,8 @@ impl Generations {
                 }
             } else if self.gate.lock().is_open() {
                 leaders.clear();
-                // Only while a peer responds, for the same reason as in `check_voters`.
+                // Advance only while a peer responds. Otherwise an isolated copy of the data
+                // directory could overtake the original.
                 if !reports.is_empty() {
                     self.tidy_record();
                     self.advance().await;
@@ -328,8 +338,8 @@ impl Generations {
         }
     }
 
-    /// Whether the peer is lost, or was not part of the same recovery as this node. Its log is then
-    /// not comparable.
+    /// Whether a recovery from a lost quorum has excluded the peer, or the peer was not part of the
+    /// same recovery as this node. Its Raft logs are then not comparable with this node's.
     fn disagrees_on_recovery(&self, peer: &NodeName, report: &Report) -> bool {
         let id = RaftNodeId::derive(peer, &report.incarnation);
         self.recovery.awaits_survivors()
@@ -338,9 +348,9 @@ impl Generations {
                     && report.cohort.as_ref() != Some(self.recovery.cohort()))
     }
 
-    /// Distinguishes a clone from a restored backup. Returns a peer that sees another process
-    /// advance this node's generation. A missing response proves nothing, so it waits until a peer
-    /// has responded twice.
+    /// Distinguishes a clone, whose original still runs, from a restored backup. Returns a peer
+    /// that sees another process advance this node's generation, or `None` for a backup. A missing
+    /// response proves nothing, so this waits until a peer has responded twice.
     async fn find_original(
         &self,
         (witness, seen): (&NodeName, Generation),
@@ -375,7 +385,8 @@ impl Generations {
         }
     }
 
-    /// Records that this node is stale.
+    /// Durably records that this node's data directory is an older copy. Fails if the broker has
+    /// already started to register.
     async fn become_stale(&self, by: NodeName, seen: Generation) -> Result<(), CoordinatorError> {
         let name = self.name.clone();
         let skipped = {
@@ -400,7 +411,7 @@ impl Generations {
         Ok(())
     }
 
-    /// Passes the addresses of the leaders that peers have reported to the network, and returns
+    /// Adds the Raft leaders that peers have reported to the transport's address book, and returns
     /// their names.
     fn learn_leaders(&self, reports: &BTreeMap<NodeName, Report>) -> BTreeSet<NodeName> {
         let groups = reports.values().flat_map(|report| &report.groups);
@@ -433,20 +444,21 @@ impl Generations {
         }
     }
 
-    /// Waits until every voter has been asked and any quarantine is over. Unlike
-    /// [`Self::wait_until_checked`] it needs no quorum.
+    /// Waits until every voter has been asked to compare generations and any quarantine is over.
+    /// Unlike [`Self::wait_until_checked`] it needs no quorum.
     pub(crate) async fn wait_until_uncontradicted(&self) {
         while !(lock(&self.progress).has_asked_all && self.gate.lock().is_open()) {
             tokio::time::sleep(RETRY_INTERVAL / 2).await;
         }
     }
 
-    /// Waits until every voter has been asked, any quarantine is over, and the metadata is current.
-    /// Returns true if the node is stale. All its replicas must then be registered as having lost
-    /// records.
+    /// Waits until every voter has been asked to compare generations, any quarantine is over, and
+    /// the metadata is current. Returns true if the data directory is an older copy. All its
+    /// replicas must then be registered as having lost records.
     pub(crate) async fn wait_until_checked(&self) -> bool {
         loop {
-            // The barrier passes the gate, so its leader has compared generations.
+            // Raft messages reach a voter only after it has compared generations, so a successful
+            // read barrier proves that the leader has done so.
             if self
                 .rafts
                 .metadata()
@@ -501,9 +513,10 @@ impl Generations {
         }
     }
 
-    /// A clone that starts right after it was copied has the original's latest generation. Before a
-    /// new process at a new address is accepted, the earlier process is therefore asked to advance.
-    /// If it still runs, the new process becomes an older copy.
+    /// Exposes a clone that starts right after it was copied, and so has the original's latest
+    /// generation. When a peer announces itself as a new process at a new address, this asks the
+    /// process at the old address to advance its generation. If that process still runs, the new
+    /// one is then recognized as an older copy.
     async fn let_original_advance(&self, peer: &PeerIdentity, sent: &Announcement) {
         let seen = self.file.record().seen(&peer.name, peer.incarnation);
         let is_successor = seen.is_some_and(|seen| {
@@ -514,7 +527,7 @@ impl Generations {
         let has_moved = registered.is_some_and(|broker| broker.info.cluster_addr != sent.address);
         if is_successor && has_moved && !sent.asks_to_advance {
             let request = self.request_to_advance();
-            // The call fails if the node has really moved.
+            // The call fails if the peer has really moved to the new address.
             drop(
                 tokio::time::timeout(ORIGINAL_DEADLINE, self.announce(&peer.name, &request)).await,
             );

@@ -1,4 +1,5 @@
-//! Decides which Raft messages may pass between this node and a peer.
+//! Decides which Raft messages may pass between this node and a peer, so that a node on an older
+//! copy of its data directory cannot vote or lead as if it had lost nothing.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,13 +29,14 @@ pub(super) enum Access {
     Open,
 }
 
-/// Filters Raft messages. It starts closed.
+/// Filters Raft messages by group and peer. At first it lets none pass.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     pub(super) access: [Access; GROUP_COUNT],
     /// The voters that have not yet compared generations with this process.
     pub(super) unchecked: BTreeSet<NodeName>,
-    /// A peer that was recovered from a lost quorum without this node. The gate then stays closed.
+    /// A peer that reported that the cluster was recovered from a lost quorum without this node.
+    /// Once this is set, no Raft message passes.
     pub(super) excluded_by: Option<NodeName>,
 }
 
@@ -60,7 +62,8 @@ impl Gate {
     }
 }
 
-/// The gate, shared by the Raft nodes, the router and the exchange of generations.
+/// The filter for Raft messages, shared by the Raft nodes, the request router and the task that
+/// compares generations.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedGate(Arc<Mutex<Gate>>);
 
@@ -97,7 +100,8 @@ impl SharedGate {
     }
 }
 
-/// The network of the Raft nodes, filtered by the gate.
+/// The network that the Raft nodes use. It refuses the outgoing requests that `gate` does not let
+/// pass.
 pub(crate) struct GatedRpc {
     pub(crate) gate: SharedGate,
     pub(crate) rpc: Arc<dyn PeerRpc>,

@@ -5,10 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::recovery::quorum_record::Cohort;
 
-/// The generation of one process's data directory.
+/// One process's view of its generation: a counter in the data directory that only grows, so that
+/// peers can recognize an older copy of the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Generation {
-    /// Drawn at random when the process starts.
+    /// Identifies the process. Drawn at random when it starts.
     pub(super) process: u64,
     /// The generation that the process read from disk at its start.
     pub(super) at_start: u64,
@@ -28,28 +29,30 @@ impl Generation {
     }
 }
 
-/// The request.
+/// The `GENERATION` request: announces the sender's generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Announcement {
     pub(super) generation: Generation,
     /// The sender's current address. The sender cannot register a new address until the leader
     /// reaches it there.
     pub(super) address: Address,
-    /// The sender is in quarantine and asks for the state of the receiver's Raft groups.
+    /// Whether the sender must catch up before it may campaign (quarantine), and so asks for the
+    /// state of the receiver's Raft groups.
     pub(super) is_stale: bool,
     /// Asks the receiver to advance its own generation before it responds. Set by a sender that is
     /// about to stop, or that was contacted by another process with the receiver's name.
     pub(super) asks_to_advance: bool,
 }
 
-/// The response.
+/// The response to `GENERATION`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(super) incarnation: Incarnation,
     pub(super) generation: Generation,
     /// The highest generation that the responder has seen of the sender.
     pub(super) seen: Option<Generation>,
-    /// For a stale sender, one entry per Raft group in the order of their ids.
+    /// One entry per Raft group, in the order of their ids. Empty unless the request set
+    /// `is_stale`.
     pub(super) groups: Vec<GroupReport>,
     /// The responder's last recovery from a lost quorum. Set together with `groups`, and sent in
     /// the body of the response.
@@ -62,16 +65,17 @@ pub(crate) struct Report {
 pub(crate) struct GroupReport {
     pub(super) term: Term,
     pub(super) last_log: Option<(Term, LogIndex)>,
-    /// The leader, which the sender's old membership may not contain.
+    /// The Raft leader and its address, which the outdated membership of the requesting node may
+    /// not contain.
     pub(super) leader: Option<(NodeName, Address)>,
     /// Set if the responder leads and a quorum has just acknowledged it.
     pub(super) leadership: Option<Leadership>,
 }
 
-/// What a leader knows about the sender.
+/// What a Raft leader knows about the node that sent the `GENERATION` request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leadership {
     pub(super) is_member: bool,
-    /// The last entry that the sender has acknowledged as durable.
+    /// The last log entry that the requesting node has acknowledged as durable.
     pub(super) matched: Option<LogIndex>,
 }

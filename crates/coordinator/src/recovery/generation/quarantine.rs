@@ -1,4 +1,5 @@
-//! Decides which peer a stale node may follow in one Raft group, and when its quarantine ends.
+//! Decides which peer a stale node (one whose data directory is an older copy) may follow in each
+//! Raft group, and when it has caught up and may campaign again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,16 +21,17 @@ struct LocalView {
     other_voters: Vec<NodeName>,
 }
 
-/// The recovery of one group.
+/// A stale node's progress in catching up in one Raft group.
 #[derive(Debug, Default)]
 struct Quarantine {
-    /// The end of a leader's log after this process started. Every entry that an earlier process helped
-    /// to commit lies at or before it.
+    /// The index to catch up to: the end of a leader's log, as reported after this process started.
+    /// Every entry that an earlier process of this node helped to commit lies at or before it.
     target: Option<LogIndex>,
 }
 
 impl Quarantine {
-    /// Decides from the latest reports of the peers that responded.
+    /// Decides how this node may take part in the Raft group, from the latest reports of the peers
+    /// that responded.
     fn decide(&mut self, local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>) -> Access {
         let leaders = reports.iter().filter_map(|(name, report)| {
             Some((*name, *report, report.leadership?, report.last_log?.1))
@@ -39,7 +41,8 @@ impl Quarantine {
         };
         let target = Some(self.target.map_or(end, |target| target.min(end)));
         self.target = target;
-        // The leader's `matched` may predate the restore, and `applied` may be ahead of the disk.
+        // Both indexes must reach the target: the leader's `matched` may predate the restore, and
+        // `applied` may be ahead of this node's disk.
         let has_caught_up =
             local.term >= report.term && local.applied >= target && leadership.matched >= target;
         if has_caught_up || !leadership.is_member {
@@ -50,8 +53,10 @@ impl Quarantine {
     }
 }
 
-/// The others may need this node's vote: there are only two voters, or several nodes were restored. Once
-/// every voter has reported, electing the most up-to-date log loses nothing that any disk still holds.
+/// Decides how a stale node may take part in a Raft group for which no peer reports being the
+/// leader. The others may need this node's vote: there are only two voters, or several nodes were
+/// restored. Once every voter has reported, electing the most up-to-date log loses nothing that any
+/// disk still holds.
 fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>) -> Access {
     let log_of = |name| Some((reports.get(name)?.last_log, name));
     let logs: Option<Vec<_>> = local.other_voters.iter().map(log_of).collect();
@@ -67,7 +72,8 @@ fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>
 pub(super) struct Quarantines([Quarantine; GROUP_COUNT]);
 
 impl Quarantines {
-    /// Sets the gate of each group of the node `own` that is still in quarantine.
+    /// Updates which Raft messages `gate` lets pass, for each group in which this node (`own`) has
+    /// not caught up yet.
     pub(super) fn steer(
         &mut self,
         own: &NodeName,
@@ -79,7 +85,8 @@ impl Quarantines {
             let status = raft.status();
             let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
             if other_voters.is_empty() {
-                // The copy is older than this node's membership in the group.
+                // The data directory was copied before this node joined the group, so use the
+                // voters of its other groups.
                 other_voters.extend(rafts.other_voters(own));
             }
             other_voters.retain(|name| name != own);
@@ -100,8 +107,9 @@ impl Quarantines {
     }
 }
 
-/// Describes one Raft group to the stale peer `member`, and allows that peer's log to be shorter
-/// than it was. A leader counts as confirmed if a quorum has acknowledged it within `lease`.
+/// Describes one Raft group to `member`, a peer whose data directory is an older copy. If this node
+/// leads, it also allows that peer's log to be shorter than the peer had acknowledged. This node
+/// reports itself as leader only if a quorum has acknowledged it within `lease`.
 pub(super) async fn report_group(
     raft: &RaftHandle,
     member: RaftNodeId,

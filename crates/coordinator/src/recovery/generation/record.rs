@@ -1,4 +1,5 @@
-//! The file `GENERATIONS`, which stores the generations of this node and of its peers.
+//! The file `GENERATIONS`, which stores the generations of this node and of its peers. A generation
+//! is a counter that only grows, so that an older copy of a data directory can be recognized.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,14 +16,15 @@ const FILE_NAME: &str = "GENERATIONS";
 const FORMAT: u32 = 1;
 const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// How far a node has recovered from a stale data directory.
+/// How far a node has recovered from starting on an older copy of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Condition {
     #[default]
     Current,
     /// The node's Raft logs or its registration do not yet account for the lost data.
     Stale,
-    /// The node has registered, but some of its partitions may still await recovery.
+    /// The node has registered its replicas as having lost records, but some of its partitions may
+    /// still have no leader.
     Restored,
 }
 
@@ -45,14 +47,15 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The highest generation seen of this incarnation of a peer.
+    /// The highest generation seen of the peer `name` with this data directory (`incarnation`).
     pub(super) fn seen(&self, name: &NodeName, incarnation: Incarnation) -> Option<Generation> {
         let (known, generation) = self.peers.get(name)?;
         (*known == incarnation).then_some(*generation)
     }
 
-    /// Stores a peer's generation, unless the peer is stale or has not yet advanced it. Returns
-    /// true if this is the first generation stored for that process.
+    /// Stores a peer's generation, unless the peer runs on an older copy of its data directory or
+    /// has not advanced the generation since it started. Returns true if this is the first
+    /// generation stored for the peer's current process.
     pub(super) fn observe(
         &mut self,
         name: &NodeName,
@@ -140,8 +143,8 @@ pub(crate) struct RecordFile {
 }
 
 impl RecordFile {
-    /// A missing or corrupt file counts as generation 0, which is stale if any peer has a
-    /// generation for this node.
+    /// Reads the file. A missing or corrupt file counts as generation 0, so the data directory
+    /// counts as an older copy if any peer has stored a generation for this node.
     pub(crate) fn load(vfs: Arc<dyn Vfs>, data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(FILE_NAME);
         let mut record = Record::default();
@@ -160,7 +163,8 @@ impl RecordFile {
         })
     }
 
-    /// When the file was last written. A node advances its generation only while a peer responds, and when it stops.
+    /// When the file was last written. That approximates the last contact with a peer, because a
+    /// node advances its generation only while a peer responds, and when it stops.
     pub(crate) fn modified(&self) -> Option<UnixMillis> {
         self.vfs.open(&self.path, OpenMode::Read).ok()?.modified()
     }

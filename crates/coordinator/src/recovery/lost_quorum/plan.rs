@@ -63,9 +63,9 @@ pub struct RecoveryPlan {
     pub lost: Vec<NodeName>,
     /// The latest time at which this node can have had contact with a peer, if known.
     pub last_contact: Option<UnixMillis>,
-    /// The metadata group, then the group of the consumer offsets.
+    /// The metadata Raft group, then the Raft group that stores the consumer groups.
     pub groups: Vec<GroupOutlook>,
-    /// The indexes of all partitions, by outlook and topic.
+    /// The indexes of all partitions, grouped by how much of them has survived, then by topic.
     pub partitions: BTreeMap<PartitionOutlook, BTreeMap<TopicName, Vec<u32>>>,
     vfs: Arc<dyn Vfs>,
     data_dir: PathBuf,
@@ -132,7 +132,8 @@ impl RecoveryPlan {
             ..self.record.clone()
         };
         let forced = record_around(&**vfs, dir, record, || {
-            // An empty log is filled by another survivor. If all are empty, the controller forms the group.
+            // Skip a group whose log is empty here: another survivor replicates it to this node. If
+            // it is empty on all survivors, the controller initializes the group.
             for outlook in &self.groups {
                 if outlook.group != RaftGroupId::METADATA && outlook.last.is_some() {
                     force(outlook.group)?;
@@ -145,8 +146,8 @@ impl RecoveryPlan {
 }
 
 /// Like [`offline::force_single`], for the data directory of a cluster node. For the metadata
-/// group, it is a recovery with this node as the only survivor that does not change the other
-/// group. Blocks on disk I/O.
+/// group, this also records a quorum recovery with this node as the only survivor. The other Raft
+/// group is not changed. Blocks on disk I/O.
 ///
 /// # Errors
 /// Those of [`offline::force_single`].
@@ -161,7 +162,8 @@ pub fn force_single(
     }
     let report = offline::inspect_before_forcing(vfs, data_dir, group)?;
     if !outlook(&report).is_member {
-        // The store rejects this, with an error that gives the reason.
+        // This node is not a member, so the Raft store refuses, with an error that gives the
+        // reason.
         return force();
     }
     let earlier = Record::load(&**vfs, data_dir)?;
@@ -169,8 +171,9 @@ pub fn force_single(
     record_around(&**vfs, data_dir, record, force)
 }
 
-/// Marks the directory so that the node cannot start until `force` has succeeded. `force` returns
-/// the forced entry of the metadata group.
+/// Runs `force` between two writes of the `RECOVERY` file, so that the node cannot start until
+/// `force` has succeeded. `force` returns the position of the log entry that overwrote the metadata
+/// group's voters.
 fn record_around(
     vfs: &dyn Vfs,
     data_dir: &Path,
@@ -234,8 +237,8 @@ fn find_survivor(
     let invalid = |why: &str| Err(CoordinatorError::InvalidRequest(format!("{name} {why}")));
     let broker = state.broker_by_name(name);
     let registered = broker.filter(|b| b.state != FencedState::Removed);
-    // Prefer the registration: it has the newer address, and an earlier forced membership has not
-    // changed it.
+    // Prefer the broker registration to the Raft membership: it has the newer address, and an
+    // earlier recovery has not overwritten it.
     let registered = registered.map(|broker| Member {
         raft_id: broker.raft_id,
         name: name.clone(),
@@ -286,7 +289,8 @@ fn is_incomplete(log: &PartitionReport) -> bool {
     is_torn || log.cut_bytes > 0 || log.problem.is_some()
 }
 
-/// `suspect` is a survivor whose log may have lost records.
+/// Decides how much of a partition has survived. `suspect` is a survivor whose log may have lost
+/// records.
 fn classify(
     partition: &PartitionState,
     survivors: &[BrokerId],

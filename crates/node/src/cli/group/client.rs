@@ -179,7 +179,7 @@ impl Client {
             if !passing || started.elapsed() > COORDINATOR_DEADLINE {
                 return asked;
             }
-            // A partitioned node knows no coordinator, so ask the next one.
+            // A partitioned node knows no coordinator, so ask the next bootstrap address.
             self.bootstrap.rotate_left(1);
             // A spurious wake-up only costs one extra request.
             std::thread::park_timeout(RETRY_PAUSE);

@@ -18,9 +18,11 @@ const FETCH_VERSION: i16 = 11;
 /// The replica id that marks a request as coming from a client.
 const CLIENT: i32 = -1;
 
-/// Maximum number of partitions in one fetch of first batches. With short batches that is 4 MiB.
+/// Maximum number of partitions in one fetch that reads batch timestamps. At `SHORT_BATCH_BYTES`
+/// each, the response has 4 MiB.
 const FETCHED_AT_ONCE: usize = 128;
-/// The maximum size of a short batch. Clients with default settings send none larger.
+/// The byte limit per partition of a fetch that reads batch timestamps. Producers with default
+/// settings send no larger batch.
 const SHORT_BATCH_BYTES: i32 = 32 << 10;
 
 /// A topic's name and a partition's index.
@@ -148,7 +150,8 @@ impl Leaders {
         let mut times = BTreeMap::new();
         for (leader, mut waiting) in self.by_leader(offsets.keys()) {
             // The first partition returns its batch whatever the size (KIP-74), and the others only
-            // short batches. Each response therefore completes at least one partition.
+            // batches up to `SHORT_BATCH_BYTES`. Each response therefore completes at least one
+            // partition.
             while let Some(first) = waiting.first().copied() {
                 let asked = &waiting[..waiting.len().min(FETCHED_AT_ONCE)];
                 let request = first_batches(asked, offsets);
@@ -172,7 +175,7 @@ impl Leaders {
     }
 }
 
-/// Builds a request for one short batch of each partition.
+/// Builds a fetch of up to `SHORT_BATCH_BYTES` from each partition, at its offset in `offsets`.
 fn first_batches(
     partitions: &[&TopicPartition],
     offsets: &BTreeMap<TopicPartition, i64>,
