@@ -39,8 +39,8 @@ pub trait Broker: Send + Sync + 'static {
     fn cluster(&self) -> Arc<ClusterSnapshot>;
 
     /// The newest metadata that this node has. The server uses it where an existing topic must not
-    /// be reported as unknown. For example, a consumer that is given no committed offset resets its
-    /// position.
+    /// be reported as unknown. For example, OffsetFetch would report no committed offset for such a
+    /// topic, and the consumer would reset its position.
     fn latest_cluster(&self) -> Arc<ClusterSnapshot> {
         self.cluster()
     }
@@ -113,8 +113,9 @@ pub trait Broker: Send + Sync + 'static {
         request: CreateTopics,
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>>;
 
-    /// Like [`Broker::create_topics`], with each topic's options in the same order. The default
-    /// implementation rejects the request if any topic has options.
+    /// Like [`Broker::create_topics`], and also sets each topic's options (its timestamp limits).
+    /// `options` has one entry per topic, in request order. The default implementation rejects the
+    /// request if any topic has options.
     fn create_topics_with_options(
         &self,
         request: CreateTopics,
@@ -132,8 +133,8 @@ pub trait Broker: Send + Sync + 'static {
         ]))
     }
 
-    /// Like [`Broker::alter_topic`], and sets options in the same step. The default implementation
-    /// rejects any option.
+    /// Like [`Broker::alter_topic`], and sets the topic's options (its timestamp limits) in the
+    /// same step. The default implementation rejects any option.
     fn configure_topic(
         &self,
         name: TopicName,
@@ -148,7 +149,7 @@ pub trait Broker: Send + Sync + 'static {
     }
 
     /// Whether this broker leads `partition` according to its own metadata, but has lost contact
-    /// with the controller and cannot commit. The server then closes the connections of the
+    /// with the controller and cannot commit records. The server then closes the connections of the
     /// partition's clients, so that they ask another broker for metadata.
     fn is_isolated_leader(&self, _partition: PartitionId) -> bool {
         false
@@ -255,7 +256,7 @@ pub struct FetchRequest {
     pub min_bytes: usize,
     /// Maximum number of bytes in the response.
     pub max_bytes: usize,
-    /// The brokers in the client's rack, if it has named one (KIP-392).
+    /// The brokers in the client's rack (KIP-392). Empty if the client has not named a rack.
     pub rack_brokers: Arc<[BrokerId]>,
 }
 

@@ -26,12 +26,12 @@ pub struct KafkaConfig {
     /// Default 16 MiB.
     pub max_fetch_bytes: usize,
     /// Memory budget for all requests that are being received or handled, in bytes. The server
-    /// stops reading from a connection that has used its share. Unsent responses have a separate
-    /// budget, four times as large. Default 256 MiB.
+    /// stops reading from a connection that holds more of the budget than is still free. Unsent
+    /// responses have a separate budget, four times as large. Default 256 MiB.
     pub request_memory_bytes: usize,
-    /// Maximum number of requests per connection that are being handled or are waiting to be
-    /// responded to. At the limit, the server stops reading from the connection. A request counts
-    /// once more for every 128 KiB of its size. Default 512.
+    /// Maximum number of requests per connection that have been read and whose response has not
+    /// been sent. At the limit, the server stops reading from the connection. A large request
+    /// counts as one extra request for every 128 KiB of its size. Default 512.
     pub max_in_flight: usize,
     /// A connection is closed after this time without a request, unless one is in flight. Default
     /// 10 minutes.

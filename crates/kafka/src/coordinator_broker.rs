@@ -84,7 +84,8 @@ impl Broker for CoordinatorBroker {
             tokio::select! {
                 biased;
                 () = pause => {}
-                // The followers will not catch up, and the client must receive its error.
+                // This leader has lost the controller and its followers will not catch up. End the
+                // pause, so that the client receives its produce error.
                 () = coordinator.wait_until_isolated_leader(partition) => {}
             }
         }))
@@ -247,8 +248,8 @@ impl Broker for CoordinatorBroker {
     ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
         let coordinator = self.coordinator.clone();
         Box::pin(async move {
-            // All topics share one deadline, because the server waits only slightly longer than the
-            // client.
+            // All topics share one deadline, because the server waits for this future only slightly
+            // longer than the request's timeout.
             let deadline = coordinator.now() + request.timeout.max(MIN_ADMIN_TIMEOUT);
             let left = || deadline.since(coordinator.now());
             let topics = request.topics.into_iter().zip(options).collect();
@@ -479,7 +480,7 @@ fn admin_results(results: Vec<Result<(), CoordinatorError>>) -> Vec<Result<(), T
     results.into_iter().map(reply).collect()
 }
 
-/// The coordinator's consumer groups.
+/// The `GroupBroker` implementation for a cluster node.
 struct CoordinatorGroups(ClusterCoordinator);
 
 impl GroupBroker for CoordinatorGroups {

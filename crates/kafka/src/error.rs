@@ -34,7 +34,8 @@ pub enum KafkaError {
         /// Why the value is invalid.
         reason: &'static str,
     },
-    /// The node advertises its cluster address to clients, where no Kafka server listens.
+    /// The node has no `client_addr` of its own, so it advertises its node-to-node address to
+    /// clients. No Kafka server listens there.
     #[error(
         "the node would send Kafka clients to its cluster address {advertised}; \
          set its client_addr to {listen}"

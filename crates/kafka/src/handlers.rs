@@ -2,7 +2,7 @@
 //!
 //! Handlers are started in the order of a connection's requests, and return a future. Work that
 //! must keep that order, such as an append, happens before the handler returns. The remaining work
-//! happens when the connection's writer polls the future.
+//! happens when the connection polls the future to write the response.
 
 mod admin;
 mod api_versions;
@@ -36,8 +36,8 @@ pub(crate) use api_versions::unsupported_version;
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout of requests that do not specify one.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long after a request's timeout the server still waits for the broker, before it responds
-/// with an error itself.
+/// How long after a request's timeout the server still waits for the `Broker` implementation,
+/// before it responds with an error itself.
 const BROKER_GRACE: Duration = Duration::from_secs(5);
 /// A response up to this size is built without waiting for memory.
 const SMALL_RESPONSE_BYTES: usize = 64 * 1024;
@@ -128,15 +128,16 @@ impl Context {
             return build();
         }
         let permit = self.admission.builder().await;
-        // Return the permit with the response, so that the next builder sees this response's memory
-        // charged.
+        // Hold the permit until the response is returned, so that its memory is charged to the
+        // response budget before the next large response is built.
         let built = tokio::task::spawn_blocking(move || (build(), permit)).await;
         built
             .map_err(|error| EncodeError::Message(error.to_string()))?
             .0
     }
 
-    /// Sends the client to another broker if this one is the isolated leader of one of `partitions`.
+    /// Closes the connection, which sends the client to another broker, if this broker leads one of
+    /// `partitions` but has lost the controller and cannot commit records.
     fn redirect_if_isolated(&self, mut partitions: impl Iterator<Item = PartitionId>) {
         if partitions.any(|partition| self.broker.is_isolated_leader(partition)) {
             self.client.redirect();
@@ -144,7 +145,8 @@ impl Context {
     }
 }
 
-/// Decodes the request in `reader` and starts its handler. Only Produce may wait here.
+/// Decodes the request in `reader` and starts its handler. Only Produce may wait before it returns
+/// its future, for decompression or backpressure.
 pub(crate) async fn start(
     context: &Context,
     call: Call,

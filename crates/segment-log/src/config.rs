@@ -28,9 +28,9 @@ pub struct SegmentLogConfig {
     /// Maximum number of open files across all logs. The least recently used file is closed first.
     /// Files with unsynced writes stay open even above this limit. Default 512.
     pub max_open_files: usize,
-    /// Size of the journal through which logs share a flush, in bytes. Each of its two halves is
-    /// rounded to whole sectors. The space is allocated after the first flush that tries to use the
-    /// journal. Default 32 MiB.
+    /// Size of the write-ahead journal that lets one sync flush many logs (group commit), in bytes.
+    /// The journal has two halves, used alternately, and each is rounded to whole sectors. The
+    /// space is allocated after the first flush that tries to use the journal. Default 32 MiB.
     pub journal_bytes: usize,
 }
 

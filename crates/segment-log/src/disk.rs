@@ -1,4 +1,4 @@
-//! File access that all other folders share: the pool of open files, the tracking of syncs, the
+//! File access that all other modules share: the pool of open files, the tracking of syncs, the
 //! checksummed frame of small files, directory names and error classification.
 
 pub(crate) mod errors;

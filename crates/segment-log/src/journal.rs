@@ -1,16 +1,17 @@
-//! The journal shared by all logs of a store. It implements group commit across logs.
+//! The write-ahead journal shared by all logs of a store. It implements group commit across logs.
 //!
 //! The unflushed data of every log that is waiting for a flush is copied into one journal frame,
-//! and one sync makes all of it durable. A background job later *settles* the journal, one half at
-//! a time: it syncs the logs' own files so that the half can be reused. After a crash, opening the
-//! store replays the journal into the logs.
+//! and one sync makes all of it durable. The journal file has two halves, which are written
+//! alternately. A background job later *settles* the journal, one half at a time: it syncs the
+//! logs' own files so that the half can be reused. After a crash, opening the store replays the
+//! journal into the logs.
 //!
 //! # Invariants
 //! - Every journal entry is valid for the file position that it names. Before a log is truncated,
-//!   reset or removed, it *leaves* the journal: its own files are synced, and a departure entry
+//!   reset or removed, it *leaves* the journal: its own files are synced, and a *departure* entry
 //!   cancels its earlier entries.
-//! - A frame is discarded only after the logs' own files hold its data durably, and that fact is
-//!   recorded.
+//! - A frame is discarded only after the logs' own files hold its data durably, and the
+//!   `journal-settled` file records that.
 //! - Once a sync of a log's own files has failed, a journal frame never counts as a successful
 //!   flush of that log.
 
@@ -41,13 +42,16 @@ const JOURNAL: &str = "journal";
 const SETTLED: &str = "journal-settled";
 /// The initial value of every frame checksum.
 const KEY: u32 = 0;
-/// One part in this many of each half is reserved for departure entries.
+/// `1 / RESERVED_DIVISOR` of each journal half is reserved for departure entries, which cancel a
+/// log's earlier entries.
 const RESERVED_DIVISOR: usize = 8;
-/// When at least this many logs need a sync, the whole file system is written back first.
+/// When at least this many logs need a sync, the whole file system's dirty pages are written back
+/// first, in one call.
 const WRITE_BACK_LOGS: usize = 16;
 /// The journal is created only if the free disk space is at least this many times its size.
 const FREE_SPACE_FACTOR: u64 = 4;
-/// Maximum number of departures remembered for flushes that may still be in flight.
+/// Maximum number of logs remembered as having left the journal (for a truncation, reset or
+/// removal). A flush that started before its log left must not use the journal.
 const MAX_DEPARTURES: usize = 4096;
 
 /// A handle to the journal. Clones share it.
@@ -61,36 +65,41 @@ struct Shared {
     dir: Arc<Path>,
     /// Length of the journal file.
     bytes: usize,
-    /// Maximum number of files in one half that wait for a sync. Each of them stays open.
+    /// Maximum number of unsynced segment files that one journal half may hold data for. Each of
+    /// them stays open until it is synced.
     max_files: usize,
-    /// Number of times that a log has left the journal.
+    /// Number of times that any log has left the journal, that is, had its entries canceled. It
+    /// serves as a sequence number for these departures.
     departures: AtomicU64,
-    /// Whether a journal job exists.
+    /// Whether a background job from `Journal::job` is pending or running.
     has_job: AtomicBool,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` until a job has created the file, which happens after the first flush that tries to
-    /// use it.
+    /// `None` until a background job has created the journal file, which happens after the first
+    /// flush that tries to use it.
     file: Option<SectorJournal>,
     is_wanted: bool,
     /// The journal has failed, and is no longer written.
     is_disabled: bool,
-    /// The last job failed, so the next one waits for an `early` request.
+    /// The last background job failed, so the next one starts only when `Journal::job` is called
+    /// with `early`.
     has_failed: bool,
     /// The entries for the next frame.
     staged: BTreeMap<PartitionId, (Vec<u8>, Unsettled)>,
     staged_bytes: usize,
-    /// The logs in the half that is being written.
+    /// The logs with entries in the journal half that is being written.
     current: Half,
-    /// The logs in the other half, until it is recorded as settled.
+    /// The logs with entries in the other half, until their own files are synced and the
+    /// `journal-settled` file records that.
     previous: Option<Half>,
-    /// The logs that left most recently, each with the number of its departure.
+    /// The logs that left the journal most recently, each with the value of `Shared::departures`
+    /// after it left.
     departed: BTreeMap<PartitionId, u64>,
-    /// If a flush started before this departure, its log may have left without being listed in
-    /// `departed`.
+    /// The value of `Shared::departures` when `departed` was last cleared. If a flush started at a
+    /// lower value, its log may have left the journal without being listed in `departed`.
     departed_before: u64,
 }
 
@@ -100,7 +109,7 @@ struct State {
 struct Half {
     logs: BTreeMap<PartitionId, Unsettled>,
     files: usize,
-    /// The number of the half's last frame.
+    /// The sequence number of the last frame written to this half.
     last: u64,
 }
 
@@ -143,7 +152,8 @@ impl Half {
         }
     }
 
-    /// Releases the files after they have been synced, so that they can be closed.
+    /// Drops the handles of the logs' files after they have been synced, so that they can be
+    /// closed.
     fn release_files(&mut self) {
         self.files = 0;
         self.logs.values_mut().for_each(|log| log.files.clear());
@@ -169,20 +179,22 @@ impl Half {
 }
 
 impl State {
-    /// Clears the list of departures. Flushes that started before departure number `departures`
-    /// then bypass the journal.
+    /// Forgets which logs have left the journal. `departures` is the current count of such
+    /// departures. Flushes that started at a lower count then sync their own files instead of using
+    /// the journal.
     fn clear_departures(&mut self, departures: u64) {
         self.departed.clear();
         self.departed_before = departures;
     }
 
-    /// Whether the current half has reached its limit of files and has none of this log.
+    /// Whether the current journal half already keeps `max_files` files open and has no entry of
+    /// `partition` yet.
     fn is_at_file_limit(&self, max_files: usize, partition: PartitionId) -> bool {
         self.current.files + self.staged.len() >= max_files
             && !self.current.logs.contains_key(&partition)
     }
 
-    /// Returns the log's unsettled files from both halves.
+    /// Returns the log's files that have data in either journal half and may still need a sync.
     fn unsettled(&self, partition: PartitionId) -> Vec<Unsettled> {
         let halves = self.halves();
         let pending = halves.filter_map(|half| half.logs.get(&partition).cloned());
@@ -232,13 +244,15 @@ impl Journal {
         half - half / RESERVED_DIVISOR
     }
 
-    /// The departure count. A flush reads it when it starts and passes it to [`Journal::stage`].
+    /// How many times any log has left the journal (had its entries canceled). A flush reads this
+    /// when it starts and passes it to [`Journal::stage`].
     pub(crate) fn departures(&self) -> u64 {
         self.0.departures.load(Ordering::Acquire)
     }
 
     /// Adds a log's entry to the next frame. Returns `false` if the log has to sync its own files
-    /// instead. `since` is the departure count when the flush started.
+    /// instead, for example because it was truncated during the flush. `since` is the value of
+    /// `departures()` when the flush started.
     pub(crate) fn stage(
         &self,
         partition: PartitionId,
@@ -266,8 +280,8 @@ impl Journal {
         true
     }
 
-    /// Makes the staged entries durable. Returns `false` if each log has to sync its own files
-    /// instead.
+    /// Durably writes the entries added by `stage` as one frame. Returns `false` if each log has to
+    /// sync its own files instead.
     pub(crate) fn commit(&self) -> bool {
         let mut state = self.state();
         state.staged_bytes = 0;
@@ -315,7 +329,8 @@ impl Journal {
         Ok(true)
     }
 
-    /// Stops using the journal, and settles it so that no log depends on its contents.
+    /// Stops using the journal, and syncs the logs' own files so that no log depends on its
+    /// contents.
     fn disable(&self, state: &mut State, error: &io::Error) {
         tracing::error!(%error, "the journal of the logs has failed; each log is synced by itself");
         state.is_disabled = true;
@@ -371,9 +386,9 @@ impl Journal {
         }
     }
 
-    /// Returns a job that creates the journal, or settles one half so that it can be reused.
-    /// Returns `None` if there is nothing to do yet or another job exists. With `early`, a half
-    /// that still has space is settled too.
+    /// Returns a job that creates the journal file, or that frees one half of it for reuse by
+    /// syncing the files of the logs with entries there. Returns `None` if there is nothing to do
+    /// yet or another job exists. With `early`, the job also frees a half that is not full yet.
     pub(crate) fn job(&self, early: bool) -> Option<JournalJob> {
         let mut state = self.state();
         if early {
@@ -422,7 +437,7 @@ impl Journal {
         });
         let opened = SectorJournal::open(opened?, self.0.bytes, KEY, 0);
         let (file, _no_frames) = opened.map_err(io::Error::other)?;
-        // Recovery uses the journal only once this file exists.
+        // Recovery uses the journal only once the `journal-settled` file exists.
         self.write_settled_marker(0)?;
         self.state().file = Some(file);
         Ok(())
@@ -439,9 +454,9 @@ impl Journal {
         drop(logs);
         let mut state = self.state();
         let previous = state.previous.as_mut();
-        // Otherwise another thread has settled the whole journal in the meantime.
+        // If the half is gone or different, another thread has run `settle_all` in the meantime.
         if let Some(previous) = previous.filter(|half| half.last == last) {
-            // Writing the settled marker may need a free file descriptor.
+            // Writing the `journal-settled` file may need a free file descriptor.
             previous.release_files();
             self.write_settled_marker(last)?;
             state.previous = None;
@@ -469,7 +484,8 @@ impl Journal {
         state.previous = None;
         state.current = Half::default();
         if let Some(file) = &mut state.file {
-            // Recovery looks for unsettled frames from the start of a half.
+            // Switch halves, because recovery expects the first frame to replay at the start of a
+            // half.
             file.turn();
         }
         Ok(())

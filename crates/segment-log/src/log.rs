@@ -1,4 +1,4 @@
-//! One partition's log. [`SegmentLog`] holds the parts that the modules of this folder define, and
+//! One partition's log. [`SegmentLog`] holds the components that the submodules define, and
 //! sequences the calls between them.
 
 mod checkpoint;
@@ -209,13 +209,14 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Records the arrival time of the oldest segment, which retention needs while the log is idle.
+    /// Records when the oldest segment was last written. Retention needs that time while the log is
+    /// idle and its files are closed.
     pub(crate) fn record_oldest_arrival(&mut self) {
         self.retention.record_oldest_arrival(&mut self.segments);
     }
 
-    /// Releases preallocated blocks and moves long indexes to their files, provided that the log
-    /// can otherwise become idle.
+    /// Releases preallocated disk blocks and moves segment indexes from memory to their files, so
+    /// that the log can be packed into an `IdleLog`. Does nothing unless `can_become_idle` holds.
     pub(crate) fn prepare_for_idle(&mut self) {
         if !self.can_become_idle() {
             return;
@@ -227,10 +228,11 @@ impl SegmentLog {
         }
     }
 
-    /// Whether the log can become idle.
+    /// Whether the log's files can safely be closed: it has not failed, all its records are durable
+    /// in its own files, and no flush or truncation is in progress.
     fn can_become_idle(&self) -> bool {
-        // Check the gate first: once it is idle, every earlier holder has recorded the result of
-        // its sync.
+        // Check `is_idle` first: once it holds, every flush and journal job has recorded the result
+        // of its sync, so `check_writable` sees any failure.
         self.flusher.gate().is_idle()
             && self.check_writable().is_ok()
             && self.durable_end() == self.log_end()
@@ -395,7 +397,8 @@ impl SegmentLog {
         index::remove(self.dir.files().vfs(), segment.file.path())?;
         segment.file.set_len(boundary.position)?;
         self.flusher.gate().run(|| segment.file.sync_data())?;
-        // This write needs no sync. At worst, the next recovery repeats the truncation.
+        // Writing the durable mark needs no sync here. At worst, the next recovery repeats the
+        // truncation.
         self.mark.set(self.flusher.durable_end())
     }
 

@@ -1,11 +1,13 @@
 //! Recovery: scans a partition directory when it is opened, and decides which data is valid.
 //!
+//! The *durable mark* is a stored offset below which all records are known to have been synced.
+//!
 //! | Finding | Result |
 //! |---|---|
 //! | invalid batch below the durable mark, or the log ends below the mark | corrupt: not truncated, not served |
 //! | valid batch with an unexpected offset or epoch | corrupt |
 //! | invalid batch with no valid batch after it | torn tail: truncated |
-//! | invalid batch above the mark that looks unwritten, with valid batches after it | lost write: truncated |
+//! | invalid batch above the mark that looks unwritten (zeroed sectors), with valid batches after it | lost write: truncated |
 //! | any other invalid batch with valid batches after it | corrupt |
 //!
 //! A power loss produces the fourth case when unsynced writes reach the disk out of order. Unsynced
@@ -36,8 +38,9 @@ use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::loss_record;
 use crate::state_files::meta::{Meta, Pending};
 
-/// Maximum number of bytes rewritten in a log without a durable mark. It exceeds the amount that
-/// can be durable in the journal alone.
+/// Maximum number of bytes at the log end that `rewrite_end` writes again when the log has no
+/// durable mark (no record of what was synced). It exceeds the amount that can be durable in the
+/// journal alone.
 const REWRITTEN_WITHOUT_MARK_BYTES: u64 = 64 << 20;
 
 /// The result of recovery.
@@ -129,7 +132,8 @@ pub(crate) fn recover(
         segments.push(Segment::create(open_files, dir, log_start)?);
     }
     let unconfirmed_bytes = match mark.value() {
-        // A truncation writes 0 when there was no mark.
+        // A mark of 0 during a truncation counts as no mark, because `begin_truncation` writes 0
+        // when there was none.
         Some(offset) if offset > Offset::ZERO || !mark.is_truncating() => scan.unmarked_bytes,
         _ => scan.unmarked_bytes.min(REWRITTEN_WITHOUT_MARK_BYTES),
     };

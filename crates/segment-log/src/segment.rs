@@ -44,8 +44,8 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     pub(crate) file: F,
     /// Total size of the complete batches, in bytes.
     pub(crate) length: u64,
-    /// Total size of the preceding segments, in bytes. It may include segments that have since been
-    /// deleted.
+    /// The byte position of this segment in the log: the total size of the preceding segments. It
+    /// may include segments that have since been deleted.
     pub(crate) before: u64,
     /// The offset after its last batch.
     pub(crate) end: Offset,
@@ -54,7 +54,8 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     pub(crate) first_timestamp: i64,
     pub(crate) age: SegmentAge,
     index: Vec<IndexEntry>,
-    /// Whether entries between the first two in `index` exist only in the index file.
+    /// Whether `thin_index` has dropped the entries between the first two in `index`, which now
+    /// exist only in the index file.
     is_thinned: bool,
     /// The length and end offset of the part of the segment that the index file covers.
     stored_index: Option<(u64, Offset)>,
@@ -112,7 +113,8 @@ impl Segment {
         files: &OpenFiles,
         last_epoch: LeaderEpoch,
     ) -> io::Result<()> {
-        // An index with a gap is not written. Recovery rebuilds a missing index.
+        // Do not write the index if the entries that were dropped from memory cannot be reloaded.
+        // Recovery rebuilds a missing index.
         if self.is_index_stored() || !self.complete_index(files)? {
             return Ok(());
         }
@@ -259,13 +261,14 @@ impl Segment {
         }
     }
 
-    /// The arrival time of the last batch, if it has been recorded since that batch was appended.
+    /// When the last batch was written to the file, in Unix milliseconds, if `record_arrival` has
+    /// run since that batch was appended.
     pub(crate) fn arrival(&self) -> Option<i64> {
         self.age.arrival(self.length)
     }
 
-    /// Records the arrival time of the last batch. Uses `now` if the file system has no
-    /// modification time.
+    /// Records when the last batch was written, which is the file's modification time. Uses `now`
+    /// if the file system has no modification time.
     pub(crate) fn record_arrival(&mut self, now: Option<UnixMillis>) {
         if self.length > 0
             && self.arrival().is_none()

@@ -145,7 +145,7 @@ impl SegmentLogStore {
         // This process may have had the log open before, so it may still have journal entries.
         self.context().journal.leave(partition, false)?;
         let (log, mut cut_bytes) = SegmentLog::open(self.context(), partition, initial)?;
-        // A log that is created now has nothing to lose.
+        // `initial.lazy` is set only for a log that is being created, which has nothing to lose.
         let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !initial.lazy;
         if unclean && log.is_lazy() && cut_bytes == 0 {
             tracing::warn!(%partition, "an unclean stop may have lost records of the page cache");

@@ -1,5 +1,5 @@
-//! Released types that duplicate the coordinator's. They stay because [`Broker`](crate::Broker)
-//! uses them.
+//! Public types that duplicate those of `rivven-coordinator`. They stay because the released
+//! [`Broker`](crate::Broker) trait uses them.
 
 use rivven_core_types::{BrokerId, Durability, LogConfig, TopicName};
 

@@ -268,8 +268,9 @@ impl BrokerError {
     }
 
     /// The code for a Fetch response. Errors without a Fetch code of their own become
-    /// `KAFKA_STORAGE_ERROR` (56), which clients retry silently, whereas codes 7 and 76 reach the
-    /// application. An unknown partition requested by topic id becomes `UNKNOWN_TOPIC_ID` (100).
+    /// `KAFKA_STORAGE_ERROR` (56), which clients retry silently, whereas `REQUEST_TIMED_OUT` (7)
+    /// and `UNSUPPORTED_COMPRESSION_TYPE` (76) reach the application. An unknown partition
+    /// requested by topic id becomes `UNKNOWN_TOPIC_ID` (100).
     pub(crate) const fn fetch_code(self, by_id: bool) -> i16 {
         if by_id && matches!(self, Self::UnknownPartition) {
             return Kafka::UnknownTopicId.code();
@@ -317,7 +318,8 @@ impl BrokerError {
     }
 
     /// The code for every InitProducerId failure: `COORDINATOR_LOAD_IN_PROGRESS`, which all clients
-    /// retry. A request without a transactional id may go to any broker, so the coordinator codes
-    /// 15 and 16 are never used. kafka-python hangs on them.
+    /// retry. A request without a transactional id may go to any broker, so
+    /// `COORDINATOR_NOT_AVAILABLE` (15) and `NOT_COORDINATOR` (16) are never used. kafka-python
+    /// hangs on those two.
     pub(crate) const INIT_PRODUCER_ID_CODE: i16 = Kafka::CoordinatorLoadInProgress.code();
 }

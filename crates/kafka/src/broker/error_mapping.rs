@@ -30,7 +30,8 @@ pub(crate) fn admin_failure(error: &CoordinatorError, operation: Operation) -> T
     TopicFailure::new(coordinator_error(error, operation), error.to_string())
 }
 
-/// Converts the error of a read or a write. `partition` is its record in this node's metadata.
+/// Converts the error of a fetch or a produce. `partition` is the affected partition's state in
+/// this node's metadata, and supplies the leader hint.
 pub(crate) fn replication_error(
     error: &ReplicationError,
     partition: Option<&PartitionState>,
@@ -77,12 +78,12 @@ fn coordinator_error(error: &CoordinatorError, operation: Operation) -> BrokerEr
         E::Propose(error) => propose_error(error),
         E::Replication(error) => replication_error(error, None),
         E::InvalidRequest(_) if operation == Operation::Change => BrokerError::InvalidRequest,
-        // The number of partitions does not increase, or is too large for one command.
+        // The number of partitions does not increase, or is too large for one metadata command.
         E::InvalidRequest(_) => BrokerError::InvalidPartitions,
         E::InvalidAssignment(_) => BrokerError::InvalidReplicaAssignment,
         E::TooManyPartitions { .. } => BrokerError::PolicyViolation,
         E::PreferredLeaderNotAvailable { .. } => BrokerError::PreferredLeaderNotAvailable,
-        // The command may have been applied, or may still be.
+        // The metadata command may have been applied, or may still be.
         E::NotYet | E::RaftStore(_) | E::Rpc(_) | E::Task(_) | E::UnexpectedAnswer(_) => {
             BrokerError::TimedOut
         }
@@ -136,14 +137,15 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
         E::InvalidClaim { .. } | E::BrokerInUse { .. } | E::LastElectableReplica { .. } => {
             BrokerError::InvalidRequest
         }
-        // The cluster is still forming, or has changed since this node built the command.
+        // The cluster is still bootstrapping, or its metadata has changed since this node built the
+        // command.
         E::NotFormed
         | E::StalePartitionEpoch { .. }
         | E::StaleNodeEpoch { .. }
         | E::StaleLevel { .. }
         | E::BrokerShuttingDown { .. } => BrokerError::Unavailable,
         E::ProducerIdsExhausted | E::EpochsExhausted => internal(rejection),
-        // Kafka sends the codes of these only from the controller to a broker, never to a client.
+        // Kafka sends such errors only from the controller to a broker, never to a client.
         E::ForeignCluster { .. } | E::RaftIdInUse { .. } | E::BrokerRemoved { .. } => {
             internal(rejection)
         }
@@ -161,7 +163,8 @@ fn placement_error(error: &PlacementError) -> BrokerError {
         E::PartitionOutOfRange { .. } => BrokerError::InvalidPartitions,
         E::DuplicateReplica { .. } => BrokerError::InvalidReplicaAssignment,
         E::InvalidTopic(_) => BrokerError::InvalidTopic,
-        // A newer build placed the topic's existing partitions.
+        // A newer build placed the topic's existing partitions, with an algorithm that this build
+        // lacks.
         E::UnknownStrategy { .. } | E::NewerAlgorithm { .. } => BrokerError::UnsupportedVersion,
         // This node's configuration is invalid.
         E::InvalidVirtualNodes { .. } | E::InvalidScatterWidth { .. } | E::InvalidNode(_) => {

@@ -17,10 +17,10 @@ pub trait GroupBroker: Send + Sync + 'static {
     /// timeout.
     fn call(&self, request: Request) -> BoxFuture<'static, Response>;
 
-    /// Returns a state that includes everything committed before this call.
+    /// Returns the state of all groups, including every change committed before this call.
     fn read(&self) -> BoxFuture<'static, Result<Arc<GroupsState>, GroupError>>;
 
-    /// The group's phase, as its members see it.
+    /// The group's state as Kafka reports it, such as `Stable` or `PreparingRebalance`.
     fn phase(&self, group: &Group) -> GroupPhase;
 
     /// Random bytes for a new member's id.

@@ -59,7 +59,8 @@ pub struct ClusterSnapshot {
     cluster_id: String,
     controller: Option<BrokerId>,
     brokers: BTreeMap<BrokerId, BrokerInfo>,
-    // These maps are persistent, so the next snapshot's cost is proportional to the changed topics.
+    // These maps share structure with their clones, so the cost of building the next snapshot is
+    // proportional to the number of changed topics.
     topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
     ids: RedBlackTreeMapSync<TopicId, Arc<TopicInfo>>,
     options: RedBlackTreeMapSync<TopicId, TopicOptions>,
@@ -115,7 +116,7 @@ impl ClusterSnapshot {
         }
     }
 
-    /// The options of the topic with `id`.
+    /// The options (timestamp limits) of the topic with `id`.
     pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
         self.options.get(id).copied().unwrap_or_default()
     }

@@ -190,7 +190,8 @@ pub(crate) fn describe_options(options: &TopicOptions) -> [ConfigEntry; 2] {
     ]
 }
 
-/// Describes the configs that are stored as [`TopicSettings`], and the fixed ones.
+/// Describes the configs that are stored as [`TopicSettings`], and those that have only one
+/// supported value.
 pub(crate) fn describe(settings: &TopicSettings, default_min_isr: u32) -> Vec<ConfigEntry> {
     let entry = |name, value: String, default: String, value_type, documentation| ConfigEntry {
         name,

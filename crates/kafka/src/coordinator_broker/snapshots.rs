@@ -16,12 +16,12 @@ use crate::broker::topic_config::TopicSettings;
 /// longer to fail over, and kafka-python hangs.
 const FENCED_LISTING_TIME: Duration = Duration::from_secs(300);
 
-/// Keeps a snapshot up to date with a coordinator.
+/// Keeps a `ClusterSnapshot` up to date with the node's metadata.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     coordinator: ClusterCoordinator,
     published: Mutex<Published>,
-    /// This lock is only held briefly.
+    /// Unlike `published`, this lock is not held while a snapshot is built.
     snapshot: Mutex<CachedSnapshot>,
 }
 
@@ -71,7 +71,7 @@ impl Snapshots {
         Arc::clone(&self.snapshot().cluster)
     }
 
-    /// A snapshot of everything that this node has applied.
+    /// A snapshot that includes every metadata change that this node has applied.
     pub(super) fn latest(&self) -> Arc<ClusterSnapshot> {
         self.refresh(true);
         Arc::clone(&self.snapshot().cluster)
@@ -217,7 +217,8 @@ fn topic_info(topic: &TopicRecord, state: &ClusterState) -> TopicInfo {
             .filter(|id| !state.is_active(*id))
             .collect(),
     };
-    // Share equal states. Thousands of partitions on a few brokers have few distinct ones.
+    // Partitions with equal state share one `Arc`. Thousands of partitions on a few brokers have
+    // few distinct states.
     let mut distinct = BTreeMap::new();
     let partitions = state.partitions_of_topic(topic.id).map(|p| {
         let known = distinct.entry((p.leader, p.leader_epoch, &p.replicas, &p.isr));

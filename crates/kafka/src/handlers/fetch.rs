@@ -21,8 +21,8 @@ const FIRST_WITH_IDS: i16 = 13;
 /// The isolation level `read_committed`.
 const READ_COMMITTED: i8 = 1;
 
-/// One requested partition. `Err` is an immediate error code, and `Ok` stands for the broker's next
-/// result.
+/// The validation result of one requested partition. `Err` is the error code to respond with. `Ok`
+/// means that the partition was passed to `Broker::fetch`, whose results are in the same order.
 type Slot = Result<(), i16>;
 
 pub(super) fn start(
@@ -67,11 +67,11 @@ fn record_bytes(fetched: &Fetched) -> usize {
     fetched.result.as_ref().map_or(0, |read| read.records.len())
 }
 
-/// Reads without waiting for records, with memory reserved for the response. Returns `None` if the
-/// fetch has to wait.
+/// Reads the records that are already available, with memory reserved for the response. Returns
+/// `None` if there are fewer than `min_bytes` and the fetch has to wait.
 ///
-/// Records are otherwise charged only when they are written, so many lagging consumers could all
-/// read before any of them is charged.
+/// Without the reservation, records count against the response memory budget only when they are
+/// written to the socket. Many lagging consumers could then all read before any of them is counted.
 async fn read_backlog(context: &Context, fetch_request: &BrokerFetch) -> Option<Vec<Fetched>> {
     let memory = &context.client.responses;
     memory.pool().wait_for_space().await;
@@ -114,8 +114,9 @@ async fn read(context: &Context, fetch_request: BrokerFetch) -> Vec<Fetched> {
     }
     let bytes: usize = fetched.iter().map(record_bytes).sum();
     context.client.set_caught_up(bytes <= SMALL_RESPONSE_BYTES);
-    // An isolated leader serves the committed records that it has. Newer records can only be on
-    // another broker.
+    // A leader that has lost the controller and cannot commit still serves its committed records.
+    // Once the client has read them all, redirect it, because newer records can only be on another
+    // broker.
     let at_end = partitions
         .into_iter()
         .zip(&fetched)

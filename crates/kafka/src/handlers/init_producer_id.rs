@@ -18,8 +18,8 @@ pub(super) fn start(
     let request = InitProducerIdRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
-        // Transactions are not supported. Clients treat code 53 as fatal, and would retry most
-        // other codes forever.
+        // Transactions are not supported. Clients treat this error code as fatal, and would retry
+        // most other codes forever.
         let result = if request.transactional_id.is_some() {
             Err(ResponseError::TransactionalIdAuthorizationFailed.code())
         } else {

@@ -85,8 +85,9 @@ fn respond(
     Reply::encode(call, &response, Outcome::of(failed))
 }
 
-/// Creates the requested topics that are unknown, if auto-creation is allowed. Returns an error
-/// code for each attempt. `LEADER_NOT_AVAILABLE` (5) makes the client retry.
+/// Creates the requested topics that are unknown, if auto-creation is allowed. Returns, for each of
+/// them, the error code to report if it is still missing from the metadata. `LEADER_NOT_AVAILABLE`
+/// (5) makes the client retry.
 async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBytes, i16)> {
     if !(request.allow_auto_topic_creation && context.broker.auto_create_topics()) {
         return Vec::new();

@@ -220,8 +220,8 @@ fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal>
     if records.is_empty() {
         return Err(invalid("no record batch"));
     }
-    // Check this before parsing the header, because a message set may be shorter than a batch
-    // header.
+    // Check the magic byte before parsing the header, because an old-format message set may be
+    // shorter than a batch header.
     if records.get(MAGIC_AT).is_some_and(|magic| *magic != 2) {
         return Err(Refusal::new(
             Kafka::UnsupportedForMessageFormat,

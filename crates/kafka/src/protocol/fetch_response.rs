@@ -1,7 +1,7 @@
 //! Encodes the Fetch response without copying records.
 //!
-//! The generated encoder copies every record into its buffer. Fetch is the only response where that
-//! matters, so it has this separate encoder. The tests compare the two outputs.
+//! The encoder of the `kafka-protocol` crate copies every record into its buffer. Fetch is the only
+//! response where that matters, so it has this separate encoder. The tests compare the two outputs.
 
 use std::collections::VecDeque;
 

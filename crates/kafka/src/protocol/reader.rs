@@ -1,7 +1,8 @@
 //! A bounded reader of Kafka's primitive types, used to decode requests.
 //!
 //! Memory for an array is allocated only after its count has been validated. The array must fit in
-//! the rest of the frame, within its own maximum, and within the item budget of the whole request.
+//! the rest of the frame and within its own maximum count. All arrays of a request together must
+//! not exceed `MAX_ITEMS_PER_REQUEST` items.
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::StrBytes;

@@ -41,7 +41,7 @@ pub(crate) struct Admission {
     max: usize,
     max_per_source: usize,
     open: Mutex<Open>,
-    /// One permit per CPU.
+    /// Limits concurrent decompressions of large batches to one per CPU.
     decompressors: Arc<Semaphore>,
     /// Allows one large response to be built at a time.
     builder: Arc<Semaphore>,
@@ -73,9 +73,10 @@ impl Admission {
         }
     }
 
-    /// Maximum number of record bytes in one Fetch response: an equal share of the response pool.
-    /// After an outage, all lagging consumers fetch at once and read slowly, each holding one
-    /// response in memory. A single larger batch is still sent in full.
+    /// Maximum number of record bytes in one Fetch response: the response memory budget divided by
+    /// the number of open connections. After an outage, all lagging consumers fetch at once and
+    /// read slowly, each holding one response in memory. A single larger batch is still sent in
+    /// full.
     pub(crate) fn fetch_share(&self, max_fetch_bytes: usize) -> usize {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let share = self.responses.capacity() / open.total.max(1);
@@ -95,7 +96,8 @@ impl Admission {
         permit
     }
 
-    /// Admits a connection. It counts until the ticket is dropped.
+    /// Admits a connection. It counts against the connection limits until the returned `Ticket` is
+    /// dropped.
     pub(crate) fn admit(self: &Arc<Self>, source: IpAddr) -> Result<Ticket, Refused> {
         // On a dual-stack listener, an IPv4 address and its IPv6-mapped form are the same source.
         let source = source.to_canonical();
@@ -118,7 +120,7 @@ impl Admission {
     }
 }
 
-/// One admitted connection.
+/// Counts one connection against the connection limits until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     admission: Arc<Admission>,

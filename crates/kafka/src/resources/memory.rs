@@ -1,12 +1,13 @@
-//! The memory budgets that all connections share, for requests and for responses.
+//! The memory budgets (pools) that all connections share, one for requests and one for responses.
 //!
 //! - A request is granted memory as its bytes arrive, not when its length prefix is read.
-//! - A connection reads ahead only while it holds less than the free amount. `n` busy connections
-//!   therefore settle at `1 / (n + 1)` of the pool each, and a new connection finds space.
+//! - A connection reads another request only while it holds no more memory than the pool has free.
+//!   `n` busy connections therefore settle at `1 / (n + 1)` of the pool each, and a new connection
+//!   finds space.
 //! - A small request on an otherwise idle connection never waits, and neither does a small
 //!   response.
 //! - While other connections wait for memory, a connection that holds some and makes no progress is
-//!   closed.
+//!   evicted (closed).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,11 +16,12 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// While a pool is exhausted, a connection that holds its memory must transfer
-/// [`MIN_PROGRESS_BYTES`] within this time.
+/// While a pool is exhausted, a connection that holds memory from it must transfer
+/// [`MIN_PROGRESS_BYTES`] within this time, or it is closed.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_PROGRESS_BYTES: usize = 128 * 1024;
-/// A connection that holds less than this is not evicted, because that would free too little.
+/// A stalled connection that holds less memory than this is not closed, because that would free too
+/// little.
 const MIN_EVICTED_BYTES: usize = 64 * 1024;
 /// How often a stalled connection checks whether others need its memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -117,7 +119,7 @@ impl Account {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Takes `bytes` without waiting.
+    /// Takes `bytes` from the pool without waiting, even if that exceeds its capacity.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Grant {
         let mut grant = Grant {
             account: Arc::clone(self),
@@ -128,8 +130,8 @@ impl Account {
         grant
     }
 
-    /// Waits until the connection may read another request, which is when it holds no more than the
-    /// free amount.
+    /// Waits until the connection may read another request, which is when it holds no more memory
+    /// than the pool has free.
     pub(crate) async fn wait_for_share(&self) {
         self.pool
             .wait_until(|| self.held() <= self.pool.free())
@@ -162,7 +164,8 @@ impl Grant {
         self.account.pool.used.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    /// Adds `bytes` once the pool has space or this grant holds the overdraft permit.
+    /// Adds `bytes` once the pool has space, or once this grant becomes the only one that is
+    /// allowed to exceed the pool's capacity (the `overdraft` permit).
     pub(crate) async fn grow(&mut self, bytes: usize) {
         if self.overdraft.is_none() {
             let pool = &self.account.pool;
@@ -210,7 +213,7 @@ impl Progress {
         }
     }
 
-    /// Discounts time that the transfer spent waiting for the server.
+    /// Extends the stall deadline by `time`, which the transfer spent waiting for the server.
     pub(crate) fn pause(&mut self, time: Duration) {
         self.since += time;
     }

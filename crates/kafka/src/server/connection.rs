@@ -28,7 +28,8 @@ use crate::resources::client::Client;
 use crate::resources::memory::{Grant, Progress};
 use crate::server::frame_reader::{FrameReader, ReadError, RequestFrame};
 
-/// Up to this many bytes of responses are buffered while the next response is already available.
+/// Small responses are buffered up to this many bytes, and written together, as long as the next
+/// response is ready too.
 const MAX_BUFFERED_BYTES: usize = 16 * 1024;
 /// A request takes one extra in-flight permit per this many bytes, so that one connection cannot
 /// exhaust the shared memory budget by pipelining large requests.
@@ -183,7 +184,8 @@ async fn read(
     let mut redirected = pin!(context.client.redirected());
     loop {
         let next = async {
-            // The socket is not read while all permits are taken, which applies backpressure.
+            // Each request in flight holds at least one permit. The socket is not read while all
+            // permits are taken, which applies backpressure.
             let permit = Arc::clone(&permits).acquire_owned().await;
             let mut permit = permit.map_err(|_| Close::Shutdown)?;
             let busy = || permits.available_permits() + 1 < config.max_in_flight;
@@ -316,8 +318,9 @@ async fn reply<W: AsyncWrite + Unpin>(
         reply
     } else {
         output.flush().await?;
-        // A produce is never evicted here, because it waits for the cluster. A long poll or a join
-        // waits at its client's request, so it can be evicted.
+        // Close the connection if other connections need the memory that its waiting requests hold.
+        // That applies to a long poll or a join, which waits at its client's request, but never to
+        // a produce, which waits for the cluster.
         let (progress, requests) = (Progress::new(), &output.client.requests);
         tokio::select! {
             biased;

@@ -48,7 +48,8 @@ impl KafkaServer {
             });
         }
         // A restarted node has the metadata before it is ready, and may already coordinate the
-        // consumer groups by then. `ready` supplies the deadline and the reason for a failure.
+        // consumer groups by then, so start serving as soon as the metadata is there. `ready`
+        // supplies the deadline and the reason for a failure.
         tokio::select! {
             biased;
             ready = node.ready(timeout) => {

@@ -53,7 +53,8 @@ pub(crate) struct FrameReader<R> {
     config: Arc<KafkaConfig>,
     memory: Arc<Account>,
     waits_for_memory: bool,
-    /// Length of the previous frame, whose bytes were actually received.
+    /// Length of the previous frame. The client really sent that many bytes, so the buffer may grow
+    /// by as much in one step.
     last_frame: usize,
     counter: ByteCounter,
 }
@@ -125,8 +126,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         memory.add(size - memory.bytes());
         let bytes = self.buffer.split_to(size).freeze();
         if size > CHUNK_BYTES {
-            // Copy the remainder. It shares the frame's allocation, and would keep that alive on an
-            // idle connection.
+            // Copy the bytes that follow the frame. They share the frame's allocation, and would
+            // keep it alive on an idle connection.
             self.buffer = BytesMut::from(self.buffer.as_ref());
         }
         self.last_frame = size;
@@ -134,9 +135,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(RequestFrame { bytes, memory })
     }
 
-    /// Reads until the buffer holds `size` bytes. The grant and the buffer grow in steps no larger
-    /// than what has arrived of this frame or the previous one. A forged length therefore costs no
-    /// memory, while a stream of large frames is not copied between buffers.
+    /// Reads until the buffer holds `size` bytes. The buffer and its reservation `memory` grow in
+    /// steps no larger than what has arrived of this frame or the previous one. A forged length
+    /// prefix therefore costs no memory, while a stream of large frames is not copied between
+    /// buffers.
     async fn receive(&mut self, size: usize, memory: &mut Grant) -> Result<(), ReadError> {
         let account = Arc::clone(&self.memory);
         let mut progress = Progress::new();
@@ -165,7 +167,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Reads once, with space for at least `missing` bytes, and returns the number of bytes read.
-    /// It reads at most `missing` bytes or one chunk, because no more memory has been granted.
+    /// It reads at most the larger of `missing` and `CHUNK_BYTES`, because no more memory has been
+    /// reserved.
     async fn read_some(&mut self, missing: usize) -> Result<usize, ReadError> {
         let limit = missing.max(CHUNK_BYTES);
         if self.buffer.capacity() - self.buffer.len() < missing {

@@ -56,8 +56,9 @@ pub(crate) fn read_hint(vfs: &dyn Vfs, path: &Path, kind: FileKind) -> io::Resul
     Ok(read(vfs, path, kind, MAX_HINT_FILE_BYTES)?.and_then(Result::ok))
 }
 
-/// Overwrites a hint file in place, without a sync. Correctness never depends on a hint. A crash
-/// may leave a mix of old and new contents, which the checksum detects.
+/// Overwrites a hint file (a segment index or a producer snapshot) in place, without a sync.
+/// Correctness never depends on these files. A crash may leave a mix of old and new contents, which
+/// the checksum detects.
 pub(crate) fn write_hint(
     vfs: &dyn Vfs,
     path: &Path,

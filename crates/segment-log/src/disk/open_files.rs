@@ -15,8 +15,8 @@ use rivven_core_types::{OpenMode, Vfs, VfsFile};
 
 use crate::disk::errors::is_out_of_descriptors;
 
-/// Maximum number of files examined to find an unused one. The last of them is closed even if it
-/// was recently used.
+/// Maximum number of files examined in one search for a file to close. The last of them is closed
+/// even if it was recently used.
 const MAX_STEPS: usize = 64;
 
 /// The open files of one store. Clones share the pool.
@@ -27,9 +27,9 @@ pub(crate) struct OpenFiles(Arc<Shared>);
 struct Shared {
     vfs: Arc<dyn Vfs>,
     limit: usize,
-    /// The open files that may be closed, in the order in which they are considered. A file with
-    /// unsynced writes leaves the queue when it is considered and returns once it is synced, so
-    /// that it is not examined repeatedly.
+    /// The eviction queue: the open files that may be closed, in the order in which they are
+    /// examined. A file with unsynced writes leaves the queue when it is examined and returns once
+    /// it is synced, so that it is not examined repeatedly.
     open: Mutex<VecDeque<Weak<PooledFile>>>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct PooledFile {
     open: Mutex<Option<Arc<dyn VfsFile>>>,
     /// Whether the file was used since the pool last considered closing it.
     used: AtomicBool,
-    /// Whether the file is in the queue. Changes only while the queue is locked.
+    /// Whether the file is in the pool's eviction queue. Changes only while that queue is locked.
     queued: AtomicBool,
     /// The number of writes that need a sync, and how many of them have been synced.
     written: AtomicU64,
@@ -58,7 +58,7 @@ pub(crate) struct Unsynced {
 }
 
 impl Unsynced {
-    /// Syncs the file itself.
+    /// Syncs the file's data. Call `confirm` afterwards to record the success.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -160,7 +160,7 @@ impl OpenFiles {
         self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds an open file to the queue, and closes others if the pool is over its limit.
+    /// Adds an open file to the eviction queue, and closes others if the pool is over its limit.
     fn admit(&self, file: &PooledFile) {
         let mut queue = self.queue();
         if !file.queued.swap(true, Ordering::SeqCst) {
@@ -214,8 +214,8 @@ impl PooledFile {
         }
         let file = self.files.open_file(&self.path, OpenMode::ReadWrite)?;
         *slot = Some(Arc::clone(&file));
-        // Release the slot before locking the queue. The queue's holder never blocks on a slot, so
-        // there is no deadlock.
+        // Unlock `self.open` before locking the eviction queue. A thread that holds the queue only
+        // ever tries a file's lock, so there is no deadlock.
         drop(slot);
         self.files.admit(self);
         Ok(file)
@@ -242,7 +242,7 @@ impl PooledFile {
         })
     }
 
-    /// Writes a hint. The file is not marked as needing a sync.
+    /// Writes bytes that a crash may safely lose. The file is not marked as needing a sync.
     pub(crate) fn write_hint_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.opened()?.write_all_at(bytes, offset)
     }
@@ -251,8 +251,8 @@ impl PooledFile {
         self.written.load(Ordering::SeqCst) != self.synced.load(Ordering::SeqCst)
     }
 
-    /// Takes the file out of the queue, which the caller has locked. The file is closed unless it
-    /// has unsynced writes, in which case their sync re-queues it.
+    /// Takes the file out of the eviction queue, which the caller has locked. The file is closed
+    /// unless it has unsynced writes, in which case their sync re-queues it.
     ///
     /// Returns `false` if the file stays in the queue: it is in use, or it was recently used and
     /// `even_if_used` is not set.

@@ -64,8 +64,8 @@ impl SyncGate {
         Ok(())
     }
 
-    /// Whether the log is the gate's only holder: no flush is in flight, and the log has no journal
-    /// entries.
+    /// Whether the log holds the only clone of this `SyncGate`. That means that no flush is in
+    /// flight, and the log has no entries in the shared journal.
     pub(crate) fn is_idle(&self) -> bool {
         let is_idle = Arc::strong_count(&self.0) == 1;
         // Pairs with the release when the last other holder dropped its reference.

@@ -1,4 +1,5 @@
-//! The entries in a journal frame: log data with its file position, and departures of logs.
+//! The entries in a journal frame. An entry holds either log data with its file position, or a
+//! *departure*, which cancels all earlier entries of one log.
 
 use std::collections::BTreeMap;
 

@@ -52,7 +52,7 @@ pub(super) fn recover(
 
 /// Durably deletes the journal.
 pub(super) fn discard(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    // Delete the settled marker first: recovery ignores a journal without it.
+    // Delete the `journal-settled` file first: recovery ignores a journal without it.
     for name in [SETTLED, JOURNAL] {
         if vfs.exists(&dir.join(name))? {
             vfs.remove_file(&dir.join(name))?;
@@ -62,7 +62,8 @@ pub(super) fn discard(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Replays and settles the journal. Returns it with its length, or `None` if it was never used.
+/// Replays the journal into the logs, and durably records that no frame needs replaying again.
+/// Returns the journal with its length, or `None` if it was never used.
 fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, LogError> {
     let Some(found) = read(vfs, dir, OpenMode::ReadWrite)? else {
         return Ok(None);
@@ -85,7 +86,7 @@ fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, L
     if found.journal.last() > found.settled {
         write_settled(vfs, dir, found.length, found.journal.last())?;
     } else {
-        // The previous process may have stopped before the settled marker's directory entry was
+        // The previous process may have stopped before the directory entry of `journal-settled` was
         // durable.
         vfs.sync_dir(dir)?;
     }
@@ -98,7 +99,7 @@ pub(crate) fn incomplete(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<Partition
     Ok(found.map_or_else(BTreeSet::new, |found| found.pieces.into_keys().collect()))
 }
 
-/// An opened journal and its unsettled entries.
+/// An opened journal and the entries that still have to be replayed.
 struct OpenedJournal {
     journal: SectorJournal,
     length: usize,

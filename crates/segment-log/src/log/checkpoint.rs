@@ -1,10 +1,10 @@
 //! Checkpoints, which let recovery skip data that has already been scanned. They consist of the
-//! segment indexes and a snapshot of the producer state at some offset.
+//! segment indexes and a snapshot of the idempotent producer state at some offset.
 //!
-//! The files `producers-0` and `producers-1` are overwritten alternately. One of them is therefore
-//! intact after a crash, and one covers only committed records, which truncation never removes.
-//! Like the indexes, they are hints. They are never synced, and are used only if the record before
-//! their offset is the same as when they were written.
+//! The snapshot files `producers-0` and `producers-1` are overwritten alternately. One of them is
+//! therefore intact after a crash, and one covers only committed records, which truncation never
+//! removes. Like the indexes, they are only an optimization and are never synced. A snapshot is
+//! used only if the last record that it covers still has the same leader epoch.
 
 use std::io;
 use std::path::PathBuf;
@@ -162,7 +162,8 @@ fn producers_path(dir: &LogDir, slot: usize) -> PathBuf {
         .join(PRODUCERS.get(slot).copied().unwrap_or_default())
 }
 
-/// Logs a failure to write a hint. The only consequence is that the next recovery reads more.
+/// Logs a failure to write an index or a producer snapshot. The only consequence is that the next
+/// recovery reads more.
 fn warn_on_error(dir: &LogDir, stored: io::Result<()>) {
     if let Err(error) = stored {
         tracing::warn!(partition = %dir.meta().partition, %error, "cannot write an index or producer snapshot; the next recovery will be slower");

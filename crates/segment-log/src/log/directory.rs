@@ -27,8 +27,8 @@ pub(crate) struct LogContext {
     pub(crate) journal: Journal,
     pub(crate) open_files: OpenFiles,
     pub(crate) trash: Trash,
-    /// The locked file that keeps other users out, if [`crate::SegmentLogStore::open_dir`] took
-    /// one.
+    /// The lock file that keeps other stores out of the data directory, if the store was opened
+    /// with [`crate::SegmentLogStore::open_dir`].
     pub(crate) lock: Option<Arc<dyn VfsFile>>,
 }
 
@@ -43,7 +43,7 @@ impl LogContext {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct InitialState {
     pub(crate) epochs: EpochTable,
-    /// See [`Meta`].
+    /// Whether records may be acknowledged before they are durable. See [`Meta`].
     pub(crate) lazy: bool,
 }
 
@@ -170,8 +170,8 @@ pub(super) fn load_or_create(
     Ok(meta)
 }
 
-/// Durably creates the directory of a new log. `meta` is written first, because a directory that
-/// has files but no `meta` is rejected as foreign.
+/// Durably creates the directory of a new log. The `meta` file is written first, because a
+/// directory that has files but no `meta` is rejected as corrupt.
 fn create_directory(
     vfs: &dyn Vfs,
     dir: &Path,

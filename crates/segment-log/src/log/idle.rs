@@ -1,4 +1,5 @@
-//! An idle log, packed into a few bytes of memory.
+//! An idle log: its files are closed, and its state is serialized (packed) into a few bytes of
+//! memory.
 //!
 //! Packing and unpacking do not touch the disk. The log is restored exactly as it was, without
 //! running recovery again.
@@ -6,7 +7,8 @@
 //! # Invariants
 //! - A log is packed only if it has not failed and all its records are durable in its own files. No
 //!   file descriptor that could still report a lost write is closed.
-//! - The log is the only holder of its `SyncGate`, so no sync can fail without the log noticing.
+//! - No flush or journal job still shares the log's `SyncGate`, which records failed syncs. No sync
+//!   can therefore fail without the log noticing.
 
 use std::io;
 
@@ -31,7 +33,8 @@ use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
 
-/// The packed form never leaves the process.
+/// The serialization format version. It never has to change, because the bytes never leave the
+/// process.
 const VERSION: u8 = 0;
 
 /// An idle log. The frequently queried values are plain fields, and the remaining state is packed.

@@ -178,7 +178,8 @@ impl ReplicaLog for SegmentLog {
         self.retention = Retention::new(*config);
         let lazy = match durability {
             Durability::Replicated => true,
-            // Keep the flag while there are unflushed records that an unclean shutdown could lose.
+            // Stay marked as `durability=replicated` while there are unflushed records that an
+            // unclean shutdown could lose.
             Durability::Fsync => self.is_lazy() && self.durable_end() < self.log_end(),
         };
         if lazy == self.is_lazy() {
@@ -323,8 +324,8 @@ impl ReplicaLog for SegmentLog {
         })
     }
 
-    /// A failed flush poisons the log even if its generation is stale, because the disk may have
-    /// lost other writes too.
+    /// A failed flush poisons the log even if the log was truncated after the flush started (a
+    /// stale `generation`), because the disk may have lost other writes too.
     fn finish_flush(
         &mut self,
         end: Offset,

@@ -36,7 +36,8 @@ impl Retention {
         UnixMillis(expires.map_or(i64::MAX, |(at, keep)| at.saturating_add_unsigned(keep)))
     }
 
-    /// Determines the age of segments whose timestamps are not sufficient. It covers the active
+    /// Records the last write time, and searches for batches without a usable timestamp, in
+    /// segments whose greatest timestamp alone does not give their age. It covers the active
     /// segment and the segments that may expire now.
     pub(super) fn determine_ages(
         &self,
@@ -65,7 +66,8 @@ impl Retention {
             }
             let is_unknown = segment.age.has_undated_batch.is_none();
             if looks_expired && is_unknown && !self.has_expired(segment, now) {
-                // At most one segment is read per round. An unreadable one ages by its arrival.
+                // Read the batch headers of at most one segment per call. The age of an unreadable
+                // segment counts from its last write.
                 if std::mem::replace(&mut has_scanned, true) {
                     return;
                 }
@@ -127,8 +129,8 @@ impl Retention {
         start
     }
 
-    /// Records the arrival time of the oldest segment. Retention needs it to detect timestamps that
-    /// are in the future.
+    /// Records when the oldest segment was last written. Retention needs that time to detect record
+    /// timestamps that are in the future.
     pub(super) fn record_oldest_arrival(&self, segments: &mut [Segment]) {
         if self.config.retention_ms.is_some()
             && let Some(oldest) = segments.first_mut()
@@ -138,7 +140,8 @@ impl Retention {
     }
 }
 
-/// Whether any batch of the segment is [undated](is_undated). Reads all its batch headers.
+/// Whether any batch of the segment [lacks a usable maximum timestamp](is_undated). Reads all its
+/// batch headers.
 fn find_undated_batch(checker: BatchChecker<'_>, segment: &Segment) -> Result<bool, LogError> {
     let Some(from) = segment.first() else {
         return Ok(false);

@@ -52,8 +52,8 @@ impl ScrubStep {
             position += header.total_bytes as u64;
         }
         if self.is_last && position >= self.length {
-            // End the round here. Otherwise a steady stream of new records would keep the old ones
-            // from being verified again.
+            // End this pass over the log here. Otherwise a steady stream of new records would keep
+            // the old ones from being verified again.
             return Ok(ScrubbedTo {
                 segment: Offset::MAX,
                 position: 0,
@@ -73,7 +73,8 @@ impl ScrubStep {
 pub(super) struct Scrubber {
     /// Where the last step ended.
     scrubbed: Option<ScrubbedTo>,
-    /// Where the current round ends. An idle log does not keep it.
+    /// The offset at which the current pass over the log ends. It is dropped when the log becomes
+    /// idle.
     #[serde(skip)]
     round_end: Option<Offset>,
 }
@@ -102,8 +103,8 @@ impl Scrubber {
         let (flushed, generation) = (flusher.durable_position(), flusher.generation());
         let durable = |s: &Segment| s.length.min(flushed.saturating_sub(s.before));
         let mut scrubbable = segments.iter().filter(|s| durable(s) > 0);
-        // A round ends at the log end as of its start, because it might never catch up with a
-        // fast-growing log.
+        // A pass over the log stops at the offset that was the log end when the pass started.
+        // Otherwise it might never catch up with a fast-growing log.
         let until = self.round_end;
         let from = self
             .scrubbed

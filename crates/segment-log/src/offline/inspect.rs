@@ -43,7 +43,8 @@ pub struct PartitionReport {
     /// Whether records may have been acknowledged before they were durable
     /// (`durability=replicated`).
     pub lazy: bool,
-    /// Bytes that recovery has truncated, and whose loss has not been acknowledged yet.
+    /// Bytes that recovery has truncated, and whose loss has not been acknowledged with
+    /// `LogStore::acknowledge_cut` yet.
     pub cut_bytes: u64,
     /// The leader epochs and their start offsets.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
@@ -68,7 +69,7 @@ pub struct PartitionReport {
 pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, LogError> {
     let partitions = partitions(vfs, dir)?;
     let incomplete = match journal::incomplete(vfs, dir) {
-        // The next start will assume that every log may have lost records.
+        // The journal is corrupt. The next start will assume that every log may have lost records.
         Err(LogError::Corrupt { .. }) => BTreeSet::new(),
         found => found?,
     };

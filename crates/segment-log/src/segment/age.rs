@@ -18,7 +18,8 @@ pub(crate) struct SegmentAge {
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Arrival {
-    /// The arrival time when it was first recorded for this segment.
+    /// The first write time that was recorded for this segment, in Unix milliseconds. `last` is the
+    /// latest.
     first: i64,
     last: i64,
     /// The segment's length when `last` was recorded.

@@ -1,9 +1,9 @@
 //! The `<base offset>.index` files. Each holds the result of scanning a segment, so that recovery
 //! does not have to scan it again.
 //!
-//! They are hints and are never synced. If an index is missing, corrupt, or describes other records
-//! than the segment holds, the segment is scanned instead. The leader epoch of the last indexed
-//! record shows whether the records are the same.
+//! They are only an optimization and are never synced. If an index is missing, corrupt, or
+//! describes other records than the segment holds, the segment is scanned instead. The leader epoch
+//! of the last indexed record shows whether the records are the same.
 
 use std::io;
 use std::path::{Path, PathBuf};

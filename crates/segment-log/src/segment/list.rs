@@ -7,7 +7,8 @@ use rivven_core_types::Offset;
 use crate::segment::{Boundary, Segment};
 
 /// A log's segments in offset order. The list is never empty, and the last segment is the active
-/// one. Byte positions in the log are on the scale of [`Segment::before`].
+/// one. A byte position in the log is a segment's [`Segment::before`] plus the position in its
+/// file.
 pub(crate) struct SegmentList(Vec<Segment>);
 
 impl SegmentList {
@@ -32,7 +33,8 @@ impl SegmentList {
         self.end_position() - self.first().map_or(0, |s| s.before)
     }
 
-    /// Returns the index and the segment that holds `offset`, which must be below the log end.
+    /// Returns the segment that holds `offset`, with its position in the list. `offset` must be
+    /// below the log end.
     pub(crate) fn find(&self, offset: Offset) -> Option<(usize, &Segment)> {
         let i = self.partition_point(|s| s.end <= offset);
         self.get(i).map(|segment| (i, segment))

@@ -36,8 +36,8 @@ struct State {
 }
 
 impl Trash {
-    /// Opens the trash of the store in `dir`, including the files that an earlier process left in
-    /// it.
+    /// Creates the deletion queue of the store in `dir`, including the `deleted-<n>.tmp` files that
+    /// an earlier process left.
     pub(crate) fn open(vfs: &dyn Vfs, dir: Arc<Path>) -> io::Result<Self> {
         let mut state = State::default();
         for path in vfs.read_dir(&dir)? {

@@ -4,9 +4,9 @@
 //! the disk. The file is overwritten in place after every flush, and is not synced. A power loss
 //! may therefore leave an older value, but never one that is too high.
 //!
-//! A truncation is durably recorded here before it starts. Without that record, a process that
-//! stops before its truncation is durable would leave one that looks complete to the next process,
-//! and a later power loss would undo it.
+//! A truncation of the log is durably recorded here before it starts. Otherwise, if the process
+//! stopped before syncing the truncation, the next process would see it in the page cache and take
+//! it as complete, and a later power loss would undo it.
 
 use std::io;
 use std::path::Path;

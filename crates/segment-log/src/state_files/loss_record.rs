@@ -1,6 +1,6 @@
-//! The `cut` file: the number of bytes that recovery has truncated since the broker last registered
-//! the log as having lost records. It is written before the truncation, so that a crash in between
-//! cannot hide the loss.
+//! The `cut` file: the number of bytes that recovery has truncated since the broker last reported
+//! to the controller that this replica has lost records. It is written before the truncation, so
+//! that a crash in between cannot hide the loss.
 
 use std::io;
 use std::path::Path;

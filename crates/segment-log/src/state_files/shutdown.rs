@@ -16,7 +16,7 @@ use crate::disk::frame::{self, Fields, FileKind};
 const SHUTDOWN: &str = "shutdown";
 const STOPPED: u8 = 0;
 const RUNNING: u8 = 1;
-/// Builds without journal support do not write this byte.
+/// The last byte of the file's body. Builds without journal support do not write it.
 const SUPPORTS_JOURNAL: u8 = 1;
 /// The boot id used when the operating system provides none.
 const UNKNOWN_BOOT: [u8; 16] = [0; 16];

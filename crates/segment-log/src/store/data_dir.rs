@@ -9,8 +9,9 @@ use crate::config::SegmentLogError;
 use crate::disk::layout::make_directory;
 
 const LOCK: &str = "logs.lock";
-/// The store keeps one file beside its directory. Using a subdirectory keeps that file inside the
-/// data directory. A node's data directory has the same layout.
+/// The subdirectory that holds the store. The store writes `STORED-LOGS` beside its own directory,
+/// so using a subdirectory keeps that file inside the data directory. A node's data directory has
+/// the same layout.
 const LOGS: &str = "logs";
 
 /// Creates and locks the data directory `dir`. Returns the store's directory and the locked file.

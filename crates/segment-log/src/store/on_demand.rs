@@ -1,14 +1,14 @@
 //! A log that uses files, file descriptors and memory only while it is in use.
 //!
 //! The log is *unwritten* (not on disk) until its first write. An unwritten log holds only its
-//! settings and its leader epochs, and neither has to survive a restart. An epoch without records
-//! can safely be led again, because there is no earlier history for new records to contradict. The
-//! directory and the epochs are made durable before the first batch is stored, so every batch has
-//! its epoch entry.
+//! settings and its leader epochs, and neither has to survive a restart. A broker can safely lead
+//! again in an epoch that has no records, because there is no earlier history for new records to
+//! contradict. The directory and the epochs are made durable before the first batch is stored, so
+//! every batch has its epoch entry.
 //!
-//! After that the log is *loaded* while records are appended or read, and *idle* (see
-//! [`crate::log::idle`]) otherwise. Operations on all logs of a node, such as retention or leader
-//! changes, leave an idle log idle.
+//! After that the log is *loaded* (a full `SegmentLog`) while records are appended or read, and
+//! *idle* (files closed, see [`crate::log::idle`]) otherwise. Operations on all logs of a node,
+//! such as retention or leader changes, leave an idle log idle.
 
 use std::cell::{Cell, OnceCell};
 use std::io;
@@ -32,7 +32,8 @@ use crate::store::SegmentLogStore;
 pub(crate) struct LogOnDemand {
     store: SegmentLogStore,
     partition: PartitionId,
-    /// Whether records were appended or read since the last call to `rest`.
+    /// Whether records were appended or read since the last call to `ReplicaLog::rest`, which
+    /// closes a log that has not been used.
     is_used: Cell<bool>,
     /// The loaded log. While it is set, `unloaded` and `epochs` are stale.
     loaded: OnceCell<Box<SegmentLog>>,
@@ -84,7 +85,9 @@ impl LogOnDemand {
         self.loaded.get().is_none() && matches!(self.unloaded, Unloaded::Unwritten(_))
     }
 
-    /// Returns a value that is available in every state without loading the log.
+    /// Reads a property such as the log end offset without loading the log. Calls `loaded` if the
+    /// log is in memory, calls `idle` if it is closed, and returns `unwritten` if it is not on disk
+    /// yet.
     fn by_state<T>(
         &self,
         loaded: impl FnOnce(&SegmentLog) -> T,
@@ -145,7 +148,7 @@ impl LogOnDemand {
         Ok(self.loaded.get_or_init(|| log))
     }
 
-    /// Queries the log. An idle log stays idle.
+    /// Runs `query` on the log. An idle (closed) log is loaded only for the duration of the call.
     fn query<T>(
         &self,
         query: impl FnOnce(&SegmentLog) -> Result<T, LogError>,
@@ -156,7 +159,8 @@ impl LogOnDemand {
         }
     }
 
-    /// Changes the log. An idle log becomes idle again afterwards if it can.
+    /// Runs `change` on the log. An idle (closed) log is loaded for the call, and closed again
+    /// afterwards if that is safe.
     fn change<T>(
         &mut self,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
@@ -186,7 +190,8 @@ impl LogOnDemand {
         self.is_unwritten() || from == self.log_end()
     }
 
-    /// Fails unless `requested` is the log end, which is the only valid offset of an unwritten log.
+    /// Fails unless `requested` is the log end, which is the only valid offset of a log that is not
+    /// on disk yet.
     fn at_end(&self, requested: Offset) -> Result<(), LogError> {
         let (start, end) = (self.log_start(), self.log_end());
         if requested == end {
@@ -414,7 +419,8 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn is_resting(&self) -> bool {
-        // A read may have loaded the log while its next append still has to sync the epoch table.
+        // `true` means that the next append may wait for the disk. That also holds for a log that a
+        // read has loaded, if its epoch table still has to be synced.
         self.loaded.get().is_none_or(|log| log.has_unsaved_epoch())
     }
 

@@ -119,8 +119,8 @@ impl Removals {
     }
 
     /// Deletes the directory of a log that this process has removed, unless that is already done.
-    /// The segments move to the trash, so a new log for the same partition does not wait for their
-    /// deletion.
+    /// The segment files are only renamed and are unlinked later, so a new log for the same
+    /// partition does not wait for their deletion.
     pub(crate) fn finish(
         &self,
         context: &LogContext,

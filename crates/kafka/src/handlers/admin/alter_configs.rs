@@ -23,7 +23,7 @@ pub(super) const TOPIC: i8 = 2;
 /// The resource type of a broker.
 pub(super) const BROKER: i8 = 4;
 
-/// New settings and options of a topic.
+/// The changes to a topic's settings and to its options (timestamp limits).
 type Change = (TopicChange, Vec<TopicOption>);
 
 const SET: i8 = 0;
@@ -127,7 +127,8 @@ fn read(
     // Accept values that are already set, because some tools always send the whole configuration.
     let current = cluster.topic_options(&topic.id);
     if current.with(&change.1) == current {
-        // Restating an option must work before metadata level 3 too.
+        // Drop options that change nothing. A cluster whose metadata level (format version) is
+        // below 3 would reject them.
         change.1.clear();
     }
     let new_min_isr = change.0.min_isr.filter(|m| *m != topic.settings.min_isr);

@@ -67,7 +67,8 @@ pub(in crate::handlers) fn start(
     }))
 }
 
-/// Runs the checks that need only the snapshot. The broker does the others.
+/// Runs the checks that need only the metadata snapshot. `Broker::create_partitions` does the
+/// others.
 fn check(
     cluster: &ClusterSnapshot,
     topic: &PartitionsRequest,

@@ -18,7 +18,7 @@ use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{CreateTopicsRequest, TopicRequest};
 use crate::quote::Quoted;
 
-/// The value that selects the cluster's default (KIP-464).
+/// The partition count or replication factor that selects the cluster's default (KIP-464).
 const DEFAULT: i32 = -1;
 
 pub(in crate::handlers) fn start(

@@ -55,7 +55,7 @@ fn describe(
             .with_error_message(Some(StrBytes::from_string(message)))
     };
     if resource.kind == BROKER {
-        // A broker is configured only by its file, so it reports no configs.
+        // A broker is configured only by its configuration file, so it reports no configs.
         return result.with_error_message(None);
     }
     if resource.kind != TOPIC {

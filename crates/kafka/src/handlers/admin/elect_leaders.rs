@@ -34,7 +34,8 @@ impl Election {
         }
     }
 
-    /// Whether a request for all partitions applies to this partition.
+    /// Whether an ElectLeaders request that names no partitions (meaning all) holds this kind of
+    /// election for `partition`.
     fn concerns(self, partition: &PartitionInfo) -> bool {
         match self {
             Self::Unclean => partition.leader.is_none(),
@@ -141,7 +142,8 @@ async fn elect(
         .collect()
 }
 
-/// The partitions that a request for all partitions applies to, up to the limit per request.
+/// The partitions to elect leaders for when the request names none (meaning all), up to
+/// `MAX_PARTITIONS_PER_REQUEST`.
 fn all(cluster: &ClusterSnapshot, election: Election) -> Vec<(StrBytes, Vec<i32>)> {
     let mut left = MAX_PARTITIONS_PER_REQUEST;
     let of_topic = |topic: &Arc<TopicInfo>| {

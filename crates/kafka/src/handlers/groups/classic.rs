@@ -119,7 +119,7 @@ fn join_response(
                 GroupError::MemberIdRequired(id) => text(id.as_str()),
                 _ => requested_member,
             };
-            // Before version 7 the name must not be null.
+            // Before version 7 the protocol name must not be null.
             response
                 .with_error_code(error.code())
                 .with_generation_id(-1)
@@ -161,7 +161,8 @@ fn sync_request(request: SyncGroupRequest) -> Result<SyncRequest, GroupError> {
         protocol_type: request.protocol_type.map(|t| t.to_string()),
         protocol: request.protocol.map(|t| t.to_string()),
         assignments: assignments
-            // Skip invalid member ids, like those of unknown members.
+            // Skip an assignment whose member id is invalid, just as one for an unknown member is
+            // ignored.
             .filter_map(|(id, bytes)| Some((MemberId::new(id.as_str()).ok()?, bytes)))
             .collect(),
     })

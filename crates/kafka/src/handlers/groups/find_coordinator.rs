@@ -33,8 +33,8 @@ pub(in crate::handlers) fn start(
             Some(b) => (b.id, text(&b.host), i32::from(b.port)),
             None => (NO_BROKER, StrBytes::default(), -1),
         };
-        // Transactions and share groups never have a coordinator here. For groups, the lack is
-        // temporary.
+        // Transactions and share groups never have a coordinator here. A consumer group lacks one
+        // only temporarily, so it gets a retriable code.
         let code = match broker {
             Some(_) => 0,
             None if request.key_type == GROUP => ResponseError::CoordinatorNotAvailable.code(),

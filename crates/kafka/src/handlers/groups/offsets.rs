@@ -88,7 +88,7 @@ pub(in crate::handlers) fn commit(
         };
         let code = match &outcome {
             Ok(()) => 0,
-            // This code was introduced with KIP-848.
+            // OffsetCommit returns `GROUP_ID_NOT_FOUND` only from version 9 (KIP-848).
             Err(GroupError::GroupNotFound(_)) if call.version < 9 => {
                 ResponseError::IllegalGeneration.code()
             }
@@ -128,14 +128,15 @@ pub(in crate::handlers) fn fetch(
     Ok(Box::pin(async move {
         let state = read.await;
         if matches!(state, Err(GroupError::NotCoordinator)) {
-            // No error code makes every client look up the coordinator again, and clients outside a
-            // group have no heartbeat that would. They would retry here forever. Closing the
-            // connection makes all of them look it up.
+            // There is no error code on which all clients look up the coordinator again, and
+            // clients outside a group have no heartbeat that would trigger a lookup. They would
+            // retry here forever. Closing the connection makes all of them look it up.
             return Ok(Reply::close_connection());
         }
         let cluster = context.broker.latest_cluster();
-        // Never use codes 15 or 16, or a partition-level error, because librdkafka then never
-        // fetches the partition again. It does retry code 14 at the group level.
+        // Never use `COORDINATOR_NOT_AVAILABLE`, `NOT_COORDINATOR` or a partition-level error,
+        // because librdkafka then never fetches the partition again. It does retry
+        // `COORDINATOR_LOAD_IN_PROGRESS` at the group level.
         let code = match &state {
             Ok(_) => 0,
             Err(_) => ResponseError::CoordinatorLoadInProgress.code(),

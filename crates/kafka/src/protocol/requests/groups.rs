@@ -19,7 +19,8 @@ const MAX_FILTERS: usize = 32;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// Reads a nullable string if `is` says that this version has the field.
+/// Reads a nullable string that only some versions have. `is` is true if the request's version has
+/// the field.
 fn since(reader: &mut Reader, is: bool, what: &'static str) -> Decoded<Option<StrBytes>> {
     if is {
         reader.nullable_string(what)
@@ -282,8 +283,8 @@ impl OffsetFetchRequest {
             reader.bool("require stable")?;
         }
         end(reader)?;
-        // Deduplicate the request. A few of its bytes can expand to kilobytes of metadata, or to
-        // all offsets of a group.
+        // Remove repeated groups and partitions. A few request bytes can expand to kilobytes of
+        // offset metadata in the response, or to all offsets of a group.
         let (mut whole, mut single) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<_>>::new());
         groups.retain(|(group, topics)| topics.is_some() || whole.insert(group.clone()));
         for (group, topics) in &mut groups {

@@ -57,7 +57,8 @@ impl ReadHints {
 
     /// Caches a batch boundary for the next read that continues there.
     pub(crate) fn remember(&self, segment: &Segment, offset: Offset, position: u64) {
-        // Only truncation needs `max_before`, and it starts from the index.
+        // Only truncation needs `max_before` (the greatest earlier timestamp), and it takes its
+        // boundary from the index, never from this cache.
         let hint = Hint {
             segment_base: segment.base,
             boundary: Boundary {

@@ -105,8 +105,8 @@ impl<'a> LogReader<'a> {
         Some(boundary)
     }
 
-    /// Returns the segment index and the boundary at which to truncate, so that no batch contains
-    /// `end` or a later offset. `end` must be below the log end.
+    /// Returns the segment's position in the list and the batch boundary at which to truncate, so
+    /// that no batch contains `end` or a later offset. `end` must be below the log end.
     pub(crate) fn truncation_point(&self, end: Offset) -> Result<(usize, Boundary), LogError> {
         let (i, segment) = self
             .segments

@@ -158,8 +158,8 @@ impl Appender {
     }
 }
 
-/// Counts the leading replicated batches that continue a log from `end` in `epoch`. They can be
-/// written without further checks.
+/// Counts how many batches at the front of `batches` continue a follower's log from offset `end`
+/// without a gap, in leader epoch `epoch`. They can be written without further checks.
 pub(crate) fn count_contiguous(batches: &[RecordBatch], end: Offset, epoch: LeaderEpoch) -> usize {
     let mut expected = Some(end);
     let continues = |batch: &&RecordBatch| {

@@ -17,8 +17,8 @@ use crate::segment::list::SegmentList;
 /// This many bytes at the log end stay cached, because consumers resume there if this replica
 /// becomes the leader.
 const KEPT_BYTES: u64 = 32 << 20;
-/// Evicted ranges are aligned to this many bytes within their file, because the page cache drops
-/// only whole folios.
+/// Evicted ranges are aligned to this many bytes within their file, because Linux drops only whole
+/// folios (groups of pages) from the page cache.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// File ranges to evict. Eviction is too slow for the thread that serves the log, so the flush job

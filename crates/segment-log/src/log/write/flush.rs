@@ -19,7 +19,8 @@ const MAX_JOURNALED_BYTES: u64 = 32 << 10;
 struct Flush {
     partition: PartitionId,
     journal: Journal,
-    /// The journal's departure count when the flush started.
+    /// The value of `Journal::departures` when the flush started. The journal uses it to detect
+    /// that the log has since been truncated, reset or removed.
     departures: u64,
     unsettled: io::Result<Unsettled>,
     /// The unflushed byte range of each file in `unsettled`.
@@ -74,7 +75,8 @@ pub(crate) struct Flusher {
     durable_position: u64,
     /// The log end when the last flush started, as an offset and as a byte position.
     flushing: (Offset, u64),
-    /// Changes with every truncation, so that the result of an earlier job is ignored.
+    /// Changes with every truncation or reset, so that the result of a flush or scrub that started
+    /// earlier is ignored.
     generation: u64,
     gate: SyncGate,
     /// The journal shared by all logs of the store.
@@ -158,12 +160,13 @@ impl Flusher {
         self.durable_end
     }
 
-    /// Takes the log out of the journal, so that no entry is replayed over a truncation or reset.
+    /// Syncs the log's own files and cancels its journal entries, so that no entry is replayed over
+    /// a truncation or reset.
     pub(crate) fn leave_journal(&self, dir: &LogDir) -> io::Result<()> {
         self.journal.leave(dir.meta().partition, false)
     }
 
-    /// Invalidates the jobs in flight, before the log is truncated at `end`.
+    /// Invalidates the flush and scrub jobs in flight, before the log is truncated at `end`.
     pub(crate) fn begin_truncation(&mut self, end: Offset) {
         self.generation += 1;
         self.durable_end = self.durable_end.min(end);
@@ -174,7 +177,7 @@ impl Flusher {
         self.durable_position = self.durable_position.min(segments.end_position());
     }
 
-    /// Invalidates the jobs in flight, before the log is reset.
+    /// Invalidates the flush and scrub jobs in flight, before the log is reset.
     pub(crate) const fn begin_reset(&mut self) {
         self.generation += 1;
     }

@@ -11,7 +11,8 @@ const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 /// segment's size.
 const MAX_BYTES: u64 = 16 << 20;
 const SIZE_DIVISOR: u64 = 4;
-/// Minimum number of unused bytes for which releasing them is worth a truncation.
+/// Unused preallocated blocks are released only if they total at least this many bytes, because
+/// releasing them costs a file truncation.
 pub(super) const MIN_RELEASED_BYTES: u64 = 1 << 20;
 
 /// Returns the range to preallocate before `write`, for a segment that has blocks up to `until` and
