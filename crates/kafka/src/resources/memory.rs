@@ -164,8 +164,8 @@ impl Grant {
         self.account.pool.used.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    /// Adds `bytes` once the pool has space, or once this grant becomes the only one that is
-    /// allowed to exceed the pool's capacity (the `overdraft` permit).
+    /// Adds `bytes` once the pool has space, or once this grant holds the pool's single `overdraft`
+    /// permit, which lets it grow while the pool is exhausted.
     pub(crate) async fn grow(&mut self, bytes: usize) {
         if self.overdraft.is_none() {
             let pool = &self.account.pool;
