@@ -60,13 +60,14 @@ pub struct SwimConfig {
     pub bind_addr: Option<SocketAddr>,
     /// Application data that this node gossips to the other members, at most 512 bytes.
     pub metadata: Bytes,
-    /// Whether the detector emits [`crate::Output::StreamProbe`] when a member does not reply over
-    /// UDP. `Membership` sets this from `SwimPorts::stream`.
+    /// Whether the detector emits [`crate::Output::StreamProbe`], a fallback probe over a transport
+    /// such as TCP, when a member does not reply over UDP. `Membership` sets this if
+    /// `SwimPorts::stream` is present.
     pub stream_fallback: bool,
-    /// Maximum number of members, including tombstones. Default: 1,000.
+    /// Maximum number of members, including the remembered dead and departed ones. Default: 1,000.
     pub max_members: usize,
-    /// The interval at which the node probes one dead member and one missing seed, so that network
-    /// partitions heal. Default: 5 s.
+    /// The interval at which the node contacts one dead member and one seed that is not a live
+    /// member, so that network partitions heal. Default: 5 s.
     pub dead_probe_interval: Duration,
     /// How long dead and departed members are remembered. Default: 24 hours.
     pub tombstone_ttl: Duration,
@@ -216,8 +217,8 @@ impl SharedSecret {
         Ok(Self(vec![checked(secret.into())?]))
     }
 
-    /// Adds a secret that is being rotated out or in. It is used with nodes that have none of the
-    /// secrets before it.
+    /// Adds a secret that is being rotated out or in. It is used only with nodes that have none of
+    /// the secrets added earlier.
     ///
     /// # Errors
     /// [`SwimError::InvalidConfig`] if the length is out of range, or for more than 8 secrets in

@@ -1,7 +1,7 @@
 //! The protocol state machine, which takes the time and an input and appends outputs.
 //!
 //! This file is its public interface. `members` holds what the node knows, and `protocol` the
-//! exchanges with other nodes.
+//! sub-protocols that talk to other nodes (probing, joining and so on).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -86,8 +86,8 @@ impl Detector {
         Self::sharing(local, config, seed, now, Arc::default())
     }
 
-    /// Like [`Detector::new`], but shares member profiles with the other detectors of `registry`.
-    /// Simulations use this to save memory.
+    /// Like [`Detector::new`], but shares the members' names, addresses and metadata with the other
+    /// detectors that use `registry`. Simulations use this to save memory.
     ///
     /// # Errors
     /// As for [`Detector::new`].
@@ -157,7 +157,7 @@ impl Detector {
         protocol.urgent_gossip.step(&mut cx);
     }
 
-    /// Borrows the exchanges separately from the parts that they share.
+    /// Borrows the state of the sub-protocols separately from the `Context` that they share.
     pub(crate) fn split<'a>(
         &'a mut self,
         now: MonoTime,
@@ -294,12 +294,12 @@ impl Detector {
 
     /// Replaces all secrets.
     ///
-    /// The first secret becomes the primary key. The previous secrets serve members that do not
-    /// have the first one. All other keys are removed as by [`Detector::remove_key`].
+    /// The first secret in `secret` becomes the primary key. Those added by `with_previous` are
+    /// used with members that lack it. All other keys are removed as by [`Detector::remove_key`].
     ///
     /// # Errors
     /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if two key ids collide. The keys are
-    /// unchanged.
+    /// then unchanged.
     pub fn replace_secrets(
         &mut self,
         now: MonoTime,
@@ -332,7 +332,8 @@ impl Detector {
     }
 }
 
-/// Gossips a new version of this node's profile, with its current key ids.
+/// Gossips a new version of this node's profile (its self-description), with `metadata` and its
+/// current key ids.
 fn rebuild_profile(cx: &mut Context<'_>, metadata: Bytes) {
     let current = cx.members.local().profile();
     let info = (*current.info).clone();

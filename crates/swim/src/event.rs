@@ -18,8 +18,8 @@ pub enum Output {
         /// The datagram.
         payload: Bytes,
     },
-    /// Probe the member over a stream. If it replies within `ping_timeout` and has this boot id,
-    /// pass [`crate::Input::StreamAnswer`] to the detector.
+    /// Probe the member over a stream transport such as TCP. If it replies within `ping_timeout`
+    /// and has this boot id, pass [`crate::Input::StreamAnswer`] to the detector.
     StreamProbe {
         /// The sequence number to pass back.
         seq: u32,
@@ -61,7 +61,7 @@ pub enum Event {
         /// The message, at most 512 bytes.
         payload: Bytes,
     },
-    /// A tombstone was removed.
+    /// The entry of a dead or departed member expired or was evicted.
     MemberForgotten {
         /// The member's name.
         name: NodeName,
@@ -83,7 +83,7 @@ pub enum Event {
     },
     /// The first authenticated datagram from another member arrived since the last join.
     Contacted,
-    /// Another process uses this node's name with a greater boot id.
+    /// Another process uses this node's name with a greater boot id, so peers ignore this node.
     Superseded {
         /// The other process's boot id.
         boot_id: u64,
@@ -114,7 +114,7 @@ pub enum ProbeOutcome {
     Direct,
     /// The member replied through an indirect probe.
     Indirect,
-    /// The member replied over a stream.
+    /// The member replied to the fallback probe over a stream transport such as TCP.
     Stream,
     /// The member did not reply.
     Failed,
@@ -146,7 +146,7 @@ pub enum DropReason {
     OwnDatagram,
     /// The datagram is addressed to another node.
     NotForThisNode,
-    /// The datagram is addressed to another boot id of this node.
+    /// The datagram is addressed to another boot id of this node, such as the one before a restart.
     StaleReceiver,
     /// The datagram is from before the sender's last restart.
     StaleSender,

@@ -29,8 +29,8 @@ impl Gossip {
         end: usize,
     ) {
         if !self.outbox.is_empty() {
-            // Reserve part of the datagram for profiles and user events, so that urgent updates
-            // cannot starve them.
+            // Reserve part of the datagram for profile changes (metadata, key ids) and user events,
+            // so that the urgent state changes cannot starve them.
             let waiting = self.outbox.has_non_urgent() || self.events.has_pending();
             let spare = end.saturating_sub(bytes.len()) / 6;
             let urgent_end = if waiting { end - spare } else { end };

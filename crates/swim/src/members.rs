@@ -27,8 +27,8 @@ use crate::wire::message::{Accusers, Update};
 use crate::wire::profile::{Endpoint, Profile};
 use crate::wire::replay::Windows;
 
-/// How far an incarnation reported by a third party may exceed the stored one. It is far more than
-/// any member refutes, and far too little to exhaust the number range.
+/// How far an incarnation reported by a third party may exceed the stored one. It is far above the
+/// number of refutations that any member makes, and far too small to exhaust the `u32` range.
 const MAX_INCARNATION_JUMP: u32 = 1 << 20;
 /// The greatest accepted incarnation.
 const MAX_INCARNATION: u32 = u32::MAX - (MAX_INCARNATION_JUMP << 1);
@@ -38,12 +38,12 @@ const MAX_INCARNATION: u32 = u32::MAX - (MAX_INCARNATION_JUMP << 1);
 struct Timers {
     /// For a suspected member, the suspicion to start.
     suspicion: Option<Suspicion>,
-    /// For a tombstone, its current age.
+    /// For a dead or departed member, the current age of its tombstone.
     age: Micros,
 }
 
-/// All members, including this node. Every change passes through here, so that the table, the gossip
-/// queues and the version stay consistent.
+/// All members, including this node. Every change passes through here, so that the table, the
+/// gossip queues and the version counter of the public view stay consistent.
 #[derive(Debug)]
 pub(crate) struct Members {
     local: LocalMember,
@@ -128,8 +128,8 @@ impl Members {
         Micros(self.table.interval().times(factor).0 / 3)
     }
 
-    /// Checks that a datagram is not a replay. `slot` is the
-    /// sender's, if it is a member.
+    /// Checks that a datagram is not a replay. `slot` is the sender's index in the member table, if
+    /// it is a member.
     pub(crate) fn check_replay(
         &mut self,
         now: Micros,
@@ -153,7 +153,7 @@ impl Members {
         self.gossip.fill(now, &self.table, &self.local, bytes, end);
     }
 
-    /// Returns the next member to probe. A suspect that this node checks comes first.
+    /// Returns the next member to probe. Suspects queued for an out-of-turn probe come first.
     pub(crate) fn next_probe_target(&mut self, rng: &mut Rng) -> Option<Slot> {
         self.next_check().or_else(|| self.table.next_turn(rng))
     }
@@ -202,7 +202,8 @@ impl Members {
                 self.apply_to_known(now, slot, about, update, profile, by, out)
             }
             (None, Some(profile)) => self.apply_to_unknown(now, profile, update, out),
-            // A member cannot be stored without its profile. Anti-entropy will supply it.
+            // A member cannot be stored without its profile (name and addresses). Anti-entropy will
+            // supply it.
             (None, None) => {}
         }
     }
@@ -438,8 +439,8 @@ impl Members {
             MemberState::Dead => Class::Gone,
             MemberState::Left => Class::Leave,
         };
-        // Do not gossip the tombstone of a previously unknown member: it comes from a table sync
-        // and is not new.
+        // Do not gossip the death or departure of a previously unknown member: it comes from an
+        // anti-entropy sync and is not new.
         if before.is_some() || state.is_live() {
             self.gossip.outbox.push(slot, class);
         }
@@ -481,7 +482,8 @@ impl Members {
         }
     }
 
-    /// Advances one overdue suspicion, and returns the member that the caller must ping.
+    /// Advances one suspicion whose next ping or expiry is due, and returns the member that the
+    /// caller must ping.
     ///
     /// A suspect is pinged again before its suspicion expires, so that a lost refutation does not
     /// cause a false death. It is also pinged when it is declared dead, so that it can refute if it
@@ -489,7 +491,8 @@ impl Members {
     pub(crate) fn step_suspicion(&mut self, now: Micros, out: &mut Vec<Output>) -> Option<Slot> {
         let slot = self.table.overdue(now)?;
         if self.local.superseded_by().is_some() {
-            // Peers ignore a superseded node, so it receives no refutations.
+            // A newer process uses this node's name, so peers ignore this node and it receives no
+            // refutations.
             self.table.postpone_suspicions(self.table.tombstone_ttl());
             return None;
         }

@@ -1,4 +1,5 @@
-//! The exchanges between members. Each file holds one exchange and its state.
+//! The sub-protocols: probing, relaying, joining, leaving, gossip and anti-entropy. Each has its
+//! own file and state.
 //!
 //! [`Protocol`] passes messages and timeouts to them in a fixed order.
 
@@ -33,11 +34,11 @@ use crate::wire::profile::Endpoint;
 
 /// Maximum number of gossip updates read from one datagram. More cannot fit.
 const MAX_GOSSIP_ITEMS_PER_DATAGRAM: usize = 128;
-/// A tick that is late by more than this and by more than a period means that the process was
+/// If a protocol period starts late by more than this and by more than a period, the process was
 /// paused. Missing acks are then this node's own fault.
 const PAUSE_TOLERANCE: Micros = Micros(200_000);
 
-/// The state of all exchanges.
+/// The state of all sub-protocols.
 #[derive(Debug)]
 pub(crate) struct Protocol {
     pub(crate) prober: Prober,
@@ -104,13 +105,14 @@ impl Protocol {
         };
         let stored = slot.and_then(|slot| cx.table().get(slot));
         if stored.is_some_and(|(profile, _)| profile.boot_id() > sender.boot_id) {
-            // Send the sender its entry, or it would never learn that its boot id went backwards.
-            // Old boot ids have no replay window, so these replies can only be rate limited.
+            // Send the sender the entry stored under its name, or it would never learn that its
+            // boot id went backwards. Replays from an old boot id cannot be detected, so these
+            // replies can only be rate limited.
             self.introductions.correct_stale(cx, &incoming, slot)?;
             return Err(DropReason::StaleSender);
         }
-        // Check for replays first, so that a replayed datagram gets one reply and cannot use up the
-        // reply budget of joining nodes.
+        // Check for replays first, so that copies of one datagram get only one reply and cannot use
+        // up the per-period limit on replies to joining nodes.
         cx.members
             .check_replay(cx.now, slot, sender, opened.sequence)?;
         let Some(receiver_boot) = opened.receiver_boot else {
@@ -227,8 +229,8 @@ impl Protocol {
             ring.expire(cx.now);
         }
         cx.members.expire_tombstones(cx.now, cx.out);
-        // Peers do not ack a node that has left or is superseded, so its probes would cause false
-        // suspicions.
+        // Peers do not ack a node that has left or whose name a newer process uses, so its probes
+        // would cause false suspicions.
         let local = cx.members.local();
         if local.has_left() || local.superseded_by().is_some() {
             return self.prober.cancel();
@@ -281,9 +283,9 @@ fn deliver_event(cx: &mut Context<'_>, origin: Endpoint, seq: u32, payload: &[u8
     }
 }
 
-/// Returns whether this node receives nothing although it has several live peers, which
-/// suggests a local fault. Longer silence no longer counts, or the node could never detect that
-/// all others died.
+/// Returns whether this node has received nothing for two periods although it has several live
+/// peers, which suggests a local fault. Returns `false` again after `MAX_SILENT_PERIODS`, or the
+/// node could never detect that all others died.
 fn seems_isolated(cx: &Context<'_>) -> bool {
     let silence = cx.now - cx.health.silent_since();
     cx.table().live() > 1

@@ -1,4 +1,4 @@
-//! The member table: one row of 24 bytes per other member, indexed by slot.
+//! The member table: one row of 24 bytes per other member. A row's index is called its slot.
 
 pub(crate) mod local;
 pub(crate) mod registry;
@@ -72,8 +72,9 @@ pub(crate) struct Table {
     rows: Vec<Row>,
     len: usize,
     live: usize,
-    /// Hash sums of the live members and this node, bucketed by the first byte of the id. Equal
-    /// tables have equal sums, regardless of the order of updates.
+    /// For anti-entropy: the sum of the entry hashes in each bucket, over the live members and this
+    /// node. A member's bucket is the first byte of its id. Equal tables have equal sums,
+    /// regardless of the order of updates.
     sums: Vec<u32>,
     digest: u32,
     own: (MemberId, u32),
@@ -83,9 +84,9 @@ pub(crate) struct Table {
     tombstones: BTreeMap<Slot, Micros>,
     round: Round,
     ring: Ring,
-    /// Whether the latest probe went to the ring successor.
+    /// Whether the latest probe went to this node's successor on the ring of member ids.
     probed_successor: bool,
-    /// The protocol period, which spaces the warning pings.
+    /// The protocol period. It spaces the pings that warn a suspect before its suspicion expires.
     interval: Micros,
     tombstone_ttl: Micros,
 }
@@ -153,8 +154,8 @@ impl Table {
         rows.filter_map(|(slot, row)| row.profile.as_ref().map(|profile| (slot, profile, row)))
     }
 
-    /// Builds the update for a member. Returns `None` for an unused slot, or a tombstone that is too
-    /// old to gossip.
+    /// Builds the gossip update for a member, with its profile (name, addresses, metadata) if
+    /// `full`. Returns `None` for an unused slot, or a tombstone that is too old to gossip.
     pub(crate) fn update(&self, slot: Slot, now: Micros, full: bool) -> Option<Update<'_>> {
         let (profile, row) = self.get(slot)?;
         let mut age = Micros(0);
@@ -235,7 +236,8 @@ impl Table {
         self.digest = self.digest.wrapping_add(by);
     }
 
-    /// Updates this node's own contribution to the digest, which is zero after it has left.
+    /// Updates this node's own contribution to the table digest. A node that has left contributes
+    /// zero.
     pub(crate) fn set_own(&mut self, profile: &Profile, incarnation: u32, left: bool) {
         let (id, before) = self.own;
         self.shift(id, before.wrapping_neg());
@@ -253,7 +255,7 @@ impl Table {
         self.digest
     }
 
-    /// Returns the sum of each bucket.
+    /// Returns the checksum of each anti-entropy bucket.
     pub(crate) fn sums(&self) -> &[u32] {
         &self.sums
     }
@@ -289,12 +291,13 @@ impl Table {
         self.tombstones.remove(&slot);
     }
 
-    /// Returns the earliest time at which a suspicion expires or needs a warning ping.
+    /// Returns the earliest time at which a suspicion expires or a suspect is due to be pinged
+    /// again.
     pub(crate) fn next_deadline(&self) -> Micros {
         self.deadlines.first().map_or(Micros::NEVER, |(at, _)| *at)
     }
 
-    /// Returns a member whose suspicion has expired or needs a warning ping.
+    /// Returns a suspect whose suspicion has expired or that is due to be pinged again.
     pub(crate) fn overdue(&self, now: Micros) -> Option<Slot> {
         let first = self.deadlines.first().filter(|(at, _)| *at <= now);
         first.map(|(_, slot)| *slot)
@@ -338,8 +341,8 @@ impl Table {
         Some((profile, gone.window))
     }
 
-    /// Returns the next member to probe, alternating between the ring successor and the round-robin
-    /// order.
+    /// Returns the next member to probe, alternating between this node's successor on the ring of
+    /// member ids and the round-robin order.
     pub(crate) fn next_turn(&mut self, rng: &mut Rng) -> Option<Slot> {
         self.probed_successor = !self.probed_successor;
         if self.probed_successor {
@@ -398,7 +401,7 @@ impl Table {
         all.find_map(take)
     }
 
-    /// Returns a random dead member. It may be running and unaware of its state.
+    /// Returns a random member that is marked dead. It may in fact be running, unaware of that.
     pub(crate) fn random_dead(&self, rng: &mut Rng) -> Option<Slot> {
         let at = rng.below(self.tombstones.len() as u64);
         let at = usize::try_from(at).unwrap_or(0);
@@ -439,8 +442,8 @@ fn digest_of(profile: &Profile, incarnation: u32) -> u32 {
 /// Returns whether a tombstone of this age is still gossiped, and still accepted for an unknown
 /// member.
 ///
-/// Nodes record a death at different times. Without silence in the last quarter of the TTL, a node
-/// that expires the tombstone late would reintroduce it on the others.
+/// Both stop in the last quarter of the TTL. Nodes record a death at different times, so a node
+/// that expires the tombstone late would otherwise reintroduce it on the others.
 pub(crate) fn is_gossiped(age: Micros, tombstone_ttl: Micros) -> bool {
     age <= Micros(tombstone_ttl.0 / 4 * 3)
 }

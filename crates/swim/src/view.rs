@@ -57,8 +57,8 @@ pub struct Member {
     pub state: MemberState,
     /// Identifies the member's current process. It increases with every restart.
     pub boot_id: u64,
-    /// The SWIM incarnation number, which the member raises to refute a suspicion. It restarts with
-    /// each boot id.
+    /// The SWIM incarnation number, which the member raises to refute a suspicion. It starts at
+    /// zero after each restart.
     pub incarnation: u64,
     /// The member's application data, at most 512 bytes.
     pub metadata: Bytes,
@@ -86,7 +86,7 @@ pub struct MembershipView {
     pub version: u64,
     /// This node's name.
     pub local: NodeName,
-    /// All members sorted by name, including this node and tombstones.
+    /// All members sorted by name, including this node and the dead and departed members.
     pub members: Vec<Member>,
     /// A greater boot id seen under this node's own name, if any. Either two nodes share the name,
     /// or this node's boot id went backwards. Peers then ignore this node.
@@ -146,6 +146,6 @@ pub struct Change {
     pub name: NodeName,
     /// The member in the earlier view, or `None` if it was unknown.
     pub before: Option<Member>,
-    /// The member in the later view, or `None` if its tombstone was removed.
+    /// The member in the later view, or `None` if it died or left and its entry was removed.
     pub after: Option<Member>,
 }

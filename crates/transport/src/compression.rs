@@ -1,7 +1,8 @@
-//! Compression of bodies with zstd (RFC 8878).
+//! Compression of request and response bodies with zstd (RFC 8878).
 //!
 //! A compressed body consists of its uncompressed length (u32, big-endian) and a zstd frame. The
-//! receiver allocates only the declared length, which must be within the lane's limit.
+//! receiver allocates only the declared length, which must be within the connection's message size
+//! limit.
 
 use bytes::Bytes;
 #[cfg(feature = "compression")]

@@ -94,8 +94,8 @@ impl TransportConfig {
             ("max_node_bytes", self.limits.max_node_bytes),
         ] {
             if bytes < least {
-                // Decompression holds both forms of a body. A smaller budget would always refuse
-                // the largest body.
+                // Decompression holds the compressed and the uncompressed body at once. A smaller
+                // budget would always refuse the largest body.
                 let requirement =
                     "with compression at least twice the longest frame of the bulk lane";
                 return Err(TransportError::Limit { name, requirement });
@@ -105,10 +105,10 @@ impl TransportConfig {
     }
 }
 
-/// Whether bodies are compressed for peers that can decompress them.
+/// Whether request and response bodies are compressed for peers that can decompress them.
 ///
-/// A body is sent uncompressed on the control lane, if it is shorter than 4 KiB, or if compression
-/// saves less than an eighth.
+/// A body is sent uncompressed if it is on the control lane (Raft and heartbeats), if it is shorter
+/// than 4 KiB, or if compression saves less than an eighth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Compression {
@@ -122,8 +122,9 @@ pub enum Compression {
 
 /// The timeouts, queue lengths and memory budgets of a transport.
 ///
-/// The maximum message size of each lane is not configurable, because both sides must agree on it;
-/// see [`crate::lane_limit`].
+/// A lane is a class of traffic (control, RPC or bulk) with its own connection to each peer. The
+/// maximum message size of each lane is not configurable, because both sides must agree on it; see
+/// [`crate::lane_limit`].
 #[derive(Debug, Clone)]
 pub struct TransportLimits {
     /// Maximum number of requests of one connection that are handled concurrently. At the limit the
@@ -152,7 +153,7 @@ pub struct TransportLimits {
     pub connect_timeout: Duration,
     /// Maximum number of accepted connections that have not finished the handshake. Default: 256.
     pub max_unauthenticated: usize,
-    /// Like `max_unauthenticated`, for one IP address. Default: 16.
+    /// Like `max_unauthenticated`, for each remote IP address. Default: 16.
     pub max_unauthenticated_per_source: usize,
     /// Maximum number of accepted connections. The default allows three for each node of the
     /// largest supported cluster, plus 1,024.
@@ -160,8 +161,8 @@ pub struct TransportLimits {
     /// Maximum number of peers in the address book. Further peers are not added. The default is the
     /// size of the largest supported cluster.
     pub max_peers: usize,
-    /// Maximum number of concurrent calls by address, each of which has its own connection.
-    /// Default: 64.
+    /// Maximum number of concurrent `Transport::call_address` calls, each of which opens its own
+    /// connection. Default: 64.
     pub max_unpooled_calls: usize,
     /// How often an outgoing connection sends a ping. Default: 2 s.
     pub ping_interval: Duration,

@@ -50,7 +50,7 @@ pub enum TransportError {
     #[error("invalid {setting} {value:?}: {reason}")]
     #[non_exhaustive]
     InvalidSetting {
-        /// The setting, such as `listen address`.
+        /// Which builder argument is invalid, such as `listen address`.
         setting: &'static str,
         /// The value that was given.
         value: String,
@@ -94,7 +94,8 @@ pub enum FrameError {
     /// The authentication tag is wrong: a frame was altered, replayed, dropped or reordered.
     #[error("the frame's authentication code is wrong: altered, replayed or out of order")]
     Seal,
-    /// The parts of a body are inconsistent with each other or with its announcement.
+    /// The frames that carry one large body are inconsistent with each other or with the frame that
+    /// announced it.
     #[error("bodies in parts: {0}")]
     Parts(&'static str),
     /// A compressed body is corrupt or does not match its declared length.

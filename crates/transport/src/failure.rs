@@ -19,7 +19,7 @@ const MAX_REASON_BYTES: usize = 1024;
 #[non_exhaustive]
 #[doc(hidden)]
 pub enum FailedAnswer {
-    /// No handler for the kind. Not executed.
+    /// There is no handler for this kind of request. Not executed.
     UnknownKind(RpcKind),
     /// A queue is full. Not executed.
     Overloaded,
@@ -88,7 +88,7 @@ pub fn encode_failure(failure: &FailedAnswer) -> Result<Bytes, WireError> {
     wire::encode(FAILURE_VERSION, failure, limits::MAX_RPC_META_BYTES)
 }
 
-/// Decodes the message part of a failure frame from `peer`.
+/// Decodes the `meta` bytes of a failure frame from `peer` into the error that the caller sees.
 #[doc(hidden)]
 pub fn decode_answer(peer: &NodeName, meta: &[u8]) -> RpcError {
     wire::decode::<FailedAnswer>(FAILURE_VERSION, meta, limits::MAX_RPC_META_BYTES).map_or_else(

@@ -1,5 +1,5 @@
-//! The frame codec. A frame consists of a 24-byte header, a message part (postcard) and a body (raw
-//! bytes). On a connection with session keys, a 16-byte authentication tag follows.
+//! The frame codec. A frame consists of a 24-byte header, a postcard-encoded message (`meta`) and a
+//! body of raw bytes. In the shared-secret mode, a 16-byte authentication tag follows.
 
 mod codec;
 mod header;

@@ -8,15 +8,17 @@
 //!            <-  Welcome    identity, proof           | Refusal(authentication, cluster, name)
 //! ```
 //!
-//! A proof is an HMAC over a direction label and the transcript so far, including the prover's
-//! claim. It therefore covers both nonces, both names, the clusters, the lane, the version and the
-//! mode. The nonces prevent replay, the labels prevent reflection, and the expected name prevents
-//! relaying to another member. The responder reveals its identity only after the initiator has
-//! proved membership.
+//! The mode is the security mode, and the lane is the class of traffic that the connection carries.
+//!
+//! A proof shows knowledge of the shared secret. It is an HMAC over a direction label and the
+//! transcript so far, including the prover's claimed identity. It therefore covers both nonces,
+//! both names, the clusters, the lane, the version and the mode. The nonces prevent replay, the
+//! labels prevent reflection, and the expected name prevents relaying to another member. The
+//! responder reveals its identity only after the initiator has proved membership.
 //!
 //! On QUIC, TLS has already authenticated the initiator. It may then send an `Early` message with
-//! one request instead of opening a lane. The responder applies the same identity checks. It sends
-//! no refusal in that case: the initiator learns the reason from the full handshake.
+//! one 0-RTT request instead of this exchange. The responder applies the same identity checks. It
+//! sends no refusal in that case: the initiator learns the reason from the full handshake.
 
 mod messages;
 mod session;
@@ -99,7 +101,7 @@ pub struct ProvenPeer {
 pub struct Established {
     /// The peer's identity.
     pub peer: PeerIdentity,
-    /// The lane of the connection.
+    /// The class of traffic that the connection carries.
     pub lane: Lane,
     /// The negotiated protocol version.
     pub version: u8,
@@ -121,7 +123,8 @@ pub enum InitiatorStep {
     Done(Box<Established>),
 }
 
-/// Encodes the message that precedes an early request; see the module documentation.
+/// Encodes the message that precedes a 0-RTT request and states the sender's identity; see the
+/// module documentation.
 #[doc(hidden)]
 pub fn early_claim(
     local: &LocalIdentity,
@@ -181,7 +184,7 @@ pub struct Initiator {
     expected: Option<NodeName>,
     lane: Lane,
     transcript: Transcript,
-    /// The negotiated version, set once the claim has been sent.
+    /// The negotiated version, set once the `Claim` message has been sent.
     challenged_version: Option<u8>,
 }
 
@@ -365,8 +368,8 @@ impl Responder {
         }
     }
 
-    /// Checks an early claim. The message carries no proof, so it is accepted only if TLS has
-    /// verified the peer.
+    /// Checks the identity that precedes a 0-RTT request. The message carries no proof, so it is
+    /// accepted only if TLS has verified the peer.
     fn verify_early(&self, early: Early) -> Result<ResponderStep, HandshakeError> {
         let Early {
             version,
@@ -499,7 +502,8 @@ impl Responder {
     }
 }
 
-/// Maximum number of proofs in a claim: one for the primary secret and one for the previous secret.
+/// Maximum number of HMAC proofs in a `Claim` message: one for the primary secret and one for the
+/// previous secret.
 const MAX_PROOFS: usize = 2;
 
 fn refuse(reply: RefusalReply, refusal: HandshakeRefusal) -> Result<ResponderStep, HandshakeError> {

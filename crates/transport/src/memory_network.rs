@@ -36,7 +36,7 @@ pub struct Weather {
     pub latency_spread_micros: u64,
     /// Probability that a request is delayed by up to 4 seconds and then still executed.
     pub stalled_requests: u64,
-    /// A higher stall probability for requests of one kind.
+    /// Overrides `stalled_requests` with a higher probability for requests of one kind.
     pub stalled_kind: Option<(RpcKind, u64)>,
     /// Probability that a request is lost.
     pub lost_requests: u64,
@@ -122,7 +122,7 @@ struct World {
     traffic: Traffic,
     /// The paused hosts, each with the messages that wait for it to resume.
     paused: BTreeMap<SocketAddr, Vec<oneshot::Sender<()>>>,
-    /// Bytes per second of each lane in each direction.
+    /// Bytes per second that each lane (traffic class) of a link carries in each direction.
     bandwidth: Option<NonZeroU64>,
     /// When each lane finishes transmitting its queued messages.
     busy_until: BTreeMap<(SocketAddr, SocketAddr, Lane), Instant>,
@@ -304,9 +304,9 @@ impl MemoryNetwork {
         self.world().weather = weather;
     }
 
-    /// Limits the bandwidth of requests and responses, or lifts the limit. Each lane in each
-    /// direction of a link has this rate and its own queue, as it has its own connection in the
-    /// real transport. Datagrams are not limited.
+    /// Limits the bandwidth of requests and responses, or lifts the limit. Each lane (traffic
+    /// class) in each direction of a link has this rate and its own queue, as it has its own
+    /// connection in the real transport. Datagrams are not limited.
     pub fn set_bandwidth(&self, bytes_per_second: Option<NonZeroU64>) {
         let mut world = self.world();
         world.bandwidth = bytes_per_second;
@@ -356,6 +356,7 @@ impl MemoryNetwork {
     }
 
     /// Draws the latency of a message from `from` to `to`. Returns `None` if the message is lost.
+    /// `lost` and `stalled` are probabilities in thousandths.
     fn send(&self, from: SocketAddr, to: SocketAddr, lost: u64, stalled: u64) -> Option<Duration> {
         let mut world = self.world();
         let mut latency = world.latency();

@@ -20,7 +20,7 @@ pub(crate) enum Class {
     Gone,
     /// A member joined or restarted.
     Join,
-    /// A member's profile changed.
+    /// A member changed its metadata or key ids.
     Profile,
 }
 
@@ -30,7 +30,8 @@ impl Class {
         !matches!(self, Self::Profile)
     }
 
-    /// Returns whether the update includes the profile, which receivers cannot have yet.
+    /// Returns whether the update includes the member's profile (name, addresses, metadata), which
+    /// receivers cannot have yet.
     pub(crate) const fn is_full(self) -> bool {
         matches!(self, Self::Join | Self::Profile)
     }
@@ -59,8 +60,8 @@ pub(crate) struct Outbox {
     pending: BTreeMap<Slot, Order>,
     order: BTreeSet<Order>,
     age: u32,
-    /// The number of urgent updates that have not yet been sent often enough to wait for the next
-    /// ping.
+    /// The number of updates of an urgent class with fewer than `urgent_until` transmissions. These
+    /// get dedicated gossip datagrams; the others wait to be piggybacked.
     urgent: usize,
     /// The transmit count at which an update stops being urgent.
     urgent_until: u16,
@@ -86,7 +87,7 @@ impl Outbox {
         self.pending.is_empty()
     }
 
-    /// Returns whether an update justifies a dedicated gossip datagram.
+    /// Returns whether any queued update justifies a dedicated gossip datagram.
     pub(crate) const fn has_urgent(&self) -> bool {
         self.urgent > 0
     }

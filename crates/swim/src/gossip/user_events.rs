@@ -23,8 +23,8 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(crate) struct UserEvents {
     pending: VecDeque<Pending>,
-    /// A window per member. It is removed only with the member, because its events would otherwise
-    /// circulate again.
+    /// The event sequence numbers already received, per originating member. An entry is removed
+    /// only with its member, whose events would otherwise circulate again.
     seen: BTreeMap<MemberId, Window>,
     next_seq: u32,
 }
@@ -71,16 +71,17 @@ impl UserEvents {
         if origin.boot_id > window.boot_id {
             *window = Window::for_boot_id(origin.boot_id);
         }
-        // Sequence numbers start at 1, because the window starts at zero.
+        // Sequence numbers start at 1, because a new window's highest number is zero.
         window.note(u64::from(seq))
     }
 
-    /// Drops the window of a removed member.
+    /// Forgets which events were received from a removed member.
     pub(crate) fn forget(&mut self, id: MemberId) {
         self.seen.remove(&id);
     }
 
-    /// Appends the events that fit, least transmitted first.
+    /// Appends events to `bytes` up to a length of `end`, least transmitted first. An event is
+    /// dropped after `limit` transmissions.
     pub(crate) fn pick(&mut self, limit: u16, bytes: &mut Vec<u8>, end: usize) {
         let mut order: Vec<&mut Pending> = self.pending.iter_mut().collect();
         order.sort_by_key(|pending| pending.transmits);

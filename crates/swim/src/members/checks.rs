@@ -15,11 +15,11 @@ use crate::table::suspicion::Suspicion;
 use crate::view::MemberState;
 use crate::wire::profile::MemberId;
 
-/// Average number of members that check a suspicion, at any cluster size. This yields the two
-/// required confirmations with probability 0.997 and does not flood the suspect.
+/// Average number of members that probe a new suspect out of turn, at any cluster size. This yields
+/// the two required confirmations with probability 0.997 and does not flood the suspect.
 const CHECKERS: u64 = 8;
-/// Maximum number of queued checks. In a mass failure the regular probes find the remaining dead
-/// members.
+/// Maximum number of suspects queued for an out-of-turn probe. In a mass failure the regular probes
+/// find the remaining dead members.
 const MAX_CHECKS: usize = 16;
 
 /// Suspects to probe before the regular probe order continues.
@@ -27,8 +27,8 @@ const MAX_CHECKS: usize = 16;
 pub(crate) struct Checks(VecDeque<Slot>);
 
 impl Checks {
-    /// Decides whether this node checks a newly suspected member. The decision is a hash of both
-    /// ids, so the members need no coordination.
+    /// Decides whether this node probes a new suspect out of turn, and queues it if so. The
+    /// decision is a hash of this node's id and the suspect's, so the members need no coordination.
     pub(crate) fn consider(
         &mut self,
         table: &Table,

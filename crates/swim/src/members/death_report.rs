@@ -16,11 +16,11 @@ pub(super) enum Verdict {
     Ignore,
 }
 
-/// Decides how to treat a report that a member is dead which this node considers live.
+/// Decides how to treat a report of the death of a member that this node considers live.
 ///
-/// The report is accepted only if a local suspicion has run long enough. Otherwise the member
-/// gets time to refute. Without this rule, after a partition each side would accept the other
-/// side's false reports about its own members.
+/// The report is accepted only if this node's own suspicion has run long enough. Otherwise the
+/// member gets time to refute. Without this rule, after a partition heals, a node would accept the
+/// other side's false reports about members on its own side.
 pub(super) fn judge(
     now: Micros,
     table: &Table,

@@ -1,8 +1,9 @@
 //! Anti-entropy: reconciles member tables after gossip has missed an update.
 //!
 //! Every ping and ack carries a four-byte digest of the sender's table. If the digests keep
-//! differing, the node requests a sync and sends 256 sums, one per bucket of members. The peer
-//! replies with its entries in the buckets that differ, and receives the node's entries in return.
+//! differing, the node requests a sync: it divides the members into 256 buckets by id and sends a
+//! checksum of each. The peer replies with its entries in the buckets that differ, and receives the
+//! node's entries in return.
 
 use crate::event::{DropReason, Output};
 use crate::gossip::put_update;
@@ -125,8 +126,8 @@ impl AntiEntropy {
     }
 }
 
-/// Sends the entries in `buckets`, including this node's own, in at most [`MAX_DATAGRAMS`]
-/// datagrams. The next sync sends any remainder.
+/// Sends the member entries in the buckets that the bitmap `buckets` marks, including this node's
+/// own, in at most [`MAX_DATAGRAMS`] datagrams. The next sync sends any remainder.
 fn send_rows(cx: &mut Context<'_>, incoming: &Incoming, first: Message<'_>, buckets: &[u8]) {
     let mut outgoing = cx.reply_to(incoming);
     outgoing.about = None;
@@ -138,7 +139,7 @@ fn send_rows(cx: &mut Context<'_>, incoming: &Incoming, first: Message<'_>, buck
     if bucket_bit(buckets, bucket_of(cx.members.local().id())) {
         put_update(&mut bytes, end, &cx.members.local().update(true));
     }
-    // Start at a random row, so that rows that do not fit cx.now are sent in a later sync.
+    // Start at a random row, so that rows that do not fit now are sent in a later sync.
     let total = cx.table().len();
     let skip = usize::try_from(cx.rng.below(total as u64 + 1)).unwrap_or(0);
     let rows = cx

@@ -1,4 +1,5 @@
-//! What every exchange works with during one input, and how it addresses and sends a datagram.
+//! The state that all sub-protocols share while handling one input, and helpers that address and
+//! send datagrams.
 
 use std::net::SocketAddr;
 
@@ -23,7 +24,8 @@ pub(crate) struct Incoming {
     pub(crate) from: SocketAddr,
     pub(crate) sender: Endpoint,
     pub(crate) key: u8,
-    /// The sender's slot when the datagram arrived. Piggybacked updates may have changed it since.
+    /// The sender's index in the member table when the datagram arrived. Piggybacked updates may
+    /// have changed it since.
     pub(crate) slot: Option<Slot>,
 }
 
@@ -34,7 +36,7 @@ pub(crate) struct Outgoing {
     pub(crate) binding: Binding,
     /// A member whose state is sent as the first update, unless it is alive.
     pub(crate) about: Option<Slot>,
-    /// Whether to include this node's profile.
+    /// Whether to include this node's profile: its name, addresses, metadata and key ids.
     pub(crate) introduce: bool,
     /// Whether to request the receiver's profile.
     pub(crate) ask_introduction: bool,
@@ -76,7 +78,7 @@ impl PingSequence {
     }
 }
 
-/// The parts of a detector that all exchanges share, borrowed for one input.
+/// The parts of a detector that all sub-protocols share, borrowed for one input.
 pub(crate) struct Context<'a> {
     pub(crate) now: Micros,
     pub(crate) members: &'a mut Members,
@@ -149,8 +151,8 @@ impl Context<'_> {
         self.send_to_member(slot, Message::Ping { seq, digest });
     }
 
-    /// Sends a datagram to a member's advertised address. A suspicion of the receiver is sent first,
-    /// as in Lifeguard's buddy system.
+    /// Sends a datagram to a member's advertised address. If the member is suspected, that
+    /// suspicion is the first update, as in Lifeguard's buddy system.
     pub(crate) fn send_to_member(&mut self, slot: Slot, message: Message<'_>) {
         let Some((profile, _)) = self.table().get(slot) else {
             return;
@@ -161,7 +163,7 @@ impl Context<'_> {
         self.send(&outgoing, message);
     }
 
-    /// Builds and tags one datagram, with the message and as many updates as fit.
+    /// Builds and authenticates one datagram, with the message and as many updates as fit.
     pub(crate) fn send(&mut self, outgoing: &Outgoing, message: Message<'_>) {
         let mut bytes = self.envelope.begin(&outgoing.binding);
         let end = self.envelope.body_end();

@@ -1,4 +1,5 @@
-//! Rate-limited replies that carry this node's profile.
+//! Rate-limited replies that carry this node's profile: its name, addresses, boot id, metadata and
+//! key ids.
 
 use crate::event::DropReason;
 use crate::protocol::context::{Context, Incoming};
@@ -8,8 +9,8 @@ use crate::wire::message::Message;
 /// Limit per period on the replies that a replayed datagram or a misbehaving peer can trigger:
 /// replies to join requests, to stale boot ids and to profile requests.
 const MAX_PER_PERIOD: u32 = 256;
-/// The part of that limit available to datagrams with a stale sender or receiver boot id. An
-/// attacker who has captured many of those must not be able to block joins.
+/// The part of `MAX_PER_PERIOD` available for replies to datagrams with a stale sender or receiver
+/// boot id. An attacker who has captured many of those must not be able to block joins.
 const MAX_STALE_PER_PERIOD: u32 = 16;
 
 /// The replies that this node may still send in the current period.
@@ -29,8 +30,8 @@ impl Introductions {
     /// Replies to a join request with this node's profile.
     ///
     /// Only the request's sequence number is recorded, and the reply is one datagram, so replaying
-    /// a captured request gains an attacker at most one reply. The full member table requires a
-    /// sync request with this node's boot id, which the joiner learns from the reply.
+    /// a captured request gains an attacker at most one reply. To get the full member table, the
+    /// joiner must send a sync request with this node's boot id, which it learns from the reply.
     pub(crate) fn welcome(
         &mut self,
         cx: &mut Context<'_>,

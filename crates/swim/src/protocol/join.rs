@@ -105,8 +105,8 @@ impl Joiner {
     }
 
     /// Contacts one dead member and one seed that is not a live member. This heals a partition that
-    /// outlasted the suspicion timeout: the ping shows a dead member its own state, which it then
-    /// refutes.
+    /// outlasted the suspicion timeout: the ping tells the member that it was declared dead, which
+    /// it then refutes.
     pub(crate) fn contact_lost(&self, cx: &mut Context<'_>) {
         if let Some(slot) = cx.members.table().random_dead(cx.rng) {
             cx.ping(slot);
@@ -129,7 +129,8 @@ impl Joiner {
     }
 }
 
-/// Sends a join request to `seed`, once per key, because the seed's keys are unknown.
+/// Sends one join request to `seed` for each of this node's keys, because it is unknown which keys
+/// the seed has.
 fn send_join(cx: &mut Context<'_>, seed: &Address) {
     let keys = cx.envelope.keys();
     let keys = match keys.as_slice() {

@@ -9,8 +9,8 @@ use crate::view::MemberState;
 use crate::wire::message::Message;
 use crate::wire::profile::Endpoint;
 
-/// Protocol periods without any datagram after which this node stops assuming that it is the
-/// isolated one.
+/// Protocol periods without any incoming datagram after which this node stops blaming its own
+/// network for failed probes, and suspects their targets again.
 pub(super) const MAX_SILENT_PERIODS: u64 = 10;
 /// Minimum wait for a direct ack before indirect probes start, however short the round-trip time
 /// is.
@@ -19,7 +19,8 @@ const MIN_DIRECT_TIMEOUT: Micros = Micros(10_000);
 /// fails with probability (1 - (1-p)^2)^3 * (1 - (1-p)^4)^(2k), compared with (1 - (1-p)^2) * (1 -
 /// (1-p)^4)^k in plain SWIM.
 const WAVES: u8 = 2;
-/// Candidates drawn per relay in order to find one in another rack.
+/// Maximum number of random candidates tried for each relay, to find one in a rack that no other
+/// chosen relay is in.
 const DRAWS_PER_RELAY: usize = 4;
 
 /// The probe of the current period.
@@ -220,27 +221,29 @@ impl Prober {
         let held = cx.table().live_at(probe.slot);
         if held.is_some_and(|(profile, _)| profile.endpoint == probe.target) {
             cx.members.accuse(cx.now, probe.slot, cx.out);
-            // Notify the suspect first, so that it has the whole timeout to refute. Its ack carries
-            // the refutation straight back.
+            // Notify the suspect at once, so that it has the whole timeout to refute. Its ack
+            // carries the refutation straight back.
             cx.ping(probe.slot);
         }
     }
 
-    /// Completes the probe with this sequence number, if the ack comes from the probed boot id.
-    /// Returns whether it did. An ack never ends a suspicion: only a piggybacked refutation does.
+    /// Completes the probe with this sequence number, if the ack comes from the probed member with
+    /// the same boot id. Returns whether it did. An ack never ends a suspicion: only a piggybacked
+    /// refutation does.
     pub(crate) fn on_ack(&mut self, cx: &mut Context<'_>, sender: Endpoint, seq: u32) -> bool {
         let probe = self.probe.as_ref();
         let Some(probe) = probe.filter(|p| p.seq == seq && p.target == sender) else {
             return false;
         };
-        // Sample retransmitted pings too. An overestimate only delays indirect probes.
+        // Measure the round trip even if the ping was retransmitted. An overestimate only delays
+        // indirect probes.
         self.round_trip.sample(cx.now - probe.sent_at);
         self.succeed(cx, ProbeOutcome::Direct);
         true
     }
 
-    /// Completes the probe after an ack through a relay or over a stream. In both cases the member
-    /// is alive, and only the direct datagrams are lost.
+    /// Completes the probe after an ack through a relay or the stream (TCP) fallback. In both cases
+    /// the member is alive, and only the direct datagrams are lost.
     pub(crate) fn on_indirect_ack(
         &mut self,
         cx: &mut Context<'_>,

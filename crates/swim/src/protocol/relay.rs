@@ -18,12 +18,12 @@ struct Relay {
     origin: Outgoing,
     origin_seq: u32,
     target: Endpoint,
-    /// When to send a nack to the origin. `None` once it is sent.
+    /// When to send a nack to the requester (`origin`). `None` once it is sent.
     nack_at: Option<Micros>,
     until: Micros,
 }
 
-/// The relayed probes, keyed by this node's sequence numbers.
+/// The relayed probes, keyed by the sequence number of this node's ping to the target.
 #[derive(Debug)]
 pub(crate) struct Relays {
     pending: BTreeMap<u32, Relay>,
@@ -59,7 +59,7 @@ impl Relays {
             held.is_some_and(|(profile, _)| profile.endpoint == target)
         };
         let Some(slot) = slot.filter(known) else {
-            // The nack shows the origin that its own network works.
+            // The nack shows the requester that its own network works.
             cx.reply(incoming, Message::Nack { seq: origin_seq });
             return Ok(());
         };
@@ -67,7 +67,8 @@ impl Relays {
             return Err(DropReason::Overloaded);
         }
         let seq = cx.pings.next();
-        // Send the nack at two fifths of the timeout, before the origin gives up (as in Lifeguard).
+        // Send the nack at two fifths of the timeout, before the requester gives up (as in
+        // Lifeguard).
         let nack_delay = Micros(self.ping_timeout.0 / 10 * 4);
         let mut origin = cx.reply_to(incoming);
         origin.about = Some(slot);
@@ -102,7 +103,8 @@ impl Relays {
         }
     }
 
-    /// Forwards an ack to the origin of the relayed probe, if it comes from the probed boot id.
+    /// Forwards an ack to the member that requested the probe, if it comes from the probed member
+    /// with the same boot id.
     pub(crate) fn on_ack(&mut self, cx: &mut Context<'_>, sender: Endpoint, seq: u32) {
         if self.pending.get(&seq).is_none_or(|r| r.target != sender) {
             return;

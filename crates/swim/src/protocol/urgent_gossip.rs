@@ -1,5 +1,5 @@
-//! Gossips urgent updates to a few members without waiting for the next ping. A death then spreads in
-//! a few round trips instead of log N periods.
+//! Gossips changes of member state to a few members without waiting for the next ping. A death then
+//! spreads in a few round trips instead of log N periods.
 
 use crate::members::Members;
 use crate::micros::Micros;

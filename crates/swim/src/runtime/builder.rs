@@ -142,7 +142,8 @@ impl MembershipBuilder {
         config.validate_for(&node)?;
 
         let datagram = resolve_and_bind(&addr).await?;
-        // Dropping the sender never signals shutdown. The node stops with its last handle.
+        // The sender is dropped at once, which does not signal shutdown. The node stops when its
+        // last handle is dropped.
         let (_, shutdown) = watch::channel(false);
         let ports = SwimPorts::system(datagram);
         let membership = Membership::with_ports(node, config, ports, shutdown).await?;

@@ -29,12 +29,12 @@ const RECEIVE_ERROR_PAUSE: Duration = Duration::from_millis(5);
 const MAX_JOIN_WAITERS: usize = 64;
 /// Maximum number of datagrams read in one batch before timers and outputs are processed.
 const MAX_BATCH: usize = 64;
-/// Maximum number of stream probes in flight. Further probes are skipped.
+/// Maximum number of fallback probes over a stream transport in flight. Further ones are skipped.
 const MAX_STREAM_PROBES: usize = 16;
 /// Minimum interval between two writes of the peer addresses to the state file.
 const SAVE_PAUSE: Duration = Duration::from_secs(10);
 
-/// A request from a handle to the driver.
+/// A request from a `Membership` handle to the driver.
 #[derive(Debug)]
 pub(crate) enum Command {
     Join {
@@ -118,8 +118,8 @@ impl Driver {
                 break;
             }
             let wait = self.detector.poll_timeout().since(self.clock.now());
-            // The fixed order keeps simulation runs reproducible. Timers cannot starve, because the
-            // top of the loop handles them.
+            // `biased` polls in a fixed order, which keeps simulation runs reproducible. Timers
+            // cannot starve, because the top of the loop handles them.
             tokio::select! {
                 biased;
                 () = stopped(&mut self.shutdown) => break,

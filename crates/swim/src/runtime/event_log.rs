@@ -106,7 +106,7 @@ impl EventStream {
         }
     }
 
-    /// Returns the view after the newest event in the log.
+    /// Returns the membership snapshot as of the newest event in the log.
     pub(crate) fn view(&self) -> Arc<MembershipView> {
         Arc::clone(&lock(&self.log).view)
     }

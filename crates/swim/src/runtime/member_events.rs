@@ -132,7 +132,7 @@ impl MemberEvents {
     }
 
     fn resync(&mut self, view: &MembershipView) {
-        // A member that is missing from the view is gone, and its tombstone has expired.
+        // A member that is missing from the view died or left, and its entry has since expired.
         let forgotten = self.live.values().filter(|m| view.get(m.name()).is_none());
         let mut members: Vec<Member> = forgotten.cloned().collect();
         for member in &mut members {

@@ -223,8 +223,8 @@ impl Membership {
         }
     }
 
-    /// Starts contacting `seeds` and the members in the state file. The receiver completes on the
-    /// first reply.
+    /// Starts contacting `seeds` and the members in the state file. The returned channel completes
+    /// on the first reply.
     pub(crate) async fn contact(
         &self,
         mut seeds: Vec<Address>,
@@ -375,12 +375,13 @@ impl Membership {
 
     /// Replaces all secrets, as if the node had restarted with `secret`.
     ///
-    /// The first secret becomes the primary key. The previous secrets serve members that do not
-    /// have the first one yet. All other keys are removed as by [`Membership::remove_key`].
+    /// The first secret in `secret` becomes the primary key. Those added by `with_previous` are
+    /// used with members that do not have it yet. All other keys are removed as by
+    /// [`Membership::remove_key`].
     ///
     /// # Errors
     /// [`SwimError::NoKeys`], [`SwimError::InvalidConfig`] or [`SwimError::Stopped`]. The keys are
-    /// unchanged.
+    /// then unchanged.
     pub async fn replace_secrets(&self, secret: SharedSecret) -> Result<(), SwimError> {
         let (done, result) = oneshot::channel();
         self.ask(Command::Replace { secret, done }, result).await?
@@ -405,8 +406,8 @@ impl Membership {
     }
 }
 
-/// Loads the state file and chooses the boot id: the configured one, or else one greater than the
-/// previous boot id.
+/// Loads the state file and chooses the boot id: the configured one, or else the greater of the
+/// wall clock and the previous boot id plus one.
 fn restore(config: &mut SwimConfig, clock: &dyn Clock) -> Result<SavedState, SwimError> {
     let failed = |path: &std::path::Path| {
         let path = path.to_owned();

@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 
 /// Cache lifetime of the addresses of an alive member.
 const REFRESH: Duration = Duration::from_secs(30);
-/// Cache lifetime for any other name, whose host may be moving. Also the delay after a failed
-/// lookup.
+/// Cache lifetime for a name that no alive member advertises, whose host may be moving. Also the
+/// delay after a failed lookup.
 const RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of addresses cached per name.
 const MAX_ADDRESSES_PER_NAME: usize = 64;

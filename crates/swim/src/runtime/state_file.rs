@@ -55,8 +55,8 @@ impl SavedState {
     /// Reads the file. A missing file means a first start.
     ///
     /// # Errors
-    /// An I/O error, or `InvalidData` if the file is corrupt. A guessed boot id could be lower than
-    /// the previous one.
+    /// An I/O error, or `InvalidData` if the file is corrupt. Corruption is an error because a
+    /// guessed boot id could be lower than the previous one.
     pub(crate) fn load(path: &Path) -> std::io::Result<Self> {
         let file = match File::open(path) {
             Ok(file) => file,

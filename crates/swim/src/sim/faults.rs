@@ -5,7 +5,7 @@
 pub struct Faults {
     /// Datagrams per thousand that are lost independently.
     pub loss_per_mille: u64,
-    /// Bursts per node and minute in which all of the node's incoming datagrams are lost.
+    /// Loss bursts per minute at each node. During a burst, all datagrams to that node are lost.
     pub bursts_per_minute: u64,
     /// How long a burst lasts, in milliseconds.
     pub burst_ms: u64,
@@ -32,8 +32,8 @@ pub struct Measured {
     pub delivered: u64,
     /// Failed probes.
     pub failed_probes: u64,
-    /// Suspicions, counted once per observer.
+    /// Suspicions of running nodes, counted once by each node that holds the suspicion.
     pub suspicions: u64,
-    /// Times that an observer declared a running node dead.
+    /// Times that any node declared a running node dead.
     pub false_deaths: u64,
 }

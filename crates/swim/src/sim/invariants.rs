@@ -5,7 +5,7 @@ use super::network::{Entry, Simulation};
 use crate::table::binary_digits;
 use crate::{DropReason, Event, MemberState, ProbeOutcome};
 
-/// Number of inputs between two checks of a node's gossip queue.
+/// Number of inputs, summed over all nodes, between two checks of a gossip queue.
 const CHECK_EVERY: u64 = 256;
 
 impl Simulation {

@@ -69,7 +69,7 @@ pub struct Simulation {
     hash: u64,
     /// Whether the current datagram was dropped.
     pub(super) dropped: bool,
-    /// The duplicated datagrams of which a copy was accepted.
+    /// The `Flight::sent` numbers of duplicated datagrams of which a copy was accepted.
     pub(super) taken: BTreeSet<u64>,
     pub(super) inputs: u64,
     pub(super) tolerant: bool,
@@ -111,7 +111,7 @@ fn info(node: u32) -> NodeInfo {
 }
 
 impl Simulation {
-    /// Creates an authenticated network without nodes.
+    /// Creates a network without nodes, configured with a shared secret.
     pub fn new(seed: u64) -> Self {
         let secret = SharedSecret::new("the secret of the simulation").expect("it is long enough");
         Self {
@@ -349,7 +349,8 @@ impl Simulation {
         Some(result)
     }
 
-    /// Returns a forged datagram of `length` bytes that passes every check before the tag.
+    /// Returns a forged datagram of `length` bytes that passes every check that precedes the MAC
+    /// check.
     pub fn forgery(&self, length: usize) -> Vec<u8> {
         let held = self.nodes.iter().flatten().next();
         let envelope = held.map(|node| &node.detector.envelope);
@@ -441,7 +442,8 @@ impl Simulation {
         if self.chance(faults.replayed_per_mille) {
             copies.push(at + self.rng.below(5_000_000));
         }
-        // A join request has no receiver and no effect, so accepting it repeatedly is allowed.
+        // A join request (flag 2) names no receiver and changes no member's entry, so accepting it
+        // repeatedly is allowed.
         let bound = payload.get(1).is_some_and(|flags| flags & 2 == 0);
         let kind = if copies.is_empty() || !bound {
             Kind::Only

@@ -30,8 +30,8 @@ impl Simulation {
         }
     }
 
-    /// Runs only the envelope code, for benchmarks: verifies a datagram addressed to `node`, and
-    /// tags a reply with the same body. Returns `None` if verification fails.
+    /// Runs only the header and MAC code, for benchmarks: verifies a datagram addressed to `node`,
+    /// and builds an authenticated reply with the same body. Returns `None` if verification fails.
     pub fn open_and_seal(&mut self, node: u32, payload: &[u8]) -> Option<Bytes> {
         let envelope = &mut self.node_mut(node)?.detector.envelope;
         let opened = envelope.open(payload).ok()?;

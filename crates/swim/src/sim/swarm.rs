@@ -223,8 +223,8 @@ impl Scenario {
         self.network.input(node, input);
     }
 
-    /// Stops all faults and restarts all nodes. Then checks that the views converge, that no member
-    /// is suspected, and that a crash is detected.
+    /// Stops all faults and restarts the stopped nodes. Then checks that the views converge, that
+    /// no member is suspected, and that a crash is detected.
     fn converge(&mut self) -> Result<(), String> {
         self.network.heal();
         self.network.faults = Faults::default();

@@ -1,5 +1,5 @@
-//! Interns member profiles, so that detectors that share a registry store each name, address and
-//! metadata once.
+//! Interns member profiles (name, addresses and metadata), so that simulated detectors can share
+//! one copy of each.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

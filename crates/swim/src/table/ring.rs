@@ -1,5 +1,5 @@
-//! Tracks this node's successor on the ring of live member ids, which it probes every second
-//! period.
+//! Tracks this node's successor on the ring of live member ids. The node probes its successor every
+//! second period.
 //!
 //! With random probe orders alone, probes of a member are nearly independent, and occasionally none
 //! happens for seven periods. On the ring each member is monitored by its predecessor, so a crashed
@@ -35,7 +35,8 @@ impl Ring {
         }
     }
 
-    /// Returns the successor. Calls `live` for all live members only if it must be recomputed.
+    /// Returns the successor. Calls `live`, which lists all live members, only if the successor
+    /// must be recomputed.
     pub(crate) fn next<I: Iterator<Item = (Slot, MemberId)>>(
         &mut self,
         own: MemberId,

@@ -6,11 +6,11 @@ use crate::wire::profile::MemberId;
 
 /// The maximum timeout as a multiple of the minimum.
 const MAX_OVER_MIN: u64 = 6;
-/// Confirmations, beyond the first accuser, after which the minimum timeout applies.
+/// The minimum timeout applies once this many members, besides the first, suspect the member.
 const WANTED_CONFIRMATIONS: usize = 2;
 
-/// How many times each observer pings the suspect, a period apart, before declaring it dead. The
-/// acks make up for a missed refutation.
+/// How many warning pings this node sends to a suspect, a period apart, before declaring it dead.
+/// The suspect's acks repeat a refutation that this node may have missed.
 const WARNINGS: u8 = 2;
 
 /// A running suspicion.
@@ -56,8 +56,8 @@ impl Suspicion {
         Self::new(now, min.times(2), 0, Accusers::default())
     }
 
-    /// Returns this suspicion, limited to end no later than `reported`. Its accusers still count,
-    /// and further ones still shorten it.
+    /// Returns this suspicion, limited to end no later than `reported`, the suspicion made from a
+    /// report of the death. Past and future confirmations still shorten it.
     pub(crate) fn shortened(self, reported: &Self) -> Self {
         Self {
             accept_death_at: reported.accept_death_at,
@@ -66,7 +66,8 @@ impl Suspicion {
         }
     }
 
-    /// Adds a confirmation. Returns whether the accuser is new and was still needed.
+    /// Records that `accuser` also suspects the member. Returns whether this confirmation is new
+    /// and was still needed to shorten the timeout.
     pub(crate) fn confirm(&mut self, accuser: MemberId) -> bool {
         self.accusers.as_slice().len() <= self.confirmations_wanted && self.accusers.add(accuser)
     }
@@ -74,7 +75,8 @@ impl Suspicion {
     pub(crate) fn deadline(&self) -> Micros {
         let confirmations = self.accusers.as_slice().len().saturating_sub(1);
         let max = self.min.times(MAX_OVER_MIN);
-        // log(n + 1) / log(k + 1) in thousandths, where k is at most two.
+        // Lifeguard's log(n + 1) / log(k + 1) in thousandths, for n confirmations of the k wanted.
+        // k is at most two.
         let thousandths = match (confirmations, self.confirmations_wanted) {
             (n, k) if n >= k => 1000,
             (1, 2) => 631,
@@ -85,13 +87,14 @@ impl Suspicion {
         self.latest.map_or(end, |latest| end.min(latest)) + self.postponed
     }
 
-    /// Returns the time of the next warning ping, or the deadline after the last one.
+    /// Returns when the suspect is next pinged, or the deadline if no pings remain.
     pub(crate) fn next_step(&self, interval: Micros) -> Micros {
         self.deadline() - interval.times(u64::from(self.warnings_left))
     }
 
-    /// Records a warning ping sent now. Returns `false` if none was left. The suspect always gets
-    /// half a period after a warning, even if confirmations have shortened the deadline.
+    /// Records a warning ping sent to the suspect now. Returns `false` if none was left. The
+    /// suspect always gets half a period to reply, even if confirmations have shortened the
+    /// deadline.
     pub(crate) fn warn(&mut self, now: Micros, interval: Micros) -> bool {
         let Some(left) = self.warnings_left.checked_sub(1) else {
             return false;

@@ -1,8 +1,7 @@
-//! The envelope of every datagram.
+//! The envelope of every datagram: the header and authentication tag around its body.
 //!
 //! ```text
-//! version 1 | flags 1 | key 1 | cluster 4 | sender 8 | sender boot v | sequence v |
-//! receiver boot v | body | tag
+//! version 1 | flags 1 | key 1 | cluster 4 | sender 8 | sender boot v | sequence v | receiver boot v | body | tag
 //! ```
 //!
 //! Numbers are sizes in bytes, `v` is a varint, and fixed-size integers are big-endian. The tag
@@ -37,9 +36,9 @@ const NO_RECEIVER: MemberId = MemberId(0);
 pub(crate) struct Opened<'a> {
     pub(crate) sender: Endpoint,
     pub(crate) sequence: u64,
-    /// `None` only in a join request.
+    /// The boot id that the sender expects the receiver to have. `None` only in a join request.
     pub(crate) receiver_boot: Option<u64>,
-    /// The key that the sender used, and can therefore verify replies with.
+    /// The id of the key that the sender used, and can therefore verify replies with.
     pub(crate) key: u8,
     pub(crate) body: &'a [u8],
 }

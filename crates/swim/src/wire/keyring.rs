@@ -124,8 +124,8 @@ impl Keyring {
         let before = std::mem::replace(&mut self.keys, wanted);
         for mut key in before {
             let stays = self.keys.iter().any(|held| held.mac.is(&key.mac));
-            // If capacity is short, keep the keys used most recently: their datagrams may still be
-            // in flight.
+            // If not all removed keys fit, keep those used most recently: their datagrams may still
+            // be in flight.
             if !stays && self.keys.len() < MAX_SECRETS {
                 let until = now + REMOVED_KEY_GRACE;
                 key.removed_until = Some(key.removed_until.unwrap_or(until));
@@ -151,7 +151,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Stops advertising the key and starts its grace period.
+    /// Stops advertising the key. It still verifies datagrams for `REMOVED_KEY_GRACE`.
     pub(crate) fn remove(&mut self, id: u8, now: Micros) -> Result<(), SwimError> {
         if self.keys.first().is_some_and(|primary| primary.id == id) {
             return Err(SwimError::PrimaryKey { id });

@@ -9,9 +9,9 @@ use crate::wire::profile::{Endpoint, MemberId, Profile};
 pub(crate) const BUCKETS: usize = 256;
 /// Maximum size of a broadcast payload, in bytes.
 pub const MAX_EVENT_BYTES: usize = 512;
-/// Maximum number of accusers sent with a suspicion.
+/// Maximum number of suspecting members that are listed in a gossiped suspicion.
 pub(crate) const MAX_ACCUSERS: usize = 4;
-/// The sender does not know the receiver and requests its profile.
+/// The sender does not know the receiver and requests its profile (name, addresses, metadata).
 const FLAG_INTRODUCE: u8 = 0x80;
 
 const STATE_BITS: u8 = 0b0000_0011;
@@ -37,12 +37,14 @@ pub(crate) enum Message<'a> {
     /// A join request, the only message without a receiver. It carries no updates, so replaying it
     /// changes nothing.
     Join,
-    /// The reply to a join request. It is bound to the requester and carries the sender's profile.
+    /// The reply to a join request. Its MAC covers the requester's id, and it carries the sender's
+    /// profile.
     Welcome { digest: u32 },
-    /// Starts a sync with the sender's [`BUCKETS`] sums of four bytes each.
+    /// Starts an anti-entropy sync. `sums` has a four-byte checksum for each of the [`BUCKETS`]
+    /// buckets of the sender's member table.
     SyncRequest { sums: &'a [u8] },
-    /// Marks the buckets that differ, one bit each. The sender's entries follow, and the receiver
-    /// replies with its own.
+    /// The reply to a `SyncRequest`: one bit for each bucket, set if the checksums differ. The
+    /// sender's entries in those buckets follow, and the receiver replies with its own.
     SyncRows { buckets: &'a [u8] },
 }
 
@@ -209,14 +211,16 @@ pub(crate) struct Update<'a> {
     pub(crate) about: Endpoint,
     pub(crate) incarnation: u32,
     pub(crate) state: MemberState,
-    /// The profile version. Sent in the short form of an alive update, and otherwise inside the
-    /// profile.
+    /// The version of the member's profile. It is a separate wire field only in an alive update
+    /// without `profile`.
     pub(crate) version: u32,
     /// The members that suspect it. Sent only with a suspicion.
     pub(crate) accusers: Accusers,
-    /// The age of the tombstone, so that it expires on all nodes instead of circulating forever.
+    /// For a dead or departed member, the age of its tombstone, so that it expires on all nodes
+    /// instead of circulating forever.
     pub(crate) age_secs: u32,
-    /// The encoded profile. Present only in the full form.
+    /// The member's encoded name, addresses and metadata. Omitted if the receiver should already
+    /// have them.
     pub(crate) profile: Option<&'a [u8]>,
 }
 

@@ -1,4 +1,4 @@
-//! A member's profile: its name, addresses, rack, metadata and key ids. Tables share one copy.
+//! A member's profile: its name, addresses, rack, metadata and key ids.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -208,8 +208,8 @@ fn encode(info: &NodeInfo, boot_id: u64, version: u32, keys: KeyIds, metadata: &
 
 fn put_address(out: &mut Vec<u8>, address: &Address) {
     match address.host().parse::<IpAddr>() {
-        // Use octets only for the canonical spelling, because an address must decode to the same
-        // text.
+        // Encode an IP address in binary only if its text is canonical, because it must decode to
+        // the same text.
         Ok(IpAddr::V4(ip)) if ip.to_string() == address.host() => {
             out.push(HOST_IPV4);
             out.extend_from_slice(&ip.octets());

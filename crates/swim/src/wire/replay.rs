@@ -10,7 +10,7 @@ use crate::wire::profile::{Endpoint, MemberId};
 /// count, so an attacker cannot use up a member's quota. A healthy member sends tens per second,
 /// and hundreds in a gossip storm.
 const MAX_DATAGRAMS_PER_SECOND: u32 = 2_000;
-/// The window index of a row that has no window.
+/// Marks a row of the member table that has no replay window yet.
 pub(crate) const NO_WINDOW: u32 = u32::MAX;
 
 /// The sequence numbers received from one boot id of a sender: the highest, and a bitmap of the 63
@@ -85,7 +85,8 @@ impl Window {
 }
 
 /// The replay windows of all senders since this node started. A member's window is found by the
-/// index in its row. Windows of non-members, which are joining or were removed, are found by id.
+/// index in its row of the member table. Windows of non-members, which are joining or were removed,
+/// are found by id.
 #[derive(Debug)]
 pub(crate) struct Windows {
     members: Vec<Window>,
@@ -104,7 +105,8 @@ impl Windows {
         }
     }
 
-    /// Records a datagram from a member. `number` is the window index in its row.
+    /// Records a datagram from a member. `number` is the index of its replay window, which is
+    /// allocated if it is `NO_WINDOW`.
     pub(crate) fn accept_member(
         &mut self,
         now: Micros,
@@ -148,7 +150,8 @@ impl Windows {
         self.non_members.get(&id).map(|window| window.boot_id)
     }
 
-    /// Moves a non-member's window to the members, and returns the index for its row.
+    /// Keeps the replay window of a sender that has become a member, and returns the index to store
+    /// in the member table.
     pub(crate) fn adopt(&mut self, id: MemberId) -> u32 {
         let Some(window) = self.non_members.remove(&id) else {
             return NO_WINDOW;
@@ -158,8 +161,8 @@ impl Windows {
         number
     }
 
-    /// Moves a removed member's window to the non-members. Otherwise its old datagrams could be
-    /// replayed.
+    /// Keeps a removed member's replay window among those of non-members. Otherwise its old
+    /// datagrams could be replayed.
     pub(crate) fn dismiss(&mut self, number: u32, id: MemberId) {
         if number == NO_WINDOW {
             return;

@@ -17,7 +17,7 @@ struct Counts {
 #[derive(Debug, Clone, Default)]
 pub(super) struct HandshakeLimiter(Arc<Mutex<Counts>>);
 
-/// The slot of one unauthenticated connection. Dropping it frees the slot.
+/// Counts one unauthenticated connection against the limits until it is dropped.
 #[derive(Debug)]
 pub(super) struct HandshakeSlot {
     limiter: HandshakeLimiter,
@@ -31,8 +31,8 @@ impl HandshakeLimiter {
         lock(&self.0).total
     }
 
-    /// Takes a slot for a connection from `source`. Returns `None` at the total limit or at the
-    /// limit for that source.
+    /// Counts a new unauthenticated connection from `source`. Returns `None` at the total limit or
+    /// at the limit for that source.
     pub(super) fn admit(&self, source: IpAddr, limits: &TransportLimits) -> Option<HandshakeSlot> {
         let mut counts = lock(&self.0);
         let from_source = counts.per_source.get(&source).copied().unwrap_or(0);

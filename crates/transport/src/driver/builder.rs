@@ -82,9 +82,9 @@ macro_rules! transport_options {
             self
         }
 
-        /// Makes the node a member of `cluster`. It then refuses peers of other clusters, and accepts
-        /// only bootstrap requests from peers without a cluster id. By default a node has no cluster
-        /// id and serves every authenticated peer.
+        /// Makes the node a member of `cluster`. It then refuses peers of other clusters. From
+        /// peers without a cluster id it accepts only bootstrap requests, which form or join a
+        /// cluster. By default a node has no cluster id and serves every authenticated peer.
         #[must_use]
         pub const fn cluster_id(mut self, cluster: $crate::ClusterId) -> Self {
             self.settings.cluster_id = Some(cluster);
@@ -207,8 +207,9 @@ impl Settings {
                     }
                     return Ok(transport);
                 }
-                // The name's next address may belong to this machine. An address in use is final,
-                // because two processes would otherwise listen under the same name and port.
+                // This address cannot be bound, but the host name's next one may belong to this
+                // machine. `AddressInUse` is not retried, because two processes would otherwise
+                // listen under the same name and port.
                 Err(unavailable @ TransportError::Bind { .. }) => error = unavailable,
                 Err(other) => return Err(other),
             }

@@ -234,8 +234,8 @@ pub(super) fn connected(lane: Lane, carrier: &'static str, outcome: &'static str
     counter!(CONNECTS, "lane" => lane, "carrier" => carrier, "outcome" => outcome).increment(1);
 }
 
-/// One outgoing connection's contribution to the load gauges of its peer and lane. Dropping it
-/// removes the contribution.
+/// One outgoing connection's contribution to the gauges of calls in flight and queued frames for
+/// its peer and lane. Dropping it removes the contribution.
 ///
 /// A draining connection and its replacement can exist together, so each adds to the gauges instead
 /// of setting them.
@@ -345,8 +345,8 @@ impl Calls {
     }
 }
 
-/// The cache key of a kind. Kinds that are neither built in nor user kinds share one label and one
-/// key.
+/// The key under which a request kind's metric handles are cached. Kinds that are neither built in
+/// nor user kinds share one label and one key.
 fn known(kind: RpcKind) -> u16 {
     if kind.name() == "unknown" { 0 } else { kind.0 }
 }
@@ -381,7 +381,7 @@ impl Served {
     }
 }
 
-/// One connection's cache of [`Served`] by kind. It needs no lock.
+/// One connection's cache of latency histograms ([`Served`]) by request kind. It needs no lock.
 #[derive(Debug)]
 pub(super) struct ServedCache {
     lane: Lane,

@@ -29,15 +29,15 @@ use crate::tls::Reloader;
 /// Minimum interval between two warnings of the same kind.
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
-/// The budget of all control-lane connections: one append of maximum size from each of eight
-/// members.
+/// The memory budget that all connections of the control lane (Raft and heartbeats) share: one Raft
+/// append of maximum size from each of eight members.
 ///
 /// The semaphores are fair. In a budget shared with bulk bodies, an append and the heartbeats
 /// behind it would wait for those bodies, and the Raft leader would lose its leadership.
 const CONTROL_BYTES: usize = 8 * limits::MAX_CONTROL_FRAME_BYTES;
 
-/// The tokio runtimes that run each lane's connections. With two runtimes, record I/O cannot delay
-/// a heartbeat.
+/// The tokio runtimes that run the connections of each lane (traffic class). With two runtimes,
+/// record I/O cannot delay a heartbeat.
 #[derive(Debug, Clone)]
 pub struct TransportRuntimes {
     /// Runs the accept loop, incoming handshakes, and the control and RPC lanes.
@@ -170,7 +170,8 @@ impl Shared {
         *lock(&self.cluster)
     }
 
-    /// Passes a request to `handler`, or refuses it if `peer` needs a cluster id to send it.
+    /// Passes a request to `handler`, unless this node has a cluster id, `peer` has none, and it is
+    /// not a bootstrap request.
     pub(super) fn handle(
         &self,
         handler: &dyn RpcHandler,
@@ -235,7 +236,8 @@ impl Shared {
         }
     }
 
-    /// A token for a task to hold until it ends. Returns `None` once shutdown has started.
+    /// A token that a task holds until it ends, so that shutdown can wait for the task. Returns
+    /// `None` once shutdown has started.
     pub(super) fn alive(&self) -> Option<mpsc::Sender<()>> {
         lock(&self.alive).clone()
     }

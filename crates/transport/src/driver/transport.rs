@@ -23,7 +23,7 @@ use super::shared::{Carrier, Phase, Shared, TransportRuntimes};
 use crate::config::TransportConfig;
 use crate::error::TransportError;
 
-/// Upper bound on a call's deadline. A longer one would not fit the header's budget field.
+/// Upper bound on a call's timeout. A longer one would not fit `budget_ms` in the frame header.
 const LONGEST_WAIT: Duration = Duration::from_millis(u32::MAX as u64);
 
 /// A node's RPC endpoint: it calls peers by name and serves their requests.

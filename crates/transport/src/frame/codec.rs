@@ -45,7 +45,7 @@ pub const fn lane_limit(lane: Lane) -> usize {
 pub struct Frame {
     /// The header.
     pub header: FrameHeader,
-    /// The message part.
+    /// The postcard-encoded message.
     pub meta: Bytes,
     /// The body.
     pub body: Bytes,
@@ -153,7 +153,8 @@ fn lengths(header: &FrameHeader) -> (usize, usize) {
     (wide(header.meta_len), wide(header.body_len))
 }
 
-/// The lengths of the message and the body that are in this frame itself.
+/// The lengths of the message and the body in this frame itself. A body that follows in `Part`
+/// frames counts as zero.
 fn lengths_here(header: &FrameHeader) -> (usize, usize) {
     let (meta, body) = lengths(header);
     (meta, if header.in_parts { 0 } else { body })
@@ -179,8 +180,8 @@ fn check_lengths(meta: usize, body: usize, max_payload: usize) -> Result<(), Fra
     Ok(())
 }
 
-/// Encodes frames. Authentication tags depend on the frame's position, so frames must be written in
-/// the order in which they are encoded.
+/// Encodes frames. An authentication tag depends on the frame's position in the stream, so frames
+/// must be written in the order in which they are encoded.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct FrameEncoder {
@@ -291,7 +292,7 @@ impl WriteBatch {
         }
     }
 
-    /// Whether everything in closed segments has been written.
+    /// Whether everything appended before the last `close_segment` has been written.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }

@@ -1,7 +1,8 @@
 //! The frame header.
 //!
-//! Big-endian, 24 bytes: magic `0x5256` u16, version u8, type u8, kind u16, flags u16, message length
-//! u32, body length u32, correlation id u32, remaining budget in milliseconds u32.
+//! Big-endian, 24 bytes: magic `0x5256` u16, version u8, frame type u8, request kind u16, flags
+//! u16, message length u32, body length u32, correlation id u32, milliseconds until the deadline
+//! u32.
 
 use crate::error::FrameError;
 
@@ -39,7 +40,8 @@ pub enum FrameType {
     Ping,
     /// The reply to a ping.
     Pong,
-    /// The next part of a previously announced body.
+    /// The next piece of a body too large for one frame. A request or response with `in_parts` set
+    /// announced that body.
     Part,
     /// The server takes no new requests on this connection. Requests up to the frame's correlation
     /// id get a response, which is a failure if their body has not fully arrived. Later requests
@@ -94,7 +96,7 @@ pub struct FrameHeader {
     pub in_parts: bool,
     /// Whether the body is compressed.
     pub compressed: bool,
-    /// Length of the message part, in bytes.
+    /// Length of the postcard-encoded message that precedes the body, in bytes.
     pub meta_len: u32,
     /// Length of the body, in bytes. For a body in parts, this is the total length.
     pub body_len: u32,
@@ -106,7 +108,7 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// A header whose lengths, correlation id and budget are zero.
+    /// A header whose lengths, correlation id and `budget_ms` are zero.
     pub const fn new(version: u8, frame_type: FrameType) -> Self {
         Self {
             version,

@@ -20,8 +20,8 @@ pub const SEAL_BYTES: usize = 16;
 
 /// Computes or verifies the authentication tags for one direction of one connection.
 ///
-/// The sequence number is never sent. Each side counts frames, so a replayed, dropped or reordered
-/// frame fails verification.
+/// A frame's sequence number, which is the nonce, is never sent. Each side counts frames, so a
+/// replayed, dropped or reordered frame fails verification.
 ///
 /// GMAC is secure only if a nonce is never reused under one key. Each direction of each connection
 /// has its own key, derived from fresh random bytes of both sides, and the counter only increases.

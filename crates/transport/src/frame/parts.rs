@@ -1,4 +1,5 @@
-//! Reassembly of bodies that arrive in parts.
+//! Reassembly of large bodies, which arrive in several `Part` frames after a frame that announces
+//! their length.
 
 use bytes::{Bytes, BytesMut};
 
@@ -22,8 +23,8 @@ pub struct Assembler<T> {
 struct Assembly<T> {
     header: FrameHeader,
     meta: Bytes,
-    /// The bytes so far and their reservation. `None` if the body has no memory, in which case its
-    /// parts are discarded.
+    /// The bytes so far and their reservation. `None` if no memory is reserved for the body, in
+    /// which case its parts are discarded.
     kept: Option<(BytesMut, T)>,
     missing: usize,
 }
@@ -64,8 +65,8 @@ impl<T> Assembler<T> {
         Ok(())
     }
 
-    /// Adds a part. Returns the complete frame and its ticket after the last part, unless the body
-    /// is being discarded. After an error the connection must be closed.
+    /// Adds a part. After the last one, returns the complete frame and its memory reservation,
+    /// unless the body is being discarded. After an error the connection must be closed.
     pub fn part(&mut self, frame: &Frame) -> Result<Option<(Frame, T)>, FrameError> {
         let at = self.position(frame.header.correlation);
         let at = at.ok_or(FrameError::Parts("a part has no announcement"))?;
@@ -102,8 +103,8 @@ impl<T> Assembler<T> {
         kept.map(|open| open.header.correlation)
     }
 
-    /// Frees each body for which `over`, given its header and ticket, returns true. Later parts of
-    /// these bodies are discarded.
+    /// Frees each body for which `over`, given its header and memory reservation, returns true.
+    /// Later parts of these bodies are discarded.
     pub fn release(&mut self, over: impl Fn(&FrameHeader, &T) -> bool) {
         for open in &mut self.open {
             let header = &open.header;

@@ -21,7 +21,7 @@ pub(super) struct Hello {
     pub(super) max_version: u8,
     /// Security mode.
     pub(super) mode: SecurityMode,
-    /// Lane of the connection.
+    /// The class of traffic that the connection will carry.
     pub(super) lane: Lane,
     /// Fresh random bytes.
     pub(super) nonce: [u8; 32],
@@ -53,13 +53,13 @@ pub(super) struct Welcome {
     pub(super) proof: Option<[u8; 32]>,
 }
 
-/// The only handshake message of an initiator that sends one request without opening a lane. It is
-/// valid only on QUIC, where TLS has authenticated the initiator.
+/// The only handshake message on a stream that carries a single 0-RTT request. It is valid only on
+/// QUIC, where TLS has authenticated the initiator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Early {
     /// Protocol version of the request and its response.
     pub(super) version: u8,
-    /// Lane of the request.
+    /// The traffic class of the request.
     pub(super) lane: Lane,
     /// The initiator's identity.
     pub(super) claim: Claim,
@@ -113,8 +113,8 @@ pub(super) enum HandshakeMessage {
     Claim {
         /// The initiator's identity.
         claim: Claim,
-        /// One proof for each secret that the initiator knows, the primary one first. Empty unless
-        /// the mode is shared secret.
+        /// One HMAC of the handshake transcript for each secret that the initiator knows, the
+        /// primary one first. Empty unless the mode is shared secret.
         proofs: Vec<[u8; 32]>,
     },
     /// The last message, from the responder.

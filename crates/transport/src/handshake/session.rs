@@ -1,4 +1,4 @@
-//! Proofs and session keys.
+//! The HMAC proofs that a peer knows the shared secret, and the session keys derived from it.
 
 use std::fmt;
 

@@ -83,8 +83,8 @@ impl MemoryHost {
         drop(self.change(|host| host.handler.replace(handler)));
     }
 
-    /// Records that this host has joined `cluster`. From now on it accepts only bootstrap requests
-    /// from hosts without a cluster id.
+    /// Records that this host has joined `cluster`. From hosts without a cluster id, it now accepts
+    /// only bootstrap requests, which form or join a cluster.
     pub fn set_cluster_id(&self, cluster: ClusterId) {
         self.change(|host| {
             if let Some(identity) = &mut host.identity {

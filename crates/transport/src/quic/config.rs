@@ -53,8 +53,8 @@ pub struct QuicConfig {
     pub connection_window: u32,
     /// Maximum unacknowledged bytes sent on one connection.
     pub send_window: u32,
-    /// Maximum number of streams that a peer may have open. It needs three for the lanes, and one
-    /// for each call by address.
+    /// Maximum number of streams that a peer may have open. It needs one for each of the three
+    /// lanes (traffic classes), and one for each `Transport::call_address` in flight.
     pub max_streams: u32,
     /// A connection that receives nothing for this long is closed.
     pub idle_timeout: Duration,

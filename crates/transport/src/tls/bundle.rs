@@ -114,8 +114,8 @@ impl TlsBundle {
     }
 }
 
-/// Builds the server and client settings: TLS 1.3 only, without session resumption. A resumed
-/// session skips peer verification, which is not worth the cost of a handshake.
+/// Builds the server and client settings: TLS 1.3 only, without session resumption. Resumption
+/// skips peer verification, and the cheaper handshake is not worth that.
 fn settings(
     provider: &Arc<CryptoProvider>,
     verifier: &Arc<PeerVerifier>,

@@ -109,8 +109,8 @@ impl CertificateAuthority {
         parameters
             .distinguished_name
             .push(DnType::OrganizationName, cluster.as_str());
-        // A certificate names its issuer by these fields. The probe below verifies only if they
-        // match the loaded CA.
+        // A certificate names its issuer by the fields set above. The test certificate issued below
+        // verifies only if they match the loaded CA.
         let loaded = Self {
             cluster,
             certificate_pem: certificate_pem.to_owned(),

@@ -20,7 +20,7 @@ use crate::error::TransportError;
 const MAX_CHAIN: usize = 4;
 
 /// The only verifier of peer certificates. It runs in client and server handshakes, on session
-/// resumption, and on existing connections when the trust settings change.
+/// resumption, and on existing connections when the CAs or the deny list change.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
     anchors: Vec<TrustAnchor<'static>>,

@@ -21,8 +21,8 @@ use crate::driver::shared::{Phase, Shared};
 use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, lane_limit};
 use crate::handshake::Established;
 
-/// The permits that a call needs: a pending-call slot, its bytes in the send queue, and a slot in
-/// the send queue.
+/// The permits that a call needs: one as a call that awaits a response, one for its bytes in the
+/// send queue, and one for its frame in that queue.
 type Permits<'a> = (
     SemaphorePermit<'a>,
     OwnedSemaphorePermit,
@@ -34,7 +34,8 @@ type Permits<'a> = (
 pub(crate) struct Pending {
     /// The next correlation id. `None` once the connection takes no new calls.
     pub(crate) next_id: Option<u32>,
-    /// Whether either side retired the connection gracefully, as opposed to a failure.
+    /// Whether the connection stopped taking calls in an orderly way (age, idleness or GOAWAY), as
+    /// opposed to a failure.
     pub(crate) is_graceful: bool,
     pub(crate) calls: BTreeMap<u32, oneshot::Sender<CallResult>>,
 }
@@ -46,9 +47,9 @@ pub(crate) struct Connection {
     opened: Instant,
     queue: mpsc::Sender<Outgoing>,
     pending: Arc<Mutex<Pending>>,
-    /// Permits for calls that are pending or waiting to be sent.
+    /// Permits for calls that await a response or wait to be sent.
     admitted: Semaphore,
-    /// Permits for pending calls.
+    /// Permits for calls that await a response.
     slots: Semaphore,
     /// Permits for bytes in the send queue.
     bytes: Arc<Semaphore>,
@@ -159,7 +160,8 @@ impl Connection {
         lock(&self.pending).next_id.is_some()
     }
 
-    /// Whether the connection was retired gracefully.
+    /// Whether the connection stopped taking calls because of age, idleness or GOAWAY, and not
+    /// because of a failure.
     pub(crate) fn ended_gracefully(&self) -> bool {
         lock(&self.pending).is_graceful
     }
@@ -273,7 +275,7 @@ impl Connection {
     }
 
     /// Registers a call and returns its correlation id. Ids are never reused, so a late response
-    /// cannot match another call. The connection is retired when they run out.
+    /// cannot match another call. The connection takes no new calls once they run out.
     fn register(&self, respond: oneshot::Sender<CallResult>) -> Option<u32> {
         let mut pending = lock(&self.pending);
         let id = pending.next_id?;

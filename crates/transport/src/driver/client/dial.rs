@@ -37,7 +37,7 @@ pub(crate) async fn dial(
     Ok(Connection::start(shared, handshaken, alive))
 }
 
-/// The peer and the lane to dial.
+/// The peer to dial, and the lane (traffic class) that the connection will carry.
 struct Target<'a> {
     shared: &'a Arc<Shared>,
     expected: Option<&'a NodeName>,
@@ -46,9 +46,9 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Connects over the transport's protocol and runs the handshake. A transport with both TCP and
-    /// QUIC prefers QUIC if the peer advertises it. A call by address stays on TCP, because one
-    /// call does not justify a second dial.
+    /// Connects over TCP or QUIC and runs the handshake. A transport with both prefers QUIC if the
+    /// peer advertises it. `Transport::call_address` then stays on TCP, because its single call
+    /// does not justify a second dial.
     async fn connect_and_handshake(&self, address: &Address) -> Result<Handshaken, RpcError> {
         #[cfg(feature = "quic")]
         if let Some(quic) = &self.shared.quic {
@@ -79,8 +79,8 @@ impl Target<'_> {
         let handshaken = self.over(Protocol::Tcp, address).await;
         let handshaken = handshaken.map_err(|failed| failed.error)?;
         let Some(quic_address) = handshaken.established.quic.clone() else {
-            // The peer does not offer QUIC. Forget its old address, or every dial would wait for it
-            // to time out.
+            // The peer does not offer QUIC. Forget any QUIC address that it advertised earlier, or
+            // every dial would first wait for that address to time out.
             quic.unlearn(address);
             return Ok(handshaken);
         };
@@ -263,7 +263,7 @@ async fn connect_raw(
     }
 }
 
-/// Opens a lane over the transport's QUIC endpoint.
+/// Opens the QUIC stream for `lane` to `address`, connecting first if necessary.
 #[cfg(feature = "quic")]
 async fn open_quic(
     shared: &Shared,

@@ -22,18 +22,19 @@ use crate::failure::{FailedAnswer, decode_answer, encode_failure};
 use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, WriteBatch};
 use crate::handshake::{MAX_VERSION, early_claim};
 
-/// Maximum size of an early request. Only a few packets can be sent before the handshake.
+/// Maximum size of a 0-RTT request. Only a few packets can be sent before the handshake.
 const REQUEST_BYTES: usize = 8 * 1024;
 
-/// Whether the settings and the request's kind and size allow sending it as early data.
+/// Whether `QuicConfig::early_data` is on and the request is idempotent and small enough for 0-RTT.
 pub(crate) fn is_eligible(shared: &Shared, request: &RpcRequest) -> bool {
     let is_on = shared.quic.as_ref().is_some_and(|q| q.config.early_data);
     let length = request.meta.len() + request.body.len();
     is_on && request.kind.is_idempotent() && length <= REQUEST_BYTES
 }
 
-/// Calls `peer` with the first packet of a new connection, and opens the lane on that connection in
-/// the background. Returns `None` if the caller must make a normal call instead.
+/// Calls `peer` with the first packet of a new QUIC connection. In the background, opens the
+/// regular stream for the request's lane on that connection. Returns `None` if the caller must make
+/// a normal call instead.
 pub(crate) async fn call(
     pool: &Arc<Pool>,
     peer: &NodeName,
@@ -69,8 +70,9 @@ pub(crate) async fn call(
     }
 }
 
-/// The one resolved address at which `peer` is known. With several, returns `None`, so that a
-/// normal dial finds one that works.
+/// The resolved address of `address` at which `peer` earlier presented a certificate that is still
+/// trusted. With several such addresses, returns `None`, so that a normal dial finds one that
+/// works.
 async fn known_address(
     shared: &Shared,
     quic: &Quic,
@@ -97,8 +99,8 @@ enum Handshake {
     Full(Connecting),
 }
 
-/// Dials a known node if there is no connection to it. Also returns the connection if it can carry
-/// early data.
+/// Dials `remote` if `expected` was verified there before and there is no connection to it. The
+/// first returned value is the connection, if it can carry early data.
 fn begin(
     shared: &Shared,
     quic: &Quic,
@@ -136,7 +138,8 @@ fn begin(
 }
 
 impl PendingConnection {
-    /// Waits for the handshake to finish, then opens the lane for later calls.
+    /// Waits for the QUIC handshake to finish, then opens the lane's regular stream for later
+    /// calls.
     async fn open_lane(self, pool: Arc<Pool>, peer: NodeName, lane: Lane, deadline: Instant) {
         let Self {
             mut pool_entry,
@@ -161,8 +164,8 @@ impl PendingConnection {
         };
         *pool_entry = Arc::downgrade(&established);
         drop(pool_entry);
-        // Later callers see the result of this dial. Waiting here keeps the connection alive until
-        // the lane holds it.
+        // The result is ignored here: the pool reports it to later callers. Waiting keeps the QUIC
+        // connection alive until the lane's stream holds it.
         let _opened = pool.connection(&peer, lane, deadline).await.is_ok();
         drop((established, alive));
     }
@@ -196,7 +199,7 @@ async fn send_request(
     let mut reader = FrameReader::new(receive, decoder, BytesMut::new());
     let frame = reader.next(None).await.ok()?;
     // The response was protected by the resumed session's keys. Verify that session's peer against
-    // the current trust settings.
+    // the current CAs and deny list.
     let proven = peer_of(&shared.tls.as_ref()?.current(), connection).ok()?.0;
     if proven.name != *peer {
         return None;

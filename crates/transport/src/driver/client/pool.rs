@@ -1,5 +1,5 @@
-//! The address book and the connection pool, which has one connection per peer and lane. Concurrent
-//! callers share one dial, and a failed dial is followed by a backoff.
+//! The address book and the connection pool, which has one connection per peer and lane (traffic
+//! class). Concurrent callers share one dial, and a failed dial is followed by a backoff.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -85,8 +85,9 @@ impl Pool {
         &self.shared
     }
 
-    /// Adds a peer or changes its address. Returns the name as an error if the book is full. Calls
-    /// in flight finish on their connections to the old address.
+    /// Adds a peer or changes its address. Returns the name as an error if the peer is new and
+    /// there are already `max` peers. Calls in flight finish on their connections to the old
+    /// address.
     pub(crate) fn add(&self, name: NodeName, address: Address, max: usize) -> Result<(), NodeName> {
         let mut peers = lock(&self.peers);
         match peers.get(&name) {

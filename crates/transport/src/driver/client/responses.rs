@@ -36,7 +36,8 @@ pub(super) struct ResponseReader<'a> {
     bodies: Assembler<Reservation>,
     /// When the connection stops taking new calls.
     retire_at: Instant,
-    /// The next correlation id when activity was last seen, and the time of that check.
+    /// For idle detection: the value of `Pending::next_id` when the connection was last seen in
+    /// use, and the time of that check.
     used: (Option<u32>, Instant),
 }
 
@@ -64,7 +65,7 @@ impl<'a> ResponseReader<'a> {
         }
     }
 
-    /// Reads until the connection fails or is retired, and returns the reason.
+    /// Reads until the connection fails or closes gracefully, and returns the reason.
     pub(super) async fn read(
         &mut self,
         mut reader: FrameReader<ReadSide>,
@@ -149,7 +150,8 @@ impl<'a> ResponseReader<'a> {
             .release(|header, _| !pending.calls.contains_key(&header.correlation));
     }
 
-    /// Retires the connection gracefully once it is too old or has been idle too long.
+    /// Stops taking new calls once the connection is too old or has been idle too long. Returns the
+    /// reason to close when no calls remain.
     fn retire(&mut self) -> Option<Ended> {
         let now = Instant::now();
         let mut pending = lock(self.pending);
@@ -248,7 +250,7 @@ impl<'a> ResponseReader<'a> {
     }
 
     /// Delivers a response to its caller. Returns the reason to close if this was the last call of
-    /// a retired connection.
+    /// a connection that takes no new ones.
     fn deliver(&self, id: u32, result: CallResult) -> Option<Ended> {
         let mut pending = lock(self.pending);
         let caller = pending.calls.remove(&id);
@@ -261,8 +263,8 @@ impl<'a> ResponseReader<'a> {
         done
     }
 
-    /// Handles GOAWAY: the peer takes no more calls on this connection, and has not run those after
-    /// `last`.
+    /// Handles GOAWAY: the peer takes no more calls on this connection, and has not run those with
+    /// a correlation id above `last`.
     fn handle_go_away(&self, last: u32) {
         let mut pending = lock(self.pending);
         pending.next_id = None;
@@ -281,7 +283,7 @@ impl<'a> ResponseReader<'a> {
     }
 }
 
-/// Returns the reason to close if the connection is retired and has no pending calls.
+/// Returns the reason to close if the connection takes no new calls and has no pending ones.
 fn done(pending: &Pending) -> Option<Ended> {
     (pending.next_id.is_none() && pending.calls.is_empty())
         .then(|| ("retired", "the peer sent GOAWAY".to_owned()))

@@ -1,5 +1,5 @@
-//! 0-RTT requests (RFC 9001, section 4.6). If both sides enable them, the first call after a QUIC
-//! reconnect is sent with the connection's first packet.
+//! 0-RTT requests, also called early requests (RFC 9001, section 4.6). If both sides enable them,
+//! the first call after a QUIC reconnect is sent with the connection's first packet.
 //!
 //! An attacker who records that packet can replay it, so three rules apply:
 //!
@@ -7,7 +7,7 @@
 //!   other kind before a handler sees it.
 //! - A session ticket is valid once, so the server no longer has the keys for a replay (RFC 8446,
 //!   section 8.1).
-//! - A lane is never opened in early data.
+//! - The long-lived streams that carry normal calls are never opened in early data.
 //!
 //! If an early request gets no response, the client sends it again after the handshake as a normal
 //! call.

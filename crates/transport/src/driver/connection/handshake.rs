@@ -1,4 +1,5 @@
-//! Runs the TLS handshake and the transport's own handshake on a link, as client or as server.
+//! Runs the TLS handshake and the transport's own handshake on a byte stream, as client or as
+//! server.
 
 use std::io::IoSlice;
 
@@ -49,7 +50,7 @@ pub(crate) async fn secure_incoming(
     Ok((Link::Tcp(socket), None))
 }
 
-/// A link that exchanges handshake frames.
+/// Sends and receives handshake frames on a byte stream.
 struct HandshakeIo {
     reader: FrameReader<Link>,
 }
@@ -120,13 +121,14 @@ fn io_error(error: &std::io::Error) -> HandshakeError {
     HandshakeError::Io(error.to_string())
 }
 
-/// A link after the handshake, with the negotiated parameters and any bytes already read past the
-/// handshake.
+/// A byte stream after the handshake, with the negotiated parameters and any bytes already read
+/// past the handshake.
 pub(crate) struct Handshaken {
     pub(crate) link: Link,
     pub(crate) established: Established,
     pub(crate) buffer: BytesMut,
-    /// Whether the link carries a single early request instead of a lane; see the `early_data` module.
+    /// Whether the stream carries a single 0-RTT request instead of normal calls; see the
+    /// `early_data` module.
     #[cfg(feature = "quic")]
     pub(crate) early: bool,
 }

@@ -1,5 +1,6 @@
 //! Memory budgets for data received from peers. Each connection has its own budget and also draws
-//! on a node-wide one. The control lane has a separate node-wide budget.
+//! on a node-wide one. Connections of the control lane (Raft and heartbeats) have a separate
+//! node-wide budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,11 +60,12 @@ impl Memory {
         })
     }
 
-    /// Reserves memory for an announced body. Returns `None` if none is available.
+    /// Reserves memory for a large body that will arrive in several frames. Returns `None` if none
+    /// is available.
     ///
     /// This waits for up to one ping interval, which the peer tolerates, but only if `alone` says
     /// that the connection has no other partly received body. The connection is not read during the
-    /// wait, so such a body could never release its memory.
+    /// wait, so that other body could never complete and release its memory.
     pub(crate) async fn for_body(&self, length: usize, alone: bool) -> Option<Reservation> {
         match self.try_reserve(length) {
             None if alone => timeout(self.max_wait, self.reserve(length)).await.ok()?,

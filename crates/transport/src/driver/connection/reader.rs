@@ -156,13 +156,13 @@ impl Liveness {
         (took != 0).then(|| Duration::from_micros(took))
     }
 
-    /// The current time for [`Self::pinged`]. It is never 0, which means that nothing has been
-    /// received.
+    /// The current time, to pass to [`Self::pinged`]. It is at least 1, so it always exceeds the
+    /// `received_at` of 0 that means that nothing has been received.
     pub(crate) fn mark(&self) -> u64 {
         self.now().max(1)
     }
 
-    /// Records that a ping was written, in a batch that started at `mark`. Bytes received since
+    /// Records that a ping was sent, in a write that started at time `mark`. Bytes received since
     /// then may be its pong, so the ping is not outstanding in that case. Waiting for another pong
     /// would declare an idle, healthy peer dead.
     pub(crate) fn pinged(&self, mark: u64) {

@@ -2,7 +2,8 @@
 //! one vectored write if the kernel accepts it.
 //!
 //! Large bodies are split into parts and sent round-robin, and small frames go ahead of the next
-//! parts. On the control lane, a request waits for earlier requests of the same kind.
+//! parts. On the control lane, which carries Raft, a request waits for earlier requests of the same
+//! `RpcKind`.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -26,8 +27,8 @@ use crate::frame::{
 
 /// Maximum number of frames taken from the queue at once.
 const BATCH_FRAMES: usize = 256;
-/// Parts are added to a batch up to this size. It bounds the data that a small frame waits behind,
-/// apart from the kernel's buffer.
+/// Parts of large bodies are added to a batch until it has this many bytes. This bounds the data
+/// that a small frame waits behind, apart from the kernel's buffer.
 const BATCH_BYTES: usize = 4 * PART_BYTES;
 /// Maximum number of frames waiting behind large bodies. At the limit the writer stops reading the
 /// queue, whose bounds then slow the callers down.
@@ -59,7 +60,7 @@ impl Outgoing {
         }
     }
 
-    /// Writes the remaining time budget into the header. Returns `false` if the request has
+    /// Writes the time left until the deadline into the header. Returns `false` if the request has
     /// expired.
     fn in_time(&mut self, now: Instant) -> bool {
         let Some(deadline) = self.deadline else {
@@ -102,12 +103,12 @@ impl WriterState {
         !(self.open.is_empty() && self.waiting.is_empty())
     }
 
-    /// The kind within which this frame must stay in order, if any.
+    /// The frame's request kind, if it must not overtake earlier requests of that kind.
     fn order_of(&self, header: &FrameHeader) -> Option<u16> {
         (self.ordered && header.frame_type == FrameType::Request).then_some(header.kind)
     }
 
-    /// Whether a body of this kind is being sent.
+    /// Whether a large body of this request kind is partly sent.
     fn is_open(&self, kind: Option<u16>) -> bool {
         kind.is_some() && self.open.iter().any(|body| body.kind == kind)
     }
@@ -118,7 +119,7 @@ impl WriterState {
         self.is_open(kind) || (kind.is_some() && self.waiting.iter().any(waits))
     }
 
-    /// Builds the next batch from `frames` and the open bodies.
+    /// Builds the next batch from `frames` and the next parts of the large bodies being sent.
     fn fill(&mut self, frames: &mut Vec<Outgoing>) -> Result<(), FrameError> {
         let now = Instant::now();
         for mut frame in frames.drain(..) {
@@ -148,8 +149,8 @@ impl WriterState {
         self.add_parts(now)
     }
 
-    /// Releases `byte_permit` together with the batch. Merging is safe, because all permits come
-    /// from this writer's queue.
+    /// Holds `byte_permit` until the batch is written. Merging is safe, because all permits come
+    /// from the same semaphore, that of this writer's queue.
     fn release_with_batch(&mut self, byte_permit: Option<OwnedSemaphorePermit>) {
         match (&mut self.byte_permits, byte_permit) {
             (Some(byte_permits), Some(byte_permit)) => byte_permits.merge(byte_permit),
@@ -178,7 +179,8 @@ impl WriterState {
         self.waiting.remove(at)
     }
 
-    /// Starts a frame that has waited. Returns whether it was sent completely.
+    /// Starts sending a frame taken from `waiting`. Returns whether the whole frame was added to
+    /// the batch.
     fn begin(&mut self, mut frame: Outgoing, now: Instant) -> Result<bool, FrameError> {
         if !frame.in_time(now) {
             return Ok(false);
@@ -200,8 +202,8 @@ impl WriterState {
         Ok(false)
     }
 
-    /// Adds parts of the open bodies round-robin until the batch is full. It adds at least one, so
-    /// that small frames that fill every batch cannot starve large bodies.
+    /// Adds parts of the large bodies being sent, round-robin, until the batch is full. It adds at
+    /// least one, so that small frames that fill every batch cannot starve large bodies.
     fn add_parts(&mut self, now: Instant) -> Result<(), FrameError> {
         let mut has_added = false;
         while !has_added || self.batch.pending() < BATCH_BYTES {

@@ -1,4 +1,5 @@
-//! Lanes over QUIC: one connection per peer, and one long-lived stream per lane.
+//! Transport over QUIC: one connection per peer, and one long-lived stream per lane (traffic
+//! class).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -105,7 +106,7 @@ impl Lane {
         }
     }
 
-    /// Which first messages the stream may carry.
+    /// Whether the stream may carry only a 0-RTT request, or also the handshake for normal calls.
     pub(crate) fn first_message(&self) -> FirstMessage {
         if self.receive.is_0rtt() {
             FirstMessage::Early
@@ -221,13 +222,14 @@ impl Quic {
         works.then(|| known.address.clone())
     }
 
-    /// Records that the node at `address` advertises `quic`. Returns whether to try that address
-    /// now.
+    /// Records that the node at the TCP address `address` advertises the QUIC address `quic`.
+    /// Returns whether to try `quic` now, which is the case unless it has recently failed.
     pub(crate) fn learn(&self, address: &Address, quic: Address, max: usize) -> bool {
         let mut alternatives = lock(&self.alternatives);
         match alternatives.get(address) {
             Some(known) if known.address == quic => {}
-            // Peers that moved leave stale entries. Active peers advertise their addresses again.
+            // The map is full, because peers that moved leave stale entries. Active peers advertise
+            // their addresses again.
             None if alternatives.len() >= max => alternatives.clear(),
             Some(_) | None => {}
         }
@@ -307,7 +309,8 @@ impl Quic {
         Arc::clone(connections.entry(address).or_default())
     }
 
-    /// Opens a lane to the node at `address`, on the connection that its other lanes use.
+    /// Opens the stream for `lane` to the node at `address`, on the QUIC connection that all lanes
+    /// to that node share.
     pub(crate) async fn connect(
         &self,
         tls: &TlsBundle,
@@ -372,7 +375,7 @@ pub(crate) fn live(kept: &Weak<Connection>) -> Option<Arc<Connection>> {
     connection.close_reason().is_none().then_some(connection)
 }
 
-/// Verifies the peer's certificate chain against the current trust settings, and returns its
+/// Verifies the peer's certificate chain against the current CAs and deny list, and returns its
 /// identity and the chain.
 pub(crate) fn peer_of(
     tls: &TlsBundle,

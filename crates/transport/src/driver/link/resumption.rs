@@ -30,11 +30,11 @@ pub(crate) fn accepting(server: &rustls::ServerConfig) -> Arc<rustls::ServerConf
     Arc::new(server)
 }
 
-/// The nodes that this node has connected to before, by address.
+/// The TLS sessions with nodes that this node has dialled before, by address.
 #[derive(Default)]
 pub(crate) struct SessionCache(Mutex<BTreeMap<SocketAddr, CachedSession>>);
 
-/// The state needed to send an early request to one node.
+/// The state needed to send a 0-RTT request to one node.
 struct CachedSession {
     /// Client settings with a ticket store for this address only, since only the issuing node
     /// accepts a ticket.
@@ -65,8 +65,8 @@ impl SessionCache {
         client.enable_early_data = true;
         let client = Arc::new(client);
         if known.len() >= MAX_CACHED_ADDRESSES {
-            // Nodes that moved leave stale entries. Active peers are added again when they are next
-            // dialled.
+            // The cache is full, because nodes that moved leave stale entries. Active peers are
+            // added again when they are next dialled.
             known.clear();
         }
         let new = CachedSession {

@@ -9,13 +9,13 @@ use tokio::net::TcpStream;
 
 use crate::handshake::ProvenPeer;
 
-/// The reading half of a link.
+/// The reading half of a byte stream.
 pub(crate) type ReadSide = Box<dyn AsyncRead + Send + Unpin>;
-/// The writing half of a link.
+/// The writing half of a byte stream.
 pub(crate) type WriteSide = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// A TCP socket that can move between runtimes, even inside a TLS session. The lane determines the
-/// runtime, and it is known only after the handshake.
+/// A TCP socket that can move between tokio runtimes, even inside a TLS session. The connection's
+/// lane (traffic class) determines the runtime, and is known only after the handshake.
 pub(crate) enum Socket {
     Live(TcpStream),
     Parked(std::net::TcpStream),
@@ -88,18 +88,19 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// A link, and the peer identity that TLS has verified, if any.
+/// A byte stream, and the peer identity that TLS has verified, if any.
 pub(crate) type Secured = (Link, Option<ProvenPeer>);
 
-/// Which first messages an accepted link may carry.
+/// What an accepted byte stream may start with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstMessage {
-    /// Only the handshake of a lane.
+    /// Only the transport's handshake, which opens the stream for normal calls.
     Lane,
-    /// The handshake of a lane, or an early request.
+    /// The transport's handshake, or a single 0-RTT request.
     #[cfg(feature = "quic")]
     Either,
-    /// Only an early request, because the stream was opened before the QUIC handshake finished.
+    /// Only a single 0-RTT request, because the stream was opened before the QUIC handshake
+    /// finished.
     #[cfg(feature = "quic")]
     Early,
 }
@@ -150,7 +151,7 @@ impl Link {
         }
     }
 
-    /// Which first messages the link may carry.
+    /// Whether the stream may start with the transport's handshake, a 0-RTT request, or either.
     pub(crate) fn first_message(&self) -> FirstMessage {
         match self {
             Self::Tcp(_) => FirstMessage::Lane,

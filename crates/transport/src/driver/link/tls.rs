@@ -43,8 +43,8 @@ fn proven(tls: &TlsBundle, session: &CommonState) -> Result<ProvenPeer, Handshak
     identify(tls, session.peer_certificates().unwrap_or_default())
 }
 
-/// Verifies `chain` against the current trust settings and returns its identity. A resumed session
-/// needs this, because its own verification may be old.
+/// Verifies `chain` against the current CAs and deny list, and returns its identity. A resumed
+/// session needs this, because its own verification may be old.
 pub(crate) fn identify(
     tls: &TlsBundle,
     chain: &[rustls_pki_types::CertificateDer<'_>],

@@ -18,8 +18,8 @@ use crate::driver::metrics;
 use crate::driver::shared::{Phase, Shared};
 use crate::error::HandshakeError;
 
-/// Number of unauthenticated connections from which a new client must first validate its address
-/// (RFC 9000, section 8.1.2).
+/// Once this many connections are unauthenticated, a new client must first validate its address
+/// with a Retry packet (RFC 9000, section 8.1.2).
 const RETRY_THRESHOLD: usize = 64;
 
 /// Accepts connections until shutdown.
@@ -93,7 +93,8 @@ impl Accepted {
         }
     }
 
-    /// Runs the QUIC handshake. If early data is enabled, serves one early stream meanwhile.
+    /// Runs the QUIC handshake. If early data is enabled, serves one stream with a 0-RTT request
+    /// meanwhile.
     async fn handshake(
         &self,
         incoming: quinn::Incoming,
@@ -167,7 +168,8 @@ impl Accepted {
     }
 }
 
-/// Runs the transport's handshake on a stream, then serves its lane or its early request.
+/// Runs the transport's handshake on a stream, then serves its normal calls or its single 0-RTT
+/// request.
 async fn start_stream(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,

@@ -46,7 +46,8 @@ pub(crate) async fn accept_loop(
                 pause = ACCEPT_PAUSE_MIN;
                 let slot = shared.handshakes.admit(remote.ip(), shared.limits());
                 let permit = Arc::clone(&shared.accepted).try_acquire_owned();
-                // Both limits apply before a task is spawned or a byte is read.
+                // The limits on unauthenticated and on all connections apply before a task is
+                // spawned or a byte is read.
                 let (Some(slot), Ok(permit)) = (slot, permit) else {
                     metrics::handshake_failed("too_many_connections");
                     if shared.may_warn("too_many_connections") {
@@ -81,8 +82,8 @@ pub(crate) async fn accept_loop(
     }
 }
 
-/// Runs the handshake. The returned socket is detached from the runtime, because its lane may run
-/// on another one.
+/// Runs the handshake. The returned socket is detached from the tokio runtime, because a bulk
+/// connection may be served on another one.
 async fn handshake(shared: &Shared, stream: TcpStream, remote: SocketAddr) -> Option<Handshaken> {
     let limits = shared.limits();
     let started = Instant::now();

@@ -20,7 +20,7 @@ use crate::error::HandshakeError;
 use crate::failure::{FailedAnswer, encode_failure};
 use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, PART_BYTES, WriteBatch};
 
-/// Serves the single request of an early stream.
+/// Serves the single request of a 0-RTT stream.
 pub(super) async fn serve(
     shared: Arc<Shared>,
     handler: Arc<dyn RpcHandler>,
@@ -43,7 +43,7 @@ pub(super) async fn serve(
         return;
     }
     let kind = RpcKind(header.kind);
-    // The handshake timeout caps an early request's budget, whatever the header says.
+    // A 0-RTT request may run for at most the handshake timeout, whatever its header says.
     let budget = Duration::from_millis(u64::from(header.budget_ms)).min(limits.handshake_timeout);
     let deadline = reader.last_read() + budget;
     let result = if kind.is_idempotent() {
@@ -85,7 +85,7 @@ pub(super) async fn serve(
 }
 
 /// Encodes the result. A response too large for one frame becomes `TooEarly`, so the caller repeats
-/// the request on a lane.
+/// the request as a normal call.
 fn encode(
     result: Result<CallResult, FailedAnswer>,
     version: u8,

@@ -15,8 +15,8 @@ pub(super) struct InFlight {
     pub(super) last: u32,
     /// The tasks with their correlation ids, which a faulty peer may have reused.
     ///
-    /// A finished task keeps its future's memory until its entry is removed. So each start removes
-    /// the finished entries at the front. Entries behind a long-running task stay until the list
+    /// A finished task keeps its future's memory until its entry is removed. So `start` removes the
+    /// finished entries at the front. Entries behind a long-running task stay until the list
     /// reaches twice the request limit.
     running: VecDeque<(u32, AbortHandle)>,
     sweep_at: usize,

@@ -10,8 +10,8 @@ use crate::driver::link::tls::identify;
 use crate::driver::shared::Shared;
 use crate::tls::TlsBundle;
 
-/// How often the peer of an open connection is verified again. A reload also triggers a
-/// verification.
+/// How often the peer of an open connection is verified again. Reloading the certificates also
+/// triggers a verification.
 const VERIFY_EVERY: Duration = Duration::from_secs(60);
 
 /// Periodically verifies the peer of one connection.

@@ -76,7 +76,8 @@ impl Replies {
         let queued = async {
             let bytes = Arc::clone(&self.bytes);
             frame.byte_permit = bytes.acquire_many_owned(length).await.ok();
-            // A closed queue means that the connection is gone, which the caller detects itself.
+            // A closed queue means that the connection is gone, which the calling peer detects
+            // itself.
             let _sent = self.queue.send(frame).await.is_ok();
         };
         let _in_time = timeout_at(deadline, queued).await.is_ok();
@@ -110,7 +111,7 @@ impl Replies {
         let _sent = self.queue.try_send(frame).is_ok();
     }
 
-    /// Sends GOAWAY: no request after `last` will be run.
+    /// Sends GOAWAY: no request with a correlation id above `last` will be run.
     pub(super) fn go_away(&self, last: u32) {
         let frame = Outgoing::bare(FrameType::GoAway, last);
         // If the queue is full, the caller only sees the connection close, and cannot tell which

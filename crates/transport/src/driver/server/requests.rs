@@ -187,7 +187,7 @@ impl ServerConnection {
                         return Ended::Drained;
                     }
                     _ = ticker.tick() => {
-                        // The caller pings more often than `dead_after`.
+                        // A live client pings at intervals shorter than `dead_after`.
                         if liveness.silent_for() > limits.dead_after {
                             return Ended::Closed("silent", "nothing received from the peer".to_owned());
                         }
@@ -195,8 +195,8 @@ impl ServerConnection {
                             tracing::warn!(peer = %self.peer.name, "closed a connection: {reason}");
                             return Ended::Closed("untrusted", reason);
                         }
-                        // A peer that announces a body and sends no parts holds the memory only
-                        // until the request's deadline.
+                        // A peer that announces a large body and never sends it holds the reserved
+                        // memory only until the request's deadline.
                         let now = Instant::now();
                         bodies.release(|header, (_, received)| {
                             let over = deadline_of(header, *received) <= now;
@@ -247,7 +247,7 @@ impl ServerConnection {
         }
     }
 
-    /// Interprets a frame. A part is appended to its body.
+    /// Interprets a frame. A `Part` frame is appended to the large body that it continues.
     fn assemble(
         &self,
         frame: Frame,
@@ -413,12 +413,14 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Waits for a request permit and for memory. The connection is not read meanwhile, so flow
-    /// control slows the peer down. Pongs tell the peer that this node is alive.
+    /// Waits for a permit under `max_in_flight_requests` and for `length` bytes of memory. The
+    /// connection is not read meanwhile, so flow control slows the peer down. Unsolicited pongs
+    /// tell the peer that this node is alive.
     ///
     /// If a shutdown starts during the wait, this sends GOAWAY at once, with this request as the
-    /// last. The permits might arrive too late for that, and the peer would not learn which
-    /// requests ran. The caller must check for a shutdown before it runs another request.
+    /// last. The wait might otherwise outlast the shutdown, and the peer would not learn which
+    /// requests ran. The code that calls this must check for a shutdown before it runs another
+    /// request.
     async fn permits(
         &self,
         length: usize,
@@ -499,7 +501,8 @@ impl Drop for DeferredResponse {
     }
 }
 
-/// Takes a request permit and memory if both are available now.
+/// Takes a permit under `max_in_flight_requests` and `length` bytes of memory, if both are
+/// available now.
 fn try_permits(
     length: usize,
     memory: &Memory,
@@ -540,11 +543,12 @@ struct Incoming {
     frame: Frame,
     /// The memory reserved for a body that arrived in parts.
     reservation: Option<Reservation>,
-    /// When the request started to arrive. Its time budget runs from then.
+    /// When the request started to arrive. The timeout in its header runs from then.
     received: Instant,
 }
 
-/// Partly received bodies, each with its reserved memory and the time of its announcement.
+/// Partly received large bodies, each with its reserved memory and the arrival time of its first
+/// frame.
 type Bodies = Assembler<(Reservation, Instant)>;
 
 /// The result of interpreting a frame on the server side.
@@ -557,8 +561,8 @@ enum Assembled {
     Request(Incoming),
 }
 
-/// Reserves memory for an announced body. If none is available, refuses the request and discards
-/// its parts.
+/// Reserves memory for a request body that will follow in `Part` frames. If none is available,
+/// refuses the request and discards those frames.
 async fn announce(
     frame: Frame,
     received: Instant,
