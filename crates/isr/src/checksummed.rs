@@ -27,7 +27,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     }
 }
 
-/// The fuzzer's inputs have no checksum, because nearly every mutation would fail it.
+/// Entry points for the fuzzer. Its inputs have no checksum, because nearly every mutation would
+/// fail that check.
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing {
     use super::{DeserializeOwned, Serialize, decode, encode};

@@ -57,16 +57,18 @@ pub struct ReplicationConfig {
     pub retention_interval: Duration,
     /// How often the logs of topics with `durability=replicated` are flushed in the background.
     pub lazy_flush_interval: Duration,
-    /// Bytes per second that the background scrubber verifies.
+    /// Bytes per second that the scrubber, a background task, reads to check the logs for
+    /// corruption.
     pub scrub_bytes_per_second: u64,
-    /// Free disk space below which leaders refuse writes. Followers pause below half of it. The
-    /// reserve is for metadata, and for the writes that deletion needs. It is capped at a twentieth
-    /// of the disk.
+    /// Free disk space below which leaders refuse writes. Followers stop fetching records below
+    /// half of it. This reserve is for metadata, and for the small writes that deleting records
+    /// needs. It is capped at a twentieth of the disk.
     pub disk_reserve_bytes: u64,
     /// How long the disk may make no progress before it counts as stalled
     /// ([`crate::ReplicationManager::is_disk_stalled`]).
     pub disk_stall_timeout: Duration,
-    /// Backoff before an ISR proposal is sent again.
+    /// Backoff before a leader sends a proposed ISR change (AlterPartition) to the controller
+    /// again.
     pub alter_retry: Duration,
     /// `leader.replication.throttled.rate` (KIP-73): maximum record bytes per second that this node
     /// sends to followers that are catching up. `None` means unlimited. ISR members, and followers
@@ -135,7 +137,7 @@ impl ReplicationConfig {
                 "must not be zero and must be shorter than replica_lag_max_time",
             ),
             (
-                // A response may exceed the limit by one batch, plus its header.
+                // A response may exceed this limit by one batch, plus the response header.
                 "fetch_max_bytes",
                 (1..=MAX_BULK_FRAME_BYTES - 4 * MAX_RECORD_BATCH_BYTES)
                     .contains(&self.fetch_max_bytes),

@@ -29,7 +29,7 @@ struct Data {
     cold: bool,
     /// How many reads simulated a page cache miss.
     cold_reads: usize,
-    /// Up to two checkpoints, newest last: end offset, epoch of the last record, and producer table.
+    /// Up to two recovery checkpoints, newest last: end offset, last epoch and producer table.
     producers: Vec<(Offset, LeaderEpoch, Vec<u8>)>,
 }
 
@@ -167,7 +167,7 @@ impl Data {
         epoch.map(|(epoch, _)| *epoch)
     }
 
-    /// The newest producer table whose last record is still in the log.
+    /// The producer table of the newest checkpoint whose last record is still in the log.
     fn producers(&self) -> Option<(Offset, &[u8])> {
         let fitting = self.producers.iter().rev().find(|(end, epoch, _)| {
             *end > self.start && *end <= self.end && self.epoch_before(*end) == Some(*epoch)

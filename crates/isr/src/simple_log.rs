@@ -104,7 +104,8 @@ impl<S: SimpleLogStore> LogStore for SimpleLogAdapter<S> {
         let log = log.map_err(|error| adapter::log_error(error, Offset::ZERO))?;
         Ok(OpenedLog {
             log: Box::new(adapter::AdaptedLog::open(Box::new(log))?),
-            // Only synced records count as stored, so a torn tail loses nothing that was reported.
+            // Only synced records count as stored, so a torn tail holds no record that this replica
+            // has acknowledged.
             cut_bytes: 0,
         })
     }
@@ -129,8 +130,8 @@ impl<S: SimpleLogStore> LogStore for SimpleLogAdapter<S> {
         Ok(self.0.list()?)
     }
 
-    // The checkpoint is only a hint. After a restart the leader learns the high watermark again
-    // from the first fetches.
+    // The high-watermark checkpoint is only a hint. After a restart the leader learns the high
+    // watermark again from the first fetches.
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
         Ok(Vec::new())
     }

@@ -23,7 +23,8 @@ const COMMAND_VERSION: u8 = 2;
 pub struct ReplicaClaim {
     /// The broker that holds the replica.
     pub broker: BrokerId,
-    /// The broker's node epoch. A claim with any but the current one is rejected.
+    /// The broker's node epoch (Kafka's broker epoch). A report with any but the current one is
+    /// rejected.
     pub node_epoch: NodeEpoch,
     /// The last leader epoch in the log; `None` if the log is empty.
     pub last_epoch: Option<LeaderEpoch>,
@@ -69,7 +70,8 @@ pub enum TopicAction {
     Delete,
     /// Changes the topic's settings.
     Alter(TopicChange),
-    /// Changes the topic's settings and options atomically.
+    /// Atomically changes the topic's settings and its `TopicOptions`, the configs of metadata
+    /// level 3 and later.
     Configure(TopicChange, Vec<TopicOption>),
 }
 
@@ -158,8 +160,8 @@ pub enum Command {
         /// The partitions whose logs have lost records since the previous registration.
         lossy: Vec<PartitionId>,
     },
-    /// Activates a broker that has caught up with the metadata. Each leaderless partition for which
-    /// it is eligible elects it.
+    /// Activates a broker that has caught up with the metadata. It becomes the leader of each
+    /// leaderless partition for which it is eligible.
     UnfenceBroker {
         /// The broker.
         broker: BrokerId,
@@ -222,13 +224,13 @@ pub enum Command {
         node_epoch: NodeEpoch,
     },
     /// Elects the replica with the longest valid log, when the ISR and the ELR are empty. Every
-    /// member of `last_known_isr` must be active and have a claim.
+    /// member of `last_known_isr` must be active and have reported its log in `claims`.
     RecoverPartition {
         /// The partition.
         partition: PartitionId,
-        /// The partition epoch at which the claims were collected.
+        /// The partition epoch at which the replicas reported their logs.
         partition_epoch: PartitionEpoch,
-        /// One claim for each replica that was asked.
+        /// The last epoch and log end of each replica that was asked.
         claims: Vec<ReplicaClaim>,
     },
     /// Elects any active replica, for an operator who accepts the loss of records. The partition is
@@ -276,17 +278,19 @@ pub enum Command {
         /// What to do.
         action: TopicAction,
     },
-    /// Like [`Command::ElectUnclean`], but elects the longest log among the claims (KIP-966's
-    /// unclean recovery). This never elects a corrupt log, and loses as few records as possible.
+    /// Like [`Command::ElectUnclean`], but elects the longest of the logs reported in `claims`
+    /// (KIP-966's unclean recovery). This never elects a corrupt log, and loses as few records as
+    /// possible.
     ElectLongest {
         /// The partition.
         partition: PartitionId,
-        /// The partition epoch at which the claims were collected.
+        /// The partition epoch at which the replicas reported their logs.
         partition_epoch: PartitionEpoch,
-        /// One claim for each active replica whose log is intact.
+        /// The last epoch and log end of each active replica whose log is intact.
         claims: Vec<ReplicaClaim>,
     },
-    /// Like [`Command::CreateTopic`], for a topic with options.
+    /// Like [`Command::CreateTopic`], for a topic that sets `TopicOptions`, the configs of metadata
+    /// level 3 and later.
     CreateTopicWithOptions(TopicSpec, Vec<TopicOption>),
 }
 

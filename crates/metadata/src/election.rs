@@ -55,8 +55,8 @@ pub(crate) fn install_leader(
     new.leader = Some(leader);
     new.recovery = recovery;
     if recovery == RecoveryState::Recovering {
-        // From now on, this leader's log defines what is committed. If it fails, no other replica
-        // needs to report.
+        // From now on, this leader's log defines what is committed. If it fails, recovery need not
+        // wait for any other replica to report its log.
         new.last_known_isr = vec![leader];
     } else {
         update_elr(old, &mut new);
@@ -67,8 +67,8 @@ pub(crate) fn install_leader(
 /// Applies new topic settings to a partition.
 ///
 /// If the partition is no longer below min ISR, the leader commits without the ELR, so the ELR is
-/// cleared (KIP-966). The partition epoch always increases, so that the change feed delivers the
-/// new settings to every replica.
+/// cleared (KIP-966). The partition epoch always increases, so that every replica sees the
+/// partition as changed and gets the new settings.
 pub(crate) fn change_settings(
     old: &PartitionState,
     min_isr: u32,
@@ -96,8 +96,8 @@ pub(crate) fn bump_epoch_if_durability_relaxed(old: &PartitionState, new: &mut P
 /// Replaces the partition's replicas and min ISR.
 ///
 /// Remaining ISR members stay in sync. If the leader is removed, the first ISR member replaces it.
-/// The caller must ensure that enough members remain, and that the ISR either stays on the same
-/// side of min ISR or includes all replicas.
+/// The caller must ensure that enough ISR members remain. Unless the new ISR includes all replicas,
+/// it must be below min ISR exactly if the old one was.
 pub(crate) fn replace_replicas(
     old: &PartitionState,
     replicas: &[BrokerId],
@@ -167,13 +167,15 @@ fn update_elr(old: &PartitionState, new: &mut PartitionState) {
     }
 }
 
-/// Increases the epochs. Returns `None` if nothing changed.
+/// Increases the partition epoch and, if needed, the leader epoch. Returns `None` if nothing
+/// changed.
 ///
 /// Removing a replica starts a new leader epoch, as a new leader does. If that replica is added
 /// back, one of its old fetches must not count for its new, empty log (Kafka's rule since KIP-455).
 ///
-/// An epoch saturates at its maximum, because a fenced leader must be replaced regardless. That
-/// takes 2^31 changes of one partition. ISR proposals are rejected before then (see `apply`).
+/// An epoch saturates at its maximum, because a fenced leader must be replaced regardless. Reaching
+/// the maximum takes 2^31 changes of one partition. ISR proposals are rejected instead of
+/// saturating it (see `apply`).
 fn bump_epochs(old: &PartitionState, mut new: PartitionState) -> Option<PartitionState> {
     if new == *old {
         return None;

@@ -78,10 +78,11 @@ impl LevelRange {
         (self.min..=self.max).contains(&level)
     }
 
-    /// Fails if the level is above the range, because this build cannot apply what follows.
+    /// Fails if the level is above the range, because this build cannot apply that level's
+    /// commands.
     ///
-    /// A level below the range is allowed: every log starts at the first level, and a node replays
-    /// the later raises.
+    /// A level below the range is allowed: every Raft log starts at the first level, and a node
+    /// replays the commands that raised it.
     pub(crate) fn check_not_above(&self, level: MetadataLevel) -> Result<(), String> {
         if level <= self.max {
             return Ok(());
@@ -91,7 +92,7 @@ impl LevelRange {
         ))
     }
 
-    /// Returns whether the range is non-empty and contains only real levels.
+    /// Returns whether the range is non-empty and starts at level 1 or above.
     pub(crate) fn is_valid(&self) -> bool {
         MetadataLevel::FIRST <= self.min && self.min <= self.max
     }
@@ -138,8 +139,8 @@ impl Registration {
 
     /// Returns the command that registers the broker.
     ///
-    /// If `levels` is [`LevelRange::UNSAID`], this is [`Command::RegisterBroker`], which builds
-    /// that do not know [`LevelCommand`] can still apply.
+    /// If `levels` is [`LevelRange::UNSAID`], this is [`Command::RegisterBroker`], so that a build
+    /// without [`LevelCommand`] can still apply it.
     pub fn into_command(self) -> Command {
         if self.levels != LevelRange::UNSAID {
             return Command::Level(LevelCommand::Register(self));

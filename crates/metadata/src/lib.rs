@@ -36,7 +36,7 @@ pub use rivven_core_types::{
 pub use state::{ClusterState, MAX_PARTITIONS};
 pub use topic_options::{TopicOption, TopicOptions};
 
-// Lets the coordinator and the Kafka server check a topic before it is placed.
+// Lets the coordinator and the Kafka server check a new topic before its brokers are chosen.
 #[doc(hidden)]
 pub use apply::topic_validation::TopicLayout;
 // An internal limit of the encoding.

@@ -80,7 +80,8 @@ impl MetadataStateMachine {
         let index = self.state.applied().get().checked_add(1);
         let index = LogIndex::new(index.ok_or(Rejection::EpochsExhausted)?);
         let result = match command {
-            // As a committed entry, this command would stop the node.
+            // This build does not support the level. From the Raft log, the command would stop the
+            // node; here it is rejected.
             Command::Level(LevelCommand::Raise { to, .. }) if to > self.supported.max => {
                 Err(Rejection::LevelUnsupported {
                     broker: None,

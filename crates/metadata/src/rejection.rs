@@ -148,8 +148,8 @@ pub enum Rejection {
     /// All producer ids are used up. (UNKNOWN_SERVER_ERROR)
     #[error("no producer ids are left")]
     ProducerIdsExhausted,
-    /// The partition has changed since the request was made. Retriable with fresh claims.
-    /// (INVALID_UPDATE_VERSION)
+    /// The partition has changed since the request was made. Retriable with the current partition
+    /// epoch and, for an election, new reports of the replicas' logs. (INVALID_UPDATE_VERSION)
     #[error("partition epoch {found} is not the current one, {current}")]
     StalePartitionEpoch {
         /// The epoch in the request.
@@ -170,15 +170,15 @@ pub enum Rejection {
         /// The first such replica.
         broker: BrokerId,
     },
-    /// A replica whose claim is required has no valid claim, or is not active. Retriable.
-    /// (ELIGIBLE_LEADERS_NOT_AVAILABLE)
+    /// A replica that must report its log for an election has no valid `ReplicaClaim`, or is not
+    /// active. Retriable. (ELIGIBLE_LEADERS_NOT_AVAILABLE)
     #[error("broker {broker} must report its log, but has no valid claim")]
     MissingClaim {
         /// The replica.
         broker: BrokerId,
     },
-    /// A claim is from a broker that is not a replica, is a duplicate, or has a future leader
-    /// epoch. (INVALID_REQUEST)
+    /// A `ReplicaClaim` is from a broker that is not a replica, is a duplicate, or has a future
+    /// leader epoch. (INVALID_REQUEST)
     #[error("invalid claim of broker {broker}")]
     InvalidClaim {
         /// The broker.

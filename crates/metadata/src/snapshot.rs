@@ -1,6 +1,7 @@
-//! The snapshot format: a sequence of records, each a little-endian `u32` length followed by a wire
-//! envelope. The first record is the header. The last holds counts and the hash, so a truncated or
-//! foreign snapshot is never accepted.
+//! The snapshot format: a sequence of records, each a little-endian `u32` length followed by the
+//! record in the versioned `wire` encoding. The first record is the header. The last holds the
+//! numbers of brokers, topics and partitions and the state's hash, so a truncated or foreign
+//! snapshot is never accepted.
 
 use std::io::{self, Read, Write};
 
@@ -73,7 +74,8 @@ impl FrozenState for FrozenMetadata {
             next_producer_id: state.next_producer_id(),
         };
         write_record(sink, &header)?;
-        // The level precedes every record that only builds of this level can decode.
+        // The metadata level precedes every record that only builds supporting that level can
+        // decode.
         if state.level() != MetadataLevel::FIRST {
             write_record(sink, &SnapshotRecord::Level(state.level()))?;
         }

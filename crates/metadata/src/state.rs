@@ -233,7 +233,7 @@ impl ClusterState {
     }
 
     /// Iterates over the leaderless partitions that need [`crate::Command::RecoverPartition`],
-    /// because no returning broker would be elected.
+    /// because their ELR is empty and so no returning broker would be elected.
     ///
     /// This excludes partitions for which a member of the last known ISR came back with a different
     /// disk. Only an unclean election can recover those.
@@ -498,8 +498,8 @@ impl ClusterState {
         self.put(Arc::new(state), changed, None);
     }
 
-    /// Records that a member of the last known ISR lost its disk. Only recovery uses this, so it
-    /// does not enter the change feed.
+    /// Records that a member of the last known ISR lost its disk. Only elections use this, so
+    /// `changed_since` does not report it.
     pub(crate) fn mark_lost(&mut self, id: PartitionId, broker: BrokerId) {
         let Some(old) = self.partitions.get(&id).cloned() else {
             return;
@@ -513,8 +513,8 @@ impl ClusterState {
         self.partitions.insert(id, new);
     }
 
-    /// Inserts or replaces a whole partition entry, including its last change index, without adding
-    /// to the change feed.
+    /// Inserts or replaces a whole partition entry from a snapshot, including the log index of its
+    /// last change. It adds nothing to the list of recent changes.
     pub(crate) fn put_entry(&mut self, entry: PartitionEntry) {
         self.put(entry.state, entry.changed, Some(entry.lost));
     }
@@ -522,8 +522,8 @@ impl ClusterState {
     /// Stores a partition. If `lost` is `None`, the brokers that lost their disks are derived from
     /// the old entry.
     ///
-    /// Fencing calls this for each of the broker's replicas, so it copies nothing and leaves
-    /// unchanged indexes alone.
+    /// Fencing calls this for each of the broker's replicas, so it copies nothing, and updates the
+    /// lookup maps only where they change.
     fn put(&mut self, state: Arc<PartitionState>, changed: LogIndex, lost: Option<Vec<BrokerId>>) {
         let id = state.id;
         let old = self.partitions.get(&id);

@@ -17,7 +17,7 @@ pub struct ReadIn<'a> {
     pub max_bytes: usize,
     /// The brokers in the consumer's rack. If empty, the consumer reads only from leaders.
     pub rack_brokers: &'a [BrokerId],
-    /// Whether the controller session is valid.
+    /// Whether this broker's session with the controller is still valid.
     pub contact: bool,
 }
 
@@ -40,8 +40,9 @@ impl PartitionReplica {
     /// Reads committed records for a consumer.
     ///
     /// A new leader's high watermark may be behind the old leader's, and a follower's may be behind
-    /// the leader's. The read then fails with [`ReplicationError::OffsetNotAvailable`], so that no
-    /// consumer sees the end move back (KIP-207).
+    /// the leader's. A read that reaches such a high watermark fails with
+    /// [`ReplicationError::OffsetNotAvailable`], so that no consumer sees the high watermark move
+    /// back (KIP-207).
     pub fn consumer_read(
         &mut self,
         read: &ReadIn<'_>,

@@ -1,7 +1,8 @@
 //! Deleting records at the start of the log, by retention or on request (KIP-107).
 //!
 //! The leader deletes only below its high watermark, and followers adopt its log start from fetch
-//! responses. A log start is therefore never ahead of a future leader whose high watermark lags.
+//! responses. No log start is therefore beyond the log end of a future leader, even one whose high
+//! watermark lags.
 
 use rivven_core_types::{LogError, MonoTime, Offset, ReplicaLog, ScrubOutcome, UnixMillis};
 
@@ -128,7 +129,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Handles the result of a scrub job. Corruption takes the replica offline.
+    /// Handles the result of a scrub job, which checks a range of the log for corruption.
+    /// Corruption takes the replica offline.
     pub fn scrubbed(
         &mut self,
         generation: u64,

@@ -18,9 +18,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Whether this follower is known to be so far behind that no write waits for it. Once it
-    /// reaches the high watermark of the last response, the leader may already have proposed it for
-    /// the ISR, and the high watermark then waits for it.
+    /// Whether this follower is known to be so far behind that no write waits for it. Once its log
+    /// end reaches the high watermark in the leader's last response, the leader may already have
+    /// proposed it for the ISR, and commits then wait for it.
     pub fn catches_up(&self, log: &dyn ReplicaLog) -> bool {
         match &self.role {
             Role::Follower(f) => f
@@ -90,8 +90,9 @@ impl PartitionReplica {
             }
         };
         if let Err(error) = result {
-            // A batch that does not continue the log was rejected without effect and is fetched
-            // again. A failed log has gone offline, where the backoff has no effect.
+            // If a batch did not continue the log, the log is unchanged and the batch is fetched
+            // again after the backoff. If the log failed, the replica is offline and the backoff
+            // has no effect.
             let _mapped = self.on_log_error(&error, out);
             self.back_off(now);
         }
@@ -177,12 +178,13 @@ impl PartitionReplica {
                 end.min(leader_end).min(log_end)
             }
             Some(EpochEnd { end, .. }) => end.min(log_end),
-            // All local epochs are above the leader's epoch and the leader has none of them, so the
-            // logs share nothing. Truncating only to the leader's end offset might never remove
-            // anything.
+            // All local epochs are above the epoch that the leader returned, and the leader has
+            // none of them, so the logs share nothing. Truncating only to the leader's end offset
+            // might never remove anything.
             None if leader_epoch.get() >= 0 => log.log_start().min(leader_end),
-            // The leader has deleted this log's epochs. The records below its log start may never
-            // have been committed, so they and their producer state must be dropped.
+            // The leader has deleted all records of this log's epochs. The local records below the
+            // leader's log start may never have been committed, so they and their producer state
+            // must be dropped.
             None => {
                 log.reset_to(leader_end.min(log_end))?;
                 return self.after_truncation(log);

@@ -13,7 +13,7 @@ use super::remote::Remote;
 use super::types::{ClusterView, Output};
 use crate::error::ReplicationError;
 
-/// The state of a proposal.
+/// The state of an ISR change that the leader has proposed to the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// Sent, with no response yet.
@@ -77,8 +77,8 @@ impl PartitionReplica {
             .map(|(broker, remote)| (broker, remote.counted_end(self.state.durability)))
     }
 
-    /// Marks a follower as caught up at `at`. This is for a caller that knows more about its lag
-    /// than single fetches show.
+    /// Marks a follower as caught up at `at`. This is for a caller that knows more about the
+    /// follower's lag than single fetches show, such as the leader's flow control.
     pub fn follower_kept_up(&mut self, broker: BrokerId, at: MonoTime) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(remote) = leader.remotes.get_mut(broker)
@@ -235,11 +235,12 @@ impl PartitionReplica {
         self.propose(&isr, None, view, out);
     }
 
-    /// Withdraws a rejected expansion by proposing the committed ISR.
+    /// Withdraws an ISR expansion that the controller rejected, by proposing the committed ISR.
     ///
-    /// Copies of the proposal may still be in flight, because requests are retried after a timeout.
-    /// The controller accepts such a copy if the replica becomes eligible first. Only a new
-    /// partition epoch invalidates all copies, so the replica counts until then.
+    /// Copies of the rejected proposal may still be in flight, because requests are retried after a
+    /// timeout. The controller accepts such a copy if the joining replica becomes eligible first.
+    /// Only a new partition epoch invalidates all copies, so the high watermark waits for that
+    /// replica until then.
     fn withdraw(&mut self, view: &ClusterView, out: &mut Vec<Output>) {
         let Role::Leader(leader) = &self.role else {
             return;
@@ -352,7 +353,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Handles a change of the committed ISR or of the brokers' eligibility.
+    /// Handles a change of the committed ISR, or of the brokers' node epochs or eligibility for an
+    /// ISR.
     pub fn on_isr_committed(
         &mut self,
         now: MonoTime,

@@ -72,8 +72,9 @@ impl PartitionReplica {
     /// Handles a follower's fetch: checks for divergence, records the follower's progress and reads
     /// records.
     ///
-    /// A fetch whose session epoch is not above the newest one is served, but its progress is
-    /// ignored. A later fetch has superseded it, so its position may be stale.
+    /// A fetch whose `session_epoch` is not above the highest one seen from this follower is
+    /// served, but its progress is ignored. A later fetch has superseded it, so its position may be
+    /// stale.
     pub fn replica_fetch(
         &mut self,
         now: MonoTime,
@@ -124,9 +125,10 @@ impl PartitionReplica {
     }
 
     /// Returns the offset to which a follower must reset if its log is empty and starts above the
-    /// leader's log start. Such a log has no epoch that could reveal an unclean election, after
-    /// which it would lack records that the new leader still has. An electable follower is exempt:
-    /// it has followed the current history, and its log end must not decrease.
+    /// leader's log start. An empty log has no epoch that could reveal an unclean election, after
+    /// which the follower would lack records that the new leader still has. A follower in the
+    /// maximal ISR or the ELR is exempt: it has followed the current history, and its log end must
+    /// not decrease because it may be elected.
     fn begins_too_late(&self, fetch: &ReplicaFetch, log: &dyn ReplicaLog) -> Option<EpochEnd> {
         let (position, broker) = (&fetch.position, &fetch.broker);
         let is_above =
@@ -183,17 +185,18 @@ impl PartitionReplica {
             log_start: fetch.position.log_start,
         };
         if remote.update(now, progress, leader_end, self.state.durability) {
-            // Expand first, because a joining follower counts for the high watermark as soon as it
-            // is proposed.
+            // Try to expand the ISR first, because a joining follower counts for the high watermark
+            // as soon as it is proposed.
             self.try_expand(now, fetch.broker, view, log, out);
             self.advance_high_watermark(now, view, log, out);
             self.complete_trimmed(log, out);
         }
     }
 
-    /// Advances the high watermark to the lowest counted end offset of two groups: the maximal ISR
-    /// (committed and proposed, KIP-497), and eligible caught-up followers that are about to join.
-    /// It never decreases, and does not move while the committed ISR is below min ISR (KIP-966).
+    /// Advances the high watermark to the lowest end offset (the durable end, with
+    /// `Durability::Fsync`) in two groups: the maximal ISR (committed and proposed, KIP-497), and
+    /// eligible caught-up followers that are about to join. It never decreases, and does not move
+    /// while the committed ISR is below min ISR (KIP-966).
     pub(crate) fn advance_high_watermark(
         &mut self,
         now: MonoTime,
@@ -253,8 +256,8 @@ impl PartitionReplica {
         Some(candidate)
     }
 
-    /// Looks up an offset for a client. `contact` is whether the controller session is valid.
-    /// Without a session, another leader may have advanced the log end.
+    /// Looks up an offset for a client. `contact` is whether this broker's session with the
+    /// controller is valid. Without a session, another leader may have advanced the log end.
     pub fn list_offset(
         &mut self,
         spec: OffsetSpec,
@@ -313,7 +316,7 @@ impl PartitionReplica {
         Ok(log.epoch_end(asked).or_else(below_all))
     }
 
-    /// The node epoch of an assigned replica, for an in-process fetch.
+    /// The node epoch of an assigned replica, for a fetch that is a direct call instead of an RPC.
     #[doc(hidden)]
     pub fn node_epoch_of(
         &self,
@@ -327,7 +330,7 @@ impl PartitionReplica {
             .ok_or(ReplicationError::UnknownReplica { broker })
     }
 
-    /// A replica's next session epoch, for an in-process fetch.
+    /// The `session_epoch` for a follower's next fetch, if that is a direct call instead of an RPC.
     #[doc(hidden)]
     pub fn next_session_epoch(&self, broker: BrokerId) -> u64 {
         match &self.role {

@@ -197,8 +197,8 @@ impl PartitionReplica {
         let was_standalone = std::mem::replace(&mut self.standalone, false);
         let newer = record.partition_epoch > self.state.partition_epoch;
         let same_epoch = record.leader_epoch == self.state.leader_epoch;
-        // With consecutive epochs no other replica has led in between, so the waiting writes are
-        // still in the log.
+        // With consecutive leader epochs no other replica has led in between, so the writes that
+        // wait for an acknowledgement are still in the log.
         let continues =
             self.state.leader_epoch.next() == Some(record.leader_epoch) && !was_standalone;
         let lazy = self.state.durability == Durability::Replicated;
@@ -219,7 +219,8 @@ impl PartitionReplica {
                 let remotes = others.map(|broker| {
                     let known = leader.remotes.get(*broker).copied();
                     let mut remote = known.unwrap_or_else(|| Remote::new(None));
-                    // A follower joins at the high watermark, which may be a full backlog below the log end.
+                    // A follower joins the ISR at the high watermark, which may be far below the
+                    // log end. Give it a full lag time to close that gap.
                     if record.isr.contains(broker) && !before.isr.contains(broker) {
                         remote.caught_up_at(now);
                     }
@@ -256,8 +257,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Becomes the leader. `waiting` holds the writes from the previous epoch, if this replica led
-    /// it.
+    /// Becomes the leader. `waiting` holds the unacknowledged writes of the previous leader epoch,
+    /// if this replica led in it.
     fn become_leader(
         &mut self,
         now: MonoTime,
@@ -358,8 +359,8 @@ impl PartitionReplica {
         }
     }
 
-    /// The ISR size that a commit requires. For a standalone partition it is not capped at the
-    /// number of replicas, because more may still join.
+    /// The ISR size that a commit requires. For a partition without a controller it is not capped
+    /// at the number of replicas, because more may still join.
     pub(crate) fn min_isr(&self) -> usize {
         if self.standalone {
             usize::try_from(self.state.min_isr).unwrap_or(usize::MAX)
@@ -519,13 +520,14 @@ impl PartitionReplica {
         self.high_watermark
     }
 
-    /// Whether writes wait for this replica's flushes. They never wait for a replica that is
-    /// catching up, however much it has to sync.
+    /// Whether acknowledgements wait for this replica's flushes. They never wait for a replica
+    /// outside the ISR, however much it has to sync.
     pub fn is_flush_awaited(&self) -> bool {
         self.durability() == Durability::Fsync && self.state.isr.contains(&self.me)
     }
 
-    /// When a record counts as stored.
+    /// The durability mode: whether a record counts as stored only after an fsync, or once it is
+    /// appended.
     pub fn durability(&self) -> Durability {
         self.state.durability
     }

@@ -105,8 +105,8 @@ impl PartitionReplica {
         failure
     }
 
-    /// Validates a write that has `ahead` accepted writes before it, and determines its offsets. It
-    /// goes to `log_end` unless it is a duplicate.
+    /// Validates a write and determines its offsets. `ahead` is the number of accepted writes
+    /// before it in its group. Its base offset is `log_end`, unless it is a duplicate.
     fn admit<'a>(
         &self,
         write: &'a ProduceIn<'a>,
@@ -189,8 +189,8 @@ impl PartitionReplica {
     }
 }
 
-/// How many writes can be validated before any is appended. The group ends before a producer's
-/// second write, whose sequence check depends on the first.
+/// How many of the leading writes can be validated before any is appended. That group ends before a
+/// producer's second write, whose sequence check depends on the first.
 fn group_length(writes: &[ProduceIn<'_>]) -> usize {
     let mut producers: Vec<ProducerId> = Vec::new();
     let repeats = |write: &ProduceIn<'_>| {

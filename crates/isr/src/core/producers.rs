@@ -24,8 +24,9 @@ const BATCHES_PER_PRODUCER: usize = 5;
 /// `producer.id.expiration.ms`).
 const SILENCE: Duration = Duration::from_secs(24 * 3_600);
 
-/// The first byte of an encoded table says whether any producer was evicted. The second value is
-/// read but no longer written; it lacks the greatest evicted id.
+/// The first byte of an encoded table says whether any producer was evicted. `EVICTED_UP_TO` is
+/// followed by the greatest evicted id. `EVICTED_UNKNOWN` lacks that id, and is read but no longer
+/// written.
 const EVICTED_NONE: u8 = 0;
 const EVICTED_UNKNOWN: u8 = 1;
 const EVICTED_UP_TO: u8 = 2;
@@ -87,8 +88,8 @@ struct Entries {
     producers: SortedDeque<ProducerId, Producer>,
     /// The end offset of each producer's newest batch, to find the least recently active producer.
     by_age: SortedDeque<Offset, ProducerId>,
-    /// The greatest evicted id. Ids are allocated in ascending blocks, so no greater id was
-    /// evicted.
+    /// The greatest evicted producer id. Ids are allocated in ascending blocks, so a new producer
+    /// usually has a greater one and is known not to have been evicted.
     forgot: Option<ProducerId>,
     /// The time of the last expiry check, and the log end at that time.
     looked: Option<(MonoTime, Offset)>,

@@ -7,7 +7,8 @@ use rivven_core_types::{MonoTime, Offset};
 /// The id with which a caller identifies a waiting write.
 pub type AckId = u64;
 
-/// A write that waits until an end offset reaches `required`.
+/// A write that waits until the high watermark, the durable end or, for a deletion, the log start
+/// reaches `required`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Waiting {
     /// The caller's id for the write.
@@ -26,7 +27,7 @@ pub(crate) struct Waiting {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Purgatory(Option<Box<Queue>>);
 
-/// Not allocated for an idle partition.
+/// The contents of a purgatory. Not allocated for an idle partition.
 #[derive(Debug, Clone, Default)]
 struct Queue {
     writes: VecDeque<Waiting>,

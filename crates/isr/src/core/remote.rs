@@ -97,7 +97,8 @@ impl Remote {
         true
     }
 
-    /// The end offset that counts for the high watermark; `None` before the first fetch in this
+    /// The follower's end offset that counts for the high watermark: its durable end with
+    /// `Durability::Fsync`, otherwise its log end. `None` before its first fetch in this leader
     /// epoch.
     pub(crate) fn counted_end(&self, durability: Durability) -> Option<Offset> {
         self.progress.as_ref().map(|p| counted(p, durability))
@@ -119,8 +120,8 @@ impl Remote {
     }
 }
 
-/// The followers of one partition, sorted by id. Every led partition has one such list, and a map
-/// would be mostly empty.
+/// The followers of one partition, sorted by id. This is a slice because a leader keeps one per
+/// partition, and a map would be mostly unused capacity.
 #[derive(Debug, Clone)]
 pub(crate) struct Remotes(Box<[(BrokerId, Remote)]>);
 

@@ -69,11 +69,12 @@ impl PartitionReplica {
         true
     }
 
-    /// Adds a follower that has reported its log, unless it is a replica already.
+    /// Adds a follower that has reported its last epoch and high watermark, unless it is a replica
+    /// already.
     ///
-    /// A standalone leader takes its epoch from its own log. If it has lost that log, followers would
-    /// truncate committed records, or keep other records under the same epoch. A follower whose
-    /// first report in this epoch shows such a loss is refused.
+    /// A standalone leader derives its epoch from its own log. If it has lost that log, followers
+    /// would truncate committed records, or keep other records under the same epoch. A follower is
+    /// refused if its first report in this epoch shows that the leader has lost records.
     #[cfg(feature = "tokio")]
     pub(crate) fn admit_follower(
         &mut self,
@@ -96,8 +97,9 @@ impl PartitionReplica {
         is_added.then_some(()).ok_or(UnknownReplica { broker })
     }
 
-    /// Prepares the log for the first state from a controller, which knows nothing of the
-    /// standalone epochs. Returns `false` if the replica went offline instead.
+    /// Prepares the log for the first partition state from a controller, which knows nothing of the
+    /// leader epochs that this node chose itself. Returns `false` if the replica went offline
+    /// instead.
     pub(crate) fn leave_standalone(
         &mut self,
         leads: bool,

@@ -15,8 +15,8 @@ pub enum ReplicaRole {
     Leader,
     /// It follows a leader.
     Follower,
-    /// It has a log but no role: there is no leader, or it may not lead the epoch that it was
-    /// given.
+    /// It has a log but no role: there is no leader, or this node was named leader of an epoch that
+    /// its log already has, as after a restart.
     Idle,
     /// Its log has failed, and it refuses all requests.
     Offline,

@@ -47,7 +47,8 @@ pub struct Settings {
     pub max_pending_acks: usize,
     /// Maximum idempotent producers tracked.
     pub max_producers: usize,
-    /// Bytes appended between two checkpoints ([`rivven_core_types::ReplicaLog::checkpoint`]).
+    /// Bytes appended between two recovery checkpoints of the log
+    /// ([`rivven_core_types::ReplicaLog::checkpoint`]).
     pub checkpoint_bytes: u64,
     /// Backoff before an ISR proposal is sent again.
     pub alter_retry: Duration,
@@ -74,7 +75,7 @@ impl From<&ReplicationConfig> for Settings {
 /// The brokers in the cluster metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterView {
-    /// Node epochs of the registered brokers.
+    /// The node epoch (Kafka's broker epoch) of each registered broker.
     pub node_epochs: BTreeMap<BrokerId, NodeEpoch>,
     /// Brokers that are fenced or shutting down.
     pub ineligible: BTreeSet<BrokerId>,
@@ -135,7 +136,7 @@ pub struct ProduceIn<'a> {
     pub acks: Acks,
     /// When the write times out.
     pub deadline: MonoTime,
-    /// Whether the controller session is valid.
+    /// Whether this broker's session with the controller is still valid.
     pub contact: bool,
 }
 
@@ -144,7 +145,8 @@ pub struct ProduceIn<'a> {
 pub struct Flushed {
     /// The log end when the flush started.
     pub end: Offset,
-    /// The log's generation when the flush started.
+    /// The log's generation when the flush started. Truncation changes it, which invalidates the
+    /// flush.
     pub generation: u64,
     /// The result of the flush job.
     pub result: std::io::Result<()>,
@@ -157,7 +159,7 @@ pub struct ReplicaFetch {
     pub broker: BrokerId,
     /// The follower's node epoch.
     pub node_epoch: NodeEpoch,
-    /// Increases with every fetch in that node epoch.
+    /// A counter that the follower increases with every fetch within one node epoch.
     pub session_epoch: u64,
     /// The follower's position.
     pub position: FetchPosition,

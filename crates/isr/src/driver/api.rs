@@ -53,7 +53,8 @@ pub struct ReplicationPorts {
     /// Runs each shard's loop, ideally on the runtime of the manager's callers. The loop's file I/O
     /// is mostly served by the page cache, and it hands slower work to `disk`.
     pub shards: SharedIoExecutor,
-    /// Runs the tasks that block on the disk: the flusher, and one helper for each shard.
+    /// Runs the tasks that block on the disk: the flusher, which calls fsync, and one helper for
+    /// each shard's blocking work.
     pub disk: SharedIoExecutor,
 }
 
@@ -70,7 +71,7 @@ impl std::fmt::Debug for ReplicationPorts {
 pub struct LocalBroker {
     /// The broker id.
     pub id: BrokerId,
-    /// The node epoch of its current registration.
+    /// The node epoch (Kafka's broker epoch) of its current registration.
     pub node_epoch: NodeEpoch,
 }
 
@@ -94,13 +95,13 @@ pub struct MetadataUpdate {
     pub removed: Vec<PartitionId>,
 }
 
-/// A stored log, as found before the broker registers.
+/// A partition log found on disk at startup, before the broker registers with the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalLog {
     /// The partition.
     pub partition: PartitionId,
-    /// Bytes of a torn tail that recovery truncated. If not zero, the broker must register as
-    /// having lost records.
+    /// Bytes of an incomplete write at the log's end that recovery truncated. If not zero, the
+    /// broker must tell the controller, when it registers, that this log has lost records.
     pub cut_bytes: u64,
     /// The last leader epoch in the log.
     pub last_epoch: Option<LeaderEpoch>,

@@ -36,8 +36,8 @@ pub(super) fn shard_of(partition: PartitionId, count: usize) -> usize {
     usize::try_from(spread % count).unwrap_or(0)
 }
 
-/// Bytes verified at a time. A smaller range is followed by the same pause, because there may be
-/// thousands of small logs.
+/// Maximum bytes of a log that the scrubber checks for corruption at a time. It pauses as long
+/// after a smaller range, because there may be thousands of small logs.
 pub(super) const SCRUB_RANGE_BYTES: usize = 4 << 20;
 
 /// A finished flush.
@@ -50,7 +50,7 @@ pub(super) struct FlushDone {
     pub(super) result: std::io::Result<()>,
 }
 
-/// A range of a log to verify.
+/// A range of a log to check for corruption.
 #[derive(Debug)]
 pub(super) struct ScrubJob {
     pub(super) partition: PartitionId,
@@ -58,7 +58,7 @@ pub(super) struct ScrubJob {
     pub(super) ticket: ScrubTicket,
 }
 
-/// The result of verifying a range of a log.
+/// The result of checking a range of a log for corruption.
 #[derive(Debug)]
 pub(super) struct ScrubDone {
     pub(super) partition: PartitionId,
@@ -102,7 +102,7 @@ pub(super) struct ConsumerFetch {
     /// Each partition to read, with its index in the request.
     pub(super) partitions: Vec<(usize, FetchPartition)>,
     pub(super) max_bytes: usize,
-    /// Whether a read-ahead thread has already loaded the uncached data.
+    /// Whether a read-ahead thread has already loaded this fetch's records into the page cache.
     pub(super) is_read_ahead: bool,
     pub(super) rack_brokers: Arc<[BrokerId]>,
     /// Woken when one of the high watermarks moves.
@@ -116,9 +116,9 @@ pub(super) struct Positions {
     pub(super) entries: Vec<FetchEntry>,
     /// When the first backoff after a rejected fetch ends.
     pub(super) retry_at: Option<MonoTime>,
-    /// When the quota next allows throttled partitions to fetch.
+    /// When the follower's replication quota next allows throttled partitions to fetch.
     pub(super) throttled_until: Option<MonoTime>,
-    /// Whether more positions changed than the limit allows.
+    /// Whether more positions changed than fit into one fetch.
     pub(super) has_more: bool,
 }
 
@@ -127,15 +127,16 @@ pub(super) fn earlier(a: Option<MonoTime>, b: Option<MonoTime>) -> Option<MonoTi
     a.into_iter().chain(b).min()
 }
 
-/// Which positions a fetch includes.
+/// Which partitions' fetch positions a follower's request includes.
 #[derive(Debug, Clone)]
 pub(super) enum Wanted {
-    /// All positions, because the session is new.
+    /// All positions, because the fetch session is new.
     All,
-    /// The positions not yet sent in this session, plus those of the listed partitions, whose fetch
-    /// was abandoned.
+    /// The positions not yet sent in this fetch session, plus those of the listed partitions, which
+    /// were in a fetch that the follower stopped waiting for.
     Session(Vec<PartitionId>),
-    /// The positions that changed since they were last sent, in a fetch or in a progress report.
+    /// The positions that changed since they were last sent, in a fetch or in a progress report (a
+    /// fetch that requests no records).
     Changed,
 }
 
@@ -152,7 +153,8 @@ pub(super) struct ShardUpdate {
 pub(super) struct ShardUpdated {
     /// The leaders that this shard's replicas follow.
     pub(super) followed: BTreeSet<BrokerId>,
-    /// The leaders whose set of followed partitions or epochs changed.
+    /// The leaders whose fetch loops must restart their poll, because a partition followed from
+    /// them was added, removed or changed.
     pub(super) touched: BTreeSet<BrokerId>,
 }
 
@@ -190,7 +192,7 @@ pub(super) enum Command {
         deadline: MonoTime,
         reply: Responder<Produced>,
     },
-    /// Requests the next log range to verify, if there is one.
+    /// Requests the next log range to check for corruption, if there is one.
     NextScrub {
         reply: oneshot::Sender<Option<ScrubJob>>,
     },
@@ -203,7 +205,8 @@ pub(super) enum Command {
         offset: Offset,
         reply: Responder<Fetched>,
     },
-    /// A follower's state report to a standalone leader.
+    /// A follower's request to be a replica of a partition that this node leads without a
+    /// controller.
     AdmitFollower {
         partition: PartitionId,
         follower: BrokerId,

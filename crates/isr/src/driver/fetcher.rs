@@ -1,13 +1,15 @@
 //! The fetch loop, which fetches all partitions that this node follows from one leader.
 //!
-//! One long poll is in flight at a time. If a flush finishes while the poll is waiting, a second
-//! fetch that requests no records reports the progress at once. The poll's wait therefore never
-//! delays an acknowledgement, and data in transit is never discarded. Both kinds of fetch carry
-//! increasing session epochs, and the leader ignores the progress in a superseded one.
+//! One long poll is in flight at a time. If a flush finishes while the poll is waiting, a *progress
+//! report*, a second fetch that requests no records, sends the new durable end at once. The poll's
+//! wait therefore never delays an acknowledgement, and data in transit is never discarded. Both
+//! kinds of fetch carry an increasing `session_epoch`, and the leader ignores the progress in a
+//! superseded one.
 //!
 //! The polls form an incremental fetch session (KIP-227). Each includes only the partitions whose
-//! position changed or that were in the last response. A failed poll ends the session. An abandoned
-//! poll does not, because each poll identifies the last response that arrived.
+//! position changed or that were in the last response. A failed poll ends the session. A poll that
+//! the follower *abandons*, after a metadata change or when a partition's backoff ends, does not,
+//! because each poll identifies the last response that arrived.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,9 +30,9 @@ use crate::core::{FetchReply, ReplicaFetched};
 
 /// Added to the long poll's wait to get the deadline of the call.
 const CALL_SLACK: Duration = Duration::from_secs(5);
-/// The partitions of an abandoned long poll are sent again. A fetch that repeats more than this
-/// many requests an immediate response. Under a stream of metadata changes, each fetch would
-/// otherwise repeat all earlier ones.
+/// When the follower abandons a long poll, the next fetch repeats its partitions. A fetch that
+/// repeats more than this many requests an immediate response. Under a stream of metadata changes,
+/// each fetch would otherwise be abandoned too, and repeat the partitions of all earlier ones.
 const MAX_REPEATED_IN_POLL: usize = 64;
 /// The factor by which the fetch size shrinks after a fetch came close to its deadline.
 const SHRINK_FACTOR: usize = 8;
@@ -49,7 +51,7 @@ pub(super) const fn is_warning_due(failures: u64) -> bool {
 pub(super) struct Signals {
     /// A replica's durable end advanced.
     pub(super) progress: Notify,
-    /// The set of partitions, or an epoch, changed.
+    /// The set of partitions followed from this leader, or a leader epoch, changed.
     pub(super) changed: Notify,
     /// Consecutive failed fetches, written by the fetch loop.
     pub(super) failures: AtomicU64,
@@ -102,11 +104,11 @@ struct SessionState {
     next: u64,
     /// The sequence number of the last fetch whose response arrived.
     last_received: u64,
-    /// The partitions of an abandoned fetch, which must be sent again.
+    /// The partitions of a fetch that the follower stopped waiting for, which must be sent again.
     again: Vec<PartitionId>,
 }
 
-/// Why a fetch round ended.
+/// Why one iteration of the fetch loop ended.
 enum RoundEnd {
     /// Start the next round at once.
     Again,
@@ -189,8 +191,9 @@ impl FetchLoop {
                 ..SessionState::default()
             };
         }
-        // Ask the leader to end the poll by the time the quota allows more. Abandoning it then
-        // could discard data in transit for in-sync replicas.
+        // Ask the leader to end the poll by the time the replication quota lets throttled
+        // partitions fetch again. Abandoning the poll at that time instead could discard data in
+        // transit for in-sync replicas.
         let max_wait = self.config.fetch_max_wait * u32::from(is_poll);
         let wait = throttled.map_or(max_wait, |throttled| throttled.min(max_wait));
         let sequence = session.next;
@@ -225,8 +228,8 @@ impl FetchLoop {
                         return RoundEnd::Stopped;
                     };
                     if positions.has_more {
-                        // No other signal covers the remaining partitions. They are sent after this
-                        // report's response.
+                        // Nothing else will signal the partitions that did not fit into this
+                        // report. They are sent after its response.
                         self.signals.progress.notify_one();
                     }
                     if positions.entries.is_empty() {
@@ -293,8 +296,9 @@ impl FetchLoop {
         self.session_epochs.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a fetch with the given session and sequence number, or a progress report without a
-    /// session. The positions were read in the node epoch `node_epoch`.
+    /// Sends a fetch with the given session and sequence number. Without a session it requests no
+    /// records and only reports the positions. `node_epoch` is this broker's epoch when the
+    /// positions were read.
     fn send(
         &self,
         node_epoch: NodeEpoch,

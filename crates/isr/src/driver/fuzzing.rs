@@ -52,8 +52,8 @@ pub fn samples() -> Vec<(u8, Vec<u8>)> {
     samples
 }
 
-/// The messages of `REPLICA_STATE` and `REPLICA_CONTROL`, the static controller's state file and the
-/// simple-log adapter's state value.
+/// Samples of the `REPLICA_STATE` and `REPLICA_CONTROL` messages, of the static controller's state
+/// file, and of the value that the adapter saves with `SimpleLog::save_state`.
 fn standalone_samples() -> Option<Vec<Vec<u8>>> {
     let [leader, follower] = [1, 2].map(BrokerId::new);
     let (epoch, node_epoch) = (LeaderEpoch::new(2), NodeEpoch::new(4));

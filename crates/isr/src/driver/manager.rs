@@ -84,7 +84,7 @@ impl ReplicationManager {
         };
         let inner = Inner::start(node_id, config, ports, network, true);
         let manager = Self { inner };
-        // No controller can elect another leader, so the session never expires.
+        // No controller can elect another leader, so the controller session never expires.
         manager.controller_contact(MonoTime::from_origin(Duration::MAX));
         manager
     }
@@ -114,9 +114,10 @@ impl ReplicationManager {
         &self.inner.config
     }
 
-    /// Opens every stored log. Call it before the broker registers: if a log had a torn tail or
-    /// does not open, the broker must register as having lost records. The next
-    /// [`ReplicationManager::apply`] acknowledges those losses to the store.
+    /// Opens every stored log. Call it before the broker registers with the controller: if recovery
+    /// truncated a log's torn tail, or a log does not open, the registration must report that log
+    /// as having lost records. The next [`ReplicationManager::apply`] tells the log store that
+    /// those losses have been reported.
     ///
     /// # Errors
     /// [`ReplicationError::LogUnavailable`] if the store cannot list its logs. A log that cannot be
@@ -183,8 +184,8 @@ impl ReplicationManager {
             followed.extend(updated.followed);
             touched.extend(updated.touched);
         }
-        // Update the shards first, so that a position sent under a node epoch was read in that
-        // epoch.
+        // The fetch loops get the new node epoch only after the shards, so that a fetch position
+        // sent under a node epoch was also read in that epoch.
         *inner
             .brokers
             .write()
@@ -222,7 +223,7 @@ impl ReplicationManager {
     /// Writes a batch. The write is queued before this returns, so writes are appended in call
     /// order. The future waits for the acknowledgement; dropping it does not cancel the write.
     ///
-    /// The append is delayed while the in-sync followers have a full window of records to fetch;
+    /// Flow control delays the append while an in-sync follower has too many bytes left to fetch;
     /// see [`ReplicationManager::backpressure`].
     ///
     /// # Errors
@@ -393,8 +394,8 @@ impl ReplicationManager {
         }
     }
 
-    /// Handles a follower's fetch and, if the manager is standalone, its state report. Refuses
-    /// other kinds.
+    /// Handles a follower's `REPLICA_FETCH` request and, if the manager has no controller, its
+    /// `REPLICA_STATE` request. Refuses other kinds.
     pub fn handle_rpc(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         if request.kind == RpcKind::REPLICA_STATE && self.inner.is_standalone {
             return state_report::handle(self, peer, &request);
@@ -402,8 +403,9 @@ impl ReplicationManager {
         long_poll::handle_rpc(&self.inner, peer, request)
     }
 
-    /// Extends the controller session to `until`, on this manager's clock. It never shortens the
-    /// session.
+    /// Extends this broker's session with the controller to `until`, on this manager's clock. It
+    /// never shortens the session. Without a session, a leader refuses writes with acks=0 or acks=1
+    /// and requests for the latest offset.
     pub fn controller_contact(&self, until: MonoTime) {
         let nanos = u64::try_from(until.since_origin().as_nanos()).unwrap_or(u64::MAX);
         let _before = self.inner.contact_until.fetch_max(nanos, Ordering::AcqRel);

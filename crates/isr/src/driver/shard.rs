@@ -1,8 +1,9 @@
 //! A shard: one loop with exclusive ownership of its partitions and their logs.
 //!
-//! This file dispatches the commands of a round. `replicas` holds the partitions and runs their
-//! state machines. `produce`, `read`, `fetch_response`, `metadata` and `maintenance` each handle one
-//! kind of work on them, and `rounds` decides on which thread a round runs.
+//! A *round* is the batch of commands that the shard takes from its queue at once. This file
+//! dispatches them. `replicas` holds the partitions and runs their state machines. `produce`,
+//! `read`, `fetch_response`, `metadata` and `maintenance` each handle one kind of work on them, and
+//! `rounds` decides on which thread a round runs.
 
 use rivven_core_types::MonoTime;
 
@@ -53,7 +54,7 @@ impl Shard {
         self.replicas.context().now()
     }
 
-    /// Executes one round of commands. Returns `false` once the shard has shut down.
+    /// Executes one batch of commands from the queue. Returns `false` once the shard has shut down.
     fn run_round(&mut self, round: &mut Vec<Command>) -> bool {
         self.replicas.context().mailbox.progress.step();
         metadata::adopt(&mut self.replicas);
@@ -209,7 +210,7 @@ impl Shard {
         self.retention.advance(replicas, now);
     }
 
-    /// Whether a round is known to sync or open files.
+    /// Whether any of these commands is known to sync or open files.
     fn may_block(&self, round: &[Command]) -> bool {
         let replicas = &self.replicas;
         round.iter().any(|command| match command {

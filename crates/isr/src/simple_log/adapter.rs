@@ -1,9 +1,10 @@
 //! Implements [`ReplicaLog`] on a [`SimpleLog`].
 //!
 //! The log end, the size and the epoch table are derived from the batches when the log is opened.
-//! The state value holds the two facts that the batches cannot show: the log start, and a last
-//! epoch that has no records. A leader saves its epoch before it appends, so it never leads that
-//! epoch again after a crash has lost records that followers already fetched.
+//! The value saved with `SimpleLog::save_state` holds the two facts that the batches cannot show:
+//! the log start, and a last epoch that has no records. A leader saves its epoch before it appends,
+//! so it never leads that epoch again after a crash has lost records that followers already
+//! fetched.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -23,7 +24,7 @@ use crate::checksummed;
 /// Bytes requested per read during a scan.
 const SCAN_BYTES: usize = 1 << 20;
 
-/// The content of the state value.
+/// The value that the adapter saves with `SimpleLog::save_state`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) start: Offset,
@@ -62,7 +63,7 @@ fn corrupt(at: Offset, what: &str) -> LogError {
     LogError::Corrupt { at, what }
 }
 
-/// A batch with its parsed position.
+/// A batch with its offsets and leader epoch.
 struct Placed {
     batch: RecordBatch,
     base: Offset,
@@ -350,8 +351,9 @@ impl ReplicaLog for AdaptedLog {
         let limit = first_removed.map_or(end, |base| base.max(self.start));
         let kept = self.epochs.partition_point(|(_, start)| *start < limit);
         let last_epoch = self.epochs[..kept].last().map(|(epoch, _)| *epoch);
-        // The state goes first. If a crash follows, the batches still show their own epochs. The
-        // sync ensures that the saved epoch never lies beyond the stored records.
+        // Save the last epoch before truncating. After a crash in between, the batches still show
+        // their own epochs. The sync ensures that the saved epoch never lies beyond the stored
+        // records.
         self.sync()?;
         self.save(self.start, last_epoch)?;
         if let Some(base) = first_removed {
@@ -468,7 +470,7 @@ impl ReplicaLog for AdaptedLog {
                     .ok()
                     .filter(|offset| *offset >= self.start && record.timestamp >= timestamp)
                     .map(|offset| (offset, record.timestamp)),
-                // A compressed batch cannot be searched, so its first record stands for it.
+                // A compressed batch cannot be searched, so return its first offset.
                 Err(_) => Some((placed.base.max(self.start), newest)),
             });
             found = hit.map(|(offset, timestamp)| TimestampedOffset {

@@ -79,7 +79,7 @@ pub fn check_with_power_loss<S: SimpleLogStore>(
     })
 }
 
-/// The log under test. It is declared first so that it is dropped before its store.
+/// The log under test and its store. The log is declared first so that it is dropped first.
 struct Open<S: SimpleLogStore> {
     log: S::Log,
     store: S,

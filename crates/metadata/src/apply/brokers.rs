@@ -78,7 +78,7 @@ pub(super) fn register(
     })
 }
 
-/// Checks the broker limit. At the first metadata level, removed brokers count too.
+/// Checks the maximum number of brokers. At metadata level 1, removed brokers count too.
 fn check_broker_limit(state: &ClusterState) -> Result<(), Rejection> {
     let removed = if state.level() >= MetadataLevel::SECOND {
         state.brokers().filter(|record| is_removed(record)).count()
@@ -189,8 +189,8 @@ pub(super) fn remove(
         let replicas = clamp(replicas);
         return Err(Rejection::BrokerInUse { broker, replicas });
     }
-    // A partition with no electable replica waits for claims from its last known ISR, which may
-    // include this broker.
+    // A partition with no electable replica waits for the members of its last known ISR to report
+    // their logs, and this broker may be one of them.
     let held_here_only = |p: &&PartitionState| {
         let mut electable = p.isr.iter().chain(&p.elr);
         let awaited = electable.clone().next().is_some() || p.last_known_isr.contains(&broker);
@@ -221,8 +221,8 @@ const fn changed(broker: BrokerId, state: FencedState, partitions_changed: u32) 
 
 /// Marks the broker as having lost its disk in every partition whose last known ISR includes it.
 ///
-/// Neither its empty log nor the records that it fetches later show what it held before. This also
-/// applies if an earlier registration already removed it from the ISR.
+/// Neither its empty log nor the records that it fetches later show what it held before. It is
+/// marked even if an earlier registration already removed it from the ISR.
 fn mark_lost(state: &mut ClusterState, broker: BrokerId) {
     let affected: Vec<PartitionId> = state
         .partitions_of(broker)

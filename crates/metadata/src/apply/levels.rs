@@ -19,7 +19,7 @@ pub(super) fn apply(
     }
 }
 
-/// Raises the active level. Idempotent.
+/// Raises the cluster's active metadata level. Idempotent.
 fn raise(
     state: &mut ClusterState,
     from: MetadataLevel,

@@ -152,7 +152,8 @@ pub(super) fn elect_longest(
     Ok(CommandResult::PartitionElected { partition: new })
 }
 
-/// Returns the partition if it has no leader and is unchanged since the claims were collected.
+/// Returns the partition if it has no leader and is still at `partition_epoch`, at which its
+/// replicas reported their logs.
 fn leaderless_at(
     state: &ClusterState,
     id: PartitionId,
@@ -168,11 +169,12 @@ fn leaderless_at(
     Ok(partition)
 }
 
-/// Returns the replica with the greatest (last epoch, end offset), as in a Raft election. Ties go
-/// to the first in replica order.
+/// Returns the replica whose claim (its report of its log) has the greatest (last epoch, end
+/// offset), as in a Raft election. Ties go to the first in replica order.
 ///
-/// The proposer is responsible for any claims beyond those in `must_report`. A replica that was not
-/// in sync may have a higher last epoch in which nothing was committed.
+/// Every broker in `must_report` must have a claim. The command's proposer must judge whether any
+/// other claim is safe to include: a replica that was not in sync may have a higher last epoch in
+/// which nothing was committed.
 fn longest_log(
     state: &ClusterState,
     partition: &PartitionState,

@@ -126,7 +126,8 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
         return Err(invalid);
     }
     check_safety(old, &replicas)?;
-    // Any other reassignment waits for the added replicas, even if it removes none.
+    // Any reassignment other than a cancellation or a reordering waits for the added replicas, even
+    // if it removes none.
     let done = cancels || reorders;
     let reassignment = (!done).then_some(Reassignment { target, original });
     let min_isr = state
@@ -147,10 +148,10 @@ fn check(state: &ClusterState, change: ReplicaTarget) -> Result<Change, Rejectio
 /// partition with a higher min ISR rejects acks=all from the start of a move until the copy is
 /// complete.
 ///
-/// Not counting them risks no acknowledged record. Every ISR member has each such record, the
-/// required ISR size never drops below its value before the reassignment, only a replica from the
-/// ISR can lead, and the target takes over only when all of it is in sync. For the same reason, a
-/// smaller target does not lower the requirement.
+/// Not counting the added replicas risks no acknowledged record. Every ISR member has each such
+/// record, the required ISR size never drops below its value before the reassignment, only a
+/// replica from the ISR can lead, and the target replicas take over only when all of them are in
+/// sync. For the same reason, a target with fewer replicas does not lower the requirement.
 pub(super) fn min_isr_during(min_isr: u32, in_progress: Option<&Reassignment>) -> u32 {
     in_progress.map_or(min_isr, |r| min_isr.min(clamp(r.original.len())))
 }
@@ -168,8 +169,8 @@ fn check_safety(old: &PartitionState, replicas: &[BrokerId]) -> Result<(), Rejec
     Ok(())
 }
 
-/// Completes a reassignment in the step in which all target replicas are in sync (KIP-455), whether
-/// an ISR proposal or an election added the last one. Returns the partition if it changed.
+/// Completes a reassignment if all target replicas are in sync (KIP-455). It runs as part of the
+/// ISR proposal or election that added the last one. Returns the partition if it changed.
 ///
 /// A partition that is recovering from an unclean election waits, because its ISR is not meaningful
 /// yet.
@@ -188,7 +189,7 @@ pub(super) fn complete(
     let min_isr = topic.map_or(partition.min_isr, |topic| topic.min_isr);
     let target = &in_progress.target;
     let mut new = replace_replicas(partition, target, min_isr, |b| state.is_active(b));
-    // The ISR change and the completion count as one change of the record.
+    // The ISR change and the completion increase the partition epoch only once.
     if state.partition_changed_at(id) == Some(index) {
         new.partition_epoch = partition.partition_epoch;
     }

@@ -1,8 +1,8 @@
 //! The rules for a new topic. The state machine, the coordinator's dry run and the Kafka server all
 //! use them, so they cannot disagree.
 //!
-//! These rules and their order decide the result of a replicated command. A change needs a new
-//! metadata level.
+//! These rules and their order decide the result of a replicated command, so changing either needs
+//! a new metadata level.
 
 use rivven_core_types::{BrokerId, LogConfig, limits};
 
@@ -40,7 +40,7 @@ impl TopicSpec {
 }
 
 /// The partitions and replicas of a new topic. This part of [`TopicSpec::validate`] can be checked
-/// before the topic is placed.
+/// before the cluster has chosen the topic's brokers.
 #[derive(Debug, Clone, Copy)]
 pub enum TopicLayout<'a> {
     /// The cluster will choose the replicas.

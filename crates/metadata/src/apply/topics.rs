@@ -81,8 +81,8 @@ pub(super) fn alter(
         ..old.clone()
     };
     // Only a changed min ISR is validated. The existing value may exceed a replication factor that
-    // was lowered later, and then counts as that factor. Tools that send the whole configuration
-    // must be able to repeat it.
+    // was lowered later, and is then capped at that factor. Tools that send the whole configuration
+    // must be able to repeat that value.
     if let Some(min_isr) = change.min_isr.filter(|min_isr| *min_isr != old.min_isr) {
         validate_min_isr(min_isr, state.replication_factor(&old))?;
     }

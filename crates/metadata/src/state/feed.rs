@@ -4,8 +4,8 @@
 use rivven_core_types::{LogIndex, PartitionId};
 use rpds::RedBlackTreeMapSync;
 
-/// The number of changes to retain. A reader is normally a few commands behind. One that is further
-/// behind scans all partitions.
+/// The number of partition changes to retain. A caller of `ClusterState::changed_since` is normally
+/// a few commands behind. One that is further behind scans all partitions.
 const MAX_RETAINED: usize = 65_536;
 
 /// The latest changes. Cloning is O(1).

@@ -3,10 +3,12 @@
 use rivven_core_types::{PartitionGroup, PartitionId, TopicId};
 use rpds::RedBlackTreeMapSync;
 
-/// Cloning is O(1). The first change to a group after a clone copies that group.
+/// A map from partition to `V`. Cloning is O(1). The first change to a group of adjacent partitions
+/// after a clone copies that group.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionTable<V> {
-    /// No group is empty.
+    /// Each group of adjacent partitions, under the key from `PartitionId::group`. No group is
+    /// empty.
     groups: RedBlackTreeMapSync<PartitionId, PartitionGroup<V>>,
     len: usize,
 }

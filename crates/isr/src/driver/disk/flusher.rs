@@ -15,8 +15,8 @@ use crate::driver::command::{Command, FlushDone};
 
 /// Maximum jobs taken from the queue at once.
 const MAX_GROUP: usize = 1024;
-/// If at least this many logs need individual syncs, a second thread starts a write-back and then
-/// syncs them.
+/// If at least this many logs need individual syncs, a second thread asks the store to write back
+/// its dirty pages and then syncs those logs.
 const SECOND_THREAD_JOBS: usize = 16;
 
 /// A flush to run.
@@ -45,8 +45,8 @@ impl FlushJob {
 #[derive(Debug)]
 pub(crate) enum FlushWork {
     Flush(FlushJob),
-    /// Save the high watermarks if any has changed, and sync the files of logs that have journal
-    /// entries.
+    /// Save the high watermarks if any has changed, and sync the files of logs whose latest appends
+    /// are durable only in the store's shared journal.
     Checkpoint {
         high_watermarks: Option<Vec<(PartitionId, Offset)>>,
         done: Option<oneshot::Sender<()>>,
@@ -64,7 +64,7 @@ pub(crate) struct Flusher {
     /// Runs background work.
     pub(crate) disk: SharedIoExecutor,
     pub(crate) shards: Vec<mpsc::WeakSender<Command>>,
-    /// Whether the second thread is running. There is never a third.
+    /// Whether a second flusher thread is syncing a large group of logs. There is never a third.
     pub(crate) has_second_thread: Arc<AtomicBool>,
 }
 
@@ -122,7 +122,8 @@ impl Flusher {
             self.flush_each(jobs).await;
             return;
         }
-        // A later small flush should not wait behind all of these.
+        // Use the second thread, so that a later small flush does not wait behind all of these
+        // syncs.
         let flusher = self.clone();
         let work = async move {
             flusher.logs.write_back();
@@ -139,7 +140,8 @@ impl Flusher {
         }
     }
 
-    /// Flushes through the journal. The jobs that need their own sync remain in `jobs`.
+    /// Makes as many logs as possible durable with one write to the store's shared journal. The
+    /// jobs that need their own sync remain in `jobs`.
     async fn flush_together(&self, jobs: &mut Vec<FlushJob>) {
         let joined = |job: &mut FlushJob| job.ticket.job.join_journal();
         let together: Vec<FlushJob> = jobs.extract_if(.., joined).collect();

@@ -47,8 +47,8 @@ impl FreeSpace {
         self.level.load(Ordering::Relaxed) < LOWEST
     }
 
-    /// Starts a check. Returns `None` while another is in progress, so that checks do not pile up
-    /// on a stalled disk.
+    /// Starts a free-space check. Returns `None` while another is in progress, so that checks do
+    /// not pile up on a stalled disk.
     pub(crate) fn begin_check(self: &Arc<Self>) -> Option<SpaceCheck> {
         let is_free = !self.is_checking.swap(true, Ordering::AcqRel);
         is_free.then(|| SpaceCheck(Arc::clone(self)))
@@ -90,8 +90,9 @@ impl FreeSpace {
 
     fn level_of(&self, space: DiskRoom, before: u8) -> u8 {
         let reserve = self.reserve_bytes.min(space.total / RESERVE_DIVISOR);
-        // Leaving a level needs a margin. A follower that resumes has a large backlog to fetch, and
-        // writes wait for it once it rejoins the ISR.
+        // Hysteresis: recovering from a low level needs an extra quarter of the reserve. A follower
+        // that resumes has a large backlog to fetch, and writes wait for it once it rejoins the
+        // ISR.
         let with_margin = |bytes: u64, level| {
             if before >= level {
                 bytes + reserve / 4
@@ -119,7 +120,7 @@ impl SpaceCheck {
     }
 }
 
-/// Also ends a check that never ran because no thread could be started.
+/// Allows the next check, even if this one never ran because no thread could be started.
 impl Drop for SpaceCheck {
     fn drop(&mut self) {
         self.0.is_checking.store(false, Ordering::Release);

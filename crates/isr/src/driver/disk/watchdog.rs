@@ -24,7 +24,7 @@ impl Progress {
     }
 }
 
-/// The flushes of all shards.
+/// The progress of the flushes of all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     ended: Progress,
@@ -51,7 +51,8 @@ impl Drop for FlushGuard {
     }
 }
 
-/// Compares the progress counters with their values at the last check.
+/// Detects a stall by comparing the progress counters of the flushes and the shards with their
+/// values at the last check.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     limit: Duration,
@@ -77,8 +78,8 @@ impl Watchdog {
         }
     }
 
-    /// Whether awaited flushes, or any shard, have made no progress for the limit. A shard always
-    /// has work, because it receives ticks.
+    /// Whether the flushes that writes wait for, or any shard, have made no progress for the stall
+    /// timeout. A healthy shard always progresses, because it receives timer ticks.
     pub(crate) fn check<'a>(
         &'a self,
         now: MonoTime,

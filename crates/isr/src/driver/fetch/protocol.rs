@@ -28,8 +28,8 @@ pub(crate) struct FetchHeader {
     pub(crate) sequence: u64,
     /// The sequence number of the last fetch whose response arrived. Later responses were lost.
     pub(crate) last_received: u64,
-    /// Increases with every fetch in this node epoch. The leader ignores a position once it has a
-    /// later one.
+    /// Increases with every fetch in this node epoch, across sessions, unlike Kafka's session
+    /// epoch. The leader ignores a partition's position if it has one with a higher number.
     pub(crate) session_epoch: u64,
     /// How long the leader may hold the fetch, in milliseconds.
     pub(crate) max_wait_ms: u32,
@@ -74,7 +74,7 @@ pub(crate) enum Outcome {
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct ResponseHeader {
-    /// Length in bytes of the table that precedes the records.
+    /// Length in bytes of the encoded `ResponseEntry` list that precedes the records in the body.
     table_bytes: u32,
 }
 

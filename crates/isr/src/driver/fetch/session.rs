@@ -54,14 +54,15 @@ pub(crate) struct Session {
 struct Ready {
     queue: VecDeque<PartitionId>,
     queued: BTreeSet<PartitionId>,
-    /// Partitions of which only the high watermark changed. They are deferred to a later response.
+    /// Partitions that are left for a later response, because only their high watermark changed or
+    /// the follower accepts no records.
     deferred: BTreeSet<PartitionId>,
     /// Partitions to include in the response even if unchanged, so that the follower sends their
     /// positions again.
     forced: BTreeSet<PartitionId>,
     /// The follower accepts no records because its disk is almost full.
     is_paused: bool,
-    /// Partitions with records for a paused follower.
+    /// Partitions with unsent records, which become ready when the follower accepts records again.
     withheld: BTreeSet<PartitionId>,
 }
 
@@ -73,16 +74,17 @@ impl Ready {
     }
 }
 
-/// The follower's reported positions.
+/// The position that the follower last reported for each partition of a fetch session.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     slots: PartitionMap<Slot>,
-    /// The last fetch that got a response. `unconfirmed` lists the partitions in that response.
+    /// The sequence number of the last fetch that got a response. `unconfirmed` lists the
+    /// partitions in that response.
     last_responded: u64,
     unconfirmed: Vec<PartitionId>,
     /// The partitions being read. If the fetch is cancelled, they become ready again.
     reading: Vec<PartitionId>,
-    /// When deferred high watermarks are next added to a response.
+    /// When the partitions of which only the high watermark changed are next added to a response.
     next_deferred: MonoTime,
 }
 
@@ -94,11 +96,12 @@ struct Slot {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SlotState {
-    /// Read when it becomes ready.
+    /// The leader reads the partition once it enters the ready queue.
     Waiting,
     /// Included in a response; the follower will send its position again.
     Sent,
-    /// Rejected; removed once the follower has received the response.
+    /// The leader returned an error for the partition. It leaves the session once the follower has
+    /// received that response.
     Refused,
 }
 
@@ -197,7 +200,8 @@ impl Session {
         MonoTime::from_origin(std::time::Duration::from_nanos(nanos))
     }
 
-    /// Sets whether the follower is paused. When it resumes, the withheld partitions become ready.
+    /// Sets whether the follower has stopped accepting records because its disk is almost full.
+    /// When it resumes, the partitions with unsent records become ready.
     pub(crate) fn set_paused(&self, is_paused: bool) {
         let mut ready = self.ready();
         ready.is_paused = is_paused;
@@ -220,9 +224,9 @@ impl Session {
         }
     }
 
-    /// Queues a partition for the next fetch, and returns whether it is ready. For a paused
-    /// follower it is deferred instead, because each append would otherwise cause all waiting
-    /// partitions to be read again.
+    /// Queues a partition for the next fetch, and returns whether it is ready. If the follower
+    /// accepts no records, the partition is left for a later response instead, because each append
+    /// would otherwise cause all waiting partitions to be read again.
     pub(crate) fn queue(&self, partition: PartitionId) -> bool {
         let mut ready = self.ready();
         let is_ready = !ready.is_paused || ready.forced.contains(&partition);
@@ -261,7 +265,7 @@ impl Session {
         self.ready().forced.remove(&partition)
     }
 
-    /// Defers a partition whose high watermark has changed.
+    /// Leaves a partition of which only the high watermark has changed for a later response.
     pub(crate) fn defer(&self, partition: PartitionId) {
         let _new = self.ready().deferred.insert(partition);
     }
@@ -341,8 +345,9 @@ impl Table {
         Ok(named)
     }
 
-    /// The partitions to read now: first the ready ones that are still waiting, then those in the
-    /// current fetch.
+    /// The positions of the partitions to read now: first up to `limit` from the ready queue, then
+    /// those that the current fetch lists (`named`). It skips a partition that was in a response
+    /// and that the follower has not listed since.
     pub(crate) fn take_due(
         &mut self,
         session: &Session,
@@ -358,7 +363,8 @@ impl Table {
         self.waiting(order)
     }
 
-    /// The deferred partitions, of which only the high watermark changed.
+    /// The positions of up to `limit` partitions that were left for a later response, usually
+    /// because only their high watermark changed.
     pub(crate) fn deferred(&mut self, session: &Session, limit: usize) -> Vec<ReportedPosition> {
         self.waiting(session.take_deferred(limit))
     }
@@ -371,17 +377,19 @@ impl Table {
         positions
     }
 
-    /// Whether a response should include the deferred high watermarks.
+    /// Whether it is time to add the partitions of which only the high watermark changed to a
+    /// response.
     pub(crate) fn is_deferred_due(&self, now: MonoTime) -> bool {
         now >= self.next_deferred
     }
 
-    /// Records that they were included, and when they are next due.
+    /// Sets when the partitions of which only the high watermark changed are next added to a
+    /// response.
     pub(crate) const fn deferred_sent(&mut self, next: MonoTime) {
         self.next_deferred = next;
     }
 
-    /// Records that the selected partitions have been read.
+    /// Records that the partitions returned by `take_due` and `deferred` have been read.
     pub(crate) fn has_read(&mut self) {
         self.reading = Vec::new();
     }
@@ -415,8 +423,8 @@ pub(crate) fn notify(watchers: &mut Vec<Weak<Session>>, action: impl Fn(&Session
     });
 }
 
-/// Makes a session watch a log, replacing an older session of the same broker. A late fetch of the
-/// older session changes nothing.
+/// Adds a session to those that are notified when a log changes, replacing an older session of the
+/// same broker. A late fetch of the older session changes nothing.
 pub(crate) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
     let this = Arc::downgrade(session);
     let key = (session.node_epoch, session.id);

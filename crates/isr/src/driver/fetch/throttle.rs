@@ -8,14 +8,14 @@ use rivven_core_types::MonoTime;
 use super::token_bucket::TokenBucket;
 use crate::config::ReplicationConfig;
 
-/// A quota. Without a rate it is unlimited.
+/// A replication quota in bytes per second. Without a configured rate it is unlimited.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     side: &'static str,
     bucket: Option<Mutex<TokenBucket>>,
 }
 
-/// Both quotas of a node.
+/// A node's replication quotas as a leader and as a follower.
 #[derive(Debug)]
 pub(crate) struct Throttles {
     pub(crate) leader: Throttle,

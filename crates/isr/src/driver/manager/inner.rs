@@ -31,7 +31,7 @@ const FLUSH_QUEUE: usize = 1024;
 const ALTER_QUEUE: usize = 4096;
 /// How often shards check their deadlines.
 const TICK: Duration = Duration::from_millis(10);
-/// How often free disk space is checked. Less than the reserve can be written in this time.
+/// How often free disk space is checked. The disk reserve is more than can be written in this time.
 const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that all clones of a manager share.
@@ -44,7 +44,7 @@ pub(crate) struct Inner {
     pub(crate) ports: ReplicationPorts,
     /// Has no endpoint in a manager from `with_ports`, whose caller owns the network.
     pub(crate) network: Arc<Network>,
-    /// Used only by a standalone manager.
+    /// The known leaders and followers. Used only by a manager without a controller.
     pub(crate) peers: tokio::sync::Mutex<Peers>,
     pub(crate) shards: Vec<mpsc::Sender<Command>>,
     pub(crate) mailboxes: Vec<Arc<Mailbox>>,
@@ -129,7 +129,7 @@ impl Inner {
                 disk: Arc::clone(&ports.disk),
                 queue: tx.downgrade(),
             });
-            // A shard hands its thread one round at a time.
+            // A shard hands its helper thread one batch of blocking commands at a time.
             let (thread, blocking_rounds) = mpsc::channel(1);
             let name = format!("isr-shard-{index}");
             let thread_loop = rounds::run_thread(blocking_rounds);
@@ -187,7 +187,8 @@ impl Inner {
         self.statuses.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The checkpoint to save; `None` while saving would replace a more complete one.
+    /// The high-watermark checkpoint to save. `None` until the logs are open, because it would
+    /// replace a more complete one.
     pub(crate) fn checkpoint(&self, done: Option<oneshot::Sender<()>>) -> Option<FlushWork> {
         if !self.applied.load(Ordering::Acquire) {
             return None;
@@ -277,8 +278,8 @@ async fn tick(manager: std::sync::Weak<Inner>) {
         if inner.closed.load(Ordering::Acquire) {
             return;
         }
-        // Rotate the order, because the first shard gets the quota that has accrued since the last
-        // tick.
+        // Rotate the order, because the first shard gets the replication quota that has accrued
+        // since the last tick.
         let shards = inner.shards.iter().cycle().skip(first);
         first = (first + 1) % inner.shards.len().max(1);
         for shard in shards.take(inner.shards.len()) {

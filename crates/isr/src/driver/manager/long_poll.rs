@@ -129,7 +129,8 @@ async fn replica_fetch(
     }
 }
 
-/// Handles a progress report, which has no session, and responds at once.
+/// Handles a fetch without a session, which requests no records and only reports the follower's
+/// positions. Responds at once.
 async fn report(
     inner: &Arc<Inner>,
     broker: BrokerId,
@@ -214,8 +215,9 @@ impl PendingResponse {
 
 /// Whether a changed high watermark alone is included in a response.
 enum HighWatermarks<'a> {
-    /// It is deferred, because no write waits for the follower to learn it, unless the leader wants
-    /// the follower's position.
+    /// The partition is left for a later response, because no write waits for the follower to learn
+    /// the high watermark. A partition that the session has marked with `include_next` is still
+    /// included.
     Defer(&'a Session),
     Include,
 }
@@ -347,8 +349,8 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
     }
 }
 
-/// Whether the fetch may keep waiting after this result. An advancing high watermark wakes it, also
-/// if that was unknown or below the requested offset.
+/// Whether a consumer's fetch may keep waiting after this result for one partition. It may after
+/// `OffsetNotAvailable`, because an advancing high watermark wakes the fetch in that case too.
 const fn may_wait(result: &Result<Fetched, ReplicationError>) -> bool {
     match result {
         // Records that did not fit into this read will not fit into the next one either.

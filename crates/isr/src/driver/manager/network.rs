@@ -19,7 +19,7 @@ use crate::driver::api::setup_error::SetupError;
 
 /// Version of the `REPLICA_STATE` and `REPLICA_CONTROL` messages.
 const VERSION: u8 = 1;
-/// Deadline of a state report or a controller request.
+/// Deadline of a `REPLICA_STATE` or `REPLICA_CONTROL` call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_MESSAGE_BYTES: usize = MAX_RPC_FRAME_BYTES - 2 * MAX_RPC_META_BYTES;
 

@@ -129,7 +129,8 @@ impl ReplicationManager {
                 max_wait: deadline.saturating_duration_since(Instant::now()),
                 min_bytes: 1,
                 max_bytes: READ_BYTES,
-                // A follower serves a consumer that names it (KIP-392).
+                // List this broker as being in the consumer's rack, so that it serves the read even
+                // as a follower (KIP-392).
                 rack_brokers: Arc::from([self.node_id()]),
             });
             let fetched = fetched.await.pop().ok_or(ReplicationError::Shutdown)?;
@@ -151,7 +152,8 @@ impl ReplicationManager {
         !self.inner.is_standalone && matches!(error, ReplicationError::UnknownPartition { .. })
     }
 
-    /// Checks leadership without appending, so that `NotLeader` has no unknown outcome.
+    /// Checks leadership without appending. Unlike a `NotLeader` from a write, one from this check
+    /// proves that the record is not in the log.
     async fn check_leads(&self, partition: PartitionId) -> Result<(), ReplicationError> {
         let status = self.status(partition);
         if status.is_some_and(|status| status.role == ReplicaRole::Leader) {
@@ -163,7 +165,8 @@ impl ReplicationManager {
 
     /// The status, including the effect of every call that has returned.
     pub(crate) async fn current_status(&self, partition: PartitionId) -> Option<PartitionStatus> {
-        // A shard publishes after it responds, but before it takes the next command.
+        // A shard publishes statuses after it responds, but before it takes further commands, so
+        // this request waits for them.
         let _any_response = self.epoch_end(partition, LeaderEpoch::new(0), None).await;
         self.status(partition)
     }

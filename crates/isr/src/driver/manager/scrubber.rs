@@ -12,7 +12,7 @@ use crate::driver::command::{Command, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob};
 
 /// Pause when there is nothing to verify.
 const IDLE: Duration = Duration::from_secs(10);
-/// Minimum pause between two ranges.
+/// Minimum pause between the checks of two log ranges.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs until the manager stops.

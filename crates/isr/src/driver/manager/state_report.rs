@@ -46,7 +46,7 @@ pub(crate) enum StateResponse {
 #[derive(Debug)]
 struct Peer {
     name: NodeName,
-    /// `None` until the peer reports as a follower.
+    /// The random id of the peer's current process; `None` until the peer reports as a follower.
     boot_id: Option<u64>,
     node_epoch: NodeEpoch,
 }
@@ -57,14 +57,16 @@ pub(crate) struct Peers {
     peers: BTreeMap<BrokerId, Peer>,
     boot_id: Option<u64>,
     pub(crate) node_epoch: NodeEpoch,
-    /// For each followed partition, the number of the latest `FollowerFetcher::run` call.
+    /// For each followed partition, how often `FollowerFetcher::run` was called. Only the latest
+    /// call keeps running.
     pub(crate) runs: BTreeMap<PartitionId, u64>,
-    /// Whether the shards lack a change. It stays set if the call that applies it is cancelled.
+    /// Whether the peers or this node's epoch have changed since they were last passed to the
+    /// shards. It stays set if `apply` is cancelled.
     pub(crate) is_dirty: bool,
 }
 
 impl Peers {
-    /// A random number that identifies this manager among its restarts.
+    /// A random number that distinguishes this run of the manager from earlier and later ones.
     pub(crate) fn boot_id(&mut self) -> u64 {
         *self.boot_id.get_or_insert_with(|| OsEntropy.next_u64())
     }
@@ -122,7 +124,7 @@ impl Peers {
     }
 }
 
-/// The leader's side.
+/// Handles a follower's `REPLICA_STATE` request on the leader.
 pub(crate) fn handle(manager: &ReplicationManager, peer: &PeerIdentity, rpc: &RpcRequest) -> Reply {
     let report = match network::decode(&rpc.body) {
         Ok(report) => report,

@@ -25,11 +25,12 @@ pub(crate) struct Mailbox {
     /// Partitions requested through [`crate::ReplicationManager::get_or_create`], each with whether
     /// this node leads it.
     pub(crate) adopt: Mutex<BTreeMap<PartitionId, bool>>,
-    /// Record bytes in the queue.
+    /// Record bytes in the shard's command queue.
     pub(crate) queued_bytes: AtomicUsize,
     /// Memory used by writes that flow control is holding back.
     pub(crate) held_bytes: AtomicUsize,
-    /// Advances with each round, and with each partition within a round.
+    /// Shows the disk watchdog that the shard is running. Advances with each batch of commands, and
+    /// with each partition that they touch.
     pub(crate) progress: Progress,
     pub(crate) events: EventQueue,
 }

@@ -15,8 +15,9 @@ pub(super) fn apply(
     replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
 ) {
     for (partition, reported, reply) in replies {
-        // A response without a position is matched to the position sent to the current leader. A
-        // late response from a deposed leader must not be matched to it (KIP-320).
+        // A response in a fetch session is matched to the position that was last sent to the
+        // current leader. A late response from a deposed leader must not be matched to that
+        // position (KIP-320).
         let replica = replicas.logs_mut().get_mut(partition);
         let replica = replica.filter(|replica| replica.core.follows() == Some(leader));
         let sent = replica.and_then(|r| reported.or_else(|| r.sent.take_in_session()));
@@ -40,8 +41,9 @@ pub(super) fn apply(
     }
 }
 
-/// Whether a response needs more than an append to open files: a new epoch, which is stored durably
-/// before its first record, a new log start, or a truncation.
+/// Whether handling a response may block on the disk, because it needs more than an append to open
+/// files. That is so for a log whose files are closed, a new epoch (which is stored durably before
+/// its first record), a new log start, and a truncation.
 pub(super) fn may_block(replicas: &Replicas, partition: PartitionId, reply: &FetchReply) -> bool {
     let Some(replica) = replicas.logs().get(partition) else {
         return false;
@@ -76,8 +78,8 @@ fn charge_quota(replicas: &Replicas, partition: PartitionId, reply: &FetchReply)
     }
 }
 
-/// Reports the position of a replica that may be throttled. The leader may have requested it, and a
-/// progress report uses no quota.
+/// Sends the leader the position of a replica that may be throttled. The leader may have requested
+/// it, and a fetch that only reports positions uses no quota.
 fn report_if_throttled(replicas: &mut Replicas, leader: BrokerId, partition: PartitionId) {
     if replicas.context().throttles.follower.is_set()
         && let Some(replica) = replicas.logs_mut().get_mut(partition)

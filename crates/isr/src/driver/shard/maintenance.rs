@@ -1,4 +1,5 @@
-//! Log maintenance: deleting records on request (KIP-107), retention and scrubbing.
+//! Log maintenance: deleting records on request (KIP-107), retention, and scrubbing (checking for
+//! corruption).
 
 use rivven_core_types::{MonoTime, Offset, PartitionId};
 
@@ -76,8 +77,9 @@ impl Retention {
     }
 }
 
-/// The scrubber's position among the logs. The partitions take turns, each continuing to the end of
-/// a segment. With one range per turn, a large log among thousands of small ones would take months.
+/// Which log the scrubber checks for corruption next. The partitions take turns, and a turn lasts
+/// to the end of a segment. With only `SCRUB_RANGE_BYTES` per turn, a large log among thousands of
+/// small ones would take months.
 #[derive(Debug, Default)]
 pub(super) struct ScrubCursor {
     /// The partition that was last verified.

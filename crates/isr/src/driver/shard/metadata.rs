@@ -8,7 +8,7 @@ use rivven_core_types::{BrokerId, LeaderEpoch, PartitionId, PartitionState};
 use super::replicas::Replicas;
 use crate::driver::command::{ShardUpdate, ShardUpdated};
 
-/// Opens the partitions requested through the standalone API.
+/// Opens the partitions requested through `ReplicationManager::get_or_create`.
 pub(super) fn adopt(replicas: &mut Replicas) {
     let context = replicas.context();
     let requested = &context.mailbox.adopt;
@@ -76,9 +76,9 @@ pub(super) fn apply(replicas: &mut Replicas, update: &ShardUpdate) -> ShardUpdat
 /// Opens a replica's log, and returns whether it is open. A log that is known to be corrupt is
 /// removed first, so that it reopens empty and fetches everything again.
 ///
-/// That is safe only while another broker leads and this one is not in the ISR or the eligible
-/// leader replicas (ELR), nor about to join. Every committed record then exists elsewhere, and this
-/// copy cannot be elected. A corrupt last copy is left for an operator.
+/// Removal is safe only while another broker leads and this one is not in the ISR or the eligible
+/// leader replicas (ELR), nor about to join the ISR. Every committed record then exists elsewhere,
+/// and this copy cannot be elected. A corrupt last copy is left for an operator.
 fn open_or_rebuild(replicas: &mut Replicas, record: &PartitionState) -> bool {
     let me = replicas.context().me;
     let is_spare = record.leader.is_some_and(|leader| leader != me)
@@ -91,8 +91,9 @@ fn open_or_rebuild(replicas: &mut Replicas, record: &PartitionState) -> bool {
     replicas.open(record.id)
 }
 
-/// The leader and epoch that a partition follows, and whether it may be throttled. A replica that
-/// joins the ISR must fetch at once, because writes wait for it.
+/// The leader and leader epoch that a replica follows, and whether it may be throttled. A change to
+/// any of them restarts the fetch: a replica that joins the ISR must fetch at once, because writes
+/// wait for it.
 fn following(replicas: &Replicas, partition: PartitionId) -> Option<(BrokerId, LeaderEpoch, bool)> {
     let replica = replicas.logs().get(partition)?;
     let (core, throttle) = (&replica.core, &replicas.context().throttles.follower);

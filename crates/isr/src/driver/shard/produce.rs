@@ -1,5 +1,6 @@
-//! Client writes. The writes of one round are appended together, partition by partition. Those that
-//! exceed the followers' windows wait in `held`.
+//! Client writes. Writes that the shard takes from its queue together are appended together,
+//! partition by partition. Those that flow control delays, because the followers are too far
+//! behind, wait in `held`.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,7 @@ mod held;
 /// The writes that have arrived and are not appended yet.
 #[derive(Default)]
 pub(super) struct Writes {
-    /// The writes that arrived in this round.
+    /// The writes from the current batch of commands.
     queued: Vec<Write>,
     held: HeldWrites,
 }
@@ -26,7 +27,8 @@ impl Writes {
         &mut self.held
     }
 
-    /// Queues a write. It is appended or held before the shard runs any other kind of command.
+    /// Queues a write. It is appended, or held back by flow control, before the shard runs any
+    /// other kind of command.
     pub(super) fn queue(
         &mut self,
         replicas: &mut Replicas,
@@ -47,7 +49,8 @@ impl Writes {
         });
     }
 
-    /// Appends the queued writes, and holds those that exceed the followers' windows.
+    /// Appends the queued writes, and holds back those that exceed the followers' flow-control
+    /// windows.
     pub(super) fn append_queued(&mut self, replicas: &mut Replicas) {
         if self.queued.is_empty() {
             return;
@@ -69,7 +72,7 @@ impl Writes {
         }
     }
 
-    /// Whether appending a held write may block on the disk.
+    /// Whether appending a write that flow control has held back may block on the disk.
     pub(super) fn held_may_block(&self, replicas: &Replicas) -> bool {
         self.held.partitions().any(|p| may_block(replicas, *p))
     }

@@ -11,7 +11,8 @@ use crate::core::CompactStatus;
 /// The published statuses, by partition.
 pub(crate) type StatusTable = Arc<RwLock<Published>>;
 
-/// The status table. Its frequent queries do no work for idle partitions.
+/// The status of every partition. Listing the failed logs and checking for changed high watermarks
+/// are frequent, so neither scans the partitions.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     statuses: PartitionMap<CompactStatus>,

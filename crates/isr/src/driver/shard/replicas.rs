@@ -40,8 +40,8 @@ mod positions;
 pub(super) mod replica;
 mod tails;
 
-/// A log with fewer new bytes than this gets no checkpoint at shutdown, since reading them is
-/// faster than writing one.
+/// A log with fewer bytes than this since its last recovery checkpoint gets no new one at shutdown,
+/// since reading them at the next start is faster than writing one.
 const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
 
 /// A client's write that is not appended yet.
@@ -64,7 +64,7 @@ pub(crate) struct Replicas {
     context: ShardContext,
     logs: Logs,
     view: Arc<ClusterView>,
-    /// A reused buffer, empty between steps.
+    /// A reused buffer for the outputs of the state machines, empty between calls of `drive`.
     outputs: Vec<Output>,
     acks: PendingAcks,
     pacer: Pacer,
@@ -127,7 +127,7 @@ impl Replicas {
         &self.positions
     }
 
-    /// Runs `step` on a partition's core and performs the resulting outputs.
+    /// Runs `step` on a partition's state machine and performs the resulting outputs.
     pub(crate) fn drive<R>(
         &mut self,
         partition: PartitionId,
@@ -222,7 +222,8 @@ impl Replicas {
         std::mem::replace(&mut self.view, Arc::clone(view)) != *view
     }
 
-    /// Adds an in-process follower to the view. It never registers, so its node epoch is constant.
+    /// Adds a follower that fetches by direct calls to the cluster view. It never registers with a
+    /// controller, so its node epoch is constant.
     pub(crate) fn add_local_follower(&mut self, broker: BrokerId) {
         let node_epochs = &mut Arc::make_mut(&mut self.view).node_epochs;
         node_epochs.entry(broker).or_insert(NodeEpoch::new(0));
@@ -238,8 +239,8 @@ impl Replicas {
         self.logs.open_stored(&self.context)
     }
 
-    /// Handles a log whose torn tail was truncated, which is safe only if the broker registered the
-    /// loss. Otherwise the replica goes offline.
+    /// Takes the replica offline if recovery truncated its log's torn tail and the broker did not
+    /// report that loss when it registered with the controller.
     pub(crate) fn check_torn_tail(&mut self, partition: PartitionId) {
         if let Some(replica) = self.logs.get_mut(partition)
             && !replica.acknowledge_loss(&*self.context.logs, partition)
@@ -280,8 +281,8 @@ impl Replicas {
             return;
         };
         let contact = self.context.has_contact();
-        // Apply the followers' waiting polls first: their positions were unchanged, so they were
-        // caught up until this write.
+        // First record each follower's latest fetch: its position has not changed since, so a
+        // follower at the log end was caught up until this write.
         let watchers = self.logs.get(partition).map(|replica| &replica.watchers);
         let sessions = watchers.into_iter().flatten().filter_map(Weak::upgrade);
         let polls: Vec<_> = sessions
@@ -391,7 +392,8 @@ impl Replicas {
         });
     }
 
-    /// Checks every led partition for lagging followers, and removes abandoned waiters.
+    /// Checks every led partition for lagging followers, and removes ended long polls, closed fetch
+    /// sessions and expired consumer redirects.
     pub(crate) fn sweep(&mut self, now: MonoTime) {
         self.readers.sweep(now);
         self.consumers.sweep();
@@ -417,7 +419,8 @@ impl Replicas {
         metrics::gauge!("rivven_isr_lagging_followers", "shard" => shard).set(f64::from(lagging));
     }
 
-    /// Ticks the replicas whose deadline has passed, and forgets idle flows.
+    /// Ticks the replicas whose deadline has passed, and drops the flow-control state of idle
+    /// followers.
     pub(crate) fn run_deadlines(&mut self, now: MonoTime) {
         for partition in self.deadlines.take_due(now) {
             // Driving the partition sets its next deadline.
@@ -428,7 +431,8 @@ impl Replicas {
         self.pacer.expire(now);
     }
 
-    /// Evicts expired batches from the cache, and schedules the background flushes that are due.
+    /// Evicts expired batches from the cache of uncommitted writes, and schedules the background
+    /// flushes that are due.
     pub(crate) fn end_tick(&mut self, now: MonoTime) {
         self.tails.expire(now);
         self.flushes

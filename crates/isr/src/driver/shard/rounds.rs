@@ -1,5 +1,5 @@
-//! Decides where a shard runs each round: as an async task next to its callers, or on its own
-//! thread when it may block on the disk.
+//! Decides where a shard runs each *round*, the batch of commands that it takes from its queue at
+//! once: as an async task next to its callers, or on its own thread when it may block on the disk.
 //!
 //! Handing a command to another thread and back costs more than most commands do, and a write
 //! passes through a shard six times before two brokers have acknowledged it. The thread is
@@ -16,10 +16,10 @@ use crate::driver::command::Command;
 
 /// Maximum commands in one round. After each round the shard starts flushes and publishes statuses.
 const MAX_ROUND: usize = 256;
-/// After a round that took longer than this, the next one runs on the thread.
+/// After a round that took longer than this, the next one runs on the shard's own thread.
 const SLOW_ROUND: Duration = Duration::from_millis(2);
 
-/// A round to run on the thread, with the channel for its result.
+/// A round to run on the shard's own thread, with the channel for its result.
 pub(crate) struct BlockingRound {
     shard: Box<Shard>,
     round: Vec<Command>,
@@ -52,7 +52,7 @@ impl BlockingRound {
     }
 }
 
-/// The thread's loop.
+/// The loop of the shard's own thread, which runs the rounds that may block.
 pub(crate) async fn run_thread(mut blocking_rounds: mpsc::Receiver<BlockingRound>) {
     while let Some(blocking) = blocking_rounds.recv().await {
         blocking.run();

@@ -89,7 +89,8 @@ impl FollowerFetcher {
                 Ok(Step::ReportAgain) => config.fetch_interval,
                 Ok(Step::Following) => {
                     self.failures.store(0, Ordering::Relaxed);
-                    // Follower reads need the ISR, so a joining replica asks for it sooner.
+                    // A follower serves reads only once it knows that it is in the ISR, so it asks
+                    // more often until then.
                     let me = self.manager.node_id();
                     if run.record.as_ref().is_some_and(|r| r.isr.contains(&me)) {
                         config.fetch_max_wait
@@ -177,7 +178,7 @@ impl FollowerFetcher {
                 return Ok(Step::ReportAgain);
             }
         };
-        // A record without this replica would remove the local log.
+        // Applying a partition state that does not list this replica would remove the local log.
         let is_valid = record.leader == Some(self.leader) && record.is_replica(report.follower);
         if record.id != partition || !is_valid {
             return Err("the leader's response describes another partition".to_owned());
@@ -207,7 +208,7 @@ struct Run {
     manager: ReplicationManager,
     partition: PartitionId,
     number: u64,
-    /// The leader's last response.
+    /// The partition state in the leader's last response.
     record: Option<PartitionState>,
 }
 
@@ -217,14 +218,16 @@ impl Run {
         status.ok_or_else(|| "the local log is not open".to_owned())
     }
 
-    /// Applies a changed record, unless a later run has taken the partition over.
+    /// Applies a changed partition state, unless a later call of `FollowerFetcher::run` has taken
+    /// the partition over.
     async fn apply(&self, mut record: Option<PartitionState>) -> Result<(), String> {
         let mut peers = self.manager.inner.peers.lock().await;
         if peers.runs.get(&self.partition) != Some(&self.number) {
             return Ok(());
         }
         if let Some(record) = &mut record {
-            // A standalone leader does not version its record, so the follower numbers the changes.
+            // A standalone leader never increases the partition epoch, so the follower numbers the
+            // changes itself.
             let applied = self.status().await?.partition_epoch;
             record.partition_epoch = PartitionEpoch::new(applied.get().saturating_add(1));
         }

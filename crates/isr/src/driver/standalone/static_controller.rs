@@ -32,9 +32,9 @@ pub(super) use client::ControllerClient;
 const NAME: &str = "static-controller";
 const STATE_FILE: &str = "controller-state";
 const LOCK_FILE: &str = "controller-lock";
-/// How long a poll is held when nothing changes.
+/// How long the controller holds a broker's long poll when its state does not change.
 const POLL_WAIT: Duration = Duration::from_millis(250);
-/// Deadline of a registration, and of a new leader's confirmation.
+/// Deadline for a broker to register, and for an elected leader to confirm that it has taken over.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A `REPLICA_CONTROL` request.
@@ -53,7 +53,8 @@ enum Action {
         /// The partitions whose logs are non-empty and lost nothing.
         intact: BTreeSet<PartitionId>,
     },
-    /// Waits for a state newer than `applied`.
+    /// Waits for a controller state whose version is above `applied`. `leaderless` reports the
+    /// broker's log ends of partitions without a leader.
     Poll {
         applied: u64,
         leaderless: Vec<LogEnd>,

@@ -15,7 +15,8 @@ use crate::core::Acks;
 use crate::driver::shard::replicas::{Replicas, Write};
 use crate::error::ReplicationError;
 
-/// Held writes may use this multiple of [`crate::ReplicationConfig::shard_queue_bytes`].
+/// Held writes may use this multiple of [`crate::ReplicationConfig::shard_queue_bytes`] of memory
+/// per shard.
 const MEMORY_FACTOR: usize = 4;
 /// Memory of a held write besides its batch, in bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -23,10 +24,11 @@ const OVERHEAD_BYTES: usize = 256;
 struct HeldWrite {
     write: Write,
     since: MonoTime,
-    /// Earlier than the write's deadline. A write appended later would time out anyway, and its
-    /// retry would duplicate it.
+    /// When the write stops being held: after four fifths of its remaining timeout. A write
+    /// appended later would time out anyway, and its retry would duplicate it.
     expires: MonoTime,
-    /// Notified by being dropped.
+    /// Callers of `backpressure` that wait for this write to be appended or refused. Dropping a
+    /// sender wakes its caller.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -39,11 +41,13 @@ impl HeldWrite {
 /// The held writes of one shard.
 #[derive(Default)]
 pub(crate) struct HeldWrites {
-    /// No queue is empty.
+    /// Each partition's held writes in arrival order. No queue is empty.
     queues: BTreeMap<PartitionId, VecDeque<HeldWrite>>,
-    /// The partition of each queue, by the virtual finish time of its first write.
+    /// The partitions with held writes, in the order of fair queueing: by the virtual finish time
+    /// of each one's first write.
     turns: BTreeSet<(u64, PartitionId)>,
-    /// Virtual time: the bytes that each queue would have appended with equal shares.
+    /// The virtual time of fair queueing: the bytes that each queue would have appended with equal
+    /// shares.
     served: u64,
     /// No write expires before this.
     next_expiry: Option<MonoTime>,
@@ -54,7 +58,8 @@ impl HeldWrites {
         self.queues.keys()
     }
 
-    /// Drops `waiter` when the writes that the partition holds now have been appended or refused.
+    /// Drops `waiter`, which wakes its receiver, when the partition's currently held writes have
+    /// been appended or refused.
     pub(crate) fn wait(&mut self, partition: PartitionId, waiter: oneshot::Sender<()>) {
         if let Some(last) = self.queues.get_mut(&partition).and_then(VecDeque::back_mut) {
             last.waiters.retain(|waiter| !waiter.is_closed());
@@ -80,7 +85,8 @@ impl HeldWrites {
         within_credit(replicas, partition, writes.iter(), 1)
     }
 
-    /// Holds a write back, or refuses it if too much is held.
+    /// Holds a write back, or refuses it if the shard's held writes would exceed their memory
+    /// limit.
     pub(crate) fn hold(&mut self, replicas: &mut Replicas, write: Write) {
         let now = replicas.context().now();
         let held = HeldWrite {
@@ -109,17 +115,19 @@ impl HeldWrites {
         queue.push_back(held);
     }
 
-    /// Appends the held writes that fit into the followers' windows.
+    /// Appends the held writes that fit into the followers' flow-control windows.
     pub(crate) fn append_allowed(&mut self, replicas: &mut Replicas) {
         let mut blocked = Vec::new();
         while let Some((finish, partition)) = self.turns.pop_first() {
             let Some(queue) = self.queues.get(&partition) else {
                 continue;
             };
-            // The first in line gets a second window. Otherwise a partition with two followers could starve while
-            // other partitions keep one or the other full.
+            // The partition that is first in line may fill twice each follower's window. Otherwise
+            // a partition with two followers could starve while other partitions keep one or the
+            // other window full.
             let windows = if blocked.is_empty() { 2 } else { 1 };
-            // Its turn lasts until the next partition's first write would have finished.
+            // This partition's turn lasts until the virtual finish time of the next partition's
+            // first write.
             let next = self.turns.first().map_or(u64::MAX, |(next, _)| *next);
             let mut elapsed = finish;
             let others = queue.iter().skip(1).take_while(|held| {
@@ -200,7 +208,8 @@ impl HeldWrites {
     }
 }
 
-/// How many of the writes fit into `windows` windows of the partition's followers.
+/// How many of the writes may be appended if each in-sync follower may have `windows` times its
+/// flow-control window of unconfirmed bytes.
 fn within_credit<'a>(
     replicas: &Replicas,
     partition: PartitionId,
@@ -211,7 +220,7 @@ fn within_credit<'a>(
     let core = replicas.logs().get(partition).map(|replica| &replica.core);
     let credit = core.map(|core| replicas.pacer().credit(context.now(), core, windows));
     let mut credit = credit.unwrap_or(u64::MAX);
-    // A write that the leader will reject need not wait for credit.
+    // A write that the leader will reject need not wait for the followers.
     let is_refused = |write: &Write| match write.acks {
         Acks::All => core.is_some_and(|core| core.is_under_min_isr()),
         Acks::Leader | Acks::None => !context.has_contact(),

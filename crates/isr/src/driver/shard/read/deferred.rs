@@ -1,4 +1,4 @@
-//! Follower reads that are deferred by the leader's quota.
+//! The leader's reads for followers that must wait for its replication quota (KIP-73).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -16,7 +16,8 @@ const RESUMED_PER_TICK: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct DeferredReads {
     queue: VecDeque<(PartitionId, BrokerId)>,
-    /// One entry per partition and broker, so the size is bounded by that of the sessions.
+    /// The fetch session to wake for each deferred read. There is one entry per partition and
+    /// follower, so the size is bounded by that of the sessions.
     waiting: BTreeMap<(PartitionId, BrokerId), Weak<Session>>,
 }
 

@@ -1,5 +1,5 @@
-//! The leader's handling of follower fetches. Its quota (KIP-73) throttles the replicas that are
-//! catching up, until writes wait for them.
+//! The leader's handling of follower fetches. Its replication quota (KIP-73) throttles a replica
+//! that is catching up, but not once the high watermark waits for that replica.
 
 use bytes::Bytes;
 use rivven_core_types::{BrokerId, MonoTime, Offset, PartitionId};
@@ -90,8 +90,8 @@ pub(crate) fn fetch(
     let _gone = read.reply.send(responses);
 }
 
-/// Passes a fetch to the core. If the logs match and the core reads nothing, the response carries
-/// the `cached` records.
+/// Passes a fetch to the replica's state machine. If the logs match and it reads no records, the
+/// response carries `cached`, the batches from the leader's cache of uncommitted writes.
 fn respond(
     replicas: &mut Replicas,
     entry: FetchEntry,
@@ -114,7 +114,8 @@ fn respond(
     }
 }
 
-/// Handles the fetch of an in-process follower of a standalone leader.
+/// Handles a follower's fetch that is a direct call instead of an RPC, on a leader without a
+/// controller.
 pub(crate) fn local_fetch(
     replicas: &mut Replicas,
     deferred: &mut DeferredReads,
@@ -170,8 +171,8 @@ pub(crate) fn local_fetch(
     response.flatten()
 }
 
-/// Resumes a replica's deferred read if its latest position makes the high watermark wait for it,
-/// because it is proposed for the ISR or has caught up.
+/// Resumes a read that waits for the leader's quota if the high watermark now waits for that
+/// follower, because the follower is proposed for the ISR or has caught up.
 fn resume_if_awaited(
     replicas: &Replicas,
     deferred: &mut DeferredReads,

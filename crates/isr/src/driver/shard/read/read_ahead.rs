@@ -1,5 +1,6 @@
-//! Loads uncached records on another thread, while the shard serves other requests. Afterwards a
-//! consumer's fetch is queued again, and a follower's partition becomes ready again.
+//! Loads records into the page cache on another thread, while the shard serves other requests.
+//! Afterwards a consumer's fetch returns to the shard's queue, and a follower's partition returns
+//! to the ready queue of its fetch session.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -26,11 +27,11 @@ pub(crate) struct ReadAhead {
 struct FollowerRead {
     offset: Offset,
     session_id: u64,
-    /// Alive until the bytes are in memory.
+    /// Can be upgraded while the read-ahead is still running.
     job: Weak<Ready>,
 }
 
-/// Marks a partition as ready when it is dropped, however the job ends.
+/// Puts a partition on its fetch session's ready queue when dropped, however the read-ahead ends.
 #[derive(Debug)]
 struct Ready {
     session: Arc<Session>,
@@ -99,8 +100,8 @@ impl ReadAhead {
         fetch
     }
 
-    /// Whether a follower's read must wait for a read-ahead. The partition becomes ready when that
-    /// finishes.
+    /// Starts a read-ahead for a follower if one is needed, and returns whether the follower's read
+    /// must wait for it. When it finishes, the partition enters the session's ready queue.
     pub(crate) fn for_follower(
         &mut self,
         replicas: &Replicas,

@@ -14,7 +14,8 @@ pub(crate) struct PendingAcks {
 }
 
 impl PendingAcks {
-    /// Registers a caller, and returns the id under which the core reports its result.
+    /// Registers a caller, and returns the id under which the replica's state machine reports its
+    /// result.
     pub(crate) fn register(&mut self, reply: Responder<Produced>) -> AckId {
         let id = self.next_id;
         self.next_id += 1;

@@ -30,7 +30,7 @@ impl FlushQueue {
         let _new = self.lazy.insert(partition);
     }
 
-    /// Makes the lazy flushes due, once per `interval`.
+    /// Once per `interval`, schedules the flushes for which no write is waiting.
     pub(super) fn schedule_lazy(&mut self, now: MonoTime, interval: Duration) {
         if now >= self.next_lazy {
             self.next_lazy = now + interval;
@@ -38,8 +38,8 @@ impl FlushQueue {
         }
     }
 
-    /// Starts a flush for each partition that needs one and has none in flight. It covers
-    /// everything appended in this round. A partition is checked again when its flush finishes.
+    /// Starts a flush for each partition that needs one and has none in flight. A flush covers
+    /// everything appended so far. A partition is checked again when its flush finishes.
     pub(super) fn start(&mut self, context: &ShardContext, logs: &mut Logs) {
         for partition in std::mem::take(&mut self.due) {
             if let Some(replica) = logs.get_mut(partition)
@@ -58,7 +58,7 @@ impl FlushQueue {
             match context.flusher.try_send(FlushWork::Flush(job)) {
                 Ok(()) => {}
                 Err(TrySendError::Full(FlushWork::Flush(job))) => {
-                    // At most one flush per partition waits here. The next round retries.
+                    // At most one flush per partition waits here. The next call retries.
                     self.unsent.push_front(job);
                     break;
                 }

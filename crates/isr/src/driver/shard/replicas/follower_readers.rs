@@ -9,9 +9,9 @@ use rivven_core_types::{BrokerId, MonoTime, PartitionId};
 /// after their `metadata.max.age.ms`, or after five minutes.
 const LEASE: Duration = Duration::from_secs(360);
 
-/// The followers to which consumers were redirected, each with the end of its lease. These
-/// followers get high-watermark changes at once. Doing that for all followers would needlessly
-/// double their fetches (KAFKA-9731).
+/// The followers to which consumers were redirected, each with the time until which those may still
+/// read there. These followers get high-watermark changes at once. Doing that for all followers
+/// would needlessly double their fetches (KAFKA-9731).
 #[derive(Debug, Default)]
 pub(crate) struct FollowerReaders(BTreeMap<(PartitionId, BrokerId), MonoTime>);
 

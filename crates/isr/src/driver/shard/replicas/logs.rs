@@ -14,8 +14,8 @@ use crate::driver::shard::context::ShardContext;
 use crate::driver::shard::published::StatusTable;
 use crate::error::ReplicationError;
 
-/// Maximum replicas that one shard rebuilds per process start. A disk that corrupts more is not
-/// trusted: further replicas stay offline, and the broker is fenced.
+/// Maximum corrupt replicas that one shard deletes and fetches again per process start. A disk that
+/// corrupts more is not trusted: further replicas stay offline, and the broker is fenced.
 const MAX_REBUILDS: u32 = 64;
 
 /// Why a log could not be opened.
@@ -200,12 +200,13 @@ impl Logs {
         let _first = self.corrupt.entry(partition).or_insert(node_epoch);
     }
 
-    /// Whether a replica is corrupt and none of the positions that it reported is still valid.
+    /// Whether a replica is corrupt and may be deleted and fetched again. That requires that none
+    /// of the fetch positions that it sent to the leader is still valid.
     ///
-    /// Positions reported in the node epoch in which the corruption was found remain valid. The
-    /// leader may have proposed the replica for the ISR since, and would then admit an empty log.
-    /// Only a new registration invalidates that proposal (KIP-903). A log that could not be opened
-    /// has reported nothing.
+    /// Positions sent in the node epoch in which the corruption was found remain valid. The leader
+    /// may have proposed the replica for the ISR since, and would then admit an empty log. Only a
+    /// new broker registration invalidates that proposal (KIP-903). A log that could not be opened
+    /// has sent no position.
     pub(super) fn may_rebuild(
         &self,
         partition: PartitionId,

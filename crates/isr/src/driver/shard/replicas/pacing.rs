@@ -1,9 +1,9 @@
 //! Flow control between a leader and its in-sync followers.
 //!
-//! For each follower a shard tracks the *backlog*: the bytes that it has appended, over all its
-//! partitions, and that the follower has not confirmed. A write is appended while the backlog is
-//! below the follower's *window*, which is what the follower confirms in a tenth of the lag time.
-//! Other writes wait in `produce::held`.
+//! For each follower a shard tracks the *backlog*: the bytes that the shard has appended, over all
+//! its partitions, and that the follower has not yet confirmed in a fetch. A write is appended
+//! while the backlog is below the follower's *window*, which is what the follower confirms in a
+//! tenth of `replica_lag_max_time`. Other writes wait in `produce::held`.
 //!
 //! The leader does not wait for a *slow* follower: one that has stopped, or that is much slower
 //! than the followers needed for `min.insync.replicas`. A slow follower falls behind and leaves the
@@ -24,7 +24,8 @@ use crate::core::PartitionReplica;
 const MIN_WINDOW: u64 = MAX_RECORD_BATCH_BYTES as u64;
 /// Largest window, in bytes. It bounds the backlog when a fast link suddenly becomes slow.
 const MAX_WINDOW: u64 = 128 << 20;
-/// A follower is slow if the reference follower is more than this many times faster.
+/// A follower is slow if enough other in-sync followers for `min.insync.replicas`, and at least
+/// one, are more than this many times faster.
 const SLOW_FACTOR: u64 = 4;
 /// Small appends that are this close in time are tracked as one, which bounds the memory of a long backlog.
 const MERGE_INTERVAL: Duration = Duration::from_millis(10);
@@ -41,7 +42,7 @@ struct Unconfirmed {
     backlog: u64,
 }
 
-/// The flow to one follower.
+/// The flow-control state of one follower, over all partitions of the shard.
 #[derive(Debug)]
 struct Flow {
     backlog: u64,
@@ -87,7 +88,8 @@ impl Flow {
         }
     }
 
-    /// Bytes per second that the follower confirms when it has a backlog. Silence lowers the estimate.
+    /// Bytes per second that the follower confirms when it has a backlog. The estimate falls while
+    /// it confirms nothing.
     fn rate(&self, now: MonoTime) -> u64 {
         let second = Duration::from_secs(1);
         let measured = scale(self.confirmed, self.busy, second);
@@ -101,7 +103,7 @@ fn scale(bytes: u64, from: Duration, to: Duration) -> u64 {
     scaled.map_or(u64::MAX, |s| u64::try_from(s).unwrap_or(u64::MAX))
 }
 
-/// The flows of one shard.
+/// One shard's flow control for all its followers.
 #[derive(Debug)]
 pub(crate) struct Pacer {
     /// How long a full window should take to replicate.
@@ -109,7 +111,8 @@ pub(crate) struct Pacer {
     /// A follower that confirms nothing for this long counts as stopped.
     max_silence: Duration,
     flows: BTreeMap<BrokerId, Flow>,
-    /// Only partitions with a backlog have an entry.
+    /// The appends that each follower has not confirmed, by partition. Only partitions with such
+    /// appends have an entry.
     unconfirmed: BTreeMap<PartitionId, Vec<(BrokerId, VecDeque<Unconfirmed>)>>,
 }
 
@@ -123,8 +126,8 @@ impl Pacer {
         }
     }
 
-    /// The bytes that a partition may append now, with `windows` windows of backlog allowed. A batch may exceed the
-    /// result unless that is 0.
+    /// The bytes that a partition may append now, if each in-sync follower may have `windows` times
+    /// its window of unconfirmed bytes. A batch may exceed the result unless that is 0.
     pub(crate) fn credit(&self, now: MonoTime, core: &PartitionReplica, windows: u64) -> u64 {
         let credit_of = |(broker, _)| {
             let Some(flow) = self.flows.get(&broker) else {
@@ -217,7 +220,7 @@ impl Pacer {
         }
     }
 
-    /// Forgets the measurements of idle flows: the link may have changed by the next write.
+    /// Forgets the window and rate of idle followers: the link may have changed by the next write.
     pub(crate) fn expire(&mut self, now: MonoTime) {
         let is_active =
             |flow: &Flow| flow.backlog > 0 || now.since(flow.progress_at) <= 2 * self.target;

@@ -15,7 +15,8 @@ use crate::driver::shard::context::ShardContext;
 /// The positions that one replica has sent to its leader.
 #[derive(Debug, Default)]
 pub(crate) struct SentPositions {
-    /// The position last sent, in a fetch or in a progress report.
+    /// The position last sent, in the fetch session or in a progress report (a fetch that requests
+    /// no records).
     last: Option<FetchPosition>,
     /// The position sent in the current session, until the leader responds to it.
     in_session: Option<FetchPosition>,
@@ -43,7 +44,8 @@ impl SentPositions {
 #[derive(Debug, Default)]
 struct Changed {
     for_session: PartitionMap<()>,
-    /// Without syncs there are no progress reports, so all partitions accumulate here.
+    /// The partitions for the next progress report, which follows an fsync. If no topic waits for
+    /// fsyncs, no report is sent and all partitions accumulate here.
     for_report: PartitionMap<()>,
     /// Partitions throttled by the follower quota. They join the session's fetches once the quota
     /// allows it.

@@ -21,9 +21,10 @@ pub(crate) struct Replica {
     instance: u64,
     is_flushing: bool,
     /// Bytes of a torn tail that were truncated when the log was opened. Reset once the broker has
-    /// registered the loss and the store has been notified.
+    /// reported the loss to the controller and the log store has cleared its marker of it.
     torn_bytes: u64,
-    /// Whether `torn_bytes` was reported before the broker registered.
+    /// Whether `torn_bytes` was returned by `report`, so that the broker's registration includes
+    /// the loss.
     is_loss_reported: bool,
     is_offline_reported: bool,
 }
@@ -79,8 +80,8 @@ impl Replica {
         }
     }
 
-    /// Lets the store clear its marker of a torn tail. Returns `false` if the loss was not reported
-    /// before the broker registered.
+    /// Lets the log store clear its marker of a truncated torn tail. Returns `false` if the
+    /// broker's registration with the controller did not include that loss.
     pub(super) fn acknowledge_loss(
         &mut self,
         store: &dyn LogStore,
@@ -92,7 +93,8 @@ impl Replica {
         if self.is_loss_reported {
             match store.acknowledge_cut(partition) {
                 Ok(()) => self.torn_bytes = 0,
-                // The marker stays, so the next start registers the loss again, which is safe.
+                // The marker stays, so the next start reports the loss to the controller again,
+                // which is safe.
                 Err(error) => {
                     tracing::warn!(%partition, %error, "cannot acknowledge the truncation of a torn tail");
                 }
@@ -101,7 +103,7 @@ impl Replica {
         self.is_loss_reported
     }
 
-    /// The event that reports an offline replica, once.
+    /// Returns an `Offline` event on the first call after the replica went offline.
     pub(super) fn take_offline_event(&mut self, partition: PartitionId) -> Option<ReplicaEvent> {
         if !self.core.is_offline() || std::mem::replace(&mut self.is_offline_reported, true) {
             return None;

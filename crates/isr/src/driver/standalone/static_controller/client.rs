@@ -177,7 +177,8 @@ impl ControllerClient {
         let Response::State(state) = response? else {
             return Ok(());
         };
-        // A process must never act under the node epoch of its successor.
+        // If a newer process has registered with this broker id, this one must never use its node
+        // epoch.
         let me = state.brokers.get(&self.broker);
         let Some(me) = me.filter(|me| me.boot_id == self.boot_id) else {
             return Err(format!(

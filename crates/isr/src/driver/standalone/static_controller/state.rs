@@ -32,7 +32,8 @@ pub(super) struct Broker {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct LogEnd {
     pub(super) partition: PartitionId,
-    /// The version of the leaderless record that the replica has applied.
+    /// The partition epoch that the replica had applied when it reported. A report from another
+    /// epoch is ignored.
     pub(super) partition_epoch: PartitionEpoch,
     pub(super) last_epoch: Option<LeaderEpoch>,
     pub(super) end: Offset,
