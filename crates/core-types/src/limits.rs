@@ -15,13 +15,14 @@ pub const MAX_RECORD_BATCH_BYTES: usize = 1024 * 1024 + 61;
 /// Maximum number of records in one batch.
 pub const MAX_RECORDS_PER_BATCH: usize = 1_000_000;
 
-/// Maximum size of the `meta` part of an RPC, in bytes.
+/// Maximum size of an RPC's `meta`, the encoded message that accompanies its raw body, in bytes.
 pub const MAX_RPC_META_BYTES: usize = 64 * 1024;
-/// Maximum size of a frame on the control lane, in bytes.
+/// Maximum size of a frame on the connection for Raft messages and heartbeats (`Lane::Control`), in
+/// bytes.
 pub const MAX_CONTROL_FRAME_BYTES: usize = 8 * 1024 * 1024;
-/// Maximum size of a frame on the RPC lane, in bytes.
+/// Maximum size of a frame on the connection for metadata calls (`Lane::Rpc`), in bytes.
 pub const MAX_RPC_FRAME_BYTES: usize = 8 * 1024 * 1024;
-/// Maximum size of a frame on the bulk lane, in bytes.
+/// Maximum size of a frame on the connection for records and snapshots (`Lane::Bulk`), in bytes.
 pub const MAX_BULK_FRAME_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum size of a frame before authentication, in bytes.
 pub const MAX_UNAUTHENTICATED_FRAME_BYTES: usize = 1024;

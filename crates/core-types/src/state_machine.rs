@@ -48,8 +48,9 @@ pub trait StateMachine: Send + 'static {
     /// entries are applied.
     fn freeze(&self) -> Arc<dyn FrozenState>;
 
-    /// Builds a new state from a snapshot's bytes. The caller verifies the snapshot's checksum,
-    /// replaces the old state with the new one, and then calls [`StateMachine::installed`] on it.
+    /// Builds a new state from `image`, the bytes that `FrozenState::write_to` wrote. The caller
+    /// verifies the snapshot's checksum, replaces the old state with the new one, and then calls
+    /// [`StateMachine::installed`] on the new one.
     fn restore(&self, image: &mut dyn io::Read) -> Result<Box<dyn StateMachine>, RestoreError>;
 
     /// Called once after this state has replaced another, at startup or when a snapshot is
@@ -63,9 +64,9 @@ pub trait StateMachine: Send + 'static {
 /// Checks whether a command can be applied. The error gives the reason.
 pub type Admission = fn(&[u8]) -> Result<(), String>;
 
-/// A committed command cannot be applied, because it is from a later version or is corrupt. The
-/// state from this entry on is unknown, and a retry will fail again. The node needs a build that
-/// can decode the command.
+/// A committed command cannot be applied, because a later software version wrote it or it is
+/// corrupt. The state from this entry on is unknown, and a retry will fail again. The node needs a
+/// build that can decode the command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the committed command at index {index} cannot be applied: {reason}; \

@@ -42,7 +42,7 @@ struct Handles {
 #[doc(hidden)]
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Observes the watched value. A clone starts with the same value marked as seen as its original.
+/// Observes the watched value. A clone treats a value as already seen if its original did.
 #[derive(Debug)]
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,

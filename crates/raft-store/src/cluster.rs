@@ -20,14 +20,15 @@ use crate::cluster::client::RaftClient;
 use crate::network::messages::raft_group_of;
 use crate::runtime::{guard, sleep};
 
-/// Interval between checks of a member whose configured and recorded addresses differ.
+/// Interval between probes of a member whose address in `initial_members` differs from its address
+/// in the Raft membership.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 
 /// The handler of an application's own requests. It can be set while the node runs.
 pub(crate) type Fallback = Arc<Mutex<Option<Arc<dyn RpcHandler>>>>;
 
-/// A node's network state. The store opens before the endpoint is bound, so the endpoint is set
-/// later. A node without an endpoint knows no peers.
+/// A node's endpoint, cluster id and progress in forming its group. The store opens before the
+/// endpoint is bound, so the endpoint is set later. A node without an endpoint knows no peers.
 #[derive(Default)]
 pub(crate) struct Link {
     pub(crate) endpoint: OnceLock<Arc<dyn Endpoint>>,
@@ -76,7 +77,8 @@ impl Router {
             let text = format!("Raft group {group} is not served here");
             return Err(RpcError::Refused(text));
         }
-        // The handshake admits a peer if either side has no cluster id yet.
+        // The handshake admits a peer if either side has no cluster id yet, so compare the ids
+        // here.
         let same_cluster = peer.cluster.is_some() && peer.cluster == self.client.link.cluster();
         if same_cluster || request.kind == RpcKind::RAFT_BOOTSTRAP {
             return Ok(());
@@ -157,9 +159,10 @@ async fn follow_membership(client: &RaftClient) {
     }
 }
 
-/// Alternates between a member's configured and recorded address until the member responds.
+/// If a member's address in `initial_members` differs from its address in the Raft membership,
+/// alternates between the two until the member responds.
 ///
-/// Either can be stale: the recorded one if the member moved with its data directory, the
+/// Either can be stale: the membership's if the member moved with its data directory, the
 /// configured one if the member was replaced on another host.
 async fn find_moved_members(client: &RaftClient) {
     let configured = &client.handle.context().config.initial_members;

@@ -40,12 +40,12 @@ pub struct RaftNodeConfig {
     /// Minimum number of applied entries between two snapshots. See also
     /// [`RaftLimits::snapshot_min_log_bytes`].
     pub snapshot_threshold: u64,
-    /// The voters that form the group, at most 7. All of them must have the same list, but a node
-    /// may omit itself. A list that names other nodes requires
-    /// [`RaftNode::listen`](crate::RaftNode::listen).
+    /// The voters that form the group, at most 7. All of them must be configured with the same
+    /// list, except that a node may omit itself from its own. A list that names other nodes
+    /// requires [`RaftNode::listen`](crate::RaftNode::listen).
     ///
     /// If the list is empty, the node waits to be initialized or added to a group. Once the node is
-    /// in a group, the list only supplies alternative addresses for its members.
+    /// in a group, the list only supplies alternative addresses for the group's members.
     pub initial_members: Vec<InitialMember>,
 }
 
@@ -204,25 +204,27 @@ pub struct RaftLimits {
     /// Maximum number of proposals in flight. Further ones are rejected as overloaded.
     pub max_inflight_proposals: usize,
     /// Maximum number of operations queued for the log writer. When the queue is full, the Raft
-    /// core waits.
+    /// core (openraft's main task) waits.
     pub max_queued_writes: usize,
-    /// Maximum bytes of entries cached in memory for readers. Entries that are not yet in the
-    /// database stay cached regardless.
+    /// Maximum bytes of recent log entries cached in memory. Entries that have not yet been moved
+    /// from the write-ahead journal into the log database stay cached regardless.
     pub tail_cache_bytes: usize,
     /// Maximum bytes of entries in one AppendEntries request. A single larger entry is still sent.
     pub max_append_bytes: usize,
-    /// Minimum log bytes between two snapshots. If the last snapshot is larger, its size is the
-    /// minimum instead.
+    /// Minimum bytes appended to the log between two snapshots. If the last snapshot is larger than
+    /// this, its size is the minimum instead.
     pub snapshot_min_log_bytes: u64,
     /// Number of entries kept after a snapshot covers them, for lagging followers.
     pub logs_kept_behind_snapshot: u64,
-    /// Approximate maximum size of those entries, in bytes. Fewer are kept if they are large.
+    /// Approximate maximum size of the entries kept after a snapshot covers them, in bytes. If they
+    /// are large, fewer than `logs_kept_behind_snapshot` are kept.
     pub log_bytes_kept_behind_snapshot: u64,
-    /// Minimum number of entries to purge at once. A smaller number waits for the next snapshot.
+    /// Minimum number of log entries to purge at once. If fewer can be purged, they stay until the
+    /// next snapshot.
     pub purge_batch_entries: u64,
-    /// Maximum size of a snapshot that is written or accepted from a peer, in bytes. By default
-    /// only the disk limits it, because the log of a state that exceeds this limit can never be
-    /// purged.
+    /// Maximum size of a snapshot that is written or accepted from a peer, in bytes. The default is
+    /// unlimited, because once the state exceeds this limit, no snapshot succeeds and the log can
+    /// never be purged.
     pub max_snapshot_bytes: u64,
     /// Size of the chunks in which a snapshot is sent, in bytes.
     pub snapshot_chunk_bytes: usize,
@@ -231,11 +233,12 @@ pub struct RaftLimits {
     pub snapshot_bytes_per_second: u64,
     /// Deadline of one snapshot transfer.
     pub install_snapshot_timeout: Duration,
-    /// Bytes that each half of the journal collects, up to 512 KiB, before its writes are moved
-    /// into the database together. New writes go to the other half meanwhile. With 0, each write
-    /// goes to the database immediately.
+    /// Bytes of the write-ahead journal that are filled before their writes are moved into the log
+    /// database together, up to 512 KiB. The journal has two halves of this size, and new writes go
+    /// to the other half meanwhile. With 0, each write goes to the database immediately.
     pub journal_bytes: usize,
-    /// How often per minute a failed Raft core is restarted before the node fails permanently.
+    /// How often per minute the Raft core (the openraft instance) is restarted after a failure. One
+    /// more failure makes the node fail permanently.
     pub max_restarts_per_minute: u32,
 }
 
@@ -278,8 +281,8 @@ pub struct RaftNodeOptions {
     /// Enables lease reads ([`RaftHandle::lease_barrier`](crate::RaftHandle::lease_barrier)). Off
     /// by default.
     ///
-    /// The node then also honours another leader's lease across its own restart, so each start
-    /// takes `election_timeout_max_ms` longer.
+    /// Each start then takes `election_timeout_max_ms` longer: the node waits until any lease that
+    /// it granted to a leader before the restart has expired.
     ///
     /// All voters must enable it and use the same `election_timeout_max_ms`. Their clocks must run
     /// within 5 % of real time and must never stop, even while a machine sleeps or a virtual

@@ -1,5 +1,6 @@
-//! Runs openraft's Raft core: builds an instance on the store, rebuilds it after a panic, triggers
-//! snapshots, and starts an election early when the leader's process exits.
+//! Runs the Raft core, openraft's `Raft` and its main task: builds an instance on the store,
+//! rebuilds it after a panic, triggers snapshots, and starts an election early when the leader's
+//! process exits.
 
 pub(crate) mod instance;
 mod leader_watch;

@@ -44,9 +44,10 @@ pub enum RaftStoreError {
         /// How the corruption was detected.
         reason: String,
     },
-    /// The identity file exists, but its database is missing, empty or belongs to another
-    /// incarnation. The node refuses to start, because under the same Raft id it could vote twice
-    /// in one term (section 5.2 of the Raft paper requires a durable vote).
+    /// The identity file exists, but the Raft log database that it records is missing, empty or
+    /// belongs to another incarnation (data directory). The node refuses to start, because under
+    /// the same Raft id it could vote twice in one term (section 5.2 of the Raft paper requires a
+    /// durable vote).
     #[error(
         "the Raft store {} of incarnation {incarnation} is lost: {reason}; restore it. Only once the \
          cluster has removed this member: move the whole data directory away, and the node rejoins \
@@ -102,8 +103,8 @@ pub enum RaftStoreError {
         /// The oldest format that this build reads.
         oldest: u32,
     },
-    /// The state in a snapshot is from another version, which is needed to read it. The file is
-    /// intact, and nothing changed.
+    /// Another software version wrote the state in a snapshot, and this build cannot read it. The
+    /// file is intact, and nothing changed.
     #[error("{}: {reason}; run the version that the other nodes run", path.display())]
     StateUnsupported {
         /// The snapshot.
@@ -131,7 +132,7 @@ pub enum RaftStoreError {
         path: PathBuf,
     },
     /// `start` was called twice or after `shutdown`, or the node's network, configuration and store
-    /// do not fit together. Nothing changed.
+    /// are incompatible, such as a standalone node with a listener. Nothing changed.
     #[error("Raft group {group} cannot be started: {reason}")]
     NotStartable {
         /// The group.
@@ -139,11 +140,12 @@ pub enum RaftStoreError {
         /// Why the node cannot start.
         reason: &'static str,
     },
-    /// The Raft core rejected a request or failed. The text indicates whether any state changed. If
-    /// the core failed, the supervisor of a running node rebuilds it.
+    /// The Raft core (the openraft instance) rejected a request or failed. The text indicates
+    /// whether any state changed. If the core failed, a running node rebuilds it automatically.
     #[error("Raft: {0}")]
     Raft(String),
-    /// The group already has members, or this node is not among those given. Nothing changed.
+    /// The group already has members, or this node is not among the voters passed to `initialize`.
+    /// Nothing changed.
     #[error("cannot initialize the Raft group: {0}")]
     NotInitializable(String),
     /// The membership change is invalid, or another one is in progress; the text says which.
@@ -178,11 +180,12 @@ pub enum RaftStoreError {
     NotReady {
         /// The deadline.
         waited: Duration,
-        /// The peers that hold this node up, each with the reason.
+        /// The peers that this node is waiting for, each with the reason.
         waiting_for: Vec<String>,
     },
-    /// The group knows this node's name with another data directory. The node keeps running, but
-    /// does not vote or receive the log until it is removed and added again.
+    /// The group already has a member with this node's name but a different data directory. The
+    /// node keeps running, but does not vote or receive the log until it is removed and added
+    /// again.
     #[error(
         "{by} knows a member {name} with another data directory. Either initial_members points at \
          another cluster, or this node has lost its data: then call `remove_member` and \

@@ -1,4 +1,4 @@
-//! Entry points for the fuzzer: the decoders of peer messages, and a way to make a core panic.
+//! Entry points for the fuzzer: the decoders of peer messages, and a way to make openraft panic.
 //! Requires the `fuzzing` feature.
 
 use std::collections::BTreeMap;
@@ -28,8 +28,8 @@ use crate::types::{
     VoteRecord,
 };
 
-/// Makes the running core panic between its next commit and the apply, as in openraft issue 2116.
-/// Returns `false` if no core is running.
+/// Makes the running openraft instance panic after it next commits entries and before it applies
+/// them, as in openraft issue 2116. Returns `false` if no instance is running.
 pub fn panic_at_next_commit(raft: &RaftHandle) -> bool {
     let running = raft.instance();
     running

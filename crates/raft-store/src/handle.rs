@@ -33,7 +33,8 @@ const LOCAL_DEADLINE: Duration = Duration::from_secs(10);
 /// A cloneable handle to the local node of a Raft group.
 ///
 /// It does not forward proposals to the leader; [`RaftClient`](crate::RaftClient) does. It stays
-/// valid while the supervisor rebuilds the Raft core. Calls during a rebuild fail as unavailable.
+/// valid while the node rebuilds its Raft core (the openraft instance) after a failure. Calls
+/// during a rebuild fail as unavailable.
 #[derive(Debug, Clone)]
 pub struct RaftHandle {
     shared: Arc<Shared>,
@@ -64,12 +65,12 @@ impl RaftHandle {
         &self.shared.context
     }
 
-    /// Runs a future in this node's runtime scope.
+    /// Runs a future with this node's clock, randomness and tasks, which may be simulated.
     fn enter<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
         self.shared.context.options.runtime.enter(call)
     }
 
-    /// Runs a closure in this node's runtime scope.
+    /// Runs a closure with this node's clock, randomness and tasks, which may be simulated.
     fn in_scope<T>(&self, call: impl FnOnce() -> T) -> T {
         self.shared.context.options.runtime.within(call)
     }
@@ -103,8 +104,8 @@ impl RaftHandle {
         status.leader.map(|name| (name, status.term))
     }
 
-    /// The leader in the last published status. It copies nothing else, so it is cheap enough to
-    /// call for every request.
+    /// The leader in the status that was last sent to `watch_status`. It copies nothing else, so it
+    /// is cheap enough to call for every request.
     pub fn published_leader(&self) -> Option<NodeName> {
         self.shared.status.borrow().leader.clone()
     }
@@ -119,7 +120,8 @@ impl RaftHandle {
         StatusWatch::new(self.shared.status.subscribe())
     }
 
-    /// Whether this node has a membership. If so, the group must not be initialized again.
+    /// Whether this node knows the group's voters, from its log or a snapshot. If so, the group
+    /// must not be initialized again.
     pub fn is_initialized(&self) -> bool {
         self.shared.members_and_leadership().0
     }
@@ -299,8 +301,8 @@ impl RpcHandler for RaftHandle {
         match self.dispatch(peer, request) {
             Ok(reply) => {
                 let mut reply: BoxFuture<'static, RpcResult> = Box::pin(reply);
-                // Poll once here: the core must receive a lane's requests in arrival order, and
-                // spawned tasks start in any order.
+                // Poll once here: openraft must receive a connection's requests in arrival order,
+                // and spawned tasks start in any order.
                 match reply.as_mut().now_or_never() {
                     Some(done) => Reply::Now(done),
                     None => Reply::Later(reply),

@@ -42,7 +42,8 @@ enum Stage {
     Closed,
 }
 
-/// One member of one Raft group. It owns the store, the supervisor task and the endpoint, if any.
+/// One member of one Raft group. It owns the store, the task that supervises openraft and restarts
+/// it after a panic, and the network endpoint, if any.
 ///
 /// Dropping the node stops them in the background. [`RaftNode::shutdown`] waits until they have
 /// stopped.
@@ -93,7 +94,8 @@ impl RaftNode {
         Self::open_dir(config, options, None).await
     }
 
-    /// Opens a node that has no network yet. Without `machine` it uses the built-in one.
+    /// Opens a node that has no network yet. Without `machine` it uses the built-in key-value state
+    /// machine.
     pub(crate) async fn open_dir(
         config: RaftNodeConfig,
         options: RaftNodeOptions,
@@ -208,7 +210,8 @@ impl RaftNode {
         self.client.endpoint()
     }
 
-    /// Checks that the configuration fits the network, and binds the listener if there is one.
+    /// Checks that the configuration and the store are compatible with having a listener, or with
+    /// having none, and binds the listener if there is one.
     async fn bind(&self) -> Result<(), RaftStoreError> {
         let group = self.shared.group();
         let refuse = |reason| Err(RaftStoreError::NotStartable { group, reason });
@@ -386,7 +389,7 @@ impl RaftNode {
     /// Waits until the group has a leader and this node has caught up with it.
     ///
     /// # Errors
-    /// As [`RaftClient::ready`]. The error names the peers that hold this node up, and why.
+    /// As [`RaftClient::ready`]. The error names the peers that this node is waiting for, and why.
     pub async fn ready(&self, deadline: Duration) -> Result<(), RaftStoreError> {
         self.client.ready(deadline).await
     }

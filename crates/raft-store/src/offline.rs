@@ -1,8 +1,9 @@
 //! Tools for the store of a stopped node: list its contents, verify it and, as a last resort,
 //! replace its voters.
 //!
-//! Only [`force_single`] and [`force_voters`] write. The other functions copy the database into
-//! memory and replay the journal there, so that not even redb's own repair changes a file.
+//! Only [`force_single`] and [`force_voters`] write. The other functions copy the log's redb
+//! database into memory and replay its write-ahead journal there, so that not even redb's own
+//! repair changes a file.
 
 mod force;
 
@@ -108,7 +109,8 @@ pub struct StoreReport {
 pub struct EntryReport {
     /// The entry's position.
     pub at: LogPosition,
-    /// `initial`, `command` or `membership`.
+    /// `blank` (an entry without a payload, such as a new leader's no-op), `command` or
+    /// `membership`.
     pub kind: &'static str,
     /// Size of its command, in bytes.
     pub bytes: usize,
@@ -177,7 +179,8 @@ impl RecordedSnapshot {
     }
 }
 
-/// Like [`inspect`], but returns the previous snapshot instead of reporting its problems.
+/// Like [`inspect`], but does not report problems of the previous snapshot, which is only a
+/// fallback. Returns that snapshot's record too, so that the caller can check it.
 fn inspect_required_files(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -267,7 +270,8 @@ fn inspect_required_files(
 
 /// Whether `after` is a valid successor of `before`. It is if they share a voter set, so that their
 /// majorities overlap (the Raft paper, section 6). The first membership of a group is also valid,
-/// and so is a single voter that an earlier release forced.
+/// and so is a single former member as the only voter, which is what `force_single` wrote in an
+/// earlier release.
 fn may_follow(before: &Membership, after: &Membership) -> bool {
     let (old, new) = (before.get_joint_config(), after.get_joint_config());
     let is_first = before.voter_ids().next().is_none();
@@ -361,9 +365,10 @@ pub fn dump(
     })
 }
 
-/// Applies the newest snapshot and the whole log to `initial`, a state machine in its initial state.
-/// This includes entries that are not known to be committed. The machine publishes its state as it
-/// does in a running node.
+/// Applies the newest snapshot and the whole log to `initial`, a state machine in its initial
+/// state. This includes entries that are not known to be committed. `StateMachine::installed` is
+/// called as in a running node, so the caller sees the result through whatever the machine shares
+/// with its readers.
 ///
 /// # Errors
 /// As [`inspect`]; [`RaftStoreError::StateUnsupported`] if this build does not understand the

@@ -1,11 +1,12 @@
-//! The runtime that openraft runs on: tokio, adapted by the [`NodeScope`] of the calling task.
+//! The runtime that openraft runs on: tokio, adapted by the [`NodeScope`] of the calling task. A
+//! scope is the simulator's task-local context for one node.
 //!
 //! In production there is no scope, and the runtime is plain tokio. In a scope, the node has its
-//! own clock, its randomness comes from its seed, and its tasks can be killed together. Wake-ups
-//! have a fixed order in both cases.
+//! own clock, its randomness comes from its seed, and its tasks can be killed together. Watch
+//! channels wake their receivers in a fixed order in both cases.
 //!
 //! In a scope, a node's timers, randomness, wake-ups and I/O therefore depend only on the seed and
-//! on its inputs, and a paused current-thread runtime replays a run exactly.
+//! on its inputs, and a current-thread runtime with tokio's paused clock replays a run exactly.
 
 mod clock;
 pub(crate) mod executor;
@@ -117,11 +118,11 @@ impl AsyncRuntime for NodeRuntime {
             .block_on(scope::enter(self.scope.clone(), future))
     }
 
-    /// The core builds a batch by calling this until no proposal is left.
+    /// openraft builds a batch of proposals by calling this until it reports an empty queue.
     ///
-    /// Clients that were woken together with the first one have not run yet, so this yields once
-    /// before it reports an empty queue. Otherwise each proposal would cost its own log write and
-    /// its own message to each follower.
+    /// Other proposing tasks that were woken together with the first one have not run yet, so this
+    /// yields once before it reports an empty queue. Otherwise each proposal would cost its own log
+    /// write and its own message to each follower.
     async fn mpsc_recv_deadline<T: OptionalSend>(
         receiver: &mut <Self::Mpsc as Mpsc>::Receiver<T>,
         deadline: Self::Instant,
@@ -130,8 +131,9 @@ impl AsyncRuntime for NodeRuntime {
             Err(TryRecvError::Empty) => {}
             taken => return taken,
         }
-        // There is no linger, so batching began at `deadline`. Under a constant stream of
-        // proposals, the core must return to its other work after `GATHER`.
+        // openraft's `api_batch_linger_ms` is 0, so `deadline` is the time at which the batch
+        // began. Under a constant stream of proposals, openraft must return to its other work after
+        // `GATHER`.
         if RaftInstant::now().saturating_duration_since(deadline) > GATHER {
             return Err(TryRecvError::Empty);
         }
@@ -146,8 +148,8 @@ impl AsyncRuntime for NodeRuntime {
         }
     }
 
-    /// Runs inline in a scope, where a separate thread would let the paused clock run ahead of the
-    /// work.
+    /// In the simulator, runs `f` inline, because simulated time would advance without waiting for
+    /// a separate thread.
     fn spawn_blocking<F, T>(f: F) -> impl Future<Output = Result<T, io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,

@@ -48,7 +48,7 @@ pub enum RaftState {
     Candidate,
     /// Leads the group.
     Leader,
-    /// The Raft core is being rebuilt after a failure.
+    /// The Raft core (the openraft instance) is being rebuilt after a failure.
     Restarting,
     /// Failed permanently after an I/O error, corruption or too many restarts. An operator must
     /// intervene.
@@ -78,7 +78,8 @@ pub struct RaftStatus {
     pub voters: Vec<Member>,
     /// The learners.
     pub learners: Vec<Member>,
-    /// How often the Raft core was rebuilt since the process started.
+    /// How often the Raft core (the openraft instance) was rebuilt after a failure since the
+    /// process started.
     pub restarts: u64,
     /// Why the node failed, in state [`RaftState::Failed`].
     pub failure: Option<String>,

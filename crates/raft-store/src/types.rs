@@ -12,7 +12,8 @@ use rivven_core_types::{Address, NodeName};
 use serde::{Deserialize, Serialize};
 
 /// openraft's type parameters. `leader_id_std` allows one leader per term, as the Raft paper does.
-/// The alternative allows several, so the term could not serve as the controller epoch.
+/// openraft's other leader id type allows several, so the term could not serve as the controller
+/// epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -116,7 +117,8 @@ impl From<LogIdRecord> for LogId {
     }
 }
 
-/// A vote.
+/// openraft's vote: the term, the candidate voted for, and whether a quorum has elected that
+/// candidate (`committed`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VoteRecord {
     pub(crate) term: u64,
@@ -149,7 +151,8 @@ impl From<VoteRecord> for Vote {
     }
 }
 
-/// A membership.
+/// A membership: one set of voters, or two during a joint consensus, and the name and address of
+/// every member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipRecord {
     configs: Vec<BTreeSet<u64>>,

@@ -270,7 +270,7 @@ uuid_type! {
     ClusterId, "cluster id"
 }
 uuid_type! {
-    /// The id of one data directory, generated when a node first starts with an empty one. It is
+    /// The id of one data directory, generated when a node starts with an empty one. It is
     /// unrelated to SWIM's incarnation number.
     Incarnation, "incarnation"
 }
@@ -350,7 +350,8 @@ impl RaftGroupId {
 
 impl RaftNodeId {
     /// Derives the id of `(name, incarnation)` as the 64-bit FNV-1a hash of both. The result is
-    /// never zero. The coordinator checks it for collisions with existing members before using it.
+    /// never zero. `rivven-coordinator` checks it for collisions with the ids of existing members
+    /// before using it.
     pub fn derive(name: &NodeName, incarnation: &Incarnation) -> Self {
         let bytes = name
             .as_str()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::ids::PartitionId;
 
-/// The number of partitions in a group.
+/// The number of consecutive partitions of a topic that share one key and one bitmap.
 const GROUP: u32 = u32::BITS;
 
 impl PartitionId {
@@ -23,13 +23,13 @@ impl PartitionId {
     }
 }
 
-/// The values of the partitions that have the same [`PartitionId::group`]. The owner stores that id
-/// as the key.
+/// The values of up to 32 consecutive partitions of a topic: those with the same
+/// [`PartitionId::group`]. That id is not stored here, but as the key of the enclosing map.
 #[derive(Debug, Clone)]
 #[doc(hidden)]
 pub struct PartitionGroup<V> {
     present: u32,
-    /// One value per set bit, lowest bit first, without spare capacity.
+    /// One value per set bit of `present`, lowest bit first, without spare capacity.
     values: Vec<V>,
 }
 
@@ -43,7 +43,8 @@ impl<V> Default for PartitionGroup<V> {
 }
 
 impl<V> PartitionGroup<V> {
-    /// Returns the value's index, or the index at which it would be inserted.
+    /// Returns the index of the partition's value in `values`, or the index at which it would be
+    /// inserted.
     const fn search(&self, id: PartitionId) -> Result<usize, usize> {
         let at = (self.present & (id.bit() - 1)).count_ones() as usize;
         if self.present & id.bit() == 0 {
@@ -89,7 +90,7 @@ impl<V> PartitionGroup<V> {
         Some(value)
     }
 
-    /// The partitions that have a value, in order. `group` is this group's key.
+    /// The partitions that have a value, in order. `group` is their common `PartitionId::group`.
     pub fn ids(&self, group: PartitionId) -> impl Iterator<Item = PartitionId> + use<V> {
         let mut left = self.present;
         std::iter::from_fn(move || {

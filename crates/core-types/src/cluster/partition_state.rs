@@ -9,11 +9,11 @@ use crate::cluster::ids::{BrokerId, PartitionId};
 /// When a record counts as stored by a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Durability {
-    /// A record counts once it is on stable storage, that is, below the durable end.
+    /// A record counts as stored once it has been synced to stable storage.
     #[default]
     Fsync,
-    /// A record counts once it is in the page cache, that is, below the log end. This is Kafka's
-    /// behavior.
+    /// A record counts as stored once it has been appended, even if it is only in the page cache.
+    /// This is Kafka's behavior.
     Replicated,
 }
 
@@ -95,8 +95,9 @@ pub enum FencedState {
     Fenced,
     /// The broker is in controlled shutdown, and is handing over its leaderships (KIP-841).
     ShuttingDown,
-    /// An operator has removed the broker. This incarnation can never rejoin. A new incarnation may
-    /// register under the same name, and takes over the broker id and the replicas.
+    /// An operator has removed the broker. Its data directory (incarnation) can never rejoin. A
+    /// node with a new data directory may register under the same name, and takes over the broker
+    /// id and the replicas.
     Removed,
 }
 
@@ -134,7 +135,7 @@ pub struct PartitionState {
     /// The topic's `min.insync.replicas`. During a reassignment, it is capped at the partition's
     /// previous number of replicas.
     pub min_isr: u32,
-    /// When a record counts as stored.
+    /// Whether a replica must sync a record before the record counts as stored there.
     pub durability: Durability,
 }
 
@@ -158,14 +159,14 @@ impl PartitionState {
     }
 }
 
-/// A replica that a leader proposes for the ISR. It carries the node epoch of the replica's
-/// fetches, so that the controller can reject it if the broker has registered again since
-/// (KIP-903).
+/// A replica that a leader proposes for the ISR. It carries the node epoch (Kafka's broker epoch)
+/// from the replica's fetch requests, so that the controller can reject it if the broker has
+/// registered again since (KIP-903).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrMember {
     /// The broker.
     pub broker: BrokerId,
-    /// The node epoch of its fetches.
+    /// The node epoch (Kafka's broker epoch) that the broker sent in its fetch requests.
     pub node_epoch: NodeEpoch,
 }
 
@@ -215,8 +216,8 @@ pub enum AlterPartitionError {
     /// KIP-903). The leader reverts to the last committed ISR.
     #[error("a proposed replica is not eligible")]
     IneligibleReplica,
-    /// The sender is not the partition's leader, or the proposed ISR is not a subset of the
-    /// replicas that includes the leader.
+    /// The sender is not the partition's leader, or the proposed ISR omits the leader or includes a
+    /// broker that is not a replica.
     #[error("invalid request")]
     InvalidRequest,
     /// The sender's own node epoch is stale. It must register again.

@@ -1,5 +1,5 @@
-//! The clock interface. Protocol cores take `now` as an argument, and only their drivers read a
-//! clock.
+//! The clock interface. Protocol logic without I/O takes `now` as an argument, and only the task
+//! that drives it reads a clock.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// to another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MonoTime {
-    /// Offset by 1, so that `Option<MonoTime>` needs no extra space. Each partition stores several.
+    /// Nanoseconds since the origin, plus 1, so that `Option<MonoTime>` needs no extra space. Each
+    /// partition stores several.
     nanos: NonZeroU64,
 }
 

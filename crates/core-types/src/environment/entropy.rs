@@ -1,5 +1,5 @@
-//! The entropy interface. Protocol cores receive a seed or random numbers, and only their drivers
-//! use an entropy source.
+//! The entropy interface. Protocol logic without I/O receives a seed or random numbers, and only
+//! the task that drives it uses an entropy source.
 
 /// A source of random bytes. It must be cryptographically secure if it is used for nonces or
 /// identifiers. [`OsEntropy`] is the production implementation.
@@ -25,7 +25,7 @@ impl Entropy for OsEntropy {
     }
 }
 
-/// A small deterministic random number generator for the protocol cores (xoshiro256++, Blackman and
+/// A small deterministic random number generator for protocol logic (xoshiro256++, Blackman and
 /// Vigna 2019). It is not cryptographically secure.
 #[derive(Debug, Clone)]
 pub struct Rng {

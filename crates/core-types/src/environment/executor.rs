@@ -10,8 +10,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// Runs a node's blocking I/O loops, such as the Raft log writer and the log flusher.
 ///
 /// In production each loop has its own operating system thread, so that a blocking call never
-/// stalls an async worker. The simulator runs the loops inline on its paused runtime, because the
-/// simulated clock would run ahead of a separate thread.
+/// stalls an async worker. The simulator runs the loops as tasks of its own tokio runtime, because
+/// simulated time would advance without waiting for a separate thread.
 pub trait IoExecutor: Send + Sync + 'static {
     /// Runs `task` to completion under the given name. The task may block.
     fn spawn(&self, name: &str, task: BoxFuture<'static, ()>);

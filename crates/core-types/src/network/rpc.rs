@@ -42,7 +42,7 @@ impl Lane {
 pub struct RpcRequest {
     /// The method.
     pub kind: RpcKind,
-    /// The lane to use. The response returns on the same lane.
+    /// Which of the connections to the peer carries the request and its response.
     pub lane: Lane,
     /// The message, of at most [`crate::limits::MAX_RPC_META_BYTES`]. Built-in kinds encode it with
     /// [`crate::wire`].
@@ -183,8 +183,9 @@ pub enum RpcError {
         /// The method.
         kind: RpcKind,
     },
-    /// The peer could not decode the request, or this node could not decode the response. Not
-    /// executed.
+    /// The peer could not decode the request, which was then not executed. Or this node could not
+    /// decode the response, in which case the peer may have run the request although
+    /// `maybe_executed` returns `false`.
     #[error("malformed message: {0}")]
     Malformed(String),
     /// The peer refused the request, for the given reason. Not executed.
@@ -272,7 +273,7 @@ pub struct PeerIdentity {
     /// The peer's cluster, or `None` if it has not joined one yet.
     ///
     /// The transport enforces that a node with a cluster id accepts only [`RpcKind::is_bootstrap`]
-    /// calls from a peer without one.
+    /// calls from a peer that has no cluster id.
     pub cluster: Option<ClusterId>,
 }
 

@@ -48,17 +48,19 @@ rpc_kinds! {
     RAFT_BOOTSTRAP = 0x0109, "raft_bootstrap";
     /// A follower's fetch of records from a partition leader.
     REPLICA_FETCH = 0x0201, "replica_fetch";
-    /// A follower without a controller reports its replica state and learns the leader epoch.
+    /// In replication with a fixed leader and no controller, a follower reports its replica state
+    /// to the leader and learns the leader epoch.
     REPLICA_STATE = 0x0202, "replica_state";
-    /// A replica registers with a static controller, polls it, or proposes an ISR change.
+    /// A replica registers with the static controller (a single process with fixed assignments),
+    /// polls it, or proposes an ISR change.
     REPLICA_CONTROL = 0x0203, "replica_control";
     /// A proposal forwarded to the Raft leader.
     PROPOSE = 0x0301, "propose";
     /// A broker's heartbeat to the controller, which renews its session.
     BROKER_HEARTBEAT = 0x0302, "broker_heartbeat";
-    /// An uninitialized node asks whether a peer is uninitialized too.
+    /// A node that is forming a cluster asks whether a peer is still uninitialized, like itself.
     BOOTSTRAP_PROBE = 0x0303, "bootstrap_probe";
-    /// The initializing node announces the cluster id and the first voters.
+    /// The node that forms a cluster announces the cluster id and the first voters.
     BOOTSTRAP_COMMIT = 0x0304, "bootstrap_commit";
     /// The controller asks a broker for its log end offsets, to recover a partition that has no
     /// electable replica.
@@ -69,10 +71,12 @@ rpc_kinds! {
     CLUSTER_REMOVE = 0x0307, "cluster_remove";
     /// A liveness probe over a connection, for a member whose datagrams do not arrive.
     MEMBER_PROBE = 0x0308, "member_probe";
-    /// A node announces the generation of its data directory, and learns which generation the peer
-    /// has recorded.
+    /// A node announces its generation, a counter in its data directory, and learns which value the
+    /// peer has recorded for it. A higher recorded value reveals that the directory was restored
+    /// from a backup.
     GENERATION = 0x0309, "generation";
-    /// A node that does not replicate Raft group 1 asks for that group's leader.
+    /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
+    /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";
     /// An in-process client calls the group coordinator on another node.
     CLIENT_GROUP = 0x0501, "client_group";

@@ -13,8 +13,8 @@ use crate::storage::vfs::DiskRoom;
 pub struct OpenedLog {
     /// The log.
     pub log: Box<dyn ReplicaLog>,
-    /// The number of bytes of a torn tail that this open truncated, plus those of earlier opens not
-    /// yet acknowledged with [`LogStore::acknowledge_cut`].
+    /// The number of bytes that recovery truncated from a torn log tail, in this open and in
+    /// earlier ones since the last [`LogStore::acknowledge_cut`].
     ///
     /// A nonzero value means that the replica may have lost acknowledged records. The broker must
     /// report that when it registers, so that the controller does not treat the replica as
@@ -33,29 +33,29 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     /// Opens a partition's log, or an empty log if none exists. An empty log does not have to be
     /// stored before its first batch.
     fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError>;
-    /// Durably clears the record of a truncation during recovery, after the broker has registered
-    /// the replica as having lost records.
+    /// Durably resets the log's `OpenedLog::cut_bytes`, once the broker has reported to the
+    /// controller that the replica lost records.
     ///
-    /// A store must durably record a truncation *before* it truncates, and must keep reporting it
-    /// until this call. A crash between the truncation and the registration then cannot hide the
-    /// loss.
+    /// Recovery must durably note a torn tail *before* it truncates it, and the store must keep
+    /// reporting it until this call. A crash between the truncation and the broker's registration
+    /// then cannot hide the loss.
     fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError>;
     /// Durably records that the logs are about to be written. Call it after all logs have been
-    /// opened and their losses recorded. From then on, stopping without [`LogStore::mark_stopped`]
-    /// is an unclean shutdown.
+    /// opened, and any loss of records in them has been noted durably. From then on, stopping
+    /// without [`LogStore::mark_stopped`] is an unclean shutdown.
     fn mark_running(&self) -> Result<(), LogError>;
     /// Durably records a clean shutdown (KIP-966): every log has been flushed and all writes have
     /// stopped.
     fn mark_stopped(&self) -> Result<(), LogError>;
-    /// Group commit: makes durable, with one sync, everything that flushes have copied to the
-    /// journal since the last call. Returns `false` if it cannot, in which case each of those logs
-    /// has to sync its own files.
+    /// Group commit: syncs the write-ahead journal that all logs share, which makes durable
+    /// everything that `FlushJob::join_journal` has copied there since the last call. Returns
+    /// `false` if it cannot, in which case each of those logs has to sync its own files.
     fn commit_journal(&self) -> bool {
         false
     }
-    /// Returns a journal maintenance job, which may run on any thread. The job creates the journal
-    /// once a flush has tried to use it. It also frees journal space by syncing the files of the
-    /// logs that have entries there.
+    /// Returns a job that maintains the write-ahead journal that all logs share. The job may run on
+    /// any thread. It creates the journal once a flush has tried to use it, and frees journal space
+    /// by syncing the files of the logs that have entries there.
     ///
     /// Returns `None` if there is nothing to do yet, or another job is running. With `early`, the
     /// job does not wait until the space is needed, so that idle logs can close their files. After
@@ -77,8 +77,8 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     /// seconds, and the job may run on any thread. Returns `None` if there are no such files, or
     /// another job is deleting them.
     ///
-    /// After the first call the store may leave every deletion to this job, so the caller must keep
-    /// requesting it.
+    /// After the first call the store may stop deleting files itself, so the caller must keep
+    /// calling this and running the jobs.
     fn removal_job(&self) -> Option<RemovalJob> {
         None
     }
@@ -98,7 +98,7 @@ pub trait LogStore: Debug + Send + Sync + 'static {
         Ok(None)
     }
     /// Durably makes the currently stored partitions the set that [`LogStore::remembered`] returns.
-    /// Call it after the lost logs have been recorded elsewhere.
+    /// This forgets which logs are missing, so record their loss elsewhere first.
     fn remember_stored(&self) -> Result<(), LogError> {
         Ok(())
     }

@@ -42,7 +42,8 @@ pub enum LogError {
         /// The batch's epoch.
         found: LeaderEpoch,
     },
-    /// A leader appended in an epoch that has not been assigned. Nothing changed.
+    /// A leader appended in an epoch that was not first recorded with `ReplicaLog::assign_epoch`.
+    /// Nothing changed.
     #[error("leader epoch {epoch} has not been assigned; the last is {last:?}")]
     EpochNotAssigned {
         /// The epoch of the append.
@@ -116,7 +117,8 @@ pub struct TimestampedOffset {
 pub struct FlushTicket {
     /// The log end offset when the flush started.
     pub end: Offset,
-    /// Changes with every truncation, so that a flush of truncated data is ignored.
+    /// The log's truncation counter when the flush started. If it has changed when the flush ends,
+    /// the flushed data may have been truncated, and the durable end does not advance.
     pub generation: u64,
     /// The blocking work.
     pub job: Box<dyn FlushJob>,
@@ -124,10 +126,10 @@ pub struct FlushTicket {
 
 /// The blocking work of a flush. It may run on any thread.
 pub trait FlushJob: Send {
-    /// Copies the unflushed data to the store's shared journal. The data is then durable after the
-    /// next successful [`LogStore::commit_journal`](crate::LogStore::commit_journal), and
-    /// [`FlushJob::run`] is not needed. Returns `false` if the log has to sync its own files
-    /// instead.
+    /// Copies the unflushed data to the write-ahead journal that all logs of the node share. The
+    /// data is then durable after the next successful
+    /// [`LogStore::commit_journal`](crate::LogStore::commit_journal), and [`FlushJob::run`] is not
+    /// needed. Returns `false` if the log has to sync its own files instead.
     fn join_journal(&mut self) -> bool {
         false
     }
@@ -151,7 +153,7 @@ impl Debug for FlushTicket {
     }
 }
 
-/// The position at which a scrub step ended.
+/// How far a step of scrubbing, the background check for corruption, has verified the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubbedTo {
     /// Base offset of the segment.
@@ -167,7 +169,8 @@ pub type ScrubOutcome = Result<ScrubbedTo, LogError>;
 
 /// A scrub step in progress. `job` reads and verifies part of the log, and may run on any thread.
 pub struct ScrubTicket {
-    /// Changes with every truncation, so that corruption in truncated data is not reported.
+    /// The log's truncation counter when the step started, so that corruption in data that was
+    /// truncated meanwhile is not reported.
     pub generation: u64,
     /// The approximate number of bytes that the job reads.
     pub bytes: u64,
@@ -207,7 +210,8 @@ pub trait ReplicaLog: Debug + Send {
     /// The total size of the stored batches, in bytes. It is queried after every change, so it must
     /// be cheap.
     fn size_bytes(&self) -> u64;
-    /// The last epoch in the epoch table.
+    /// The last epoch in the epoch table, which maps each leader epoch to its start offset (Kafka's
+    /// leader epoch cache).
     fn last_epoch(&self) -> Option<LeaderEpoch>;
 
     /// Appends a batch as the leader, and sets its base offset and leader epoch. `epoch` must have
@@ -248,17 +252,17 @@ pub trait ReplicaLog: Debug + Send {
         Ok(())
     }
 
-    /// Durably records that `epoch` starts at `start`, and drops every entry with an equal or
-    /// greater epoch or start offset (KIP-101). The entry is recorded even if no record follows
-    /// (KAFKA-7415).
+    /// Durably records in the epoch table that `epoch` starts at `start`, and drops every table
+    /// entry with an equal or greater epoch or start offset (KIP-101). The entry is recorded even
+    /// if no record follows (KAFKA-7415).
     ///
-    /// If the log has never had a record, the entry only has to be durable before the first one,
+    /// If the log has never had a record, the entry only has to be durable before the first record,
     /// because nothing has been written in the epoch.
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError>;
 
-    /// Like [`ReplicaLog::assign_epoch`], but if all records are durable, the entry only has to be
-    /// durable before the next record. Until then nothing has been written in the epoch, so after a
-    /// crash the log looks like a follower's.
+    /// Like [`ReplicaLog::assign_epoch`], but if all records are durable, the epoch table entry
+    /// only has to be durable before the next record. Until then nothing has been written in the
+    /// epoch, so after a crash the log looks as if this replica had stayed a follower.
     fn assign_epoch_lazily(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
         self.assign_epoch(epoch, start)
     }
@@ -281,7 +285,8 @@ pub trait ReplicaLog: Debug + Send {
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError>;
 
     /// Applies the topic's settings. Before a log with [`Durability::Replicated`] accepts its first
-    /// append, it durably records that an unclean shutdown may lose records without a trace.
+    /// append, it durably notes that it acknowledges unsynced records. An unclean shutdown may lose
+    /// those without leaving a torn tail for recovery to detect.
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError>;
 
     /// Rolls the active segment if it is due, and deletes the whole segments below `limit` that the
@@ -358,9 +363,9 @@ pub trait ReplicaLog: Debug + Send {
     /// earlier records. `producers` is a snapshot of the idempotent producer state up to the log
     /// end.
     ///
-    /// One earlier snapshot without records above `committed` is kept, because no truncation
-    /// invalidates it. A checkpoint is an unsynced hint: a failure only makes the next recovery
-    /// slower.
+    /// The log also keeps one earlier producer snapshot that covers no records above the offset
+    /// `committed`, because no truncation invalidates that one. A checkpoint is an unsynced hint: a
+    /// failure only makes the next recovery slower.
     fn checkpoint(&mut self, _committed: Offset, _producers: &[u8]) {}
 
     /// Returns the newest producer snapshot that still matches the log, and the offset up to which
@@ -381,8 +386,9 @@ pub trait ReplicaLog: Debug + Send {
     /// Starts a flush. Returns `None` if everything is already durable.
     fn begin_flush(&mut self) -> Option<FlushTicket>;
 
-    /// Records the result of a flush: advances `durable_end`, or poisons the log if the flush
-    /// failed. A ticket of an earlier generation does not advance `durable_end`.
+    /// Records the result of a flush, given the `end` and `generation` of its ticket. Advances
+    /// `durable_end`, unless the log was truncated since the flush started. If the flush failed,
+    /// the log is poisoned: every later change fails.
     fn finish_flush(
         &mut self,
         end: Offset,

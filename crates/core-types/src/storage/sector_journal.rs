@@ -1,5 +1,6 @@
 //! A fixed-size write-ahead journal, for data that must be durable immediately and is written to
-//! its final location later. A write costs one frame and one sync.
+//! its final location later. Each write is stored as one *frame*, a run of whole sectors, and costs
+//! one sync.
 //!
 //! The file is zero-filled at creation, so that a sync has no metadata to write. It consists of
 //! sectors, each with its own checksum. A disk writes a sector atomically, so a write torn by a
@@ -8,8 +9,8 @@
 //!
 //! Frames have consecutive numbers that are never reused, and a frame is written only after the
 //! previous one is durable. The journal has two halves. While one is written, the other is
-//! *settled*: its data is made durable in its final location. The owner must remember the last
-//! settled frame.
+//! *settled*: its data is made durable in its final location. The code that uses the journal must
+//! store the number of the last settled frame.
 
 use std::io;
 use std::path::Path;
@@ -44,7 +45,7 @@ pub struct SectorJournal {
     /// The initial value of every checksum.
     key: u32,
     half_bytes: usize,
-    /// The start of the half that is being written.
+    /// The file position at which the half of the journal that is being written starts.
     start: usize,
     /// The position of the next frame.
     end: usize,
@@ -63,9 +64,10 @@ impl SectorJournal {
         vfs.sync_dir(path.parent().unwrap_or(path))
     }
 
-    /// Opens a journal of `bytes` bytes, and returns the frames after frame `settled`. That frame
-    /// must be the last of a half, and all frames up to it must be settled. `key` distinguishes
-    /// this journal from those of other stores.
+    /// Opens a journal of `bytes` bytes, and returns the frames after frame number `settled`. The
+    /// data of all frames up to that one must be durable in its final location, and that frame must
+    /// be the last in its half of the journal. `key` seeds the checksums, so that another store's
+    /// journal is rejected.
     pub fn open(
         file: Arc<dyn VfsFile>,
         bytes: usize,
@@ -119,7 +121,8 @@ impl SectorJournal {
         self.file.sync_data()
     }
 
-    /// Switches to the other half for the next frame. All frames in that half must be settled.
+    /// Switches to the other half of the journal for the next frame. That overwrites the frames
+    /// there, so their data must already be durable in its final location.
     pub const fn turn(&mut self) {
         self.start = self.half_bytes - self.start;
         self.end = self.start;
@@ -221,7 +224,7 @@ fn read_frames(
         .map(|(number, sector)| read_sector(key, number * SECTOR_BYTES, sector))
         .collect();
     let (mut frames, mut next, mut following) = (Vec::new(), settled + 1, 0);
-    // Each frame directly follows the previous one, or starts a half.
+    // Each frame directly follows the previous one, or is at the start of either half of the file.
     'frames: loop {
         for at in [following, 0, half_bytes / SECTOR_BYTES] {
             if let Some(frame) = read_frame(&sectors, at, next)? {
@@ -233,7 +236,7 @@ fn read_frames(
         }
         break;
     }
-    // Only the next frame can be torn, because it was written after all earlier ones were durable.
+    // Only frame `next` can be torn, because it was written after all earlier ones were durable.
     let newest = sectors.iter().flatten().map(|sector| sector.frame).max();
     let newest = newest.map_or(settled, |newest| newest.max(settled));
     if newest > next {

@@ -40,7 +40,8 @@ enum Change {
 
 #[derive(Debug, Clone, Default)]
 struct Inode {
-    /// `cache` and `synced` are shared with copies of the disk until they change.
+    /// The contents as reads see them (the page cache). Like `synced`, they are shared with copies
+    /// of the disk until they change.
     cache: Arc<Vec<u8>>,
     synced: Arc<Vec<u8>>,
     since_sync: Vec<Change>,

@@ -42,14 +42,16 @@ const JOIN_DEADLINE: Duration = Duration::from_secs(10);
 /// Interval between log lines about a group that has not formed.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Members and their addresses. A node that does not list itself has no address for itself.
+/// The names and addresses of members. A node's own address is `None` if its `initial_members`
+/// omits the node.
 type Roster = BTreeMap<NodeName, Option<Address>>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks for a [`Report`] and changes nothing.
     Probe,
-    /// The founder asks an initial member to store the cluster id.
+    /// The founder, the initial member with the smallest name, asks another initial member to store
+    /// the cluster id.
     Found { cluster: ClusterId, roster: Roster },
     /// The leader of an existing group asks a new member to store the cluster id.
     Invite { cluster: ClusterId, voters: Roster },
@@ -60,22 +62,24 @@ pub(crate) enum Request {
 pub(crate) struct Report {
     pub(crate) raft_id: RaftNodeId,
     pub(crate) cluster: Option<ClusterId>,
-    /// Whether the node's log has a membership.
+    /// Whether the responder's Raft log has a membership.
     pub(crate) initialized: bool,
-    /// The node's `initial_members`, and the node itself.
+    /// The responder's `initial_members`, and the responder itself.
     pub(crate) roster: Roster,
-    /// The Raft id that the node's membership has for the caller's name.
+    /// The Raft id that the responder's membership has for the caller's name.
     pub(crate) caller: Option<RaftNodeId>,
 }
 
 /// The result of one round of probes.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
-    /// The peers that hold this node up, each with the reason.
+    /// What keeps this node from being ready, one text each: usually a peer and what is wrong with
+    /// it.
     pub(crate) obstacles: Vec<String>,
     /// A member that knows this node's name under another Raft id.
     pub(crate) name_taken_by: Option<NodeName>,
-    /// The agreed member list, if this node is the founder and can form the group now.
+    /// The member list that all initial members agree on. Set only if this node is the founder (it
+    /// has the smallest name) and can form the group now.
     agreed: Option<Roster>,
 }
 
@@ -107,7 +111,7 @@ fn disagreement(ours: &Roster, theirs: &Roster) -> String {
     format!("has a different member list: [{theirs}] instead of [{ours}]")
 }
 
-/// The id of the cluster that this data directory would found.
+/// The id that the cluster gets if this node forms it: the incarnation of its data directory.
 fn own_cluster(client: &RaftClient) -> ClusterId {
     let incarnation = guard(&client.handle.context().identity).incarnation;
     ClusterId::from_bytes(*incarnation.as_bytes())
@@ -197,7 +201,8 @@ async fn join(client: &RaftClient, cluster: ClusterId) -> Result<(), RaftStoreEr
     stored.await.map_err(closed)?
 }
 
-/// Probes the other members: those of the membership, or the initial ones if there is none yet.
+/// Probes the other members: those in the Raft membership, or those in `initial_members` if there
+/// is no membership yet.
 pub(crate) async fn survey(client: &RaftClient) -> Survey {
     if client.handle.is_initialized() {
         survey_members(client).await
@@ -241,7 +246,8 @@ async fn survey_initial_members(client: &RaftClient) -> Survey {
             Err(error) => format!("failed: {error}"),
             Ok(report) if report.initialized => match report.caller {
                 Some(id) if id == client.raft_id() => "has not sent the log yet".to_owned(),
-                // A node that has the cluster id is being added, and the peer may lag.
+                // Report a conflict only if this node has no cluster id. If it has one, it is being
+                // added again, and the peer may not have that membership change yet.
                 Some(_) if joined.is_none() => {
                     survey.name_taken_by = Some(member.name.clone());
                     "knows this node's name with another data directory: call remove_member and \
@@ -257,7 +263,8 @@ async fn survey_initial_members(client: &RaftClient) -> Survey {
                     .to_owned()
             }
             Ok(mut report) => {
-                // A node that does not list itself learns its address from the others.
+                // If this node's `initial_members` omits the node, take its address from the peer's
+                // list.
                 if let Some(own @ None) = ours.get_mut(&client.name) {
                     *own = report.roster.remove(&client.name).flatten();
                 }
@@ -306,7 +313,8 @@ pub(super) async fn form(client: &RaftClient) {
     guard(&client.link.obstacles).clear();
 }
 
-/// Steps 2 and 3 of the protocol.
+/// Stores the cluster id on this node and then on every other initial member, and initializes the
+/// Raft log (steps 2 and 3 in the module documentation).
 async fn found(client: &RaftClient, roster: Roster) -> Result<(), String> {
     let cluster = own_cluster(client);
     join(client, cluster).await.map_err(|e| e.to_string())?;

@@ -27,12 +27,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// One outcome per command of a batch.
 pub(crate) type Outcomes = Vec<Result<Proposed, ProposeError>>;
 
-/// Uses a Raft group through one of its members. Cheap to clone and to move into tasks.
+/// A client of a Raft group that sends its requests through the local member. Cheap to clone and to
+/// move into tasks.
 ///
 /// Each call waits for a leader and forwards the request to it, within a deadline of 10 s by
-/// default. [`RaftHandle`] is the lower level, which neither waits nor forwards proposals. A node
-/// from [`RaftNode::open`](crate::RaftNode::open) has no endpoint, so its client cannot forward
-/// either.
+/// default. [`RaftHandle`] is the lower level, which neither waits for a leader nor forwards
+/// proposals. A node from [`RaftNode::open`](crate::RaftNode::open) has no endpoint, so its client
+/// cannot forward either.
 #[derive(Clone)]
 pub struct RaftClient {
     pub(crate) handle: RaftHandle,
@@ -64,7 +65,8 @@ const fn unavailable(reason: String) -> ProposeError {
     ProposeError::Unavailable { reason }
 }
 
-/// The text of an error, without the prefix that the caller's own error repeats.
+/// The text of an error. For `Unavailable` it omits the "not available" prefix, because the caller
+/// wraps the text in an error that adds it again.
 pub(crate) fn reason_of(error: ProposeError) -> String {
     match error {
         ProposeError::Unavailable { reason } => reason,
@@ -172,8 +174,9 @@ impl RaftClient {
     /// Waits until the group has a leader with a quorum and this node has caught up with it.
     ///
     /// # Errors
-    /// - [`RaftStoreError::NotReady`] after `deadline`. It names each peer that holds this node up
-    ///   and the reason, such as an unreachable address, another secret or another member list.
+    /// - [`RaftStoreError::NotReady`] after `deadline`. It names each peer that this node is
+    ///   waiting for and the reason, such as an unreachable address, a different shared secret or a
+    ///   different `initial_members`.
     /// - [`RaftStoreError::NameTaken`], without waiting, if this node has lost its data directory.
     /// - [`RaftStoreError::Unavailable`] if this node is not running.
     pub async fn ready(&self, deadline: Duration) -> Result<(), RaftStoreError> {
@@ -276,7 +279,8 @@ impl RaftClient {
                 sleep(RETRY_PAUSE.min(until.left())).await;
             }
             self.check_running()?;
-            // A request that is sent just before the deadline would have an unknown outcome.
+            // Give up a little early: a request sent just before the deadline would time out with
+            // an unknown outcome.
             if pause && until.left() < RETRY_PAUSE {
                 let obstacles = guard(&self.link.obstacles).join("; ");
                 let reason = last.or_else(|| (!obstacles.is_empty()).then_some(obstacles));

@@ -70,8 +70,9 @@ impl Failure {
     }
 }
 
-/// Whether the peer certainly did not run the request. This is stricter than
-/// [`RpcError::maybe_executed`], since `Malformed` and `Shutdown` can also follow the execution.
+/// Whether the peer certainly did not run the request. This is stricter than negating
+/// [`RpcError::maybe_executed`], since `Malformed` and `Shutdown` can also occur after the peer has
+/// run it.
 const fn was_not_executed(error: &RpcError) -> bool {
     matches!(
         error,

@@ -25,7 +25,7 @@ pub(crate) enum Change {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ChangeOutcome {
     Done,
-    /// The node is not the leader, or was not reached.
+    /// The node that was asked is not the leader, or was not reached. The text gives the reason.
     Retry(String),
     Refused(String),
     NotAMember(NodeName),
@@ -44,7 +44,8 @@ pub(crate) async fn apply(
     deadline: Duration,
 ) -> ChangeOutcome {
     let until = RaftInstant::after(deadline);
-    // The barrier confirms the leadership and commits the changes of earlier terms.
+    // The read barrier confirms this node's leadership, and ensures that membership changes of
+    // earlier terms are committed.
     let is_confirmed =
         client.handle.is_leader() && client.handle.read_barrier(deadline).await.is_ok();
     if !is_confirmed {

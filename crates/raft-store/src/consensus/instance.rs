@@ -30,7 +30,7 @@ use crate::telemetry;
 /// Maximum wait for a peer to write one chunk of a snapshot.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Maximum wait for a new core to report the state that it has loaded.
+/// Maximum wait for a newly started openraft instance to report the log state that it has loaded.
 const LOAD_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Everything that is needed to open and reopen a store.
@@ -44,14 +44,14 @@ pub(crate) struct Context {
     pub(crate) rpc: Arc<dyn PeerRpc>,
 }
 
-/// An open store.
+/// An open store: the Raft log, the state machine and the I/O thread for snapshot files.
 pub(crate) struct Store {
     pub(crate) log: LogStore,
     pub(crate) machine: Machine,
     files: Worker<()>,
 }
 
-/// A running core.
+/// A running openraft instance (the Raft core), with its store, request handler and leader lease.
 pub(crate) struct Instance {
     pub(crate) raft: RaftCore,
     pub(crate) store: Store,
@@ -201,7 +201,8 @@ impl Context {
         Ok(AppliedState::new(machine, Some((meta, file))))
     }
 
-    /// Builds the initial state by restoring the prototype's own image.
+    /// Builds a state machine in the initial state, by restoring a snapshot of the unused one that
+    /// the application supplied (the prototype).
     fn initial_state(&self) -> Result<Box<dyn StateMachine>, RaftStoreError> {
         let broken = |reason: String| RaftStoreError::Config {
             field: "state_machine",
@@ -215,7 +216,7 @@ impl Context {
         machine.map_err(|e| broken(format!("it cannot restore its own initial state: {e}")))
     }
 
-    /// Opens the store.
+    /// Opens the log, restores the state machine from its snapshot, and starts the I/O threads.
     pub(crate) async fn open(self: &Arc<Self>) -> Result<Store, RaftStoreError> {
         let io = &self.options.io;
         let limits = &self.options.limits;
@@ -253,8 +254,9 @@ impl Context {
         let config = Arc::new(raft_config(&self.config, &self.options)?);
         let promise = Duration::from_millis(self.config.election_timeout_max_ms);
         if self.options.lease_reads {
-            // The core does not persist lease promises. Wait until any promise of the previous
-            // instance has expired, since a leader may still rely on it.
+            // A follower that accepts an AppendEntries request promises not to vote for a while,
+            // and openraft does not persist that. Wait until any promise from before the restart
+            // has expired, since a leader's lease may still rely on it.
             sleep(promise).await;
         }
         let lease = Arc::new(Lease::new(promise));
@@ -276,8 +278,9 @@ impl Context {
         match Raft::new(id, config, network, log, machine.clone()).await {
             Ok(raft) => {
                 if !store.log.has_no_entries() {
-                    // The first metrics are a default without members. A node that has a log must
-                    // never appear uninitialized, even briefly.
+                    // openraft's first metrics are a default value without members, so wait for the
+                    // real ones. A node that has a log must never appear uninitialized, even
+                    // briefly.
                     let loaded = raft.wait(Some(LOAD_DEADLINE));
                     let loaded = loaded.metrics(|m| m.last_log_index.is_some(), "loaded state");
                     loaded
@@ -300,7 +303,7 @@ impl Context {
     }
 }
 
-/// The previous snapshot, if there is no gap between it and the log.
+/// The snapshot before the newest one, if the log still has every entry that follows it.
 fn fallback(stored: &Stored) -> Option<SnapshotRecord> {
     let previous = stored.previous?;
     let purged = stored.purged.map_or(0, |purged| purged.index + 1);

@@ -24,13 +24,14 @@ use crate::runtime::{RaftInstant, WatchReceiver, sleep, timeout};
 use crate::storage::state_machine::RaftCore;
 use crate::types::{TypeConfig, Vote};
 
-/// How long a leader holds a request open. The follower then repeats it.
+/// How long the leader holds a follower's watch request open. The follower then sends a new one.
 const HOLD: Duration = Duration::from_secs(5);
 /// How much longer than `HOLD` a request may take.
 const SLACK: Duration = Duration::from_secs(1);
-/// Pause after a request whose outcome says nothing about the leader's process.
+/// Pause after a watch request whose outcome does not show whether the leader's process is alive.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Pre-vote attempts per heartbeat interval. The lease expires between two of them.
+/// Pre-vote attempts per heartbeat interval. Pre-votes are refused until the lost leader's lease
+/// expires, so frequent attempts start the election soon after that.
 const ATTEMPTS: u32 = 5;
 
 type Metrics = WatchReceiver<RaftServerMetrics<TypeConfig>>;
@@ -39,8 +40,8 @@ type Metrics = WatchReceiver<RaftServerMetrics<TypeConfig>>;
 struct WatchedLeader {
     id: u64,
     name: NodeName,
-    /// This node's position among the following voters. Those with a higher rank wait for the lower
-    /// ones, because two simultaneous candidates split the vote.
+    /// This node's position among the voters other than the leader, ordered by Raft id. Those with
+    /// a higher rank campaign later, because two simultaneous candidates split the vote.
     rank: u32,
     others: u32,
 }
@@ -62,7 +63,8 @@ fn watched_leader(metrics: &RaftServerMetrics<TypeConfig>) -> Option<WatchedLead
     })
 }
 
-/// Runs until the core stops.
+/// Watches each leader in turn, and requests pre-votes when the connection to it is lost. Runs
+/// until openraft stops.
 pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
     let mut metrics = raft.server_metrics();
     loop {
@@ -78,8 +80,8 @@ pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
             match call {
                 Ok(Err(RpcError::ConnectionLost { .. })) => true,
                 Ok(Ok(true)) => false,
-                // The node is no longer the leader, or is unreachable. The metrics will report the
-                // next leader.
+                // The watched node is no longer the leader, or is unreachable. The metrics will
+                // report the next leader.
                 _ => {
                     sleep(PAUSE).await;
                     false
@@ -104,7 +106,8 @@ pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
     }
 }
 
-/// Sends the watch request. The leader responds after `HOLD`, or when it loses leadership.
+/// Sends the watch request, and returns whether the peer is still the leader. The peer responds
+/// after `HOLD`, or when it loses leadership.
 async fn hold(context: &Context, leader: &WatchedLeader) -> Result<bool, RpcError> {
     let message = LeaderWatchMessage {
         target: leader.id,

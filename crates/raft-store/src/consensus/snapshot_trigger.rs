@@ -5,21 +5,22 @@ use rivven_core_types::LogIndex;
 use super::instance::Instance;
 use super::supervisor::Shared;
 
-/// When the log has grown by this multiple of the byte threshold, a snapshot is due regardless of
-/// the number of entries.
+/// When the log has grown by this multiple of the minimum bytes between snapshots (see
+/// `RaftLimits::snapshot_min_log_bytes`), a snapshot is due regardless of the number of entries.
 const BYTES_ONLY_FACTOR: u64 = 4;
 
 /// When the last snapshot was requested, and how much the log had grown before it.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotTrigger {
-    /// One past the last applied index at the time of the request.
+    /// One past the last applied index when the last snapshot was requested.
     triggered: u64,
     /// One past the last index that the newest snapshot covers.
     covered: u64,
-    /// Log bytes since the newest snapshot when the next one was requested; 0 if none was
-    /// requested.
+    /// Bytes appended between the newest snapshot and the request for the next one; 0 if no next
+    /// one was requested.
     bytes_at_trigger: u64,
-    /// The growth of the log since the preceding snapshot.
+    /// The log's growth between the last requested snapshot and the one before it, here in entries
+    /// and below in bytes. Their ratio gives the average entry size.
     entries: u64,
     bytes: u64,
 }
@@ -27,8 +28,8 @@ pub(super) struct SnapshotTrigger {
 impl SnapshotTrigger {
     /// Triggers a snapshot when both enough entries and enough bytes were appended since the last
     /// one. Counting only entries would cause constant snapshots under a high rate of small
-    /// commands. A snapshot is also due after very many bytes alone, or if the newest one is
-    /// corrupt.
+    /// commands. A snapshot is also due after `BYTES_ONLY_FACTOR` times as many bytes, however few
+    /// the entries, or if the newest snapshot is corrupt.
     pub(super) async fn snapshot_if_due(&mut self, shared: &Shared, instance: &Instance) {
         let (applied, covered) = {
             let status = shared.status.borrow();
@@ -73,8 +74,8 @@ impl SnapshotTrigger {
         }
     }
 
-    /// Purges by size. openraft keeps a fixed number of entries that a snapshot covers, however
-    /// large they are.
+    /// Purges the entries that a snapshot covers down to about `log_bytes_kept_behind_snapshot`.
+    /// openraft alone keeps a fixed number of them, however large they are.
     async fn purge_by_size(&self, shared: &Shared, instance: &Instance) {
         let limits = &shared.context.options.limits;
         let average = self.bytes.checked_div(self.entries).unwrap_or(0).max(1);

@@ -1,5 +1,5 @@
-//! Supervises the Raft core: publishes its status, triggers snapshots, and builds a new core after
-//! a panic.
+//! Supervises the Raft core (the openraft instance): publishes its status, triggers snapshots, and
+//! builds a new core after a panic.
 //!
 //! All Raft state is durable, so a new core on the same store continues where the old one stopped.
 //! A store is not reopened after a failed write, because after a failed fsync the page cache may
@@ -29,9 +29,9 @@ use crate::types::{LogId, TypeConfig};
 /// The window of [`crate::RaftLimits::max_restarts_per_minute`].
 const RESTART_WINDOW: Duration = Duration::from_secs(60);
 
-/// Minimum interval between two published statuses that differ only in log progress. The core
-/// reports every step of every entry, and a caller that waits for an entry watches the core
-/// directly.
+/// Minimum interval between two published statuses that differ only in their log indexes. openraft
+/// updates its metrics at every append, commit and apply. A caller that waits for an entry watches
+/// openraft directly, so this interval does not delay it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Interval between checks for a stalled disk.
@@ -302,8 +302,9 @@ impl Shared {
         Ok(())
     }
 
-    /// Watches a core's metrics. The channel closes when the core dies, which is the only sign of a
-    /// panic: `running_state` does not report one.
+    /// Publishes the status, triggers snapshots and checks for a stalled disk, until `stop`
+    /// resolves or the Raft core dies. The metrics channel then closes, which is the only sign of a
+    /// panic: openraft's `running_state` does not report one.
     async fn watch_core(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
         let mut metrics = instance.raft.metrics();
         let mut trigger = SnapshotTrigger::default();

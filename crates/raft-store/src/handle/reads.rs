@@ -83,8 +83,8 @@ impl RaftHandle {
                     return Ok(());
                 }
             }
-            // The core has died. The supervisor publishes a status now, and another when a new core
-            // runs.
+            // The Raft core has died. Wait for the next status: the supervisor publishes one now,
+            // and another when a new core runs.
             status.changed().await?;
         }
     }

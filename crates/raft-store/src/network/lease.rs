@@ -2,10 +2,10 @@
 //! section 6.4.1).
 //!
 //! A voter that accepts an AppendEntries request grants no vote for the next
-//! `election_timeout_max`. openraft keeps a lease on that basis too. However, it may date a
-//! response by a later request that the response covers but the voter has not seen. Its lease then
-//! outlasts the promise by the response's latency. This module uses the send time of the request
-//! that was actually acknowledged.
+//! `election_timeout_max`. openraft keeps a lease on that basis too. However, it may count a
+//! response as also acknowledging a later request that the voter has not seen, and start the lease
+//! at that request's send time. Its lease then outlasts the promise by the response's latency. This
+//! module uses the send time of the request that was actually acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use crate::runtime::{RaftInstant, guard};
 
-/// The share of a promise's duration that the leader relies on, in per cent. The remainder covers
-/// clock drift. On a clock that is 5 % slow this share lasts 94.7 %, and on one that is 5 % fast
-/// the promise ends after 95.2 %.
+/// How long the leader's lease lasts, in per cent of the time for which a voter withholds its vote.
+/// The remainder covers clock drift: if the leader's clock is 5 % slow, its lease lasts 94.7 % in
+/// real time, and if the voter's is 5 % fast, it can vote again after 95.2 %.
 const RELIED_ON_PERCENT: u32 = 90;
 
-/// The promises that voters have given to this leader.
+/// The promises not to vote for another candidate that voters have given to this leader, by
+/// accepting its AppendEntries requests.
 #[derive(Debug)]
 pub(crate) struct Lease {
     /// For each peer, the term and send time of the last request that it accepted.
@@ -42,8 +43,9 @@ impl Lease {
         *held = (*held).max((term, sent));
     }
 
-    /// Whether no other leader can have been elected yet: a majority of each voter set has an
-    /// unexpired promise to the leader `own` of `term`.
+    /// Whether no other leader can have been elected yet: a majority of each voter set (there are
+    /// two during a joint consensus) has an unexpired promise to this node as the leader of `term`.
+    /// `own` is this node's Raft id.
     pub(crate) fn holds(&self, own: u64, term: u64, voters: &[BTreeSet<u64>]) -> bool {
         let promises = guard(&self.promises);
         let has_promised = |voter: &&u64| {

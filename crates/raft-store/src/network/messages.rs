@@ -104,11 +104,12 @@ pub(crate) struct ReadIndexMessage {
 pub(crate) enum ReadIndexReply {
     /// A quorum confirmed the leader after the request arrived.
     Confirmed { index: u64 },
-    /// The node is not the leader, or no quorum responded in time.
+    /// The responder is not the leader, or no quorum confirmed it in time.
     Unconfirmed(String),
 }
 
-/// Asks the leader to respond after `hold_ms`, or as soon as it loses leadership.
+/// Asks the leader to respond after `hold_ms`, or as soon as it loses leadership. The open request
+/// lets a follower notice at once when the leader's process exits.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaderWatchMessage {
     pub(crate) target: u64,

@@ -10,7 +10,8 @@ use crate::types::TypeConfig;
 ///
 /// A request without entries carries only the commit index. It is held back while others are in
 /// flight, because its response would wait for theirs. Any later request replaces it: that one
-/// carries the commit index too, and openraft credits a response to every request that it covers.
+/// carries the commit index too, and openraft counts a response as acknowledging the earlier
+/// requests as well.
 pub(super) fn pipelined<'s, S, F>(
     input: S,
     max_in_flight: usize,

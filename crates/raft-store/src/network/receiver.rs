@@ -27,12 +27,12 @@ use crate::types::{LogId, LogIdRecord, SnapshotMeta, TypeConfig, Vote, VoteRecor
 /// Maximum time spent on a follower's ReadIndex request.
 const MAX_READ_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Maximum time for which a follower's leader watch is held open.
+/// Maximum time for which the leader holds a follower's `RAFT_WATCH_LEADER` request open.
 const MAX_HOLD: Duration = Duration::from_secs(30);
 
-/// Identifies the snapshot that a chunk belongs to. The transfer id alone has only 32 bits of
-/// entropy, since a CRC is linear, so it would not reliably distinguish two snapshots of equal
-/// length.
+/// Identifies the snapshot that a chunk belongs to. The transfer id alone would not reliably
+/// distinguish two snapshots of equal length: it consists of two CRCs of the same input, and so has
+/// only 32 bits of entropy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SnapshotId {
     transfer: u64,
@@ -61,7 +61,8 @@ struct Incoming {
 /// The last installed snapshot, remembered for a sender that retries because the response was lost.
 struct Installed {
     id: SnapshotId,
-    /// The vote in the request and the vote in the response.
+    /// The Raft vote (term and leader) in the sender's request, and the one in this node's
+    /// response.
     votes: (VoteRecord, VoteRecord),
 }
 
@@ -93,8 +94,8 @@ fn refused(reason: impl ToString) -> RpcError {
 }
 
 impl RequestContext<'_> {
-    /// Checks that the message is addressed to this incarnation, and that the sender's Raft id
-    /// belongs to the authenticated peer.
+    /// Checks that the message is addressed to this node's current Raft id, and that the sender's
+    /// Raft id belongs to the authenticated peer.
     fn check(&self, target: u64, sender: u64) -> Result<(), RpcError> {
         if target != self.own_id {
             let text = format!("this node has Raft id {}, not {target}", self.own_id);
@@ -181,7 +182,8 @@ impl Receiver {
             self.start_transfer(transfers, id).await?;
         }
         let Some(state) = transfers.incoming.as_mut().filter(known) else {
-            // This instance has not received the earlier chunks.
+            // The earlier chunks have not arrived since the Raft core last started, so the sender
+            // must start over.
             return Ok(SnapshotReply::Continue { next: 0 });
         };
         let length = body.len() as u64;

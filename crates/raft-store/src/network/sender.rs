@@ -42,7 +42,7 @@ const APPENDS_IN_FLIGHT: usize = 8;
 type AppendResponse = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The state shared by a node's clients for all its peers.
+/// The settings and handles that this node's Raft RPC clients, one per peer, have in common.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) group: RaftGroupId,
@@ -142,8 +142,8 @@ impl Peer {
             deadline,
         };
         let reply = self.network.rpc.call(&self.name, request);
-        // `PeerRpc` enforces the deadline. This timeout keeps a faulty implementation from blocking
-        // a lane.
+        // `PeerRpc` enforces the deadline. This timeout keeps an implementation that does not from
+        // blocking the caller for ever.
         match timeout(deadline, reply).await {
             Ok(response) => decode_reply(&response?),
             Err(_) => Err(RpcError::Timeout {
@@ -180,9 +180,10 @@ impl Peer {
         let until = sent + deadline;
         let reply: AppendReply = self.call(call, &message).await.map_err(|e| failure(&e))?;
         if until.left().is_zero() {
-            // This process was paused while the response waited. openraft also credits a response
-            // to requests that it issued since, and extends the leader's lease from those. A
-            // response as old as the lease would extend it wrongly.
+            // The response is late, because this process was paused before it could read it.
+            // openraft would count it as also acknowledging requests that it has issued since, and
+            // extend the leader's lease from those. A response as old as the lease would extend it
+            // wrongly, so report a timeout.
             return Err(failure(&RpcError::Timeout {
                 peer: self.name.clone(),
                 waited: deadline,
@@ -308,9 +309,9 @@ impl Peer {
         self.call(call, message).await
     }
 
-    /// An id that is equal for equal files, derived from the writer, the last entry and the length.
-    /// The receiver detects a collision by the length and the last entry, or else by the final
-    /// checksum. The next attempt then starts over.
+    /// An id that is equal for equal snapshot files, derived from this node's Raft id, the last
+    /// entry and the length. The receiver detects a collision by the length and the last entry, or
+    /// else by the final checksum. The next attempt then starts over.
     fn transfer_id(&self, snapshot: &MachineSnapshot) -> u64 {
         let (term, index) = snapshot
             .meta
@@ -365,10 +366,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 
     /// Pipelines AppendEntries requests.
     ///
-    /// A lane preserves request order only within one connection. After a reconnect, a request may
-    /// overtake its predecessor and get a conflict for a gap that the predecessor then fills. Such
-    /// a conflict is reported as a lost connection, or openraft would conclude that the follower
-    /// has lost acknowledged entries.
+    /// The transport preserves request order only within one connection. After a reconnect, a
+    /// request may overtake its predecessor and get a log conflict for a gap that the predecessor
+    /// then fills. Such a conflict is reported as a lost connection, or openraft would conclude
+    /// that the follower has lost acknowledged entries.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,

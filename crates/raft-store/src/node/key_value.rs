@@ -11,7 +11,7 @@ use rivven_core_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Version byte of commands, results and images.
+/// Version byte of the encoded commands and results.
 const VERSION: u8 = 1;
 /// Maximum length of a key, in bytes.
 pub const MAX_KV_KEY_BYTES: usize = 1024;
@@ -33,7 +33,7 @@ pub enum KvCommand {
         /// The new value.
         value: Bytes,
     },
-    /// Reads a key through the log.
+    /// Reads a key. The read is committed as a Raft log entry, like a write.
     Get {
         /// The key.
         key: Bytes,
@@ -64,7 +64,7 @@ impl KvCommand {
         }
     }
 
-    /// Reads `key` through the log.
+    /// Reads `key`. The read is committed as a Raft log entry, like a write.
     pub fn get(key: impl Into<Bytes>) -> Self {
         Self::Get { key: key.into() }
     }
@@ -132,7 +132,8 @@ fn entry_hash(key: &[u8], value: &[u8]) -> u64 {
 }
 
 impl Map {
-    /// Sets or removes a key. Only the first change after a freeze clones the tree.
+    /// Sets or removes a key. Only the first change after `freeze` has shared the tree with a
+    /// snapshot clones it.
     fn replace(&mut self, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
         let entries = Arc::make_mut(&mut self.entries);
         let old = match &value {

@@ -227,8 +227,8 @@ impl<S: ReplicatedState> TypedClient<S> {
             let generation = self.live.read().generation;
             client.read_barrier().await?;
             let live = self.live.read();
-            // A restart of the Raft core resets the state to a snapshot, which may be older than
-            // the barrier.
+            // If the generation has changed, a restart of the Raft core may have reset the state to
+            // a snapshot that is older than the read barrier. Try again in that case.
             if live.generation == generation {
                 return Ok(query(&live.state));
             }

@@ -14,17 +14,19 @@ use crate::storage::log::database::{Change, Db, Stored, database_path};
 use crate::storage::log::disk::DiskLog;
 use crate::types::{Entry, LogId, LogIdRecord, Membership, PeerNode, VoteRecord};
 
-/// The term of a forced membership exceeds that of the preceding entry by this much. The lost
-/// voters may have written other entries at the same index, and Raft treats entries with equal term
-/// and index as identical.
+/// The term of a forced membership entry, one that this module appends without consensus, exceeds
+/// that of the preceding entry by this much. The lost voters may have written other entries at the
+/// same index, and Raft treats entries with equal term and index as identical.
 const TERM_JUMP: u64 = 1_000_000;
 
-/// How often the voters of a group were forced before `term`.
+/// How often the voters of a group had been replaced by `force_voters` or `force_single` when it
+/// reached `term`. Each replacement raises the term by a million.
 pub const fn times_forced(term: Term) -> u64 {
     term.get() / TERM_JUMP
 }
 
-/// Whether a membership at `entry` was forced, given the position of an earlier entry.
+/// Whether the membership at `entry` was appended without consensus, as the jump in term since the
+/// `earlier` entry shows.
 pub(super) fn is_forced(earlier: Option<LogId>, entry: LogId) -> bool {
     let times = |id: LogId| times_forced(Term::new(id.leader_id.term));
     earlier.is_some_and(|earlier| times(entry) > times(earlier))
@@ -53,14 +55,14 @@ pub fn inspect_before_forcing(
     }
 }
 
-/// Makes the owner of this store the only voter of the group. Entries that only other members held
-/// are lost.
+/// Makes the node that owns this store the only voter of the group. Entries that only other members
+/// held are lost.
 ///
 /// **Never start another former member with its old data directory.** The former members would be a
 /// second cluster with the same id.
 ///
 /// # Errors
-/// As [`force_voters`]; also refused if the owner was removed from the group.
+/// As [`force_voters`]; also refused if the node was removed from the group.
 pub fn force_single(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -75,17 +77,17 @@ pub fn force_single(
     }
 }
 
-/// Makes `voters` the only members of the group, by appending an entry to this store's log. If the
-/// log already ends with a forced entry, that entry is replaced.
+/// Makes `voters` the only members of the group, by appending a membership entry to this store's
+/// log without consensus. If the log already ends with such an entry, that entry is replaced.
 ///
-/// Call it with the same voters on the store of each of them. Their logs keep their relative order
-/// in Raft's election. The caller must ensure that the voter with the most up-to-date log is
-/// elected first, because the others may lack entries that it has applied. The caller must also
-/// ensure that no former member reaches the group again.
+/// Call it with the same `voters` on the store of each of those voters. This does not change which
+/// of their logs Raft considers more up to date. The caller must ensure that the voter with the
+/// most up-to-date log is elected first, because the others may lack entries that it has applied.
+/// The caller must also ensure that no former member reaches the group again.
 ///
 /// # Errors
 /// As [`inspect_before_forcing`]; also [`RaftStoreError::MembershipRefused`] if the log is empty or
-/// its owner is not among `voters`. Nothing changed in those cases.
+/// this store's node is not among `voters`. Nothing changed in those cases.
 pub fn force_voters(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
@@ -119,7 +121,8 @@ fn force(
     let mut changes = Vec::new();
     let covered = stored.snapshot.map(|snapshot| snapshot.last);
     let last = match (covered, stored.last) {
-        // On start, openraft removes every entry that the snapshot covers.
+        // The snapshot is ahead of the log. On start, openraft removes every entry that the
+        // snapshot covers, so the new entry must follow the snapshot.
         (Some(covered), last) if Some(covered.index) > last.map(|last| last.index) => {
             changes.push(Change::Purge(covered));
             covered
@@ -148,8 +151,8 @@ fn force(
     Ok(entry.log_id.into())
 }
 
-/// If the log ends with a forced entry, the position before it. No leader has been elected since, or its blank
-/// entry would follow.
+/// If the log ends with a membership entry that `force` appended, returns the position before it.
+/// No leader has been elected since then, or that leader's no-op entry would follow.
 fn before_forced_entry(db: &Db, stored: &Stored) -> Result<Option<LogId>, RaftStoreError> {
     let Some(last) = stored.last else {
         return Ok(None);

@@ -12,7 +12,8 @@ const RATE_BOUND_PPM: i32 = 500_000;
 /// Local time as a function of true time. It is monotonic.
 #[derive(Debug)]
 pub(super) struct NodeClock {
-    /// The true time from which the clock runs at its rate. Before that, it is stopped at `local`.
+    /// The true time from which the clock advances, with a drift of `rate_ppm`. Before that, it is
+    /// stopped at `local`.
     anchor: Instant,
     local: Instant,
     rate_ppm: i32,
@@ -71,7 +72,8 @@ impl NodeClock {
         self.anchor = self.anchor.max(now) + time;
     }
 
-    /// Moves the anchor to `now`. A stall in progress continues.
+    /// Moves `anchor` and `local` forward to `now`, without changing what the clock shows. A stall
+    /// in progress continues.
     fn settle(&mut self, now: Instant) {
         self.local = self.local(now);
         self.anchor = self.anchor.max(now);

@@ -27,8 +27,8 @@ impl IoExecutor for ThreadExecutor {
 }
 
 /// Runs I/O tasks on the current tokio runtime, in the caller's [`NodeScope`](crate::NodeScope).
-/// Only for the simulator, whose disk does not block. There, a separate thread would let the paused
-/// clock run ahead of the I/O.
+/// Only for the simulator, whose disk does not block, and whose time would advance without waiting
+/// for I/O on a separate thread.
 #[derive(Debug, Clone, Copy, Default)]
 #[doc(hidden)]
 pub struct InlineExecutor;

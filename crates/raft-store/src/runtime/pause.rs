@@ -43,7 +43,8 @@ impl Pause {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Whether the task must not run now. If so, it is woken on resume.
+    /// Whether the node is paused, so that the task must not run now. If so, `waker` is woken on
+    /// resume. `seen` is the last pause in which the task registered its waker.
     fn holds(&self, seen: &mut u64, waker: &Waker) -> bool {
         if !self.is_on() {
             return false;

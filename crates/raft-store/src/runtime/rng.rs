@@ -10,7 +10,7 @@ use super::scope::{self, NodeScope};
 
 type OsSeeded = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
 
-/// The node's seeded generator in a scope, and otherwise one seeded by the operating system.
+/// The node's seeded generator in the simulator, and otherwise one seeded by the operating system.
 pub(crate) enum NodeRng {
     Os(OsSeeded),
     Node(NodeScope),

@@ -1,5 +1,5 @@
-//! The runtime scope of a simulated node. A task-local carries it through the node's tasks and
-//! calls.
+//! `NodeScope`: the clock, random seed and tasks of a simulated node. A task-local carries it
+//! through the node's tasks and calls.
 
 use std::fmt;
 use std::future::Future;
@@ -198,14 +198,14 @@ impl NodeScope {
         guard(&self.host.clock).jump(Instant::now(), forward);
     }
 
-    /// Stops the clock for `time` of true time, which is how a backward step appears on a monotonic
-    /// clock. Running timers wait correspondingly longer.
+    /// Stops the node's clock while `time` passes in the simulator, which is how a backward step
+    /// appears on a monotonic clock. Running timers wait correspondingly longer.
     pub fn stall_clock(&self, time: Duration) {
         guard(&self.host.clock).stall(Instant::now(), time);
     }
 
-    /// Simulates a slow fsync: every batch of the log writer waits this long, in true time, before
-    /// it reaches the disk.
+    /// Simulates a slow fsync: every batch of the log writer waits this long, on the simulator's
+    /// clock, before it reaches the disk.
     pub fn set_sync_delay(&self, delay: Duration) {
         *guard(&self.host.sync_delay) = delay;
     }
@@ -247,7 +247,7 @@ impl NodeScope {
         guard(&self.host.clock).local(Instant::now())
     }
 
-    /// The true time at which the clock reaches `local`; `None` if it already has.
+    /// The simulator's time at which the node's clock reaches `local`; `None` if it already has.
     pub(super) fn wait_for(&self, local: Instant) -> Option<Instant> {
         let clock = guard(&self.host.clock);
         (clock.local(Instant::now()) < local).then(|| clock.due(local))
@@ -290,7 +290,8 @@ where
     spawn_in(current(), task)
 }
 
-/// Production and the simulator share one instantiation, because openraft's tasks are large.
+/// Spawns `task` in `scope`, or as a plain tokio task if there is none. Both cases use the same
+/// future type, so that openraft's large tasks are compiled only once.
 fn spawn_in<F>(scope: Option<NodeScope>, task: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,

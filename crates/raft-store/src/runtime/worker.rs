@@ -20,7 +20,7 @@ enum Job<S> {
     Close(oneshot::Sender<()>),
 }
 
-/// A cloneable handle to a loop.
+/// A cloneable handle to an I/O loop that runs jobs, one at a time, on its state `S`.
 pub(crate) struct Worker<S>(mpsc::Sender<Job<S>>);
 
 impl<S> Clone for Worker<S> {

@@ -329,7 +329,8 @@ fn sync_ancestors(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), RaftStoreError> 
             parent
         };
         match vfs.sync_dir(parent) {
-            // This process cannot have created anything in such a directory.
+            // The directory is inaccessible, read-only or cannot be synced, so this process cannot
+            // have created anything in it.
             Err(e)
                 if matches!(
                     e.kind(),

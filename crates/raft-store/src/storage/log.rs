@@ -1,8 +1,9 @@
 //! The durable Raft log and vote.
 //!
 //! [`store`] takes openraft's writes, shows them to readers through the in-memory [`tail`], and
-//! queues them for the [`writer`]. The writer appends each batch to the [`journal`] with one fsync.
-//! A checkpoint later moves half of the journal into the [`database`].
+//! queues them for the [`writer`]. The writer appends each batch to the write-ahead [`journal`]
+//! with one fsync. The journal has two halves: while one is written, a checkpoint moves the
+//! contents of the other into the redb [`database`].
 
 pub(crate) mod database;
 pub(crate) mod disk;

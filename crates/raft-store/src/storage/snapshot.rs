@@ -67,7 +67,7 @@ struct CorruptSnapshot {
     is_new: bool,
 }
 
-/// Writes the prefix and the header.
+/// Writes the start of a snapshot file: the magic, the format, the header's length and the header.
 fn begin(output: &mut Output, header: &SnapshotHeader) -> io::Result<()> {
     let header =
         wire::encode(HEADER_VERSION, header, MAX_HEADER_BYTES).map_err(io::Error::other)?;
@@ -155,8 +155,8 @@ impl SnapshotDir {
         self.group
     }
 
-    /// The cluster that snapshots here must belong to. It is read from disk each time, since a node
-    /// joins a cluster while its store is open. Blocks.
+    /// The id of the cluster that snapshots in this directory must belong to. It is read from the
+    /// identity file each time, since a node joins a cluster while its store is open. Blocks.
     pub(crate) fn cluster(&self) -> Result<Option<ClusterId>, RaftStoreError> {
         Identity::cluster_of(&self.vfs, &self.data_dir)
     }
@@ -294,7 +294,8 @@ impl SnapshotDir {
         self.corruption().path == Some(self.path(Some(last)))
     }
 
-    /// Reads and checks the header of a file. The image is checked as it is read.
+    /// Reads and checks the header of a file. The image, the encoded state that follows, is checked
+    /// as it is read.
     pub(crate) fn open_snapshot(&self, path: &Path) -> Result<OpenSnapshot, RaftStoreError> {
         let mut input = Input {
             path: path.to_owned(),
@@ -356,7 +357,7 @@ pub(crate) struct OpenSnapshot {
 }
 
 impl OpenSnapshot {
-    /// Restores the state. The state machine must consume the whole image.
+    /// Restores the state with `prototype.restore`, which must read the encoded state to its end.
     pub(crate) fn restore(
         mut self,
         prototype: &dyn StateMachine,

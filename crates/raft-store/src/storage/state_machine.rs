@@ -34,17 +34,18 @@ pub(crate) type MachineSnapshot = Snapshot<
 /// openraft's Raft core, running on a [`Machine`].
 pub(crate) type RaftCore = Raft<TypeConfig, Machine>;
 
-/// The state machine from which new states are restored. It never applies commands.
+/// The state machine that the application supplied. It never applies commands, and only builds the
+/// working ones with `restore`.
 pub(crate) type Prototype = Arc<Mutex<Box<dyn StateMachine>>>;
 
-/// The applied state.
+/// The state machine, with its last applied entry, its membership and its newest snapshot.
 pub(crate) struct AppliedState {
     machine: Box<dyn StateMachine>,
     last_applied: Option<LogId>,
     membership: LastMembership,
     snapshot: Option<(SnapshotMeta, SnapshotFile)>,
-    /// Set when the supervisor has discarded this state, so that a leftover task cannot change what
-    /// the next instance publishes.
+    /// Set when the supervisor has discarded this state, so that a leftover task cannot change the
+    /// data that readers share with the state machine that replaces it.
     closed: bool,
     /// Why this build cannot apply the log, if it cannot. The state is then unusable.
     stopped: Option<String>,
@@ -93,7 +94,8 @@ impl AppliedState {
         Snapshot { meta, snapshot }
     }
 
-    /// Discards this state because of an error that a new core would hit again on the same log.
+    /// Marks this state as permanently unusable, because of an error that a restart of openraft
+    /// would hit again on the same log.
     fn stop(&mut self, reason: String) -> io::Error {
         self.closed = true;
         self.stopped = Some(reason.clone());
@@ -201,7 +203,8 @@ impl Machine {
         &self.files
     }
 
-    /// Records a published snapshot file. Returns the snapshots that are no longer needed.
+    /// Records in the log store a snapshot whose file has its final name. Returns the snapshots
+    /// that are no longer needed.
     async fn record(
         &self,
         meta: &SnapshotMeta,
@@ -278,9 +281,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let file = match written {
             Ok(file) => file,
             Err(error) => {
-                // Returning an error would stop the core, and the next core would fail the same
-                // way. Without a new snapshot the log merely grows. openraft ignores a snapshot
-                // that it already has.
+                // Returning an error would stop openraft, and after a restart it would fail the
+                // same way. Return the current snapshot instead, which openraft ignores because it
+                // already has it. Without a new snapshot the log merely grows.
                 tracing::error!(group = machine.dir.group().get(), %error, "cannot write a snapshot");
                 telemetry::snapshot_failure(machine.dir.group());
                 return Ok(guard(&machine.core).current_snapshot());
@@ -364,12 +367,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
         });
         let restored: Result<_, RaftStoreError> = restored.await?;
         let (header, machine) = restored.map_err(|error| match &error {
-            // The checksums were valid, so this build does not understand the image.
+            // The checksums were verified when the file arrived, so these errors mean that this
+            // build cannot decode the state.
             RaftStoreError::Corrupt { .. }
             | RaftStoreError::FormatTooNew { .. }
             | RaftStoreError::StateUnsupported { .. }
             | RaftStoreError::UnknownCodec { .. } => guard(&self.core).stop(error.to_string()),
-            // The error may be transient, and the next core may be able to read the file.
+            // The error may be transient, so reading the file may succeed after openraft restarts.
             _ => error.into_io(),
         })?;
         if header.meta().as_ref() != Ok(meta) {
@@ -378,8 +382,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             ));
         }
         let log_bytes = self.log.bytes_since_snapshot().0;
-        // The local log before the snapshot may differ from the leader's, so it is not kept for a
-        // fallback.
+        // The local log before the snapshot may differ from the leader's, so neither it nor an
+        // older snapshot is kept as a fallback.
         let (dir, last) = (self.dir.clone(), meta.last_log_id.map(Into::into));
         let published = self.files.run(move |()| dir.publish(&snapshot, last));
         let file = published.await?.map_err(RaftStoreError::into_io)?;

@@ -16,7 +16,8 @@ pub(super) struct MemFile {
     pub(super) process: u64,
     pub(super) path: PathBuf,
     pub(super) writable: bool,
-    /// The number of the file's write losses that this handle has reported, or that predate it.
+    /// The value of the inode's `losses` counter when this handle was opened or last reported lost
+    /// writes. A sync fails if the counter has grown since.
     pub(super) reported_losses: AtomicU64,
 }
 

@@ -20,14 +20,15 @@ use crate::types::{Entry, EntryRecord, LogId, LogIdRecord, VoteRecord, entry_byt
 
 /// Version byte of every record.
 const RECORD_VERSION: u8 = 1;
-/// Format version of the database. Since format 2 the newest changes are in a separate journal
-/// file. Since format 3 they can be in either half of it.
+/// Format version of the database. Since format 2 the newest changes are in a separate write-ahead
+/// journal file. Since format 3 that file has two halves, and they can be in either.
 const FORMAT: u32 = 3;
-/// The oldest readable format. Opening such a database upgrades it.
+/// The oldest readable format. Opening a database of that format upgrades it.
 const OLDEST_FORMAT: u32 = 2;
-/// Maximum size of a record: the largest command plus its envelope.
+/// Maximum size of a record: the largest command plus the entry's other fields.
 const MAX_RECORD_BYTES: usize = limits::MAX_COMMAND_BYTES + 64 * 1024;
-/// Memory that redb may use for pages; recent entries are served from the tail cache instead.
+/// Memory for redb's page cache, in bytes. Recent entries do not need it, because they are served
+/// from the in-memory `Tail`.
 const PAGE_CACHE_BYTES: usize = 16 * 1024 * 1024;
 
 /// Buffer size for copying a database, in bytes.
@@ -44,14 +45,14 @@ const KEY_SNAPSHOT: &str = "snapshot";
 const KEY_PREVIOUS: &str = "previous";
 const KEY_CHECKPOINT: &str = "settled";
 
-/// The format and the owner of the database.
+/// The database's format version, and the incarnation of the data directory that it belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct StoreRecord {
     format: u32,
     incarnation: Incarnation,
 }
 
-/// A durable snapshot.
+/// The last covered entry and the file size of a durable snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotRecord {
     pub(crate) last: LogIdRecord,
@@ -81,7 +82,7 @@ pub(crate) struct Stored {
     pub(crate) committed: Option<LogIdRecord>,
     pub(crate) purged: Option<LogIdRecord>,
     pub(crate) snapshot: Option<SnapshotRecord>,
-    /// The previous snapshot, if the log still reaches back to it.
+    /// The snapshot before the newest one, if the log still has every entry that follows it.
     pub(crate) previous: Option<SnapshotRecord>,
     /// The newest entries, for the tail cache.
     pub(crate) tail: Vec<Entry>,
@@ -146,7 +147,7 @@ pub(crate) fn database_path(data_dir: &Path, group: RaftGroupId) -> PathBuf {
 }
 
 impl Db {
-    /// Creates a database that holds only its owner record. It is written under a temporary name
+    /// Creates a database that holds only its `StoreRecord`. It is written under a temporary name
     /// and then renamed, so that a crash never leaves a partial database under the real name.
     pub(crate) fn create(
         vfs: &dyn Vfs,
@@ -284,8 +285,8 @@ impl Db {
         })
     }
 
-    /// The number of the last journal frame that was moved into the database; `None` if there is no
-    /// journal.
+    /// The number of the last write-ahead journal frame whose changes are in the database; `None`
+    /// if there is no journal.
     pub(crate) fn checkpointed(&self) -> Result<Option<u64>, RaftStoreError> {
         let txn = self
             .database
@@ -429,9 +430,9 @@ impl Db {
         Ok(entries)
     }
 
-    /// Applies `changes` in order in one durable transaction, and records `checkpointed` as the last
-    /// journal frame in the database. After an error the store must not be used, because the state
-    /// on disk is unknown.
+    /// Applies `changes` in order in one durable transaction, and records `checkpointed` as the
+    /// number of the last journal frame whose changes are in the database. After an error the store
+    /// must not be used, because the state on disk is unknown.
     pub(crate) fn commit(
         &self,
         changes: &[Change],

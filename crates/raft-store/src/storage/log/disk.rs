@@ -8,7 +8,7 @@ use crate::error::RaftStoreError;
 use crate::storage::log::database::{Change, Db, SharedDb};
 use crate::storage::log::journal::{JOURNAL_BYTES, Journal};
 
-/// Version byte of a frame.
+/// Version byte of a journal frame, which is one encoded batch of changes.
 const FRAME_VERSION: u8 = 1;
 
 /// The on-disk log of one group. It must not be used after an error.
@@ -17,7 +17,7 @@ pub(crate) struct DiskLog {
     db: SharedDb,
     journal: Journal,
     half_bytes: usize,
-    /// The changes in the active half of the journal, in order.
+    /// The changes in the half of the journal that is currently being written, in order.
     active_changes: Vec<Change>,
 }
 
@@ -37,7 +37,8 @@ pub(crate) fn replay(
         let corrupt = |error| RaftStoreError::corrupt(journal.path(), "frame", error);
         changes.extend(decoded.map_err(corrupt)?);
     }
-    // Commit even if the only new frame was torn, so that its number is not reused.
+    // Commit even if the only new frame was torn and there are no changes, so that its frame number
+    // is not reused.
     if journal.last() > checkpointed {
         db.commit(&changes, journal.last())?;
     }
@@ -93,13 +94,14 @@ impl DiskLog {
     }
 
     /// Switches to the other half of the journal, whose changes must already be in the database.
-    /// Returns the changes of the half that was active, which the caller must move next.
+    /// Returns the changes of the half that was active, which the caller must commit to the
+    /// database next.
     pub(crate) fn switch_half(&mut self) -> Vec<Change> {
         self.journal.switch_half();
         std::mem::take(&mut self.active_changes)
     }
 
-    /// The number of the last frame.
+    /// The number of the last frame written to the journal.
     pub(crate) const fn last_frame(&self) -> u64 {
         self.journal.last()
     }

@@ -31,7 +31,7 @@ pub(crate) struct Memory {
     committed: Option<LogId>,
     /// Whether `committed` has yet to be passed to the writer.
     is_committed_changed: bool,
-    /// Bytes appended since the newest snapshot was frozen.
+    /// Bytes appended since the state was captured for the newest snapshot.
     log_bytes: u64,
     snapshot: Option<SnapshotRecord>,
     previous: Option<SnapshotRecord>,
@@ -131,8 +131,8 @@ impl LogStore {
         self.memory().failed.clone()
     }
 
-    /// Makes the core panic in its next `SaveCommittedAndApply`, one line before the panic of
-    /// openraft issue 2116.
+    /// Makes openraft panic in its next `SaveCommittedAndApply` command, one line before the place
+    /// where it panics in openraft issue 2116.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn panic_at_next_commit(&self) {
         self.memory().panics_at_commit = true;
@@ -161,8 +161,9 @@ impl LogStore {
 
     async fn queue(&self, change: Option<Change>, done: Completion) -> io::Result<()> {
         let generation = self.memory().tail.generation();
-        // Reserve before counting. If the caller is cancelled here, an operation that was counted
-        // but never sent would look like a permanently stalled disk.
+        // Reserve a queue slot before counting the operation as pending. If the caller is cancelled
+        // here, an operation that was counted but never sent would look like a permanently stalled
+        // disk.
         let permit = self.queue.reserve().await.map_err(|_| closed())?;
         // Send under the lock, so that a commit index cannot overtake a truncation that was queued
         // before it.
@@ -190,9 +191,9 @@ impl LogStore {
 
     /// Records a snapshot whose file is durable.
     ///
-    /// `log_bytes` is the value of [`LogStore::bytes_since_snapshot`] when the state was frozen.
-    /// `keeps_log` says that the log before the snapshot is kept. An older snapshot that passes
-    /// `is_intact` then remains as a fallback.
+    /// `log_bytes` is the value of [`LogStore::bytes_since_snapshot`] when the snapshot's state was
+    /// captured. `keeps_log` says that the log before the snapshot is kept. An older snapshot that
+    /// passes `is_intact` then remains as a fallback.
     ///
     /// Returns the snapshots that are no longer needed. That is `newest` itself if a later snapshot
     /// was received meanwhile.
@@ -415,16 +416,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         .await
     }
 
-    /// Hides the purged entries from readers. On disk, those that the previous snapshot needs are
-    /// kept.
+    /// Hides the purged entries from readers. On disk, those after the previous snapshot are kept,
+    /// so that the node can fall back to it if the newest snapshot is corrupt.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let needed = {
             let mut memory = self.memory();
             memory.tail.purge(upto);
             let newest = memory.snapshot.map(|newest| LogId::from(newest.last));
             let previous = memory.previous.map(|previous| LogId::from(previous.last));
-            // A purge beyond the newest snapshot keeps nothing: a snapshot is being received, and
-            // the log restarts after it.
+            // A purge beyond the newest snapshot keeps no entries for the previous one: a snapshot
+            // is being received from the leader, and the log restarts after it.
             previous.filter(|_| Some(upto) <= newest)
         };
         let upto = needed.map_or(upto, |needed| upto.min(needed));

@@ -18,7 +18,7 @@ pub(crate) struct Tail {
     max_bytes: usize,
     last: Option<LogId>,
     purged: Option<LogId>,
-    /// The term ends of the whole log, not only of the tail.
+    /// The last entry of each term in the whole log, not only in the tail.
     terms: TermEnds,
     /// The lowest index in the store.
     begin: u64,
@@ -163,8 +163,8 @@ impl Tail {
     }
 
     /// Returns the part of `range` that must be read from the database, and the cached entries up
-    /// to `max_bytes` but at least one. The limit matters because openraft requests everything that
-    /// a follower lacks each time it sends a part of it.
+    /// to `max_bytes` but at least one. The limit matters because, for each AppendEntries request,
+    /// openraft asks for all the entries that the follower lacks.
     pub(crate) fn read(
         &self,
         range: Range<u64>,

@@ -1,4 +1,4 @@
-//! An index of where each term ends in the log. A starting core needs this, and would otherwise
+//! An index of where each term ends in the log. openraft needs this at startup, and would otherwise
 //! search the database once per term.
 
 use std::ops::RangeInclusive;

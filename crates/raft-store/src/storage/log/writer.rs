@@ -26,8 +26,8 @@ const MAX_BATCH_OPS: usize = 4096;
 /// After this idle time the writer moves the journal's contents into the database.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// How many entries the saved commit index may lag. Saving it has a cost, and it is only a hint: a
-/// restarted node learns the current one from its leader.
+/// By how many entries the commit index on disk may lag the current one. Saving it has a cost, and
+/// it is only a hint: a restarted node learns the current one from its leader.
 const COMMITTED_LAG: u64 = 256;
 
 /// The callback for an operation that is durable or has failed.
@@ -39,7 +39,8 @@ pub(crate) enum Completion {
 
 /// An operation in the writer's queue.
 pub(crate) enum Op {
-    /// A write. Without a `change` it is a barrier.
+    /// A write. Without a `change` it is a barrier, which completes once all earlier writes are
+    /// durable.
     Write {
         change: Option<Change>,
         /// The commit index when this operation was queued, if it has changed. It covers only
@@ -54,13 +55,14 @@ pub(crate) enum Op {
     },
 }
 
-/// The end index and the tail generation of appended entries.
+/// The exclusive end index of appended entries, and the `Tail`'s generation (its truncation count)
+/// when they were queued.
 type Appended = Option<(u64, u64)>;
 
 /// A half of the journal that is being moved into the database.
 struct Checkpoint {
     outcome: oneshot::Receiver<Result<(), RaftStoreError>>,
-    /// The newest entries in that half.
+    /// Where the log entries in that half end.
     appended: Appended,
 }
 
@@ -73,7 +75,7 @@ pub(crate) struct Writer {
     group: RaftGroupId,
     /// End of the log as of the operations seen so far.
     log_end: u64,
-    /// The newest entries that are only in the journal.
+    /// Where the log entries in the journal's active half end. They are not in the database yet.
     appended: Appended,
     /// A commit index that will be saved with a later batch.
     committed: Option<LogIdRecord>,
@@ -134,7 +136,8 @@ impl Writer {
         }
     }
 
-    /// Waits for operations and returns their number; 0 if all senders were dropped.
+    /// Waits for operations and returns their number; 0 if all senders were dropped. While idle, it
+    /// moves the journal's contents into the database.
     async fn receive(&mut self, queue: &mut mpsc::Receiver<Op>, batch: &mut Vec<Op>) -> usize {
         while self.failed.is_none()
             && !(self.disk.is_active_half_empty() && self.checkpoint.is_none())
@@ -179,8 +182,8 @@ impl Writer {
         changes.extend(self.committed_to_save(closing.is_some(), !changes.is_empty()));
         self.write(changes, appended).await;
         // Acknowledge the newest first. openraft keeps only the highest flushed position, and in
-        // ascending order each position would wake it again. Two wake-ups within a microsecond cost
-        // it a 1 ms timer.
+        // ascending order each position would wake it again. After two wake-ups within a
+        // microsecond, openraft waits for a 1 ms timer.
         for done in waiting.into_iter().rev() {
             done.complete(self.failed.as_deref().map_or(Ok(()), Err));
         }
@@ -191,8 +194,8 @@ impl Writer {
         closing
     }
 
-    /// Accepts a commit index only if it lies within the log. One beyond the durable log would keep
-    /// the node from starting.
+    /// Accepts a commit index only if it lies within the log. Saving one beyond the durable log
+    /// would keep the node from restarting.
     fn accept_committed(&mut self, committed: Option<LogIdRecord>) {
         let is_in_log = |id: &LogIdRecord| id.index < self.log_end;
         self.committed = committed.filter(is_in_log).or(self.committed);
@@ -230,7 +233,8 @@ impl Writer {
         appended
     }
 
-    /// Makes changes durable, unless the store has failed. `appended` are the newest entries among them.
+    /// Makes changes durable, unless the store has failed. `appended` is where the log entries
+    /// among them end.
     async fn write(&mut self, changes: Vec<Change>, appended: Appended) {
         if changes.is_empty() || self.failed.is_some() {
             return;
@@ -285,7 +289,8 @@ impl Writer {
         Ok(())
     }
 
-    /// redb panics on some kinds of corruption.
+    /// The error for a database commit that ended without a result. redb panics on some kinds of
+    /// corruption.
     fn panicked(&self) -> RaftStoreError {
         let reason = "redb panicked during a write";
         RaftStoreError::corrupt(self.disk.db().path(), "database", reason)

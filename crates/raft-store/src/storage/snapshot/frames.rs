@@ -197,7 +197,7 @@ pub(super) struct ImageReader {
     length: u64,
     max: u64,
     ended: bool,
-    /// The original error, which [`Read`] cannot return.
+    /// The error that made a read fail. [`Read`] can return only its text, as an `io::Error`.
     pub(super) failure: Option<RaftStoreError>,
 }
 
