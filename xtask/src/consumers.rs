@@ -79,7 +79,10 @@ fn outside_cargo(folder: &Path, target: &Path) -> Process {
     command
 }
 
-/// Builds the package's examples as the programs of a new crate in `folder`, and runs each.
+/// Builds each of the package's examples as the program of a new crate in `folder`, and runs it.
+///
+/// The example that the README shows gets only the README's first table of dependencies. The others
+/// get all tables.
 fn run_examples(
     package: &Package,
     origin: &Origin,
@@ -87,33 +90,30 @@ fn run_examples(
     target: &Path,
 ) -> Result<(), Failure> {
     let source = origin.sources_of(package);
-    let mut names = Vec::new();
-    for path in files::list(&source.join("examples")) {
+    let readme = files::read(&source.join("README.md"))?;
+    let tables = readme::dependency_tables(&readme);
+    let examples = files::list(&source.join("examples"));
+    if examples.is_empty() {
+        return Err(Failure::new("it has no example"));
+    }
+    for path in examples {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         if name == DISK_BENCHMARK {
             continue;
         }
-        files::write(
-            &folder.join(format!("src/bin/{name}.rs")),
-            &files::read(&path)?,
-        )?;
-        names.push(name.into_owned());
-    }
-    if names.is_empty() {
-        return Err(Failure::new("it has no example"));
-    }
-    let dependencies = readme::dependencies(&files::read(&source.join("README.md"))?);
-    let dependencies: Vec<String> = dependencies.iter().map(|d| origin.redirect(d)).collect();
-    let manifest = format!(
-        "[package]\nname = \"uses-{}\"\nedition = \"2024\"\n\n[workspace]\n\n[dependencies]\n{}\n\n{}",
-        package.folder(),
-        dependencies.join("\n"),
-        origin.patches(),
-    );
-    files::write(&folder.join("Cargo.toml"), &manifest)?;
-    let programs = Programs::build(outside_cargo(folder, target).args(["build", "--quiet"]))?;
-    for name in names {
-        let program = programs.path(&name)?;
+        let example = files::read(&path)?;
+        let is_shown = readme::blocks(&readme, "rust").contains(&example);
+        let tables = tables.iter().take(if is_shown { 1 } else { usize::MAX });
+        let lines: Vec<String> = tables.flatten().map(|line| origin.redirect(line)).collect();
+        let manifest = format!(
+            "[package]\nname = \"{name}\"\nedition = \"2024\"\n\n[workspace]\n\n[dependencies]\n{}\n\n{}",
+            lines.join("\n"),
+            origin.patches(),
+        );
+        files::write(&folder.join("Cargo.toml"), &manifest)?;
+        files::write(&folder.join("src/main.rs"), &example)?;
+        let mut build = outside_cargo(folder, target);
+        let program = Programs::build(build.args(["build", "--quiet"]))?.path(&name)?;
         if name == raft_processes::EXAMPLE {
             raft_processes::check(&program, folder)?;
         } else {

@@ -15,16 +15,15 @@ pub(crate) fn blocks(readme: &str, language: &str) -> Vec<String> {
     blocks
 }
 
-/// The lines of the first `[dependencies]` table, without comments.
-pub(crate) fn dependencies(readme: &str) -> Vec<String> {
-    let blocks = blocks(readme, "toml");
-    let table = blocks.iter().find_map(|b| b.split_once("[dependencies]\n"));
-    let lines = table.map_or("", |(_, lines)| lines).lines();
-    lines
-        .take_while(|line| !line.starts_with('['))
-        .map(|line| line.split('#').next().unwrap_or_default().trim().to_owned())
-        .filter(|line| !line.is_empty())
-        .collect()
+/// The lines of each `[dependencies]` table, without comments.
+pub(crate) fn dependency_tables(readme: &str) -> Vec<Vec<String>> {
+    let table = |block: &String| {
+        let lines = block.split_once("[dependencies]\n")?.1.lines();
+        let lines = lines.take_while(|line| !line.starts_with('['));
+        let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim().to_owned());
+        Some(lines.filter(|line| !line.is_empty()).collect())
+    };
+    blocks(readme, "toml").iter().filter_map(table).collect()
 }
 
 #[cfg(test)]
@@ -36,7 +35,7 @@ mod tests {
         let readme = "# x\n```toml\n[dependencies]\na = \"1\" # why\n\n# b\n[features]\nc = []\n```\n\
             text\n```rust,no_run\none\n```\n```rust\ntwo\n\nthree\n```\n";
         assert_eq!(blocks(readme, "rust"), ["two\n\nthree\n"]);
-        assert_eq!(dependencies(readme), ["a = \"1\""]);
-        assert!(dependencies("no blocks").is_empty());
+        assert_eq!(dependency_tables(readme), [["a = \"1\""]]);
+        assert!(dependency_tables("no blocks").is_empty());
     }
 }
