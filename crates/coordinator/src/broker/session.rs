@@ -103,7 +103,7 @@ pub(crate) async fn take_inventory(
                     unclean.push(*partition);
                 }
                 Err(error) => {
-                    tracing::error!(%partition, %error, "a log cannot be opened: registered as lossy");
+                    tracing::error!(%partition, %error, "a log cannot be opened: reporting its records as lost");
                     unclean.push(*partition);
                 }
             }
@@ -296,7 +296,10 @@ impl BrokerSession {
             {
                 // Newly found corruption. Registering these replicas as having lost records stops
                 // the cluster from relying on them. They are then rebuilt.
-                tracing::error!(logs = corrupt.len(), "damaged logs: registering as lossy");
+                tracing::error!(
+                    logs = corrupt.len(),
+                    "corrupt logs: reporting their records as lost"
+                );
                 self.update_status(|status| status.fenced = true);
                 local = self.register(&corrupt).await;
                 reported = corrupt.into_iter().collect();

@@ -40,7 +40,7 @@ pub(super) fn recover(
         Err(LogError::Corrupt { what, .. }) => {
             tracing::error!(
                 what,
-                "the journal is damaged: every log may have lost records"
+                "the journal is corrupt: every log may have lost records"
             );
             record_loss_for_all(vfs, dir)?;
         }

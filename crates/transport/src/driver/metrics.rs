@@ -68,7 +68,7 @@ pub fn describe_metrics() {
     describe_histogram!(
         HANDLER_SECONDS,
         Unit::Seconds,
-        "Time from the start of a handler to its answer, by kind and lane"
+        "Time from the start of a handler to its response, by kind and lane"
     );
     describe_histogram!(
         QUEUE_SECONDS,
@@ -78,12 +78,12 @@ pub fn describe_metrics() {
     describe_gauge!(
         IN_FLIGHT,
         Unit::Count,
-        "Calls that wait for their answers, by peer and lane, over all connections to it; looked at twice per ping interval"
+        "Calls that wait for a response, by peer and lane; sampled twice per ping interval"
     );
     describe_gauge!(
         SEND_QUEUE,
         Unit::Count,
-        "Frames in the send queues of the connections to a peer, by peer and lane, looked at as often"
+        "Frames in the send queues of the connections to a peer, by peer and lane; sampled twice per ping interval"
     );
     describe_counter!(
         CONNECTS,
@@ -103,12 +103,12 @@ pub fn describe_metrics() {
     describe_counter!(
         CANCELLED,
         Unit::Count,
-        "Requests whose callers gave them up, where they were served"
+        "Requests that their callers cancelled, counted at the server"
     );
     describe_histogram!(
         PEER_RTT,
         Unit::Seconds,
-        "Time from a ping to the next sign of life, by peer"
+        "Time from a ping to the next frame received, by peer"
     );
     describe_gauge!(
         NODE_BYTES,
@@ -123,7 +123,7 @@ pub fn describe_metrics() {
     describe_counter!(
         LATE_RESPONSES,
         Unit::Count,
-        "Answers that nobody waited for any more"
+        "Responses that arrived after their call had ended"
     );
     describe_counter!(
         OVERLOAD,

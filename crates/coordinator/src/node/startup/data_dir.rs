@@ -65,7 +65,7 @@ pub(super) async fn next_boot_id(
                 .trim()
                 .parse()
                 .map_err(|_| {
-                    let text = format!("{} is damaged: it must hold one number", path.display());
+                    let text = format!("{} is corrupt: it must hold one number", path.display());
                     std::io::Error::new(std::io::ErrorKind::InvalidData, text)
                 })?
         } else {

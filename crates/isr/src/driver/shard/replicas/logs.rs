@@ -230,7 +230,7 @@ impl Logs {
             Ok(()) => {
                 let _failure = self.failed.remove(&partition);
                 metrics::counter!("rivven_isr_healed_replicas_total").increment(1);
-                tracing::warn!(%partition, "a damaged replica was removed; it is fetched again from the leader");
+                tracing::warn!(%partition, "a corrupt replica was removed; it is fetched again from the leader");
             }
             Err(error) => {
                 tracing::error!(%partition, %error, "cannot remove a corrupt replica");
