@@ -1,7 +1,7 @@
 //! The assignors: pure functions from members and topics to an assignment.
 //!
-//! All are deterministic. They process members in the order of [`MemberSpec`]'s rank, and topics in
-//! the order of their ids.
+//! All are deterministic. They process static members first, by instance id, then dynamic members
+//! by member id, and topics in the order of their ids.
 
 mod assignment;
 mod balance;

@@ -12,8 +12,8 @@ use crate::ids::{GroupId, InstanceId, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
 
-/// Version of the encoding. Appending a field or variant keeps the version; any other change raises
-/// it.
+/// Version of the encoding of commands and results. Appending a field or variant keeps the version;
+/// any other change raises it.
 const VERSION: u8 = 1;
 /// Maximum number of operations in one command.
 pub const MAX_OPS: usize = 4_096;
@@ -23,8 +23,8 @@ const MAX_RESULTS_BYTES: usize = 8 * 1024 * 1024;
 /// One Raft command: a list of operations, in the order in which the coordinator accepted them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The coordinator's wall-clock time. The state keeps the maximum so far, so its clock never
-    /// goes back.
+    /// The coordinator's wall-clock time. The state machine keeps the maximum over all commands, so
+    /// its clock never goes back.
     pub at: UnixMillis,
     /// The operations.
     pub ops: Vec<Op>,
@@ -69,7 +69,8 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Returns whether the heartbeat omits every field that a client omits when it is unchanged.
+    /// Returns whether the heartbeat reports no changes: all the fields that clients omit when
+    /// unchanged are `None`.
     pub(crate) const fn has_no_optional_fields(&self) -> bool {
         self.owned.is_none()
             && self.topics.is_none()
@@ -80,7 +81,8 @@ impl Heartbeat {
     }
 }
 
-/// Positions of topics in [`SetTarget::topics`], each with the indexes of its partitions.
+/// A compact list of partitions: pairs of an index into [`SetTarget::topics`] and that topic's
+/// partition indexes.
 #[doc(hidden)]
 pub type TopicRuns = Vec<(u32, Vec<u32>)>;
 
@@ -93,7 +95,8 @@ pub struct SetTarget {
     /// The group epoch for which the assignment was computed. A target for a later epoch supersedes
     /// it.
     pub epoch: Epoch,
-    /// The fingerprint of the topics for which the assignment was computed.
+    /// A hash of the topic metadata (ids, partition counts and, if relevant, racks) for which the
+    /// assignment was computed.
     pub fingerprint: u64,
     /// The topics that `members` refers to.
     pub topics: Vec<TopicId>,
@@ -116,13 +119,13 @@ pub struct ClassicMember {
     pub rebalance_timeout_ms: u32,
     /// The assignors that the member supports, in order of preference, each with its subscription.
     pub protocols: Vec<(String, Bytes)>,
-    /// The member's assignment, as the leader encoded it.
+    /// The member's assignment, as the group leader encoded it.
     pub assignment: Bytes,
 }
 
 impl ClassicMember {
-    /// Returns an upper bound on the member's encoded size in a [`ClassicRound`], which has no
-    /// assignments.
+    /// Returns an upper bound on the member's encoded size in a [`ClassicRound`], where its
+    /// assignment is still empty.
     pub(crate) fn bytes_in_a_round(&self) -> usize {
         /// Maximum encoded size of a number or a length prefix.
         const VARINT: usize = 5;
@@ -139,14 +142,15 @@ impl ClassicMember {
     }
 }
 
-/// A completed classic join barrier. It starts a new generation, which waits for the leader's
-/// assignment.
+/// The result of the JoinGroup phase of a classic rebalance. It starts a new generation, which
+/// waits for the group leader's assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct ClassicRound {
     /// The group.
     pub group: GroupId,
-    /// The previous generation. The round is superseded if the group has a different one.
+    /// The previous generation. The operation fails with `Superseded` if the group has a different
+    /// one.
     pub after: Epoch,
     /// The group's protocol type, such as `consumer`.
     pub protocol_type: String,
@@ -198,7 +202,7 @@ pub enum Op {
         group: GroupId,
         /// The group epoch that the coordinator saw.
         epoch: Epoch,
-        /// The new fingerprint of the topics.
+        /// The new hash of the subscribed topics' metadata.
         fingerprint: u64,
     },
     /// Removes a member of the consumer protocol that exceeded its session or rebalance timeout.
@@ -236,7 +240,7 @@ pub enum Op {
     RemoveMembers {
         /// The group.
         group: GroupId,
-        /// The group epoch that the removal requires; `None` for any epoch.
+        /// The removal applies only if the group still has this epoch; `None` for any epoch.
         epoch: Option<Epoch>,
         /// The members to remove. Unknown ids are ignored.
         members: Vec<MemberId>,
@@ -250,8 +254,9 @@ pub enum Op {
         /// The offsets.
         offsets: Vec<OffsetToCommit>,
     },
-    /// Deletes offsets, even if a member has subscribed to their topic since. Coordinators use
-    /// [`Op::Expire`] instead; this variant exists because stored logs may contain it.
+    /// Deletes offsets, even if a member has subscribed to their topic since the operation was
+    /// proposed. Coordinators use [`Op::Expire`] instead; this variant exists because stored logs
+    /// may contain it.
     DeleteOffsets {
         /// The group.
         group: GroupId,

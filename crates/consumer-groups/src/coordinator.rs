@@ -1,5 +1,7 @@
-//! The state and logic that exist only on the Raft leader: sessions, join barriers and plans. A
-//! plan is a newly computed target assignment.
+//! The state and logic that exist only on the Raft leader: sessions, join barriers and plans.
+//!
+//! A *join barrier* collects the JoinGroup requests of one classic rebalance. A *plan* is a newly
+//! computed target assignment (KIP-848).
 //!
 //! This core does no I/O. Its inputs are the time, requests and the outcomes of proposals. Its
 //! outputs are proposals and responses. It reads the applied state and never changes it.
@@ -44,7 +46,7 @@ pub use requests::{
 /// Maximum number of operations that wait to be proposed.
 pub const MAX_QUEUED_OPS: usize = 100_000;
 
-/// The inputs that a [`GroupCoordinator`] reads during one step.
+/// The time, group state and topics that a [`GroupCoordinator`] reads during one call.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The monotonic time.
@@ -74,17 +76,19 @@ pub(crate) enum Waiter {
     Done(Ticket),
     /// Continues a heartbeat of the consumer protocol.
     Heartbeat(Ticket, Shared<Heartbeat>),
-    /// Completes a plan.
+    /// Responds to the joins that waited for this new target assignment.
     Target(GroupId),
-    /// Completes the classic join round with this number.
+    /// Responds to the JoinGroup requests of a classic rebalance. The number identifies the
+    /// proposal.
     Round(GroupId, u64),
-    /// Distributes a classic leader's assignment.
+    /// Responds to the SyncGroup requests that waited for the group leader's assignment.
     Sync(GroupId),
     /// Responds to a classic static member that has returned. Holds its old and new member ids.
     Replace(Ticket, Box<JoinRequest>, MemberId, MemberId),
     /// Rebalances a classic group after members were removed.
     Removed(GroupId, Option<(Ticket, Response)>),
-    /// Records that a member of the consumer protocol exceeded its session or rebalance timeout.
+    /// Records that a member of the consumer protocol was removed for exceeding a timeout, in order
+    /// to detect clients that repeatedly join and leave.
     Fenced(GroupId, Arc<ConsumerMember>),
 }
 
@@ -94,7 +98,7 @@ pub struct Proposal {
     /// The operation.
     pub op: Op,
     waiter: Waiter,
-    /// The leadership epoch in which the coordinator created the proposal.
+    /// The value of `GroupCoordinator::leadership_epoch` when the proposal was created.
     leadership_epoch: u64,
     _reservation: Reservation,
 }
@@ -106,8 +110,9 @@ struct Session {
     /// The assignment that the member last confirmed. A flag would not do: a proposal with an unknown
     /// outcome can change the assignment without any response.
     confirmed: Option<Partitions>,
-    /// Whether the member may have been granted partitions without a new epoch. Its epoch then does
-    /// not show whether it received that response.
+    /// Whether the member may have missed a response that gave it more partitions. Such a response
+    /// need not raise the member epoch, so the epoch in its next heartbeat does not show whether it
+    /// arrived.
     may_lack_a_grant: bool,
 }
 
@@ -115,17 +120,19 @@ struct Session {
 #[derive(Debug, Default)]
 struct LocalGroup {
     sessions: BTreeMap<MemberId, Session>,
-    /// Boxed, because most groups have no barrier.
+    /// The JoinGroup requests of a classic rebalance in progress. Boxed, because most groups have
+    /// none.
     barrier: Option<Box<Barrier>>,
-    /// Joins that arrived while a completed barrier was being committed.
+    /// JoinGroup requests that arrived while a new generation was being committed.
     waiting: VecDeque<(Ticket, JoinRequest)>,
     /// Member ids that were issued but not used yet (KIP-394), with their expiry times.
     pending_ids: BTreeMap<MemberId, MonoTime>,
-    /// Classic members that wait for their leader's assignment.
+    /// Classic members that wait for their group leader's assignment.
     syncs: BTreeMap<MemberId, Ticket>,
     sync_deadline: Option<MonoTime>,
     sync_in_flight: bool,
-    /// Joins of the consumer protocol that wait for the first plan that includes their member.
+    /// Joins of the consumer protocol whose response waits for the first target assignment that
+    /// includes their member.
     parked: BTreeMap<MemberId, (Ticket, Shared<Heartbeat>)>,
     plan: plan::Plan,
     flapping: flapping::Flapping,
@@ -142,7 +149,8 @@ pub struct GroupCoordinator {
     /// The leadership epoch: counts how often this coordinator has taken over. Proposals from an
     /// earlier epoch trigger no further work.
     leadership_epoch: u64,
-    /// Counts the classic join rounds that were proposed.
+    /// Counts the proposals that end the JoinGroup phase of a classic rebalance, to give each a
+    /// unique number.
     rounds: u64,
     groups: BTreeMap<GroupId, LocalGroup>,
     timers: Timers,
@@ -157,7 +165,7 @@ pub struct GroupCoordinator {
 }
 
 impl GroupCoordinator {
-    /// Creates a coordinator that does not lead yet.
+    /// Creates a coordinator that rejects requests until `lead` is called.
     pub fn new(config: GroupConfig) -> Self {
         Self {
             config,
@@ -186,7 +194,8 @@ impl GroupCoordinator {
         self.leading
     }
 
-    /// Starts serving requests. Every member gets a full session, and no member has to rejoin.
+    /// Starts serving requests. Every member's session timeout starts afresh, and no member has to
+    /// rejoin.
     pub fn lead(&mut self, view: View<'_>) {
         self.resign();
         self.leading = true;
@@ -197,8 +206,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Starts tracking whatever the group's state requires and this coordinator does not track yet:
-    /// sessions, plans, revocations and unfinished rounds.
+    /// Starts the timers that the group's replicated state requires and that are not running yet:
+    /// for sessions, a new target assignment, revocations and an unfinished classic rebalance.
     fn adopt(&mut self, view: View<'_>, group: &Group) {
         if let Some(consumer) = group.consumer() {
             for member in consumer.members() {
@@ -301,7 +310,8 @@ impl GroupCoordinator {
 
     fn propose_checked(&mut self, view: View<'_>, ticket: Ticket, op: Op) {
         if let Op::Commit { group, by, .. } = &op {
-            // Rejecting here, based on the applied state, saves a log entry.
+            // Reject an invalid offset commit here, based on the applied state, to save a log
+            // entry.
             let checked = match view.state.group(group) {
                 Some(found) => found.check_committer(by),
                 None if by.epoch.get() < 0 => Ok(()),
@@ -315,8 +325,8 @@ impl GroupCoordinator {
                 self.touch(view, group, member);
             }
         }
-        // Joining members are not in the state yet, but will fetch the offsets as soon as they have
-        // joined.
+        // Do not delete offsets during a classic rebalance. Joining members are not in the state
+        // yet, but will fetch the offsets as soon as they have joined.
         let refusal = match &op {
             Op::DeleteGroup { group } if self.is_preparing(group) => {
                 Some(GroupError::NonEmptyGroup(group.clone()))
@@ -342,7 +352,8 @@ impl GroupCoordinator {
         });
     }
 
-    /// Whether the operations that wait for the log have reached their limit in number or bytes.
+    /// Returns whether the operations that wait to be committed have reached their limit in number
+    /// or bytes.
     fn is_full(&self) -> bool {
         self.queue.len() >= MAX_QUEUED_OPS || !self.queue.is_empty() && self.budget.is_backlogged()
     }
@@ -529,7 +540,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Returns whether a classic join barrier is open.
+    /// Returns whether the group is in the JoinGroup phase of a classic rebalance.
     fn is_preparing(&self, group: &GroupId) -> bool {
         let local = self.groups.get(group);
         local.is_some_and(|local| local.barrier.is_some())

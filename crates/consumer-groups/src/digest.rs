@@ -1,10 +1,13 @@
-//! The incremental hash and size of the state. The hash is the sum (mod 2^64) of one hash per
-//! record. An update therefore hashes only the changed records, and insertion order does not
+//! The incremental hash and size of the replicated state.
+//!
+//! The hash is the sum (mod 2^64) of one hash per record: a group's own fields, a member or an
+//! offset. An update therefore hashes only the changed records, and insertion order does not
 //! matter.
 
 use serde::Serialize;
 
-/// Distinguishes records of different kinds that have the same bytes, and versions the hash.
+/// The kind of a hashed record. Its number seeds the hash, so records of different kinds with the
+/// same bytes hash differently, and a new number gives a new version of the hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     Head = 1,
@@ -25,9 +28,9 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Returns the tally of one record. The hash is FNV-1a over the record's encoding, followed by
-    /// the SplitMix64 finalizer because a sum needs well-mixed terms. It detects accidents, not
-    /// attacks.
+    /// Returns the hash and size of one record. The hash is FNV-1a over the record's encoding,
+    /// followed by the SplitMix64 finalizer because a sum needs well-mixed terms. It detects
+    /// accidents, not attacks.
     pub(crate) fn of<T: Serialize>(kind: Kind, record: &T) -> Self {
         let seed = Fnv(Self {
             hash: 0xcbf2_9ce4_8422_2325 ^ (kind as u64),

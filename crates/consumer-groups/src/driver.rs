@@ -1,5 +1,5 @@
-//! Runs the coordinator on tokio: passes requests to the core, and proposes its operations in
-//! batches.
+//! Runs the coordinator on tokio: passes requests to the I/O-free `GroupCoordinator`, and proposes
+//! its operations to Raft in batches.
 
 mod builder;
 mod serve;
@@ -43,7 +43,7 @@ const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// Timeout of a proposal.
 const PROPOSAL_DEADLINE: Duration = Duration::from_secs(5);
 /// How often cancelled requests are removed from the queue of requests that wait for this node to
-/// lead.
+/// become the Raft leader.
 const EARLY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two checks of the timers.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
@@ -67,8 +67,8 @@ impl fmt::Debug for GroupPorts {
     }
 }
 
-/// A node's group coordinator. It serves requests only while it leads. Clones share one
-/// coordinator.
+/// A node's group coordinator. It serves requests only while its node is the Raft leader. Clones
+/// share one coordinator.
 ///
 /// Start one with [`ConsumerCoordinator::in_memory`] or [`ConsumerCoordinator::builder`]. To
 /// control the task and the leadership yourself, use [`ConsumerCoordinator::new`].
@@ -120,7 +120,7 @@ struct Core {
     /// The pending joins of each member.
     joining: BTreeMap<(GroupId, MemberId), Joining>,
     issued: u64,
-    /// Requests that got [`GroupError::StateFull`].
+    /// The number of requests that got [`GroupError::StateFull`].
     refused_as_full: u64,
     /// Requests that arrived before this node became the leader, in order of arrival.
     early: VecDeque<(Request, oneshot::Sender<Response>)>,
@@ -136,11 +136,12 @@ struct PendingCall {
     joins: Option<(GroupId, MemberId)>,
 }
 
-/// The overlapping joins of one member.
+/// Tracks one member's concurrent join requests, so that an undelivered response does not fence a
+/// member that has joined again.
 #[derive(Debug, Default)]
 struct Joining {
     waiting: usize,
-    /// The latest of these joins whose response was delivered.
+    /// The latest of the member's joins whose response was delivered.
     delivered: Option<Ticket>,
 }
 
@@ -263,8 +264,8 @@ impl ConsumerCoordinator {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs one step of the core under the lock, on the latest state, and delivers the resulting
-    /// responses.
+    /// Runs `step` under the coordinator's lock, with the latest applied state, and delivers the
+    /// resulting responses.
     fn step<T>(&self, step: impl FnOnce(&mut Core, View<'_>) -> T) -> T {
         let ports = &self.inner.ports;
         let mut core = self.core();
@@ -460,7 +461,7 @@ impl ConsumerCoordinator {
     }
 }
 
-/// The encoded results of a batch, or the reason that it failed.
+/// The encoded results of a batch, or the reason why it failed.
 type Outcome = Result<Bytes, GroupError>;
 
 /// The batches in flight, in the order in which they were proposed.
@@ -502,7 +503,7 @@ impl InFlight {
     }
 }
 
-/// Bounds a proposal, in case the proposer ignores its own deadline.
+/// Applies a timeout to a proposal, in case the proposer ignores its own deadline.
 async fn within_deadline(
     proposal: BoxFuture<'static, Result<Proposed, ProposeError>>,
 ) -> Result<Proposed, ProposeError> {

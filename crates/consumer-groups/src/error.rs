@@ -184,7 +184,8 @@ impl GroupError {
         match self {
             Self::NotCoordinator => 16,
             Self::NotAvailable => 15,
-            // Kafka uses code 69 for a protocol mismatch, but that stops clients permanently.
+            // For `OtherProtocol`, Kafka uses code 69 (GROUP_ID_NOT_FOUND), but that stops clients
+            // permanently.
             Self::LoadInProgress | Self::Superseded | Self::OtherProtocol(_) => 14,
             Self::InvalidGroupId(_) => 24,
             Self::GroupNotFound(_) => 69,

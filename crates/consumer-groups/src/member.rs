@@ -40,7 +40,7 @@ pub struct GroupMember {
 }
 
 impl GroupMember {
-    /// Returns the settings for a member of `group` that subscribes to `topics`.
+    /// Returns a builder for a member of `group` that subscribes to `topics`.
     pub fn builder(
         group: impl AsRef<str>,
         topics: impl IntoIterator<Item = impl AsRef<str>>,
@@ -119,7 +119,8 @@ impl GroupMember {
                 if condition(&assignment) {
                     return Ok(assignment);
                 }
-                // A guard that is held during the wait would block the revocation of its partitions.
+                // Holding the `MemberAssignment` during the wait would block the revocation of its
+                // partitions.
                 let rejected = assignment.partitions();
                 drop(assignment);
                 self.link.until(|state| state.assigned != rejected).await?;
@@ -169,7 +170,8 @@ impl GroupMember {
         let Some(first) = offsets.keys().next() else {
             return Ok(());
         };
-        // The guard keeps the partitions from moving away and back between two attempts.
+        // Holding a `MemberAssignment` keeps the partitions from moving to another member and back
+        // between two attempts.
         let (_guard, generation) = {
             let mut state = self.link.state();
             self.commit_call(&state, &offsets)?;

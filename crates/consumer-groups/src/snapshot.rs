@@ -1,6 +1,8 @@
-//! The snapshot format: a sequence of records, each a little-endian `u32` length followed by a wire
-//! envelope. The first record is the header. The last holds counts and the hash, so a truncated or
-//! foreign snapshot is never accepted.
+//! The snapshot format: a sequence of records, each a little-endian `u32` length followed by the
+//! record in the versioned `wire` encoding.
+//!
+//! The first record is the header. The last holds the group count and the state's hash, so a
+//! truncated or foreign snapshot is never accepted.
 
 use std::io::{self, Read, Write};
 

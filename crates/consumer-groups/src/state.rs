@@ -25,7 +25,7 @@ pub const MAX_GROUPS: usize = 1_000_000;
 /// Maximum length of a committed offset's metadata, in bytes (Kafka's default).
 pub const MAX_OFFSET_METADATA_BYTES: usize = 4_096;
 
-/// All groups at one log index. Cloning is O(1): the maps share their nodes.
+/// All groups at one log index. Cloning is O(1), because the maps are persistent data structures.
 #[derive(Debug, Clone)]
 pub struct GroupsState {
     pub(crate) applied: LogIndex,

@@ -5,15 +5,15 @@ use std::str::FromStr;
 
 use crate::error::PlacementError;
 
-/// Maximum number of characters of an unknown name that an error repeats.
+/// Maximum number of characters of an unknown strategy name that its error message quotes.
 const MAX_SHOWN_CHARS: usize = 64;
 
-/// The version of the placement algorithms, to be stored with each topic. Any change of a result
-/// increases it.
+/// The version of the placement algorithms, to be stored with each topic. It increases whenever an
+/// algorithm changes so that the same input gives a different placement.
 ///
 /// - 1: the initial version.
-/// - 2: [`PlacementStrategy::Balanced`] reserves the nodes with the fewest leaderships for the
-///   leader position, and [`PlacementStrategy::ConsistentHash`] compares half as many hash bits.
+/// - 2: [`PlacementStrategy::Balanced`] avoids placing followers on the nodes that lead the fewest
+///   partitions, and [`PlacementStrategy::ConsistentHash`] compares 32 hash bits instead of 64.
 pub const ALGORITHM_VERSION: u16 = 2;
 
 /// Checks whether this build may add partitions to a topic placed by algorithm `version`.
@@ -53,14 +53,15 @@ pub enum PlacementStrategy {
     RoundRobin,
     /// Picks the least loaded nodes relative to their weights, preferring distinct racks.
     LeastLoaded,
-    /// Takes racks in turn and picks the least loaded node in each, so that every rack leads its
-    /// share.
+    /// Takes racks in turn and picks the least loaded node in each, so that leaders are spread
+    /// evenly over the racks.
     RackAware,
     /// Weighted rendezvous hashing (Thaler and Ravishankar, 1998; Resch, 2014). A node's score for
     /// a partition depends neither on other nodes nor on load.
     Rendezvous,
-    /// The recommended strategy. Within each rack, nodes differ by at most one replica and one
-    /// leader. It balances within the topic first, and across all topics second.
+    /// The recommended strategy. The nodes of a rack differ by at most one in their replica counts
+    /// and in their leader counts. It balances within the topic first, and across all topics
+    /// second.
     Balanced,
     /// Uses few distinct replica sets (Cidon et al., "Copysets", USENIX ATC 2013). Losing as many
     /// nodes as the replication factor then rarely loses a partition. In exchange, a lost node is
@@ -121,8 +122,8 @@ impl FromStr for PlacementStrategy {
 pub enum RackMode {
     /// Requires one rack per replica, or all racks if there are fewer. Fails otherwise.
     Strict,
-    /// Uses as many racks as have capacity. Skips full racks, and with
-    /// [`PlacementOptions::max_skew_percent`] also overloaded ones.
+    /// Spreads a partition over as many racks as can take a replica. Skips racks whose nodes are
+    /// all full, or all over the limit of [`PlacementOptions::max_skew_percent`].
     #[default]
     Prefer,
     /// Ignores racks.
@@ -140,7 +141,8 @@ pub struct PlacementConfig {
     /// even load, so the nodes of a small rack carry more, unless `max_partitions_per_node` or
     /// [`PlacementOptions::max_skew_percent`] limits them.
     pub rack_aware: bool,
-    /// The number of ring points of a node of weight 100. It scales with the weight. Default: 150.
+    /// The number of points on the consistent hash ring for a node of weight 100. Other nodes get
+    /// points in proportion to their weight. Default: 150.
     pub virtual_nodes: u32,
     /// Maximum number of replicas on one node, including those that it leads. 0 means no limit.
     /// Default: 0.
@@ -200,8 +202,9 @@ pub struct PlacementOptions {
     /// How strictly replicas are spread over racks. `None` means [`RackMode::Prefer`] if
     /// `rack_aware` is set, and [`RackMode::Off`] otherwise.
     pub rack_mode: Option<RackMode>,
-    /// With [`RackMode::Prefer`], the percentage by which a node may exceed its share in order to
-    /// keep racks distinct. 0 means no limit. Default: 0.
+    /// With [`RackMode::Prefer`], the percentage by which a node may exceed its weighted share of
+    /// all replicas in order to keep a partition's replicas in distinct racks. 0 means no limit.
+    /// Default: 0.
     pub max_skew_percent: u32,
 }
 

@@ -12,7 +12,7 @@ pub enum PlacementError {
     NotEnoughNodes {
         /// The requested number of replicas.
         needed: usize,
-        /// The number of eligible nodes: those that are present and have a weight above 0.
+        /// The number of eligible nodes: those in the placer with a weight above 0.
         available: usize,
     },
     /// There are enough nodes, but too many are full. Add nodes, delete partitions, or raise
@@ -40,7 +40,7 @@ pub enum PlacementError {
         /// The number of racks that can hold a replica.
         available: usize,
     },
-    /// The replication factor is 0 or above the limit. Not retriable.
+    /// The replication factor is 0 or above the maximum. Not retriable.
     #[error("replication factor {replication_factor} is out of range 1..={max}")]
     InvalidReplicationFactor {
         /// The requested factor.
@@ -48,7 +48,7 @@ pub enum PlacementError {
         /// The maximum factor.
         max: usize,
     },
-    /// The partition index or count is above the limit. Not retriable.
+    /// The partition index or count is above the maximum for a topic. Not retriable.
     #[error("partition index or count {partition} exceeds the {max} partitions of a topic")]
     PartitionOutOfRange {
         /// The requested zero-based index or count.
@@ -82,8 +82,8 @@ pub enum PlacementError {
         /// The name, truncated if it is long.
         found: String,
     },
-    /// The topic was placed by a newer algorithm version. Send the request to a node that has that
-    /// version.
+    /// The topic was placed by a newer algorithm version than this build has. Send the request to
+    /// an upgraded node.
     #[error(
         "the topic was placed by version {found} of the algorithms, and this node supports none later \
          than {known}: upgrade it, or ask an upgraded node"

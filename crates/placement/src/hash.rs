@@ -7,8 +7,8 @@
 
 use crate::small_key::SmallKey;
 
-/// The hash seeds. They are part of this algorithm version, and another algorithm must use other
-/// seeds.
+/// The hash seeds. Changing one changes the placements, so it needs a new `ALGORITHM_VERSION`. A
+/// new algorithm must use seeds of its own.
 pub(crate) const NODE_SEED: u64 = 0x7269_7676_656e_0001;
 const KEY_SEED: u64 = 0x7269_7676_656e_0002;
 const PAIR_SEED: u64 = 0x7269_7676_656e_0003;
@@ -84,8 +84,8 @@ fn mix_word(hash: u64, word: [u8; 8]) -> u64 {
         .wrapping_add(PRIME_4)
 }
 
-/// Mixes in the bytes after the last 32-byte stripe, or a suffix of them that starts at a word
-/// boundary.
+/// Completes a hash by mixing in `tail`: the input after its last whole 32-byte block, less any
+/// 8-byte words that the caller has already mixed in.
 #[inline]
 fn finish(mut hash: u64, tail: &[u8]) -> u64 {
     let (words, tail) = tail.as_chunks::<8>();
@@ -110,14 +110,17 @@ fn finish(mut hash: u64, tail: &[u8]) -> u64 {
 /// Hashes the partitions of one topic, processing the topic name only once.
 #[derive(Debug)]
 pub(crate) struct TopicKey {
-    /// The name followed by a zero byte. No name contains a zero byte, so keys are unambiguous.
+    /// The topic name followed by a zero byte, which no name contains. The partition index is
+    /// appended to this prefix, so the hash input is unambiguous.
     key: SmallKey,
     prefix: usize,
-    /// The hash state after the prefix. `None` if the whole key is at least one stripe long.
+    /// The hash state after the topic name. `None` if name, separator and index take 32 bytes or
+    /// more, in which case each partition is hashed from scratch.
     partial: Option<PartialHash>,
 }
 
-/// The hash of a prefix's whole words, and its remaining bytes with space for a partition index.
+/// A partly computed hash: the state after the topic name's whole 8-byte words, and the remaining
+/// bytes with space for a partition index.
 #[derive(Debug)]
 struct PartialHash {
     hash: u64,
@@ -134,7 +137,7 @@ impl TopicKey {
         let length = prefix + size_of::<u32>();
         let partial = (length < 32).then(|| {
             let (words, tail) = key.bytes().as_chunks::<8>();
-            // For inputs shorter than a stripe, the initial state depends only on the seed and the
+            // For inputs shorter than 32 bytes, the initial state depends only on the seed and the
             // length.
             let hash = KEY_SEED.wrapping_add(PRIME_5).wrapping_add(length as u64);
             let mut rest = [0; 11];

@@ -1,8 +1,12 @@
 //! The placer's state: the nodes, the assignment table and the resulting loads.
 //!
-//! Node names map to small integers. A *slot* identifies a name for the lifetime of the ledger. A
-//! *position* is an index into the current members, which are sorted by name. Decisions use only
-//! positions and names, so the order of adding nodes never affects a result.
+//! A *member* is a node that is currently in the cluster. Nodes are addressed by two kinds of small
+//! integer. A *slot* is a node name's permanent number, which it keeps even after the node is
+//! removed. A *position* is an index into the members, which are sorted by name. Placement
+//! decisions use only positions and names, so the order of adding nodes never affects a result.
+//!
+//! The *focused* topic is the one being placed. It is the only topic whose load per node is kept
+//! ready for lookup.
 
 pub(crate) mod ring;
 pub(crate) mod table;
@@ -28,7 +32,8 @@ impl NodeLoad {
         self.replicas == 0 && self.leaders == 0
     }
 
-    /// Counts one more replica. The counters saturate, which would take 2^64 replicas.
+    /// Counts one more replica, and one more leader if `leads`. The counters saturate, which would
+    /// take 2^64 replicas.
     #[inline]
     fn credit(&mut self, leads: bool) {
         self.replicas = self.replicas.saturating_add(1);
@@ -51,7 +56,7 @@ impl NodeLoad {
     }
 }
 
-/// The permanent index of a node name.
+/// A node's permanent number, assigned when its name is first seen and kept after its removal.
 pub(crate) type Slot = u32;
 
 /// A node that is currently in the cluster.
@@ -66,16 +71,17 @@ pub(crate) struct Member {
 #[derive(Debug, Clone)]
 struct KnownNode {
     name: NodeName,
-    /// The node's index in the members, or `None` if it is not a member now.
+    /// The node's index in `Ledger::members`, or `None` if it is not in the cluster now.
     position: Option<usize>,
 }
 
-/// A node's total load and topic load, stored together because most decisions read both.
+/// A node's load from all topics and from the topic being placed, stored together because most
+/// decisions read both.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Loads {
     /// The load from all topics.
     pub(crate) all: NodeLoad,
-    /// The load from the focused topic.
+    /// The load from the topic being placed.
     pub(crate) topic: NodeLoad,
 }
 
@@ -83,26 +89,26 @@ pub(crate) struct Loads {
 #[derive(Debug, Clone, Default)]
 struct TopicTable {
     partitions: Table,
-    /// The topic's load per slot, cached if that is cheaper than recounting. Empty while the topic
-    /// is focused.
+    /// The topic's load per node, cached if that is cheaper than recounting. Empty while this topic
+    /// is being placed, because `Ledger::loads` holds the counts then.
     loads: Vec<(Slot, NodeLoad)>,
     totals: NodeLoad,
 }
 
-/// The nodes, sorted by name, and the assignment table. The loads always match the table, so a node
-/// that is removed and added again has its previous load.
+/// The nodes, sorted by name, and the replicas of every partition. The loads always match the
+/// stored replicas, so a node that is removed and added again has its previous load.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ledger {
     members: Vec<Member>,
     known: Vec<KnownNode>,
     slots: BTreeMap<NodeName, Slot>,
-    /// Every topic except the focused one.
+    /// Every topic except the one in `focus`.
     topics: BTreeMap<TopicName, TopicTable>,
-    /// The focused topic: the one used most recently.
+    /// The topic being placed, or placed most recently. `Loads::topic` counts its replicas.
     focus: Option<(TopicName, TopicTable)>,
-    /// The loads by slot, including those of removed nodes.
+    /// The load of each node, including removed nodes, indexed by `Slot`.
     loads: Vec<Loads>,
-    /// The sum of the current members' loads.
+    /// The sum of the loads of the nodes that are in the cluster.
     totals: NodeLoad,
 }
 
@@ -130,7 +136,7 @@ impl Ledger {
         self.known.get(slot as usize)?.position
     }
 
-    /// Returns the name of a slot.
+    /// Returns the name of the node with the number `slot`.
     pub(crate) fn name_of_slot(&self, slot: Slot) -> &NodeName {
         &self.known[slot as usize].name
     }
@@ -141,7 +147,7 @@ impl Ledger {
             .map(|m| self.loads(m.slot).all)
     }
 
-    /// Returns the slot of a name, allocating one on first use.
+    /// Returns the permanent number of a node, allocating one on first use.
     pub(crate) fn slot(&mut self, node: &NodeName) -> Slot {
         if let Some(slot) = self.slots.get(node) {
             return *slot;
@@ -187,7 +193,7 @@ impl Ledger {
         }
     }
 
-    /// Removes a node but keeps its assignments. Returns whether it was a member.
+    /// Removes a node but keeps its assignments. Returns whether it was in the cluster.
     pub(crate) fn remove_member(&mut self, node: &NodeName) -> bool {
         let Some(at) = self.position(node) else {
             return false;
@@ -205,7 +211,7 @@ impl Ledger {
         }
     }
 
-    /// Adds load to a node for replicas that are not in the table.
+    /// Adds load to a node for replicas that the ledger does not store.
     pub(crate) fn add_load(&mut self, node: &NodeName, load: NodeLoad) {
         let slot = self.slot(node);
         self.loads[slot as usize].all.add(load);
@@ -214,7 +220,8 @@ impl Ledger {
         }
     }
 
-    /// Makes `topic` the focused topic.
+    /// Makes `topic` the topic being placed, and loads its replica and leader counts into each
+    /// node's `Loads::topic`.
     pub(crate) fn focus(&mut self, topic: &str) -> Result<(), rivven_core_types::InvalidId> {
         if self.is_focus(topic) {
             return Ok(());
@@ -259,13 +266,13 @@ impl Ledger {
         }
     }
 
-    /// Returns the loads of a node.
+    /// Returns a node's load from all topics and from the topic being placed.
     #[inline]
     pub(crate) fn loads(&self, slot: Slot) -> Loads {
         self.loads.get(slot as usize).copied().unwrap_or_default()
     }
 
-    /// Returns the total load of the focused topic.
+    /// Returns the number of replicas and leaders of the topic being placed.
     #[inline]
     pub(crate) fn topic_totals(&self) -> NodeLoad {
         self.focus
@@ -274,14 +281,14 @@ impl Ledger {
             .unwrap_or_default()
     }
 
-    /// Returns the replicas of a partition of the focused topic.
+    /// Returns the replicas of a partition of the topic being placed.
     #[inline]
     pub(crate) fn focused_replicas(&self, partition: u32) -> &[Slot] {
         let focus = self.focus.as_ref();
         focus.map_or(&[], |(_, table)| table.partitions.get(partition))
     }
 
-    /// Reserves capacity for more partitions of the focused topic.
+    /// Reserves capacity for more partitions of the topic being placed.
     pub(crate) fn reserve(&mut self, partitions: usize) {
         if let Some((_, table)) = &mut self.focus {
             table.partitions.reserve(partitions);
@@ -306,7 +313,8 @@ impl Ledger {
         all.map(|(name, table)| (name, &table.partitions)).collect()
     }
 
-    /// Returns every distinct replica set whose nodes are all members, as sorted positions.
+    /// Returns every distinct replica set whose nodes are all in the cluster, each as sorted
+    /// indices into `members`.
     pub(crate) fn replica_sets(&self) -> std::collections::BTreeSet<Vec<usize>> {
         let focus = self.focus.as_ref().map(|(_, table)| table);
         let tables = self.topics.values().chain(focus);
@@ -321,8 +329,9 @@ impl Ledger {
         sets
     }
 
-    /// Counts one more replica of the focused topic on a member, and returns its new loads. The
-    /// caller must also pass the replica to [`Self::append`].
+    /// Adds one replica of the topic being placed to a node's loads, and returns the new loads. The
+    /// node must be in the cluster. This does not store the replica: the caller must also pass it
+    /// to [`Self::append`].
     #[inline]
     pub(crate) fn credit(&mut self, slot: Slot, leads: bool) -> Loads {
         let loads = &mut self.loads[slot as usize];
@@ -331,8 +340,10 @@ impl Ledger {
         *loads
     }
 
-    /// Stores the first partitions of the focused topic, which must have none yet. `replicas` holds
-    /// `factor` slots per partition, all already counted by [`Self::credit`].
+    /// Stores partitions 0, 1, ... of the topic being placed, which must have no partitions yet.
+    ///
+    /// `replicas` lists `factor` nodes per partition. The caller must already have added each
+    /// replica to its node's load with [`Self::credit`].
     pub(crate) fn append(&mut self, replicas: &[Slot], factor: usize) {
         let Some((_, table)) = self.focus.as_mut() else {
             return;
@@ -348,8 +359,8 @@ impl Ledger {
         self.totals.add(placed);
     }
 
-    /// Stores the replicas of an unassigned partition of the focused topic. All of them must be
-    /// members.
+    /// Stores the replicas of an unassigned partition of the topic being placed, and adds them to
+    /// the loads. All their nodes must be in the cluster.
     #[inline]
     pub(crate) fn record_new(&mut self, partition: u32, replicas: &[Slot]) {
         let Some((_, table)) = self.focus.as_mut() else {
@@ -367,8 +378,8 @@ impl Ledger {
         }
     }
 
-    /// Replaces the replicas of a partition of the focused topic. An empty list removes the
-    /// partition.
+    /// Replaces the replicas of a partition of the topic being placed, and updates the loads. An
+    /// empty list removes the partition.
     pub(crate) fn record(&mut self, partition: u32, replicas: &[Slot]) {
         let Some((_, table)) = self.focus.as_mut() else {
             return;
@@ -394,7 +405,7 @@ impl Ledger {
         }
     }
 
-    /// Removes a topic from the table, and returns whether it was present.
+    /// Removes a topic and its load. Returns whether the topic was present.
     pub(crate) fn forget_topic(&mut self, topic: &TopicName) -> bool {
         self.unfocus();
         let Some(table) = self.topics.remove(topic) else {

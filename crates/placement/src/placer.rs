@@ -35,8 +35,8 @@ pub struct PartitionPlacer {
     options: PlacementOptions,
     ledger: Ledger,
     derived: Derived,
-    /// The number of replicas of the focused topic that the current batch has yet to place, or 0 if
-    /// unknown.
+    /// The number of replicas that the running `place_topic` call has yet to place, or 0 outside
+    /// such a call.
     expected: usize,
 }
 
@@ -59,7 +59,8 @@ impl Derived {
         self.forget_table();
     }
 
-    /// Invalidates the load-dependent caches after a change other than a new assignment.
+    /// Invalidates the caches that depend on loads. Needed after any change of the loads except
+    /// placing a new partition, which keeps those caches valid.
     fn forget_table(&mut self) {
         self.balancer = None;
         self.copysets = None;
@@ -74,7 +75,7 @@ impl Default for PartitionPlacer {
 }
 
 impl PartitionPlacer {
-    /// Creates a placer without nodes. The first assignment reports an invalid configuration. Call
+    /// Creates a placer without nodes. If `config` is invalid, assignments fail with an error. Call
     /// [`PlacementConfig::validate`] to check it earlier.
     pub fn new(config: PlacementConfig) -> Self {
         Self::with_options(config, PlacementOptions::default())
@@ -157,7 +158,7 @@ impl PartitionPlacer {
     }
 
     /// Adds load to a node for partitions that this placer does not store. New partitions are then
-    /// balanced against that load without adopting every assignment.
+    /// balanced against that load, with no need to call `adopt` for every existing partition.
     pub fn add_load(&mut self, node: &NodeName, load: NodeLoad) {
         self.ledger.add_load(node, load);
         self.derived.forget_table();
@@ -271,8 +272,8 @@ impl PartitionPlacer {
         })
     }
 
-    /// The fast path of [`PlacementStrategy::Balanced`] for a new topic when no limit applies.
-    /// Returns whether it placed the topic.
+    /// The fast path of [`PlacementStrategy::Balanced`], for a new topic without a per-node replica
+    /// limit or a skew limit. Returns whether the fast path applied and placed the topic.
     fn place_plainly(
         &mut self,
         key: &mut TopicKey,
@@ -296,8 +297,8 @@ impl PartitionPlacer {
             return false;
         }
         let racks_matter = rules.rack_mode != RackMode::Off;
-        // Compute the next hash ahead, so that it overlaps with the selection, which mostly waits
-        // for memory.
+        // Hash the next partition in advance, so that the CPU does it while choosing this
+        // partition's nodes, which mostly waits for memory.
         let mut next = key.partition(0);
         for partition in 0..partitions {
             let hash = std::mem::replace(&mut next, key.partition(partition.wrapping_add(1)));
@@ -310,8 +311,9 @@ impl PartitionPlacer {
         true
     }
 
-    /// Swaps leaders within the newly placed partitions until no node leads more than its share or
-    /// no swap helps. Partitions placed earlier keep their leader.
+    /// Makes other replicas of the newly placed partitions their preferred leaders, until no node
+    /// leads more than its weighted share or no change helps. Partitions placed earlier keep their
+    /// leader.
     fn even_out_leaders(&mut self, before: &[ReplicaSlots], assigned: &mut [Slot], factor: usize) {
         let Some(topology) = &self.derived.topology else {
             return;

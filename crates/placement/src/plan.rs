@@ -1,5 +1,8 @@
 //! Plans the fewest moves from the current assignment to a balanced one.
 //!
+//! A node's *share* is the number of replicas that it should hold, given the weights, the per-node
+//! replica limit and the rack constraints.
+//!
 //! [`plan`] is a pure function. Its phases run in order, and no phase undoes an earlier one:
 //!
 //! 1. *repair* replaces replicas that are missing or on lost nodes.
@@ -9,9 +12,8 @@
 //!    moves is therefore minimal: the sum of all nodes' excess.
 //! 5. *leaders* evens out the preferred leaders, which copies no data.
 //!
-//! Shares follow from weights, caps and rack constraints, and do not depend on the moves. Every
-//! move brings a node closer to its share, so planning again after some moves yields the remaining
-//! ones.
+//! Shares do not depend on the moves. Every move brings a node closer to its share, so planning
+//! again after some moves yields the remaining ones.
 
 mod balance;
 pub(crate) mod leaders;
@@ -37,7 +39,8 @@ pub use types::{
 };
 pub use waves::Limits;
 
-/// Maximum number of passes over the phases while a replica cannot be placed.
+/// Maximum number of times that the planner runs its replica phases. It repeats them only while
+/// some replica cannot be placed.
 const MAX_ATTEMPTS: usize = 16;
 
 /// The moves of a rebalance and their effect. See [`plan`].
@@ -114,14 +117,15 @@ pub fn plan(current: &Assignment, view: &ClusterView, goals: &Goals) -> Plan {
     }
 }
 
-/// Runs the replica phases once. Returns whether repair, drain and rack spreading all succeeded.
+/// Runs the repair, drain, rack and balance phases once. Returns whether the first three placed
+/// every replica that they had to move.
 fn arrange(model: &mut Model<'_>) -> bool {
     balance::repair(model);
     let mut spread = true;
     if model.goals.racks {
         spread = balance::spread_racks(model);
-        // A node of weight 0 may have lost replicas, and those that it keeps are excluded from the
-        // shares.
+        // Recompute the target replica counts. A node of weight 0 may just have lost replicas, and
+        // the other nodes divide all replicas except those that it keeps.
         model.shares = shares::compute(model);
     }
     if model.goals.balance {
@@ -134,8 +138,8 @@ fn arrange(model: &mut Model<'_>) -> bool {
 fn elect(model: &mut Model<'_>) {
     let mut leaders = vec![0u64; model.nodes.len()];
     let mut candidates = leaders::Candidates::default();
-    // Candidate lists hold only the replicas on active nodes. This maps them to positions in the
-    // full list.
+    // A partition's leader candidates are only its replicas on active nodes. `places` maps each
+    // candidate to its index in the partition's full replica list.
     let mut places = Vec::with_capacity(model.partitions());
     for partition in 0..model.partitions() {
         let replicas = model.replicas(partition).iter().enumerate();

@@ -5,7 +5,8 @@ use rivven_core_types::limits::MAX_TOPIC_NAME_BYTES;
 /// The size of a topic name, a separator and a partition index.
 const MAX_KEY_BYTES: usize = MAX_TOPIC_NAME_BYTES + 5;
 
-/// A hash input. Bytes beyond [`MAX_KEY_BYTES`] are dropped, which never happens for a valid name.
+/// A hash input made of a topic name and a partition index. Bytes beyond [`MAX_KEY_BYTES`] are
+/// dropped, which never happens for a valid name.
 #[derive(Debug)]
 pub(crate) struct SmallKey {
     bytes: [u8; MAX_KEY_BYTES],

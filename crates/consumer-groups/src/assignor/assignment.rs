@@ -7,7 +7,8 @@ use rivven_core_types::PartitionId;
 use super::claims::Claims;
 use super::spec::{GroupSpec, NO_MEMBER};
 
-/// The number of partitions compared in one chunk. Most chunks are unchanged.
+/// The number of partitions whose old and new owners are compared as one slice. Most slices are
+/// equal, and are skipped.
 const STRIDE: usize = 256;
 
 /// The owner of each partition. Per-member lists are built only on request.
@@ -36,13 +37,13 @@ impl<'a> Assignment<'a> {
     /// Returns the members whose partitions change. Each entry has the member's position in
     /// [`GroupSpec::members`] and its complete new list, sorted.
     pub fn changes(&self) -> Vec<(usize, Vec<PartitionId>)> {
-        // Include members with invalid claims: the partition no longer exists, the member does not
-        // subscribe to it, or another member has a better claim.
+        // Also include members that listed a partition as owned which does not count as theirs: it
+        // no longer exists, the member does not subscribe to it, or another member claims it too.
         let mut lists = self.lists_of(|member, has_moves| {
             let valid = self.before.counts[member] as usize;
             has_moves || self.spec.members[member].owned.len() != valid
         });
-        // A member that lost a claim may have been assigned that partition anyway.
+        // A member whose claim to a partition was rejected may have been assigned it anyway.
         lists.retain(|(member, list)| self.spec.members[*member].owned.as_slice() != list);
         lists
     }
@@ -68,8 +69,8 @@ impl<'a> Assignment<'a> {
         shares
     }
 
-    /// Builds the lists of the members that `chooses` selects, given a member's position and
-    /// whether it gains or loses partitions.
+    /// Builds the partition lists of the members that `chooses` selects. `chooses` gets a member's
+    /// index and whether it gains or loses partitions.
     fn lists_of(&self, chooses: impl Fn(usize, bool) -> bool) -> Vec<(usize, Vec<PartitionId>)> {
         let mut lists = Vec::new();
         let mut places = vec![usize::MAX; self.spec.members.len()];

@@ -118,8 +118,8 @@ fn fill_least_loaded(
         return;
     }
     let sorted = by_load(members, loads);
-    // The first `wide` members have the same load. Each gets one partition per iteration, and the
-    // set grows when its load reaches that of the next member.
+    // The first `wide` members in `sorted` have the same load. Each gets one partition per
+    // iteration, and `wide` grows when their load reaches that of the next member.
     let mut wide = 1;
     while free.peek().is_some() {
         let level = loads[sorted[0] as usize];

@@ -2,11 +2,14 @@
 
 use super::spec::{GroupSpec, NO_MEMBER};
 
-/// The valid claims of the highest generation. A partition with two such claims has no owner
-/// (KIP-792).
+/// The current owner of each partition, derived from the partitions that members report as owned.
+///
+/// If several members claim a partition, the one with the highest generation owns it. On a tie, it
+/// has no owner (KIP-792).
 #[derive(Debug, Clone)]
 pub(crate) struct Claims {
-    /// The owner of each partition, indexed by its number across all topics.
+    /// The index of each partition's owner, or `NO_MEMBER`. The partitions of all topics are
+    /// numbered consecutively.
     pub(crate) owners: Vec<u32>,
     /// The number of partitions that each member owns.
     pub(super) counts: Vec<u32>,
@@ -50,8 +53,8 @@ impl GroupSpec {
         claims
     }
 
-    /// Resolves the partitions that several members claim. `contested` lists every claimant but the
-    /// first.
+    /// Resolves the partitions that several members claim. `contested` holds a (partition, member)
+    /// pair for every claimant but the first.
     fn settle(&self, claims: &mut Claims, mut contested: Vec<(usize, u32)>) {
         contested.sort_unstable();
         for rivals in contested.chunk_by(|a, b| a.0 == b.0) {

@@ -12,12 +12,16 @@ use rivven_core_types::RackId;
 
 use super::spec::{GroupSpec, NO_MEMBER};
 
-/// Maximum number of partitions examined in the search for swaps. Locality affects cost, not
-/// correctness, so the remaining partitions stay remote until the next plan.
+/// Maximum number of members and partitions examined in the search for swaps. Rack locality affects
+/// cost, not correctness, so the search may stop early and leave the rest to the next rebalance.
 const MAX_SEARCH_STEPS: usize = 4_000_000;
 
-/// The key of a search: the topic, the owner's class and partition count, and the wanted rack. If
-/// all members have the same subscription, the topic is irrelevant and set to 0.
+/// Identifies a search for a member to take over a partition, so that an equivalent search can
+/// resume where the last one stopped.
+///
+/// The fields are the topic, the owner's entry in `Search::classes`, the owner's partition count,
+/// and the rack to search. If all members have the same subscription, the topic is irrelevant and
+/// set to 0.
 type Seeker<'a> = (u32, u32, usize, &'a RackId);
 
 fn classes(spec: &GroupSpec) -> Vec<u32> {
@@ -42,14 +46,14 @@ struct Search<'a> {
     topics: Vec<u32>,
     /// The partitions of each member.
     held: Vec<Vec<u32>>,
-    /// Each partition's position in its owner's list.
+    /// Each partition's index in its owner's list in `held`.
     places: Vec<usize>,
     members: BTreeMap<&'a RackId, Vec<u32>>,
     /// The class of each member. Members with the same rack and subscription share a class, so a
     /// search that failed for one of them need not be repeated for another.
     classes: Vec<u32>,
-    /// Where each search resumes: the number of the rack's members already tried, and the number of
-    /// the next member's partitions already tried.
+    /// Where each search resumes within its rack: the number of members already tried, and the
+    /// number of the next member's partitions already tried for a swap.
     asked: BTreeMap<Seeker<'a>, (usize, usize)>,
     search_steps: usize,
 }
@@ -119,8 +123,8 @@ impl<'a> Search<'a> {
         moved
     }
 
-    /// Finds a member to take a remote partition, and the partition that it gives in exchange, if
-    /// any.
+    /// Finds a member in one of the racks of partition `number` to take it from `owner`. Returns
+    /// that member, and the partition that it gives in exchange, if any.
     fn taker(&mut self, owner: u32, number: u32) -> Option<(u32, Option<u32>)> {
         let topic = self.topics[number as usize];
         let count = self.held[owner as usize].len();
@@ -198,8 +202,8 @@ impl<'a> Search<'a> {
         (number - self.spec.first[topic]) as usize
     }
 
-    /// Returns whether the partition has a replica in the member's rack. Also true if either has no
-    /// rack information.
+    /// Returns whether the partition has a replica in the member's rack. Also true if the member's
+    /// rack or the partition's racks are unknown.
     fn is_near(&self, member: u32, number: u32) -> bool {
         let Some(rack) = &self.spec.members[member as usize].rack else {
             return true;

@@ -8,7 +8,8 @@ pub(super) fn assign(spec: &GroupSpec) -> Vec<u32> {
     let mut owners = Vec::with_capacity(spec.total as usize);
     for (topic, members) in spec.topics.iter().zip(spec.subscribers()) {
         let count = topic.partitions;
-        // The group size limit bounds this count. A topic without subscribers stays unassigned.
+        // The member count fits, because the group size is limited. A topic without subscribers
+        // stays unassigned.
         let members_count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         if members_count == 0 {
             owners.extend(std::iter::repeat_n(NO_MEMBER, count as usize));

@@ -35,13 +35,14 @@ pub struct MemberSpec {
     pub instance: Option<InstanceId>,
     /// The member's rack.
     pub rack: Option<RackId>,
-    /// The subscribed topics, as ascending positions in the topics of the [`GroupSpec`]. Members
-    /// with the same subscription can share one list.
+    /// The subscribed topics, as ascending indices into the topic list of the [`GroupSpec`].
+    /// Members with the same subscription can share one list.
     pub topics: Arc<[u32]>,
     /// The partitions that the member currently owns.
     pub owned: Partitions,
-    /// The generation in which the member owned those partitions (KIP-792). If two members claim a
-    /// partition, the newer generation wins. Claims of the same generation cancel each other.
+    /// The generation in which the member owned the partitions in `owned` (KIP-792). If two members
+    /// claim a partition, the newer generation wins. Claims of the same generation cancel each
+    /// other.
     pub generation: i32,
 }
 
@@ -82,7 +83,7 @@ pub struct GroupSpec {
     pub(super) homogeneous: bool,
 }
 
-/// The owner of an unassigned partition.
+/// The placeholder for the owner of an unassigned partition.
 pub(super) const NO_MEMBER: u32 = u32::MAX;
 
 impl GroupSpec {
@@ -144,13 +145,14 @@ impl GroupSpec {
         self.index.position(&self.topics, topic)
     }
 
-    /// Returns the consecutive numbers of a topic's partitions.
+    /// Returns the range of numbers of the topic at index `position`, when the partitions of all
+    /// topics are numbered consecutively.
     pub(super) fn numbers(&self, position: usize) -> Range<usize> {
         let first = self.first[position] as usize;
         first..first + self.topics[position].partitions as usize
     }
 
-    /// Returns the subscribers of each topic, by position.
+    /// Returns for each topic the indices of the members that subscribe to it.
     pub(crate) fn subscribers(&self) -> Vec<Vec<u32>> {
         let mut subscribers = vec![Vec::new(); self.topics.len()];
         for (member, spec) in (0u32..).zip(&self.members) {
@@ -169,7 +171,7 @@ impl GroupSpec {
         racks.map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether both a topic and a member have rack information.
+    /// Returns whether at least one topic and at least one member have rack information.
     pub(super) fn has_racks(&self) -> bool {
         self.topics.iter().any(|t| !t.racks.is_empty())
             && self.members.iter().any(|m| m.rack.is_some())
@@ -211,11 +213,12 @@ fn even(spec: &GroupSpec, claims: &Claims) -> Vec<u32> {
     }
 }
 
-/// Maximum number of rounds of rack optimization and rebalancing. One is almost always enough.
+/// Maximum number of times that the uniform assignor alternates between improving rack locality and
+/// restoring balance. Once is almost always enough.
 const MAX_ROUNDS: usize = 16;
 
-/// Moves partitions to members in their racks. If subscriptions differ, that can unbalance the
-/// assignment, which is then rebalanced.
+/// Moves partitions to members in a rack that holds one of their replicas. If subscriptions differ,
+/// that can unbalance the assignment, which is then rebalanced.
 fn near(spec: &GroupSpec, mut owners: Vec<u32>) -> Vec<u32> {
     for _ in 0..MAX_ROUNDS {
         let moved = racks::bring_near(spec, &mut owners);

@@ -1,11 +1,11 @@
-//! A hash table from topic id to position. An assignor looks up each topic once per member, and a
-//! binary search over ids would cost a dozen cache misses each time.
+//! A hash table from a topic's id to its index in the topic list. An assignor looks up each topic
+//! once per member, and a binary search over ids would cost a dozen cache misses each time.
 
 use rivven_core_types::TopicId;
 
 use super::spec::{NO_MEMBER, TopicSpec};
 
-/// An open-addressed table of positions, at most half full.
+/// An open-addressed hash table of indices into the topic list, at most half full.
 #[derive(Debug, Clone)]
 pub(super) struct TopicIndex {
     slots: Vec<u32>,

@@ -48,7 +48,8 @@ fn release(owners: &mut [u32], mut excess: Vec<u32>) {
     }
 }
 
-/// Returns the partition numbers of each subscribed topic.
+/// Returns for each subscribed topic the range of its partitions in the array of all topics'
+/// partitions.
 fn wanted(spec: &GroupSpec) -> impl Iterator<Item = Range<usize>> {
     let topics = spec.members.iter().take(1).flat_map(|m| m.topics.iter());
     let known = topics.filter(|topic| (**topic as usize) < spec.topics.len());

@@ -16,15 +16,17 @@ use crate::state::{Group, GroupsState};
 
 /// The default limit on [`GroupsState::size_bytes`].
 pub const DEFAULT_MAX_STATE_BYTES: usize = 256 * 1024 * 1024;
-/// New groups and offsets leave 1/N of the limit free, so that consumers of existing groups can
-/// rejoin.
+/// Requests that create groups or offsets must leave 1/N of the state size limit free, so that
+/// consumers of existing groups can rejoin.
 const MEMBER_SHARE: usize = 8;
-/// Pending changes may take 1/N of the limit before clients are told to retry.
+/// Changes that are not applied yet may take 1/N of the state size limit before clients are told to
+/// retry.
 const PENDING_SHARE: usize = 2;
 /// Encoded size of an offset without its group id and metadata, or of a member without its strings.
 const FIXED_BYTES: usize = 40;
 
-/// Counts the bytes of a pending change against the limit, until it is dropped.
+/// Counts the bytes of a change that is not applied yet against the state size limit, until this
+/// value is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Reservation {
     pending: Arc<AtomicUsize>,
@@ -37,7 +39,8 @@ impl Drop for Reservation {
     }
 }
 
-/// The limit, and the bytes of all live reservations.
+/// The size limit of the replicated state, and the bytes reserved for changes that are not applied
+/// yet.
 #[derive(Debug)]
 pub(super) struct Budget {
     pub(super) limit: usize,
@@ -65,7 +68,8 @@ impl Budget {
             Op::Commit { offsets, .. } => offsets.len(),
             _ => 1,
         };
-        // A partition takes 3 bytes in a plan, and is then stored as both target and assignment.
+        // A partition takes 3 bytes in `SetTarget`, but is then stored in full, in both the
+        // member's target and its current assignment.
         let expansion = if matches!(op, Op::SetTarget(_)) {
             16
         } else {
@@ -90,8 +94,8 @@ impl Budget {
         state.size_bytes() + self.pending() >= self.limit
     }
 
-    /// Rejects a request that does not fit. The error is retriable if the request would fit without
-    /// the pending changes.
+    /// Rejects a request that would grow the state beyond its size limit. The error is retriable if
+    /// the request would fit without the pending changes.
     pub(super) fn admit(&self, state: &GroupsState, request: &Request) -> Result<(), GroupError> {
         let Some((id, growth)) = growth(state, request) else {
             return Ok(());
@@ -133,7 +137,8 @@ fn growth<'a>(state: &GroupsState, request: &'a Request) -> Option<(&'a GroupId,
     }
 }
 
-/// The size of a record of this group, without its variable parts.
+/// Returns the estimated size of a member or offset of this group, without its variable-length
+/// fields.
 fn record_bytes(group: &GroupId) -> usize {
     RECORD_OVERHEAD_BYTES + FIXED_BYTES + group.as_str().len()
 }

@@ -56,8 +56,8 @@ pub struct SubscribedTopics {
 }
 
 impl SubscribedTopics {
-    /// Collects the group's subscriptions. A classic member's topics are parsed from its metadata.
-    /// Returns `None` if the members are not consumers.
+    /// Collects the group's subscriptions. A classic member's topics are parsed from its JoinGroup
+    /// metadata. Returns `None` if the members are not consumers or that metadata is malformed.
     pub fn of(group: &Group) -> Option<Self> {
         let mut topics = Self::default();
         if let Some(consumer) = group.consumer() {

@@ -7,10 +7,11 @@ use std::time::Duration;
 pub struct GroupConfig {
     /// The session timeout of members of the consumer protocol. Default: 45 s.
     pub consumer_session_timeout: Duration,
-    /// The heartbeat interval in a stable group while the load is low. Default: 1 s.
+    /// The heartbeat interval in a stable group of the consumer protocol, while the coordinator has
+    /// few members. Default: 1 s.
     pub heartbeat_interval: Duration,
-    /// The upper limit of the heartbeat interval, which grows with the number of members. Default:
-    /// 10 s.
+    /// The upper limit of the heartbeat interval, which grows with the number of members in all
+    /// groups. Default: 10 s.
     pub max_heartbeat_interval: Duration,
     /// The heartbeat interval during a rebalance, which determines how soon members learn of
     /// changes. Default: 300 ms.
@@ -22,7 +23,7 @@ pub struct GroupConfig {
     /// How long the first join of an empty classic group waits for more members. Each further join
     /// extends the wait. Default: 300 ms.
     pub initial_rebalance_delay: Duration,
-    /// The upper limit of that extended wait. Default: 3 s.
+    /// The upper limit to which further joins can extend `initial_rebalance_delay`. Default: 3 s.
     pub max_initial_rebalance_delay: Duration,
     /// Changes to a group that follow each other within this time share one new target assignment.
     /// Default: 100 ms.

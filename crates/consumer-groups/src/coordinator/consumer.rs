@@ -23,7 +23,8 @@ const MAX_PATTERN_BYTES: usize = 1_024;
 /// time that grows with this size. Without the limit, a short pattern of nested repetitions could
 /// block the coordinator for seconds.
 const MAX_COMPILED_PATTERN_BYTES: usize = 128 * 1024;
-/// The heartbeat interval grows by one multiple of its minimum for each this many members.
+/// Each time the number of members in all groups grows by this much, the heartbeat interval grows
+/// by its configured base value.
 const MEMBERS_AT_SHORTEST_INTERVAL: usize = 5_000;
 
 impl GroupCoordinator {
@@ -36,7 +37,8 @@ impl GroupCoordinator {
         let group = view.state.group(&beat.group).and_then(Group::consumer);
         let member = group.and_then(|group| group.member(&beat.member));
         if member.is_some_and(|member| member.missed_a_revocation(&beat)) {
-            // The member will release the partitions once the response repeats the revocation.
+            // Ignore the reported partitions, which would get the member fenced. It will release
+            // them once the response repeats the revocation.
             beat.make_mut().owned = None;
         }
         let mut trial = self.trial(view, &beat);
@@ -44,10 +46,11 @@ impl GroupCoordinator {
             *changes &= !self.repeats_a_grant(member, &beat, *changes);
         }
         match trial {
-            // An earlier request of this client may still be in flight: the join of a client that
-            // closes immediately, or the leave of a static member's previous process. Rejecting
-            // this request based on the applied state would leave a member that consumes nothing in
-            // the first case, and stop the client permanently in the second.
+            // Propose this join or leave although the applied state rejects it, because an earlier
+            // request may still be in flight. A client that closes immediately leaves before its
+            // join is applied; rejecting the leave would keep a member that consumes nothing. A
+            // restarted static member may join before its previous leave is applied; rejecting the
+            // join would stop the client permanently.
             Err(GroupError::UnknownMember | GroupError::UnreleasedInstance)
                 if beat.epoch <= Epoch::JOIN && !self.is_full() =>
             {
@@ -92,13 +95,14 @@ impl GroupCoordinator {
         repeats
     }
 
-    /// Asks the client to retry later, because too many operations wait for the log.
+    /// Asks the client to retry later, because too many operations wait to be committed.
     fn defer(&mut self, ticket: Ticket) {
         let refused = Response::Heartbeat(Err(GroupError::LoadInProgress));
         self.replies.push((ticket, refused));
     }
 
-    /// Updates the session or the flapping record before a heartbeat is replicated.
+    /// Prepares for replicating a heartbeat. It extends the member's session, or for a join decides
+    /// whether the client must wait because it has repeatedly joined and left.
     fn starts_change(&mut self, view: View<'_>, beat: &Heartbeat) {
         if beat.epoch != Epoch::JOIN {
             // The heartbeat extends the session now, however long replication takes.
@@ -162,8 +166,8 @@ impl GroupCoordinator {
             return;
         };
         if matches!(beat.epoch, Epoch::LEAVE | Epoch::LEAVE_STATIC) {
-            // A static member's temporary leave moves no partitions, so it does not count as
-            // flapping.
+            // A static member's temporary leave moves no partitions, so it does not count towards
+            // delaying a client that repeatedly joins and leaves.
             if beat.epoch == Epoch::LEAVE {
                 let members = group.consumer().into_iter().flat_map(|c| c.members());
                 let flapping = &mut self.local(&beat.group).flapping;
@@ -184,9 +188,9 @@ impl GroupCoordinator {
         if beat.epoch == Epoch::JOIN
             && let Some((earlier, _)) = local.parked.remove(&beat.member)
         {
-            // Only a member's latest join counts. If an earlier, abandoned join were repeated too,
-            // the two would alternate forever, or the member would be fenced because that response
-            // is never delivered.
+            // Only a member's latest join waits for the target assignment. If an earlier, abandoned
+            // join were proposed again too, the two would alternate forever, or the member would be
+            // fenced because the earlier join's response is never delivered.
             let refused = Response::Heartbeat(Err(GroupError::LoadInProgress));
             self.replies.push((earlier, refused));
         }
@@ -200,7 +204,8 @@ impl GroupCoordinator {
                     .consumer()
                     .is_some_and(|c| c.target_epoch > Epoch::JOIN);
                 if planned && local.flapping.withholds(view.now, &beat.member) {
-                    // The member will not be in a plan soon, so it gets an empty assignment now.
+                    // The client has repeatedly joined and left, so target assignments omit it for
+                    // now. Complete its join with an empty assignment.
                     self.push(Op::Heartbeat(beat.clone()), Waiter::Heartbeat(ticket, beat));
                     return;
                 }
@@ -312,8 +317,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Proposes the joins that waited for a plan again. This time each member receives its
-    /// assignment.
+    /// Proposes again the joins that waited for a new target assignment. This time each member
+    /// receives its partitions.
     pub(super) fn release_parked(&mut self, view: View<'_>, group: &GroupId) {
         let parked = std::mem::take(&mut self.local(group).parked);
         let members = view.state.group(group).and_then(Group::consumer);

@@ -1,7 +1,7 @@
 //! Damping for flapping clients, which join and leave repeatedly and move partitions each time.
 //!
-//! Such a client waits for partitions when it joins, while plans for the other members continue
-//! without it. In a classic group, every member takes part in each rebalance, so the client is told
+//! Such a client waits for partitions when it joins, and target assignments omit it in the
+//! meantime. In a classic group, every member takes part in each rebalance, so the client is told
 //! to retry its join instead.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +26,12 @@ const MEMORY: Duration = Duration::from_secs(300);
 /// Maximum number of clients per group whose leaves are remembered.
 const MAX_CLIENTS: usize = 1_024;
 
-/// How often a client has left, and when it last did.
+/// How often a client has left the group, and when it last did.
 #[derive(Debug, Clone, Copy)]
 struct Leaves {
     count: u32,
     last: MonoTime,
-    /// Whether none of the client's members has joined since.
+    /// Whether the client has stayed out of the group since it last left.
     away: bool,
 }
 
@@ -51,7 +51,8 @@ impl Leaves {
 #[derive(Debug, Default)]
 pub(super) struct Flapping {
     leaves: BTreeMap<String, Leaves>,
-    /// Members that have joined but are left out of plans, each with the end of its delay.
+    /// Members that have joined but are left out of target assignments, each with the end of its
+    /// delay.
     withheld: BTreeMap<MemberId, MonoTime>,
 }
 
@@ -132,7 +133,8 @@ fn subscription(member: &ConsumerMember) -> Subscription<'_> {
     (&member.topics, &member.pattern)
 }
 
-/// Returns whether `others` cover the whole subscription.
+/// Returns whether `others` include every topic of this subscription, and its pattern if it has
+/// one.
 fn is_read((topics, pattern): Subscription<'_>, others: &BTreeSet<Subscription<'_>>) -> bool {
     let named = |topic| others.iter().any(|(o, _)| o.binary_search(topic).is_ok());
     topics.iter().all(named) && (pattern.is_empty() || others.iter().any(|(_, o)| *o == pattern))
@@ -177,8 +179,8 @@ impl Flapping {
         (leaves.last, leaves.away) = (now, true);
     }
 
-    /// Decides whether a joining client must wait. This runs before the join is replicated, so that
-    /// no plan can include the member first.
+    /// Decides whether a joining client must wait for partitions. This runs before the join is
+    /// replicated, so that no target assignment can include the member first.
     pub(super) fn joins(
         &mut self,
         now: MonoTime,
@@ -226,8 +228,8 @@ impl Flapping {
         self.withheld.get(member).is_some_and(|until| *until > now)
     }
 
-    /// Returns the sorted members to leave out of the plan, and when the first of their delays
-    /// ends.
+    /// Returns the sorted members to leave out of the next target assignment, and when the first of
+    /// their delays ends.
     ///
     /// A member whose subscription no other member covers is assigned at once: that moves no
     /// partitions, and its topics would otherwise go unconsumed.

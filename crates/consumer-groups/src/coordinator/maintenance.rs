@@ -21,21 +21,22 @@ const RACKS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 /// How often the coordinator drops its local state for idle groups.
 const FORGET_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// How long after a failed proposal the coordinator sends a probe, which reveals whether that
-/// proposal was committed.
+/// How long after a failed proposal the coordinator proposes a no-op. Once that is applied, the
+/// state shows whether the failed proposal was committed after all.
 const PROBE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The schedule of the periodic checks, and what the last ones found.
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
     topics_version: u64,
-    /// The hash of the topics at the last check. `None` makes the next check examine all groups.
+    /// The hash of all topic ids and partition counts at the last check. `None` makes the next
+    /// check examine all groups.
     shapes_hash: Option<u64>,
     topics: BTreeSet<TopicId>,
     /// The number of `TopicsChanged` operations that are queued or in flight, one per group.
     topic_changes_in_flight: usize,
     next_topics: MonoTime,
-    /// The topics' version and the racks' version at the last check of the racks.
+    /// The catalog's `version` and `racks_version` at the last check of the racks.
     racks_seen: (u64, u64),
     next_racks: MonoTime,
     next_offsets: MonoTime,
@@ -71,7 +72,7 @@ impl Maintenance {
         }
     }
 
-    /// Schedules a probe after a proposal failed or had an unknown outcome.
+    /// Schedules a no-op proposal, which reveals whether a failed proposal was committed after all.
     pub(super) fn lost(&mut self, now: MonoTime) {
         self.next_probe.get_or_insert(now + PROBE_DELAY);
     }
@@ -90,8 +91,8 @@ impl GroupCoordinator {
             let version = view.topics.version();
             let is_new = version != self.maintenance.topics_version
                 || self.maintenance.shapes_hash.is_none();
-            // Wait for pending notifications. Otherwise each check would notify the same groups
-            // again, and the queue would grow while nothing commits.
+            // Wait until all `TopicsChanged` operations have finished. Otherwise each check would
+            // queue them again for the same groups, and the queue would grow while nothing commits.
             if is_new && self.maintenance.topic_changes_in_flight == 0 {
                 self.maintenance.topics_version = version;
                 let shapes: Vec<(TopicId, u32)> = view
@@ -137,8 +138,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Drops idle local state. The coordinator creates it for every group that a request names,
-    /// even if the request fails.
+    /// Drops the unreplicated state of idle groups. The coordinator creates such state for every
+    /// group that a request names, even if the request fails.
     fn forget_idle(&mut self, now: MonoTime) {
         self.groups.retain(|_, local| {
             local.flapping.forget(now);
@@ -167,7 +168,8 @@ impl GroupCoordinator {
         let mut ops = Vec::new();
         for group in view.state.groups() {
             if group.offset_count() == 0 && self.phase(group) == GroupPhase::Empty {
-                // The group holds nothing, and some clients create a new group on every run.
+                // Delete a group without members or offsets at once, because some clients create a
+                // new group on every run.
                 ops.push(Op::Expire {
                     group: group.id().clone(),
                     epoch: group.epoch,
@@ -204,7 +206,8 @@ impl GroupCoordinator {
         ops.into_iter().for_each(|op| self.push(op, Waiter::Nobody));
     }
 
-    /// Returns the group's expired offsets, or `None` if its state does not allow any to expire.
+    /// Returns the partitions whose offsets have expired. Returns `None` while the group is
+    /// rebalancing, or if its subscriptions are unknown.
     fn expired(
         &self,
         topics: &dyn TopicCatalog,

@@ -1,4 +1,4 @@
-//! Computes target assignments ("plans") on the leader. Only the result is replicated.
+//! Computes target assignments ("plans") on the Raft leader. Only the result is replicated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,30 +18,33 @@ use crate::ids::{GroupId, MemberId};
 use crate::shared::Shared;
 use crate::state::{ConsumerGroup, Group};
 
-/// The schedule of a group's next plan.
+/// The schedule for computing a group's next target assignment.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Whether a plan is being committed.
+    /// Whether a target assignment is being committed.
     pub(super) in_flight: bool,
-    /// Whether the outcome of the plan in flight is unknown. A plan lists only the members whose
-    /// targets change. If it commits after all, a second plan based on the old targets would leave
+    /// Whether it is unknown if the last proposed target assignment was committed.
+    ///
+    /// No new one is computed until that is known. A proposal lists only the members whose targets
+    /// change, so if the first commits after all, a second based on the old targets would leave
     /// partitions unassigned.
     is_lost: bool,
     due: Option<MonoTime>,
     last: Option<MonoTime>,
-    /// The time of the first change that no plan covers yet.
+    /// The time of the first change to the group that no target assignment covers yet.
     since: Option<MonoTime>,
-    /// The group epoch that `due` was set for, or that of the last plan.
+    /// The group epoch when `due` was last set.
     noted: Epoch,
 }
 
 impl Plan {
-    /// Records that the outcome of the plan in flight is unknown.
+    /// Records that it is unknown whether the target assignment in flight was committed.
     pub(super) const fn lost(&mut self) {
         self.is_lost = self.in_flight;
     }
 
-    /// Records that the state now shows the outcome of every such plan.
+    /// Records that the applied state now shows the outcome of every failed proposal, so a new
+    /// target assignment may be computed.
     pub(super) const fn settled(&mut self) {
         self.in_flight &= !self.is_lost;
         self.is_lost = false;
@@ -49,7 +52,8 @@ impl Plan {
 }
 
 impl GroupCoordinator {
-    /// Schedules a plan if the group's members or topics have changed since the last one.
+    /// Schedules a new target assignment if the group's members or topics have changed since the
+    /// last one.
     pub(super) fn want_plan(&mut self, view: View<'_>, group: &Group) {
         let Some(consumer) = group.consumer() else {
             return;
@@ -63,8 +67,8 @@ impl GroupCoordinator {
         if plan.in_flight || (plan.due.is_some() && group.epoch <= noted) {
             return;
         }
-        // A single change gets a plan immediately. A series of changes shares one plan after a
-        // quiet period, because intermediate plans would grant partitions that the next plan
+        // A single change gets a new target assignment immediately. A series of changes shares one
+        // after a quiet period, because intermediate ones would grant partitions that the next one
         // revokes.
         let several = plan.since.is_some() || group.epoch.get() - noted.get() > 1;
         let since = *plan.since.get_or_insert(view.now);
@@ -94,21 +98,22 @@ impl GroupCoordinator {
             return;
         };
         let Some(consumer) = found.consumer().filter(|c| c.member_count() > 0) else {
-            // All members have left, so no plan will release the waiting joins.
+            // All members have left, so no target assignment will complete the joins that wait for
+            // one.
             self.release_parked(view, group);
             return;
         };
         // A group's first assignment is much larger than the requests that cause it, so it waits
-        // for free space under the state limit.
+        // for free space under the state size limit.
         if self.budget.is_exhausted(view.state) && consumer.members().all(|m| m.target.is_empty()) {
             let due = view.now + self.config.max_plan_delay;
             local.plan.due = Some(due);
             self.timers.at(due, Timer::Group(group.clone()));
             return;
         }
-        // Flapping members are left out of the plan, and the target stays one epoch behind for each
-        // of them. The plan thus gets the epoch of the other changes. If there are none, no plan is
-        // needed.
+        // Members that repeatedly join and leave are left out for now. Each of their joins raised
+        // the group epoch, so the target epoch stays one lower for each of them. If no other change
+        // remains, no new target assignment is needed.
         let waiting = local.flapping.waiting(view.now, consumer);
         let mut epoch = found.epoch;
         let mut left_out = Vec::new();
@@ -128,7 +133,8 @@ impl GroupCoordinator {
                 let op = Op::SetTarget(Box::new(target));
                 self.push(op, Waiter::Target(group.clone()));
             }
-            // This cannot happen with members that passed validation. If it does, they retry.
+            // The assignor's input cannot be invalid if the members passed validation. If it is,
+            // the waiting members retry their joins.
             Err(_) => {
                 let parked = std::mem::take(&mut local.parked);
                 let refused = |t| {
@@ -147,7 +153,8 @@ impl GroupCoordinator {
         self.local(group).plan.in_flight = false;
         match result {
             Ok(()) => self.release_parked(view, group),
-            // A new plan for the current state is scheduled below, unless the group is empty.
+            // A new target assignment for the current state is scheduled below, unless the group is
+            // empty.
             Err(GroupError::Superseded) => {
                 let consumer = view.state.group(group).and_then(Group::consumer);
                 if consumer.is_none_or(|c| c.member_count() == 0) {
@@ -165,12 +172,12 @@ impl GroupCoordinator {
         if let Some(found) = view.state.group(group) {
             self.want_plan(view, found);
         }
-        // A flapping member's delay may have ended while the plan was in flight.
+        // The delay of a member that was left out may have ended while the proposal was in flight.
         self.plan_due(view, group);
     }
 
-    /// Triggers a new plan for each group whose subscribed topics have changed. If `racks` is true,
-    /// only the racks of replicas may have changed.
+    /// Triggers a new target assignment for each group whose subscribed topics have changed. If
+    /// `racks` is true, only the racks of replicas may have changed.
     pub(super) fn topics_changed(&mut self, view: View<'_>, racks: bool) {
         for group in view.state.groups() {
             let Some(consumer) = group.consumer().filter(|c| c.member_count() > 0) else {
@@ -179,8 +186,8 @@ impl GroupCoordinator {
             if racks && !has_racks(consumer) {
                 continue;
             }
-            // This includes groups that already need a plan. A plan in flight is based on the old
-            // topics, and a plan that is delayed for a flapping client would delay the new
+            // Also check groups that already await a target assignment. One in flight is based on
+            // the old topics, and one that is delayed for a flapping client would delay the new
             // partitions too.
             let fingerprint = SubscribedShapes::of(consumer, view.topics).fingerprint();
             if fingerprint != consumer.fingerprint {
@@ -196,7 +203,7 @@ impl GroupCoordinator {
     }
 }
 
-/// A group's subscriptions, resolved against the catalog.
+/// A group's subscriptions, resolved to the topics that exist.
 struct SubscribedShapes {
     /// The existing topics that any member subscribes to, by id.
     topics: BTreeMap<TopicId, TopicShape>,

@@ -100,13 +100,16 @@ pub struct Joined {
     pub leader: String,
     /// The member's id.
     pub member: MemberId,
-    /// Each member's id, instance id and subscription. Empty unless the recipient is the leader.
+    /// Each member's id, instance id and subscription. Empty unless the recipient is the group
+    /// leader.
     pub members: Vec<(MemberId, Option<InstanceId>, Bytes)>,
-    /// Whether the leader must skip the assignment because the current one stays valid (KIP-814).
+    /// Whether the group leader must not compute an assignment, because the current one stays valid
+    /// (KIP-814).
     pub skip_assignment: bool,
 }
 
-/// A classic member's request for its assignment. The leader's request carries all assignments.
+/// A classic member's request for its assignment. The group leader's request carries all
+/// assignments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncRequest {
     /// The group.
@@ -121,7 +124,7 @@ pub struct SyncRequest {
     pub protocol_type: Option<String>,
     /// The assignor that the member expects; `None` skips the check.
     pub protocol: Option<String>,
-    /// Each member's assignment. Only the leader sends this.
+    /// Each member's assignment. Only the group leader sends this.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
@@ -132,7 +135,7 @@ pub struct Synced {
     pub protocol_type: String,
     /// The chosen assignor.
     pub protocol: String,
-    /// The assignment as the leader encoded it.
+    /// The assignment as the group leader encoded it.
     pub assignment: Bytes,
 }
 
@@ -182,8 +185,9 @@ pub struct HeartbeatAnswer {
 }
 
 impl Request {
-    /// Returns the group and member if this is a join of the consumer protocol. Returns `None` for
-    /// a static member, whose partitions are kept until its session expires.
+    /// Returns the group and member if this is a join of the consumer protocol, after which the
+    /// member is fenced if the response cannot be delivered. Returns `None` for a static member,
+    /// whose partitions are kept until its session expires.
     #[cfg(any(test, feature = "tokio"))]
     pub(crate) fn joins(&self) -> Option<(GroupId, MemberId)> {
         match self {

@@ -73,7 +73,8 @@ impl GroupCoordinator {
             self.timers.at(deadline, timer);
             return;
         }
-        // Restart the timer. If the removal is superseded, the member gets one more session.
+        // Restart the timer before proposing the removal. If the removal is rejected as outdated,
+        // the member gets one more session timeout.
         self.arm_session(view, found, member);
         let next = self.groups.get(group).and_then(|l| l.sessions.get(member));
         let next = next.map_or(view.now, |session| session.deadline);

@@ -15,7 +15,8 @@ pub(super) enum Timer {
     Session(GroupId, MemberId),
     /// A member's revocation has timed out, if the member still has this epoch.
     Revocation(GroupId, MemberId, Epoch),
-    /// A join barrier, a plan or a sync deadline may be due.
+    /// One of the group's deadlines may be due: for JoinGroup, for SyncGroup, or for computing a
+    /// target assignment.
     Group(GroupId),
 }
 

@@ -19,9 +19,9 @@ use crate::state_machine::{GroupsStateMachine, GroupsWatch};
 
 /// How often the coordinator checks whether its Raft node leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(25);
-/// Maximum time between two confirmations of leadership.
+/// Maximum interval between the empty commands with which a quorum confirms this node's leadership.
 const MAX_CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
-/// Pause after a failed attempt to take over.
+/// Pause before retrying if a new leader fails to commit its first, empty command.
 const TAKEOVER_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The settings of a [`ConsumerCoordinator`] that runs its own background task.
@@ -63,7 +63,7 @@ impl ConsumerCoordinatorBuilder {
         GroupsStateMachine::new(self.state.publisher())
     }
 
-    /// Starts a coordinator that keeps groups and offsets in memory and leads at once.
+    /// Starts a coordinator that keeps groups and offsets in memory and serves requests at once.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -118,7 +118,7 @@ impl ConsumerCoordinatorBuilder {
 }
 
 impl ConsumerCoordinator {
-    /// Returns the settings for a coordinator that assigns the partitions of `topics`.
+    /// Returns a builder for a coordinator that assigns the partitions of `topics`.
     pub fn builder(topics: impl TopicCatalog + 'static) -> ConsumerCoordinatorBuilder {
         ConsumerCoordinatorBuilder {
             topics: Arc::new(topics),
@@ -150,7 +150,8 @@ impl ConsumerCoordinator {
         }
     }
 
-    /// Resigns, and fails the requests whose proposals no task will complete.
+    /// Resigns, and fails all pending requests, because the background task that would complete
+    /// them is ending.
     fn close(&self) {
         self.resign();
         let mut core = self.core();
@@ -203,11 +204,13 @@ impl ConsumerCoordinator {
         }
     }
 
-    /// Commits an empty command periodically, and returns when a quorum no longer confirms this leader.
+    /// Commits an empty command periodically, and returns when a quorum no longer confirms this
+    /// leader.
     ///
     /// A partitioned Raft leader does not step down. It would keep extending its members' sessions
     /// while its successor gives their partitions away. This returns at most a fifth of the session
-    /// timeout after the last confirmed proposal was sent, which is within the members' margin.
+    /// timeout after the last confirmed proposal was sent. That is early enough, because members
+    /// give up their partitions a quarter of the session timeout early.
     async fn keep_confirming(&self, mut last_sent: Instant) -> ProposeError {
         let interval = (self.inner.session_timeout / 10).min(MAX_CONFIRM_INTERVAL);
         loop {

@@ -63,7 +63,8 @@ impl ConsumerCoordinator {
         }
     }
 
-    /// Adds topic names to the response, and the assignment if the core omitted it as unchanged.
+    /// Adds topic names to a heartbeat response, and the assignment if the coordinator omitted it
+    /// as unchanged.
     fn heartbeat_reply(
         &self,
         group: &GroupId,

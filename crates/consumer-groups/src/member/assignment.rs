@@ -59,7 +59,7 @@ impl fmt::Debug for TopicPartition {
 #[derive(Clone)]
 pub struct MemberAssignment(Arc<AssignmentGuard>);
 
-/// An entry in [`Ownership`]'s table of holds, removed on drop.
+/// Registers the partitions in [`Ownership`] as in use by the application, until it is dropped.
 struct AssignmentGuard {
     link: Arc<Link>,
     id: u64,
@@ -74,7 +74,8 @@ impl Drop for AssignmentGuard {
 }
 
 impl MemberAssignment {
-    /// Holds `partitions`, which must be sorted and owned. `state` is the locked state of `link`.
+    /// Creates an assignment that delays the revocation of `partitions`, which must be sorted and
+    /// owned by the member. `state` is the locked state of `link`.
     pub(super) fn hold(
         link: &Arc<Link>,
         state: &mut Ownership,

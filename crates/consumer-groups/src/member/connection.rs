@@ -95,7 +95,7 @@ pub(crate) struct HeartbeatReply {
     pub(crate) epoch: Epoch,
     pub(crate) interval_ms: u32,
     pub(crate) session_timeout_ms: u32,
-    /// The log index of the coordinator's state.
+    /// The index of the last log entry that the coordinator has applied.
     pub(crate) applied: LogIndex,
     /// The member's whole assignment.
     pub(crate) topics: Vec<AssignedTopic>,

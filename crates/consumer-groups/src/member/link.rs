@@ -55,8 +55,8 @@ impl Link {
         }
     }
 
-    /// Locks the state. Every access checks for expiry, so a process that was paused sees the loss
-    /// of its partitions even before the background task runs.
+    /// Locks the state. Every access checks the session and rebalance timeouts, so a process that
+    /// was paused sees the loss of its partitions even before the background task runs.
     pub(super) fn state(&self) -> MutexGuard<'_, Ownership> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.valid_until().is_some_and(|end| end <= Instant::now()) {

@@ -20,8 +20,8 @@ use crate::partitions::Partitions;
 pub(super) struct Ownership {
     /// The member epoch; [`Epoch::JOIN`] while the member is not in the group.
     pub(super) epoch: Epoch,
-    /// Counts how often the member has lost its membership. Responses to requests from an earlier
-    /// generation are ignored.
+    /// Counts how often the member has lost its membership. Responses to requests sent before the
+    /// last loss are ignored. This is a local counter, not the classic protocol's generation.
     pub(super) generation: u64,
     /// The current assignment, sorted.
     pub(super) assigned: Arc<[TopicPartition]>,
@@ -40,7 +40,8 @@ pub(super) struct Ownership {
     next_hold: u64,
     rebalance_timeout: Duration,
     session_end: Option<Instant>,
-    /// When the first heartbeat without a response was sent. It may have started a revocation.
+    /// When the oldest heartbeat without a response was sent. The coordinator may have started a
+    /// revocation in reply to it.
     unanswered_since: Option<Instant>,
     /// The earliest time at which the unacknowledged revocation can have started.
     revoking_since: Option<Instant>,
@@ -96,8 +97,9 @@ impl Ownership {
 
     /// Returns whether the application still holds partitions that the member has lost.
     ///
-    /// The member does not rejoin until then. Otherwise a stuck application would be assigned
-    /// partitions again, and could commit positions from before another member's progress.
+    /// The member does not rejoin until the application drops them. Otherwise a stuck application
+    /// would be assigned partitions again, and could commit positions from before another member's
+    /// progress.
     pub(super) fn holds_lost_partitions(&self) -> bool {
         !self.is_member() && self.holds.values().any(|held| !held.is_empty())
     }
@@ -106,7 +108,8 @@ impl Ownership {
         self.owned.len() > self.assigned.len()
     }
 
-    /// Returns whether a revocation is pending and the application holds none of its partitions.
+    /// Returns whether a revocation is pending and the application holds none of the revoked
+    /// partitions.
     pub(super) fn can_acknowledge(&self) -> bool {
         let is_assigned = |p| self.assigned.binary_search(p).is_ok();
         self.is_revoking() && self.holds.values().all(|held| held.iter().all(is_assigned))
@@ -151,8 +154,8 @@ impl Ownership {
         } else if !was_revoking {
             self.revoking_since = first_sent;
         }
-        // The last quarter is a margin for clock drift, and for a partitioned coordinator that
-        // responds until it notices that it has lost its quorum.
+        // End the session a quarter early, as a margin for clock drift, and for a partitioned
+        // coordinator that responds until it notices that it has lost its quorum.
         let session = Duration::from_millis(reply.session_timeout_ms.into());
         self.session_end = Some(sent + (session - session / 4));
         self.epoch = reply.epoch;

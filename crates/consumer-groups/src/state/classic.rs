@@ -1,8 +1,8 @@
 //! The replicated state of a classic group: the members of the current generation.
 //!
-//! An open join barrier exists only on the coordinator. Its completion is replicated, so a
-//! generation that a client has received is never reused for another round. A coordinator that kept
-//! generations only in memory could not guarantee that.
+//! The JoinGroup requests of a rebalance in progress exist only on the coordinator. The resulting
+//! generation is replicated before any client learns of it, so its number is never reused for
+//! another rebalance. A coordinator that kept generations only in memory could not guarantee that.
 
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
@@ -22,7 +22,7 @@ pub struct ClassicGroup {
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
     pub(crate) leader: Option<MemberId>,
-    /// Whether the leader's assignment has been stored.
+    /// Whether the group leader's assignment for this generation has been stored.
     pub(crate) settled: bool,
     /// Whether a member was removed, so that the others must rejoin.
     pub(crate) rejoin: bool,
@@ -83,8 +83,8 @@ impl ClassicGroup {
         self.members.size()
     }
 
-    /// Returns whether a member with these protocols shares one with all other members. `before` is
-    /// its previous id, if any.
+    /// Returns whether one of a joining member's `protocols` (assignors) is supported by all other
+    /// members. `before` is the member's previous id, if any.
     pub(crate) fn accepts(&self, before: Option<&MemberId>, protocols: &[(String, Bytes)]) -> bool {
         let knows = |m: &ClassicMember, name: &str| m.protocols.iter().any(|(n, _)| n == name);
         protocols.iter().any(|(name, _)| {
@@ -120,7 +120,7 @@ impl ClassicGroup {
         added.minus(removed)
     }
 
-    /// Removes a member. Returns its tally for the caller to subtract.
+    /// Removes a member. Returns its hash and size, for the caller to subtract from the group's.
     fn take(&mut self, group: &GroupId, id: &MemberId) -> Tally {
         let Some(old) = self.members.get(id) else {
             return Tally::default();

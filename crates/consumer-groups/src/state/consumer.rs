@@ -29,7 +29,7 @@ use crate::shared::Shared;
 /// A member's progress towards its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
-    /// The member has all partitions of its epoch's target.
+    /// The member has all partitions of the target assignment for its member epoch.
     Stable,
     /// The member must release partitions, and has not acknowledged that yet.
     Unrevoked,
@@ -42,7 +42,8 @@ pub enum MemberState {
 pub struct ConsumerMember {
     /// The member's id, which the client chose.
     pub id: MemberId,
-    /// The member's number in the group. Numbers start at 1 and are never reused.
+    /// The number that stands for the member in the group's table of partition owners. Numbers
+    /// start at 1 and are never reused.
     pub(crate) slot: u32,
     /// The instance id of a static member.
     pub instance: Option<InstanceId>,
@@ -97,7 +98,8 @@ pub struct ConsumerGroup {
     settled: usize,
     members: RedBlackTreeMapSync<MemberId, Arc<ConsumerMember>>,
     instances: RedBlackTreeMapSync<InstanceId, MemberId>,
-    /// For each topic, the slot of each partition's owner; 0 if it has none.
+    /// For each topic and partition index: the owner's `ConsumerMember::slot`, or 0 if it has no
+    /// owner.
     owners: RedBlackTreeMapSync<TopicId, Arc<Vec<u32>>>,
     subscriptions: Subscriptions,
 }
@@ -121,7 +123,7 @@ impl ConsumerGroup {
         self.target_epoch
     }
 
-    /// Returns the fingerprint of the topics for which the target assignment was computed.
+    /// Returns the hash of the topic metadata for which the target assignment was computed.
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
@@ -215,7 +217,8 @@ impl ConsumerGroup {
         added.minus(removed)
     }
 
-    /// Removes a member and frees its partitions. Returns its tally for the caller to subtract.
+    /// Removes a member and frees its partitions. Returns its hash and size, for the caller to
+    /// subtract from the group's.
     fn take(&mut self, group: &GroupId, id: &MemberId) -> Option<Tally> {
         let old = Arc::clone(self.members.get(id)?);
         self.set_owner(old.assigned.as_slice(), 0);
@@ -305,8 +308,8 @@ impl ConsumerMember {
             })
     }
 
-    /// Returns whether the client may still send this older epoch: the last one that it sent, or a
-    /// later one that it may have received.
+    /// Returns whether `epoch` is an outdated member epoch that the client may still send: the last
+    /// one that it sent, or a later one that it may have received.
     fn was_at(&self, epoch: Epoch) -> bool {
         let since = self.previous_epoch > Epoch::JOIN && epoch > self.previous_epoch;
         epoch != self.epoch && (epoch == self.previous_epoch || since && epoch < self.epoch)
@@ -352,8 +355,8 @@ impl ConsumerMember {
     }
 }
 
-/// Returns whether the partition's index is within the limit, which bounds the size of the owner
-/// table.
+/// Returns whether the partition's index is below the maximum for a topic, which bounds the size of
+/// `ConsumerGroup::owners`.
 fn in_range(partition: &PartitionId) -> bool {
     partition.index.get() < MAX_PARTITIONS_PER_TOPIC
 }

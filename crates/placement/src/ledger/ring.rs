@@ -1,9 +1,9 @@
-//! The hash ring: the points of all nodes, sorted once per change of the nodes.
+//! The consistent hash ring. Its points (virtual nodes) are sorted once per change of the nodes.
 
 use crate::hash::{NODE_SEED, xxh64};
 use crate::ledger::Member;
 
-/// The weight that gets exactly `virtual_nodes` points.
+/// The node weight that gets exactly `virtual_nodes` points on the ring.
 const STANDARD_WEIGHT: u64 = 100;
 /// Maximum number of points per node at any weight. More points cost memory without improving the
 /// balance.
@@ -11,10 +11,11 @@ const MAX_POINTS_PER_NODE: u64 = 8_192;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Point {
-    /// The upper half of the hash. 32 bits are enough for the number of points, and twice as many
-    /// points fit in the CPU cache.
+    /// The upper half of the 64-bit hash. 32 bits are enough for the number of points, and twice as
+    /// many points fit in the CPU cache.
     hash: u32,
-    /// The member's position. Members are sorted by name, so equal hashes are ordered by name.
+    /// The node's index in the node list. That list is sorted by name, so points with equal hashes
+    /// are ordered by name.
     node: u32,
 }
 
@@ -23,12 +24,13 @@ fn upper_half(hash: u64) -> u32 {
     u32::try_from(hash >> 32).unwrap_or(u32::MAX)
 }
 
-/// The points of all members.
+/// The ring: the points of all nodes, sorted by hash.
 #[derive(Debug, Clone)]
 pub(crate) struct Ring {
     points: Vec<Point>,
     members: usize,
-    /// For each hash prefix, the first point at or after it. A lookup starts there.
+    /// For each value of a hash's top bits, the index of the first point with that prefix or a
+    /// higher one. A lookup starts there.
     starts: Vec<u32>,
     /// The right shift that turns a hash into an index into `starts`.
     shift: u32,
@@ -44,8 +46,8 @@ impl Ring {
                 0 => 0,
                 _ => share.clamp(1, MAX_POINTS_PER_NODE),
             };
-            // The virtual node's number goes into the seed instead of the text, so that a name
-            // cannot collide with another name plus a number.
+            // The virtual node's number goes into the seed instead of being appended to the name,
+            // so that a name cannot collide with another name plus a number.
             let point = |replica: u64| Point {
                 hash: upper_half(xxh64(
                     member.name.as_str().as_bytes(),
@@ -56,7 +58,8 @@ impl Ring {
             points.extend((0..count).map(point));
         }
         points.sort_unstable();
-        // Use a few points per prefix, so that they fit in one cache line.
+        // Choose the prefix length so that a few points share each prefix and fit in one cache
+        // line.
         let bits = (points.len().next_power_of_two().ilog2().saturating_sub(2)).clamp(1, 20);
         let shift = u32::BITS - bits;
         let mut starts = Vec::with_capacity(1 << bits);
@@ -65,7 +68,7 @@ impl Ring {
             while points.get(at).is_some_and(|p| p.hash >> shift < prefix) {
                 at += 1;
             }
-            // There are at most 1,000 brokers with 8,192 points each.
+            // The index fits: there are at most 1,000 brokers with 8,192 points each.
             starts.push(u32::try_from(at).unwrap_or(u32::MAX));
         }
         Self {
@@ -94,10 +97,11 @@ impl Ring {
     }
 }
 
-/// The nodes that a walk has visited. It is reused between walks to avoid allocations.
+/// The nodes that a walk around the ring has visited. The buffers are reused between walks to avoid
+/// allocations.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WalkScratch {
-    /// Per member: the number of the last walk that visited it.
+    /// Per node: the number of the last walk that visited it.
     met_in: Vec<u32>,
     walk: u32,
     order: Vec<u32>,
@@ -115,8 +119,8 @@ impl WalkScratch {
     }
 }
 
-/// A walk around the ring that lazily yields distinct nodes in ring order. Repeated passes over the
-/// visited nodes traverse the ring only once.
+/// A walk around the ring that lazily yields distinct nodes in ring order. It remembers the nodes
+/// found so far, so asking for one again does not traverse the ring again.
 #[derive(Debug)]
 pub(crate) struct Walk<'a> {
     rest: std::iter::Chain<std::slice::Iter<'a, Point>, std::slice::Iter<'a, Point>>,

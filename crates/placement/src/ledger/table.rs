@@ -4,10 +4,11 @@ use smallvec::SmallVec;
 
 use crate::ledger::Slot;
 
-/// The replicas of a partition, preferred leader first. Up to four are stored inline.
+/// The nodes that hold a partition, preferred leader first. Up to four are stored inline.
 pub(crate) type ReplicaSlots = SmallVec<[Slot; 4]>;
 
-/// The partitions sorted by index. Most are appended in order.
+/// One topic's partitions and their replicas, sorted by partition index. Most are appended in
+/// order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
     rows: Vec<(u32, ReplicaSlots)>,
@@ -18,7 +19,7 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// Reserves capacity for `partitions` more rows.
+    /// Reserves capacity for `partitions` more partitions.
     pub(crate) fn reserve(&mut self, partitions: usize) {
         self.rows.reserve(partitions);
     }

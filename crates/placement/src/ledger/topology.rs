@@ -5,30 +5,31 @@ use rivven_core_types::RackId;
 use crate::hash::{NODE_SEED, xxh64};
 use crate::ledger::{Member, Slot};
 
-/// The fields of a member that selection reads. It is compact, because thousands are accessed in
-/// random order.
+/// The fields of a node that replica selection reads. The struct is small, because thousands are
+/// accessed in random order.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seat {
     pub(crate) slot: Slot,
     pub(crate) weight: u32,
-    /// The index of the member's rack.
+    /// The index of the node's rack in `Topology::racks`.
     pub(crate) rack: u32,
 }
 
-/// The racks and weights of the members, indexed by position.
+/// The racks and weights of the nodes. A node is addressed by its position: its index in the node
+/// list, which is sorted by name.
 #[derive(Debug, Clone)]
 pub(crate) struct Topology {
-    /// Per member: its slot, weight and rack.
+    /// Per node: its permanent number, weight and rack.
     pub(crate) seats: Vec<Seat>,
-    /// Per member: the index of its rack.
+    /// Per node: the index of its rack.
     pub(crate) rack_of: Vec<usize>,
-    /// Per rack: the positions of its members with a weight above 0, sorted by name.
+    /// Per rack: the positions of its nodes with a weight above 0, sorted by name.
     pub(crate) racks: Vec<Vec<usize>>,
-    /// Per rack: the number of members with a weight above 0.
+    /// Per rack: the number of nodes with a weight above 0.
     pub(crate) eligible: Vec<usize>,
-    /// Per member: the hash of its name.
+    /// Per node: the hash of its name.
     pub(crate) hashes: Vec<u64>,
-    /// Per member: its index in an order that alternates racks, or `None` for weight 0.
+    /// Per node: its index in the round-robin order, which alternates racks. `None` for weight 0.
     pub(crate) stripe: Vec<Option<usize>>,
     /// Sum of the weights.
     pub(crate) total_weight: u64,
@@ -37,7 +38,7 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    /// Builds the topology of `members`, which must be sorted by name. Members without a rack form
+    /// Builds the topology of `members`, which must be sorted by name. Nodes without a rack form
     /// one rack.
     pub(crate) fn new(members: &[Member]) -> Self {
         let mut names: Vec<Option<&RackId>> = members.iter().map(|m| m.rack.as_ref()).collect();
@@ -76,7 +77,8 @@ impl Topology {
     }
 }
 
-/// Orders the nodes by taking one from each rack in turn.
+/// Orders the nodes by taking one from each rack in turn, and returns each node's index in that
+/// order.
 fn stripe(racks: &[Vec<usize>], members: usize) -> Vec<Option<usize>> {
     let mut places = vec![None; members];
     let longest = racks.iter().map(Vec::len).max().unwrap_or(0);

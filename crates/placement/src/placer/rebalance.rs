@@ -1,4 +1,5 @@
-//! Plans a rebalance of a placer's own assignments, in node and topic names.
+//! Runs the rebalance planner on a placer's assignments, translating between names and the
+//! planner's ids.
 
 use std::collections::BTreeMap;
 
@@ -113,8 +114,9 @@ impl PartitionPlacer {
         }
     }
 
-    /// Numbers the nodes by name, so that the order of adding them does not affect the plan.
-    /// Removed nodes follow the current ones.
+    /// Returns a temporary broker id for a node. Ids follow the order of the names, so that the
+    /// order of adding nodes does not affect the plan. Removed nodes get ids after the current
+    /// ones.
     fn broker(&self, slot: Slot) -> BrokerId {
         let removed = self.ledger.members().len() + slot as usize;
         let number = self.ledger.position_of_slot(slot).unwrap_or(removed);

@@ -1,4 +1,6 @@
-//! The phases that move replicas.
+//! The planner's phases that move replicas: repair, drain, rack and balance.
+//!
+//! A node's *share* is its target replica count, a range from `low` to `high`.
 
 use super::model::{Model, NO_NODE, number};
 use super::types::{Limiting, NodeState, Phase};
@@ -29,8 +31,9 @@ pub(super) fn repair(model: &mut Model<'_>) {
     }
 }
 
-/// Chooses the target for the replica at `place`: within the racks that the partition uses least,
-/// the node that is furthest below its share.
+/// Chooses a new node for the replica at index `place` of the partition's replica list. It prefers
+/// racks that hold few of the partition's replicas, and then the node furthest below its target
+/// replica count.
 fn choose_target(model: &Model<'_>, partition: usize, place: usize) -> Option<usize> {
     let replicas = model.replicas(partition);
     let racks_matter = model.goals.rack_mode != RackMode::Off;
@@ -71,13 +74,18 @@ fn choose_target(model: &Model<'_>, partition: usize, place: usize) -> Option<us
     best.map(|(_, node)| node)
 }
 
-/// Ranks targets by rack crowding, then need, then the node's replica count for the topic, then a
-/// hash.
+/// The rank of a candidate node for a replica. The lowest wins.
+///
+/// In order: by how many replicas its rack would exceed the per-rack limit, the result of `need`,
+/// the node's replica count for the topic, and a hash to break ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(usize, (u8, u64), usize, u64);
 
-/// Returns whether the node is below (0), within (1) or at the top of (2) its share, and its
-/// relative load with one more replica.
+/// Returns a sort key that is lowest for the node that most needs another replica.
+///
+/// The first field compares the node's replica count with its target range: 0 if below `low`, 1 if
+/// below `high`, otherwise 2. The second is the count with one more replica, in thousandths of
+/// `high`.
 fn need(model: &Model<'_>, node: usize) -> (u8, u64) {
     let share = model.shares[node];
     let load = model.nodes[node].load();
@@ -88,7 +96,7 @@ fn need(model: &Model<'_>, node: usize) -> (u8, u64) {
     } else {
         2
     };
-    // The share reflects the weight. Thousandths keep small shares comparable.
+    // Dividing by the target accounts for the weight. Thousandths keep small targets comparable.
     let full = load.saturating_add(1).saturating_mul(1_000) / share.high.max(1);
     (class, full)
 }
@@ -160,8 +168,8 @@ pub(super) fn spread_racks(model: &mut Model<'_>) -> bool {
     spread
 }
 
-/// Chooses the replica to move out of a crowded rack. It prefers the fullest node, and then a
-/// follower.
+/// Returns the list index of a replica to move out of a rack that holds too many of the partition's
+/// replicas. It prefers the fullest node, and then a follower.
 fn crowded_place(model: &Model<'_>, partition: usize) -> Option<usize> {
     let replicas = model.replicas(partition);
     let per_rack = model.per_rack(replicas.len());
@@ -178,13 +186,13 @@ fn crowded_place(model: &Model<'_>, partition: usize) -> Option<usize> {
         .map(|(place, _)| place)
 }
 
-/// Moves replicas from nodes above their share to nodes below it.
+/// Moves replicas from nodes above their target replica count to nodes below it.
 pub(super) fn even_out(model: &mut Model<'_>) {
     if is_even_enough(model) {
         return;
     }
-    // One pass suffices unless racks block a move that another move then enables. The loop ends
-    // because every move reduces the total deviation.
+    // One pass suffices unless the per-rack limit blocks a move that a later move makes possible.
+    // The loop ends because every move reduces the total deviation from the targets.
     loop {
         let before = model.shifts;
         fill_underloaded(model);
@@ -195,7 +203,8 @@ pub(super) fn even_out(model: &mut Model<'_>) {
     }
 }
 
-/// Returns whether every node is within the tolerance.
+/// Returns whether every node is within `Goals::tolerance_percent` of its target replica count.
+/// Always `false` for a tolerance of 0.
 fn is_even_enough(model: &Model<'_>) -> bool {
     let percent = u64::from(model.goals.tolerance_percent);
     if percent == 0 {
@@ -213,16 +222,17 @@ fn usable(model: &Model<'_>) -> Vec<usize> {
     model.racks.iter().flatten().copied().collect()
 }
 
-/// Raises every node to its share.
+/// Moves replicas to each node that is below the lower end of its target range.
 fn fill_underloaded(model: &mut Model<'_>) {
     let mut short: Vec<usize> = usable(model);
     short.retain(|node| model.nodes[*node].load() < model.shares[*node].low);
-    // A node that cannot be filled is dropped from the list, because filling others does not change
-    // that.
+    // A node for which no replica can be found is dropped from the list, because moves to other
+    // nodes will not make one available.
     while let Some((at, to)) = neediest(model, &short) {
         let lacking = model.shares[to].low - model.nodes[to].load();
         let found = givers(model, to).into_iter().find_map(|from| {
-            // A source without surplus gives only the one replica that it can spare.
+            // A source that is not above its target range gives only the one replica that it can
+            // spare.
             let surplus = model.nodes[from]
                 .load()
                 .saturating_sub(model.shares[from].high);
@@ -253,7 +263,8 @@ fn neediest(model: &Model<'_>, short: &[usize]) -> Option<(usize, usize)> {
         .max_by_key(|(_, node)| (lacking(*node), std::cmp::Reverse(*node)))
 }
 
-/// Returns the possible sources for `to`, ordered by: above their share, in the same rack, fullest.
+/// Returns the nodes that can give a replica to node `to`, best first: those above their target
+/// range, then those in the same rack, then the fullest.
 fn givers(model: &Model<'_>, to: usize) -> Vec<usize> {
     let mut givers: Vec<(bool, bool, u64, usize)> = Vec::new();
     for from in usable(model) {
@@ -268,7 +279,7 @@ fn givers(model: &Model<'_>, to: usize) -> Vec<usize> {
     givers.into_iter().map(|(_, _, _, from)| from).collect()
 }
 
-/// Lowers every node to its share, by moving replicas to nodes below the top of theirs.
+/// Moves replicas off each node that is above its target range, to nodes below the top of theirs.
 fn relieve_overloaded(model: &mut Model<'_>) {
     for from in usable(model) {
         while model.nodes[from].load() > model.shares[from].high {
@@ -293,10 +304,11 @@ fn relieve_overloaded(model: &mut Model<'_>) {
     }
 }
 
-/// Returns up to `most` replicas to move from `from` to `to`, best first.
+/// Returns up to `most` replicas to move from `from` to `to`, best first, each as its partition and
+/// its index in the replica list.
 ///
 /// It prefers topics with many replicas on the source and few on the target, then followers, then
-/// small replicas. Replicas that would crowd a rack are excluded.
+/// small replicas. Moves that would exceed the per-rack limit are excluded.
 fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(usize, usize)> {
     let (rack_from, rack_to) = (model.nodes[from].rack, model.nodes[to].rack);
     let same_rack = rack_from == rack_to || model.goals.rack_mode == RackMode::Off;
@@ -322,7 +334,8 @@ fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(u
                 ranked.push((rank, partition, place));
             }
         }
-        // Each move takes one of the topic's replicas from the source and adds one to the target.
+        // Each move narrows the topic's gap between source and target by 2, so rank the topic's
+        // further replicas worse by that much.
         ranked[start..].sort_unstable();
         for (earlier, ((reluctance, ..), ..)) in ranked[start..].iter_mut().enumerate() {
             *reluctance += 2 * earlier;

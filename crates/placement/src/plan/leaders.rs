@@ -12,12 +12,13 @@ struct Bounds {
     high: Vec<u64>,
 }
 
-/// Computes the nodes' leader shares by weight.
+/// Computes how many partitions a node should lead, in proportion to its weight.
 struct Shares {
     /// The total number of leaders. `whole` is the total weight.
     total: u128,
     whole: u128,
-    /// The last result. Consecutive weights are usually equal, and 128-bit division is slow.
+    /// The last weight and its result, cached because consecutive weights are usually equal and
+    /// 128-bit division is slow.
     last: Option<(u32, (u64, u64))>,
 }
 
@@ -90,7 +91,8 @@ pub(crate) struct Candidates {
 }
 
 impl Candidates {
-    /// Appends the candidates of the next partition. An empty list keeps its leader.
+    /// Appends the candidates of the next partition. A partition with no candidates keeps its
+    /// leader.
     pub(crate) fn push(&mut self, nodes: impl Iterator<Item = usize>) {
         self.nodes.extend(nodes);
         self.ends.push(self.nodes.len());
@@ -156,7 +158,7 @@ struct Search {
     leaders: Vec<u64>,
     weights: Vec<u32>,
     bounds: Bounds,
-    /// Per partition: its candidate leaders. `led_by` has the index of the current one.
+    /// Per partition: its candidate leaders. `led_by` holds the current leader's index among them.
     candidates: Candidates,
     led_by: Vec<usize>,
     leads: Leads,
@@ -170,8 +172,8 @@ impl Search {
         self.candidates.of(partition)[self.led_by[partition]]
     }
 
-    /// Finds the shortest path from `from` to a node that satisfies `wanted`, and moves one
-    /// leadership along it.
+    /// Finds the shortest path from node `from` to a node that satisfies `wanted`, and hands over
+    /// the leadership of one partition along each edge. Returns whether it found a path.
     ///
     /// A failed search marks the nodes that it reached as `no_path`. No path leads from them to a
     /// wanted node, so later searches with the same goal skip them.
@@ -264,7 +266,8 @@ pub(crate) fn even_out(
             && (search.augment(node, &mut no_path_to_short, short)
                 || search.augment(node, &mut no_path_to_spare, spare))
         {}
-        // If the node is still above its share, reduce the excess as far as possible.
+        // The node is still above its share if no reachable node is below its own. Then hand
+        // leaderships to any node that leads fewer partitions per weight.
         while search.leaders[node] > search.bounds.high[node]
             && search.augment(node, &mut vec![false; nodes], |s, n| s.improves(node, n))
         {}
@@ -277,7 +280,8 @@ pub(crate) fn even_out(
         .collect()
 }
 
-/// Raises nodes below their share, taking leaderships from nodes above their lower bound.
+/// Gives leaderships to nodes that lead fewer partitions than their minimum, taking them from nodes
+/// that lead more than theirs.
 fn lift(search: &mut Search) {
     let nodes = search.leaders.len();
     let short = |s: &Search, n: usize| s.leaders[n] < s.bounds.low[n];

@@ -1,4 +1,4 @@
-//! The index-based form of an assignment, on which the planner's phases work.
+//! The planner's working copy of an assignment, in which nodes and partitions are array indices.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +21,12 @@ pub(super) struct Node {
     pub(super) weight: u32,
     pub(super) state: NodeState,
     pub(super) hash: u64,
-    /// The node's partitions, sorted.
+    /// The indices of the partitions that have a replica on this node, sorted.
     pub(super) held: Vec<u32>,
 }
 
 impl Node {
-    /// Returns whether the node keeps its replicas.
+    /// Returns whether the node keeps its replicas: it is neither draining nor gone.
     pub(super) fn is_active(&self) -> bool {
         self.state == NodeState::Active
     }
@@ -46,7 +46,7 @@ pub(super) struct Model<'a> {
     pub(super) goals: &'a Goals,
     /// Sorted by id.
     pub(super) nodes: Vec<Node>,
-    /// Per rack: its usable nodes.
+    /// Per rack: its nodes that can receive replicas.
     pub(super) racks: Vec<Vec<usize>>,
     /// Per node: its target replica count.
     pub(super) shares: Vec<Share>,
@@ -56,20 +56,20 @@ pub(super) struct Model<'a> {
     bytes: Vec<u64>,
     /// Per partition: the index range of its topic's partitions.
     topic: Vec<(u32, u32)>,
-    /// The replicas of all partitions, concatenated.
+    /// The replica lists of all partitions, concatenated. Each entry is a node index or `NO_NODE`.
     slots: Vec<u32>,
     begin: Vec<usize>,
     pub(super) moves: Vec<Move>,
     /// The number of times that any replica was moved.
     pub(super) shifts: u64,
     pub(super) shortages: Vec<Shortage>,
-    /// Per slot: the node that held the replica in the input.
+    /// Per entry of `slots`: the node that held the replica in the input.
     original: Vec<Option<BrokerId>>,
-    /// Per moved slot: its index in `moves`.
+    /// Maps the index in `slots` of each moved replica to the index of its move in `moves`.
     move_of_slot: BTreeMap<usize, usize>,
 }
 
-/// Narrows an index to 32 bits. There are at most a few million of anything.
+/// Narrows a node or partition index to 32 bits. There are at most a few million of either.
 pub(super) fn number(index: usize) -> u32 {
     u32::try_from(index).unwrap_or(NO_NODE)
 }
@@ -193,7 +193,8 @@ impl<'a> Model<'a> {
         factor.div_ceil(usable.max(1))
     }
 
-    /// Counts the partition's replicas in `rack`, excluding the one at position `except`.
+    /// Counts the partition's replicas in `rack`, excluding the one at index `except` of its
+    /// replica list.
     pub(super) fn in_rack(&self, partition: usize, rack: usize, except: usize) -> usize {
         let replicas = self.replicas(partition).iter().enumerate();
         replicas
@@ -214,7 +215,8 @@ impl<'a> Model<'a> {
         self.topic[partition].1
     }
 
-    /// Moves the replica at position `place` to node `to`.
+    /// Moves the replica at index `place` of the partition's replica list to node `to`, and records
+    /// the move.
     pub(super) fn shift(&mut self, partition: usize, place: usize, to: usize, phase: Phase) {
         self.shifts += 1;
         let at = self.begin[partition] + place;
@@ -230,7 +232,8 @@ impl<'a> Model<'a> {
         }
         self.slots[at] = number(to);
         let target = self.nodes[to].id;
-        // A replica that moves again goes directly to its final node.
+        // If the replica was already moved, redirect that move, so that the data is copied only
+        // once.
         if let Some(earlier) = self.move_of_slot.get(&at) {
             self.moves[*earlier].to = target;
             return;
@@ -266,8 +269,8 @@ impl<'a> Model<'a> {
     }
 }
 
-/// Returns the nodes sorted by id, and the usable nodes of each rack. Nodes without a rack form one
-/// rack.
+/// Returns the nodes sorted by id, and for each rack its nodes that can receive replicas. Nodes
+/// without a rack form one rack.
 fn nodes_of(view: &ClusterView) -> (Vec<Node>, Vec<Vec<usize>>) {
     let mut order: Vec<usize> = (0..view.nodes.len()).collect();
     order.sort_by_key(|at| view.nodes[*at].id);

@@ -1,5 +1,5 @@
-//! Computes each node's target replica count by weighted water-filling, subject to caps and rack
-//! constraints.
+//! Computes each node's *share*, its target replica count, by weighted water-filling. Shares
+//! respect the per-node replica limit and the rack constraints.
 
 use super::model::Model;
 use crate::config::RackMode;
@@ -11,7 +11,8 @@ pub(super) struct Share {
     pub(super) high: u64,
 }
 
-/// A rack or node that takes a share proportional to its weight, within bounds.
+/// A rack or node that receives replicas in proportion to its weight, but at least `least` and at
+/// most `most`.
 #[derive(Debug, Clone, Copy)]
 struct Taker {
     weight: u128,
@@ -19,7 +20,8 @@ struct Taker {
     most: u128,
 }
 
-/// A share as a fraction. It is an integer once it has been clamped to a bound.
+/// An exact replica count as a fraction. It is an integer if it was clamped to a minimum or
+/// maximum.
 #[derive(Debug, Clone, Copy)]
 struct Part {
     numerator: u128,
@@ -43,10 +45,11 @@ impl Part {
     }
 }
 
-/// Divides the fraction `total` among `takers`, in integer arithmetic.
+/// Divides `total` replicas among `takers` in proportion to their weights, in integer arithmetic.
 ///
-/// Each iteration clamps the takers that violate a bound: the upper or the lower bounds, whichever
-/// are violated more in total. The others divide the remainder, until no bound is violated.
+/// Each iteration fixes some takers at a bound: either those above their maximum or those below
+/// their minimum, whichever group is further out in total. The others divide the remainder, until
+/// no bound is violated.
 fn divide(total: Part, takers: &[Taker]) -> Vec<Part> {
     let mut parts: Vec<Option<Part>> = vec![None; takers.len()];
     loop {
@@ -84,8 +87,8 @@ fn divide(total: Part, takers: &[Taker]) -> Vec<Part> {
     }
 }
 
-/// Computes the share of each node. An active node of weight 0 keeps its current load, and a
-/// draining node gets zero.
+/// Computes each node's target replica count. For an active node of weight 0 that is its current
+/// count, and for a draining node it is zero.
 pub(super) fn compute(model: &Model<'_>) -> Vec<Share> {
     let mut pinned = 0u128;
     let mut shares = vec![Share::default(); model.nodes.len()];
@@ -158,8 +161,8 @@ fn rack_takers(model: &Model<'_>, cap: u128) -> Vec<Taker> {
     relax(takers, model, cap)
 }
 
-/// Lifts the per-rack limit if the racks cannot hold all replicas otherwise, as
-/// [`RackMode::Prefer`] does.
+/// Lifts the limit on a partition's replicas per rack if the racks cannot hold all replicas
+/// otherwise, as [`RackMode::Prefer`] does.
 fn relax(mut takers: Vec<Taker>, model: &Model<'_>, cap: u128) -> Vec<Taker> {
     let most: u128 = takers.iter().map(|t| t.most).sum();
     if most < u128::from(model.total_slots()) {

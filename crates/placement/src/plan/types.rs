@@ -40,7 +40,7 @@ pub struct ClusterView {
     pub nodes: Vec<ViewNode>,
 }
 
-/// The replicas of a partition, or their target if a reassignment is in progress.
+/// A partition and its replicas. During a reassignment, these are the target replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacedPartition {
     /// The partition's id.
@@ -76,8 +76,8 @@ pub struct Goals {
     /// The topics whose preferred leaders may change. Leaders of other topics still count as load.
     /// Default: `None`, which means all topics.
     pub leaders_of: Option<BTreeSet<TopicId>>,
-    /// How far a node may deviate from its share, in percent, before balancing starts. Default: 0,
-    /// which always balances.
+    /// How far a node may deviate from its weighted share of replicas or leaders, in percent,
+    /// before balancing starts. Default: 0, which always balances.
     ///
     /// Once one node exceeds the tolerance, the whole cluster is balanced. A non-zero value always
     /// tolerates a deviation of one replica. An automatic rebalancer needs a tolerance, or every
@@ -88,7 +88,7 @@ pub struct Goals {
 }
 
 impl Goals {
-    /// Returns the default goals, with the rack mode and the cap of `config`.
+    /// Returns the default goals, with the rack mode and `max_partitions_per_node` of `config`.
     pub fn of(config: &PlacementConfig) -> Self {
         Self {
             rack_mode: PlacementOptions::default().rack_mode(config),
@@ -122,7 +122,8 @@ pub enum Phase {
     Drain,
     /// The replica shares a rack with another one unnecessarily.
     Rack,
-    /// The source node is above its share, or the target node is below its share.
+    /// The source node holds more than its weighted share of replicas, or the target node holds
+    /// less.
     Balance,
 }
 
@@ -172,7 +173,7 @@ impl Move {
 pub struct LeaderMove {
     /// The partition.
     pub partition: PartitionId,
-    /// The first replica after the partition's replica moves.
+    /// The preferred leader before this change, once the partition's replica moves are applied.
     pub from: BrokerId,
     /// The new preferred leader.
     pub to: BrokerId,
@@ -202,8 +203,8 @@ pub enum Limiting {
     /// Capacity under `max_partitions_per_node` in the whole cluster, compared with the number of
     /// replicas.
     TotalCapacity,
-    /// The maximum number of replicas of a partition. During a move, both the old and the new
-    /// replica count.
+    /// Space in a partition's replica list, which has a maximum length. During a move, the list
+    /// holds both the old and the new replica.
     Replicas,
 }
 
@@ -212,9 +213,10 @@ pub enum Limiting {
 pub struct Shortage {
     /// The lacking resource.
     pub limiting: Limiting,
-    /// The amount needed by the example partition, or by the whole cluster.
+    /// How much of the resource the `example` partition needs, or the whole cluster if the resource
+    /// is `TotalCapacity`.
     pub needed: u64,
-    /// The amount available.
+    /// How much of the resource is available.
     pub available: u64,
     /// The number of replicas that cannot be moved or replaced because of this shortage.
     pub replicas: u64,

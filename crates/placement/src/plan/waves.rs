@@ -1,4 +1,4 @@
-//! Throttles a plan by splitting its moves into waves.
+//! Throttles a plan by splitting its moves into waves: batches of moves that run concurrently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,8 +81,8 @@ impl<'a> Under<'a> {
         }
     }
 
-    /// Returns the source node to charge. A repair has none, because a lost replica is not copied
-    /// from its node.
+    /// Returns the source node whose limits the move counts against. A repair has none, because a
+    /// lost replica is not copied from its node.
     fn giver(step: &Move) -> Option<BrokerId> {
         step.from.filter(|_| step.phase != Phase::Repair)
     }
@@ -148,7 +148,8 @@ impl Plan {
         wave
     }
 
-    /// Splits all moves into waves. Start each wave after the previous one has finished.
+    /// Splits all moves into waves: batches that stay within `limits`. Start each wave after the
+    /// previous one has finished.
     pub fn waves(&self, limits: &Limits) -> Vec<Vec<Move>> {
         let mut left = self.moves.clone();
         let mut waves = Vec::new();

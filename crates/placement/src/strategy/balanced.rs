@@ -1,17 +1,21 @@
 //! The recommended strategy. It balances to within one replica, in a few memory accesses per
 //! choice.
 //!
+//! Nodes and racks are compared by their *fill*: the load per weight that they would have with one
+//! more replica.
+//!
 //! Each rack keeps its least loaded nodes in a bit set. A replica goes to the rack with the lowest
-//! load per weight that does not hold the partition yet. Within the rack it goes to the next node
-//! of the set, starting from a position given by the partition's hash.
+//! fill that does not hold the partition yet. Within the rack it goes to the next node of the set,
+//! starting from an index given by the partition's hash.
 //!
-//! Load is compared by the topic's own replicas first, so that a topic spreads over all nodes even
-//! if one is new and empty. Total replicas come second, so that the remainders of all topics add up
-//! evenly. While a batch still has more replicas to place than there are nodes, the total is
-//! ignored: it would group the same nodes repeatedly.
+//! A fill counts the topic's own replicas first, so that a topic spreads over all nodes even if one
+//! is new and empty. The replicas of all topics break ties, so that the extra replicas of topics
+//! that do not divide evenly go to different nodes. While a topic still has more replicas to place
+//! than there are nodes, this tie-break is off: it would put the same nodes together in many
+//! partitions.
 //!
-//! A second bit set holds the nodes with the fewest leaderships. The leader comes from this set and
-//! followers from outside it where possible, so that these nodes remain available as leaders.
+//! A second bit set holds the nodes that lead the fewest partitions. The leader comes from this set
+//! and followers from outside it where possible, so that these nodes remain available as leaders.
 //! Leaders then end up as even as replicas. The choice depends only on the current loads, and not
 //! on their history.
 
@@ -29,23 +33,26 @@ fn spread(hash: u64, place: usize) -> u64 {
     hash.wrapping_mul(GOLDEN.wrapping_add(2 * place as u64))
 }
 
-/// The number of racks that fit in one word. More racks use the general path.
+/// Maximum number of racks for the fast path, which keeps a set of racks in one `u64`.
 const MAX_PLAIN_RACKS: usize = 64;
 
-/// A chosen member, as its rack and its index within the rack.
+/// A node chosen for a replica, as its rack and its index within the rack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Pick {
     rack: usize,
     at: usize,
 }
 
-/// The value `(count + 1) * of / weight` in units of 2^-16, rounded down. It advances to the next
-/// count without a division (Bresenham).
+/// A rack's load per weight with one more replica: `(count + 1) * of / weight` in units of 2^-16,
+/// rounded down.
+///
+/// `count` is the rack's replica count, and `of` the weight of the heaviest rack. The value
+/// advances to the next count without a division, as in Bresenham's line algorithm.
 #[derive(Debug, Clone, Copy, Default)]
 struct Steps {
     value: u64,
     remainder: u64,
-    /// The increment per count.
+    /// The increase of `value` per replica, rounded down.
     step: u64,
     step_remainder: u64,
     weight: u64,
@@ -81,23 +88,26 @@ impl Steps {
 
 #[derive(Debug, Clone)]
 struct Rack {
-    /// The positions of the rack's members with a weight above 0.
+    /// The rack's nodes with a weight above 0, as indices into `Topology::seats`. The other fields
+    /// address a node by its index in this list.
     nodes: Vec<usize>,
-    /// The seats of those members.
+    /// A copy of the `Topology::seats` entry of each node in `nodes`.
     seats: Vec<Seat>,
-    /// The members with the fewest replicas, by topic count and then by total.
+    /// Tracks the nodes with the fewest replicas per weight: of the topic being placed, and then of
+    /// all topics.
     filled: Least,
-    /// The members with the fewest leaderships, by topic count and then by total.
+    /// Tracks the nodes that lead the fewest partitions per weight: of the topic being placed, and
+    /// then of all topics.
     leading: Least,
-    /// The members with the fewest replicas, split by whether they also have the fewest
-    /// leaderships.
+    /// The nodes with the fewest replicas, split by whether they also lead the fewest partitions.
     short: Overlap,
-    /// The members that hold a replica of the topic.
+    /// The nodes that hold a replica of the topic being placed.
     touched: Vec<usize>,
-    /// The members that lead a partition of the topic. May contain duplicates.
+    /// The nodes that lead a partition of the topic being placed. May contain duplicates.
     led: Vec<usize>,
     weight: u64,
-    /// The rack's topic load per weight with one more replica. `load` is the same for all topics.
+    /// The rack's load per weight with one more replica, counting only the topic being placed.
+    /// `load` counts all topics.
     topic: Steps,
     load: Steps,
     open: usize,
@@ -121,16 +131,16 @@ impl Rack {
         }
     }
 
-    /// Picks a least loaded member that is not `taken`, preferring one that does not have the
-    /// fewest leaderships.
+    /// Picks a least loaded node that is not `taken`. It avoids the nodes that lead the fewest
+    /// partitions, to keep them available as leaders.
     #[inline]
     fn follower(&self, hash: u64, taken: impl Fn(usize) -> bool) -> Option<usize> {
         let found = self.short.find_first_alone(hash, &taken);
         found.or_else(|| self.filled.find(hash, taken))
     }
 
-    /// Finds a substitute for the member `at` that is equally loaded and has the fewest
-    /// leaderships.
+    /// Finds a better leader than the chosen node `at`: a node of this rack that is equally loaded
+    /// and leads the fewest partitions. Returns `None` unless `at` is among the least loaded.
     #[inline]
     fn leader(&self, hash: u64, at: usize, taken: impl Fn(usize) -> bool) -> Option<usize> {
         if !self.filled.is_least(at) {
@@ -149,7 +159,8 @@ impl Rack {
         fill(self.topic.value, in_all)
     }
 
-    /// Updates a member's replica fill, and its leader fill if that changed.
+    /// Updates the replica load of node `at` to `fill`, and its leader load to `leads` if that is
+    /// given.
     #[inline]
     fn set(&mut self, at: usize, fill: Fill, leads: Option<Fill>) {
         let mut others = self.filled.set(at, fill);
@@ -164,21 +175,24 @@ impl Rack {
     }
 }
 
-/// The fills of all nodes and racks for the focused topic. It is rebuilt after any change other
-/// than its own choices.
+/// The state of the balanced strategy: the load per weight of every node and rack, for the topic
+/// being placed.
+///
+/// It tracks its own placements incrementally, and must be rebuilt after any other change of the
+/// loads or nodes.
 #[derive(Debug, Clone)]
 pub(crate) struct Balancer {
     racks: Vec<Rack>,
     rack_fills: Least,
-    /// The most recently chosen replicas.
+    /// The nodes chosen for the most recent partition.
     picks: Vec<Pick>,
     cap: u64,
     max_rack_weight: u64,
-    /// The number of members with a weight above 0.
+    /// The number of nodes with a weight above 0.
     usable: usize,
-    /// Whether the fills include total replicas in addition to the topic's.
+    /// Whether the replica count of all topics breaks ties in the topic's own count.
     heed_totals: bool,
-    /// Whether the fills belong to the previously focused topic.
+    /// Whether the stored loads are still those of the previous topic.
     stale: bool,
 }
 
@@ -200,13 +214,13 @@ impl Balancer {
         this
     }
 
-    /// Marks the fills as stale after the focused topic changed.
+    /// Notes that another topic is being placed. The next `prepare` updates the stored loads.
     pub(crate) fn change_topic(&mut self) {
         self.stale = true;
     }
 
-    /// Updates the fills for the focused topic. `expected` is the number of replicas about to be
-    /// placed, or 0 if unknown.
+    /// Brings the stored loads up to date for the topic being placed. `expected` is the number of
+    /// its replicas still to be placed, or 0 if unknown.
     pub(crate) fn prepare(&mut self, ledger: &Ledger, topology: &Topology, expected: usize) {
         let heed_totals = expected <= self.usable;
         let same = heed_totals == self.heed_totals;
@@ -222,8 +236,8 @@ impl Balancer {
         }
     }
 
-    /// Switches to an empty topic. Only the members that held replicas of the previous topic need
-    /// an update.
+    /// Switches to a topic that has no replicas yet. Only the nodes that held replicas of the
+    /// previous topic need an update.
     fn begin_topic(&mut self, topology: &Topology) {
         let mut racks = std::mem::take(&mut self.racks);
         for rack in &mut racks {
@@ -280,8 +294,8 @@ impl Balancer {
         self.racks = racks;
     }
 
-    /// Returns whether the fast path applies: no cap, no skew limit, enough nodes and at most 64
-    /// racks.
+    /// Returns whether the fast path applies: no per-node replica limit, no skew limit, enough
+    /// nodes and at most 64 racks.
     pub(crate) const fn is_plain(&self, rules: &Rules, replication_factor: usize) -> bool {
         rules.cap == u64::MAX
             && rules.max_skew_percent == 0
@@ -289,12 +303,12 @@ impl Balancer {
             && self.racks.len() <= MAX_PLAIN_RACKS
     }
 
-    /// The fast path of [`Self::select`], for [`Self::is_plain`] without surviving replicas. Stores
-    /// the choice in `picks`.
+    /// The fast path of [`Self::select`], for a partition that has no replicas yet. Requires
+    /// [`Self::is_plain`]. Stores the chosen nodes in `picks`.
     #[inline]
     fn select_plainly(&mut self, hash: u64, factor: usize, racks_matter: bool) {
         let (mut served, mut exhausted) = (0u64, 0u64);
-        // Whether a rack may hold two replicas.
+        // Whether a rack may get more than one of this partition's replicas.
         let mut crowded = !racks_matter;
         self.picks.clear();
         while self.picks.len() < factor {
@@ -322,7 +336,7 @@ impl Balancer {
     }
 
     /// Places an unassigned partition on the fast path, which requires [`Self::is_plain`]. Updates
-    /// the fills and the ledger's loads, and appends the replicas to `slots`, preferred leader
+    /// the loads here and in the ledger, and appends the chosen nodes to `slots`, preferred leader
     /// first.
     #[inline]
     pub(crate) fn place_plainly(
@@ -339,7 +353,7 @@ impl Balancer {
         });
     }
 
-    /// Chooses the replicas as member positions, preferred leader first.
+    /// Chooses a partition's nodes, preferred leader first, as indices into `Topology::seats`.
     pub(crate) fn select(&mut self, request: &Request<'_>) -> Result<Few, PlacementError> {
         let factor = request.replication_factor;
         let racks_matter = request.rules.rack_mode != crate::config::RackMode::Off;
@@ -351,7 +365,8 @@ impl Balancer {
         self.rack_fills.settle();
         let mut chosen = Few::from_slice(request.survivors);
         self.picks.clear();
-        // The racks that received a replica in this round, and the racks that cannot take any.
+        // `served` lists the racks that got a replica in the current round over the racks.
+        // `exhausted` lists those that cannot take any.
         let mut served = Few::new();
         let mut exhausted = Few::new();
         let mut limit_skew = racks_matter && request.rules.max_skew_percent > 0;
@@ -371,7 +386,7 @@ impl Balancer {
                     exhausted.clear();
                     continue;
                 }
-                // Unreachable, because `Choice::new` counted enough open nodes.
+                // Unreachable, because `Choice::new` checked that enough nodes can take a replica.
                 return Err(PlacementError::NotEnoughNodes {
                     needed: request.replication_factor,
                     available: chosen.len(),
@@ -394,8 +409,8 @@ impl Balancer {
         if !request.survivors.is_empty() {
             return Ok(chosen);
         }
-        // Under a skew limit, two nodes with equal topic load may differ in total load, so the
-        // leader must not be substituted.
+        // Under a skew limit, do not swap the leader for an equally loaded node. Two nodes with
+        // equal load from this topic may differ in total load, which is what the limit checks.
         self.elect(request.hash, request.rules.max_skew_percent == 0, true);
         Ok(self.positions())
     }
@@ -405,16 +420,19 @@ impl Balancer {
         self.picks.iter().map(position).collect()
     }
 
-    /// Moves the pick with the fewest leaderships to the front. If `others` is set, an equally
-    /// loaded node of the same rack may replace a pick. `crowded` means that a rack may hold two
-    /// picks.
+    /// Chooses the preferred leader: moves the node that leads the fewest partitions to the front
+    /// of `picks`.
+    ///
+    /// If `others` is set, an equally loaded node of the same rack may replace a chosen node in
+    /// order to lead. `crowded` means that a rack may hold more than one of the chosen nodes.
     #[inline]
     fn elect(&mut self, hash: u64, others: bool, crowded: bool) {
         let mut best: Option<((Fill, u64), usize, usize)> = None;
         for (place, pick) in self.picks.iter().enumerate() {
             let rack = &self.racks[pick.rack];
             let hash = spread(hash, place);
-            // Skip a rack whose minimum cannot beat the best candidate.
+            // Skip this rack if even its node with the fewest leaderships cannot beat the best
+            // candidate.
             if best.is_some_and(|(other, ..)| other <= (rack.leading.least(), hash)) {
                 continue;
             }
@@ -439,7 +457,8 @@ impl Balancer {
         }
     }
 
-    /// Marks the racks of surviving replicas as served, unless every rack holds equally many.
+    /// Adds to `served` each rack that already holds more of the partition's replicas than the
+    /// least used rack, so that the missing replicas go to other racks first.
     fn serve_survivors(&self, request: &Request<'_>, choice: &Choice<'_>, served: &mut Few) {
         let least = choice.least_used();
         for node in request.survivors {
@@ -450,12 +469,14 @@ impl Balancer {
         }
     }
 
-    /// Updates the fills for the most recent picks, of which the first is the leader.
+    /// Updates the stored loads of the nodes in `picks`, after the ledger has recorded their
+    /// partition.
     pub(crate) fn update(&mut self, ledger: &Ledger, topology: &Topology) {
         self.note(topology, |_, slot| ledger.loads(slot));
     }
 
-    /// Like [`Self::update`], with `loads` supplying each pick's loads from its position and slot.
+    /// Like [`Self::update`], but calls `loads` for each chosen node's new loads. Its arguments are
+    /// the node's index in the replica list and its permanent number.
     #[inline]
     fn note(&mut self, topology: &Topology, mut loads: impl FnMut(usize, Slot) -> Loads) {
         for (place, pick) in self.picks.iter().enumerate() {
@@ -491,7 +512,8 @@ impl Balancer {
         }
     }
 
-    /// Returns a member's replica load per weight with one more replica.
+    /// Returns a node's replica load per weight with one more replica, or `CLOSED` if the node is
+    /// full.
     #[inline]
     fn fill_of(&self, topology: &Topology, weight: u32, Loads { all, topic }: Loads) -> Fill {
         if all.replicas >= self.cap {
@@ -505,7 +527,8 @@ impl Balancer {
         fill(part(topic.replicas), in_all)
     }
 
-    /// Returns a member's leader load per weight with one more leadership.
+    /// Returns a node's leader load per weight if it led one more partition, or `CLOSED` if the
+    /// node is full.
     #[inline]
     fn leads_of(&self, topology: &Topology, weight: u32, Loads { all, topic }: Loads) -> Fill {
         if all.replicas >= self.cap {

@@ -1,4 +1,8 @@
-//! The logic that all strategies share: node eligibility, rack rules and caps.
+//! The logic that all strategies share: node eligibility, rack rules and the per-node replica
+//! limit.
+//!
+//! A node is addressed by its index in `Topology::seats`. It is *open* if it can take a replica of
+//! the partition being placed.
 
 use smallvec::SmallVec;
 
@@ -7,7 +11,7 @@ use crate::error::PlacementError;
 use crate::ledger::topology::Topology;
 use crate::ledger::{Ledger, Loads, NodeLoad};
 
-/// Member positions or per-rack counts. Up to four are stored inline.
+/// A short list of node indices, rack indices or per-rack counts. Up to four are stored inline.
 pub(crate) type Few = SmallVec<[usize; 4]>;
 
 /// A partition to place, with the placer's current state.
@@ -19,8 +23,7 @@ pub(crate) struct Request<'a> {
     /// The hash of topic and partition.
     pub(crate) hash: u64,
     pub(crate) replication_factor: usize,
-    /// The positions of the members that already hold the partition, preferred leader first. They
-    /// are kept.
+    /// The nodes that already hold the partition and keep their replica, preferred leader first.
     pub(crate) survivors: &'a [usize],
 }
 
@@ -41,7 +44,8 @@ pub(crate) struct Choice<'a> {
     pub(crate) topology: &'a Topology,
     rules: Rules,
     needed: usize,
-    /// The topic's load after this partition is placed. `totals` is the same for the cluster.
+    /// The topic's replica and leader counts after this partition is placed. `totals` counts all
+    /// topics.
     pub(crate) topic_totals: NodeLoad,
     pub(crate) totals: NodeLoad,
     pub(crate) chosen: Few,
@@ -52,7 +56,8 @@ pub(crate) struct Choice<'a> {
 }
 
 impl<'a> Choice<'a> {
-    /// Starts with the surviving replicas. Fails if there are not enough nodes or racks.
+    /// Starts with the replicas that the partition keeps. Fails if there are not enough nodes or
+    /// racks for the rest.
     pub(crate) fn new(request: &Request<'a>) -> Result<Self, PlacementError> {
         let Request {
             ledger, topology, ..
@@ -114,7 +119,8 @@ impl<'a> Choice<'a> {
             let needed = needed.min(self.topology.usable_racks());
             let reachable = self.used.iter().zip(&self.open);
             let available = reachable.filter(|(used, open)| **used + **open > 0).count();
-            // Survivors that share a rack use up replicas that could have gone to other racks.
+            // Kept replicas that share a rack reduce the number of racks that the partition can
+            // span.
             let racks_held = self.used.iter().filter(|used| **used > 0).count();
             let lost = survivors.len().saturating_sub(racks_held);
             let attainable = available.min(self.needed.saturating_sub(lost));
@@ -133,14 +139,15 @@ impl<'a> Choice<'a> {
         self.chosen.len() >= self.needed
     }
 
-    /// Returns whether the node can be chosen: it has a weight, is not full, and is not chosen yet.
+    /// Returns whether the node can be chosen: its weight is above 0, it is not full, and it is not
+    /// chosen yet.
     #[inline]
     pub(crate) fn is_open(&self, node: usize) -> bool {
         self.weight(node) > 0 && self.has_capacity(node, self.load(node))
     }
 
-    /// Returns whether a node with `load` is below the cap and not chosen yet. The caller checks
-    /// the weight.
+    /// Returns whether a node with `load` is below `max_partitions_per_node` and not chosen yet.
+    /// The caller checks the weight.
     #[inline]
     pub(crate) fn has_capacity(&self, node: usize, load: NodeLoad) -> bool {
         load.replicas < self.rules.cap && !self.chosen.contains(&node)
@@ -156,7 +163,7 @@ impl<'a> Choice<'a> {
         self.topology.seats[node].weight
     }
 
-    /// Returns the node's total load and topic load.
+    /// Returns the node's load from all topics and from the topic being placed.
     #[inline]
     pub(crate) fn loads(&self, node: usize) -> Loads {
         self.ledger.loads(self.topology.seats[node].slot)
@@ -176,8 +183,8 @@ impl<'a> Choice<'a> {
         self.chosen.push(node);
     }
 
-    /// Returns the lowest replica count among racks with an open node. The next replica should go
-    /// to such a rack.
+    /// Returns the fewest replicas of this partition in any rack that can take another. The next
+    /// replica should go to such a rack.
     #[inline]
     pub(crate) fn least_used(&self) -> usize {
         let racks = self.used.iter().zip(&self.open);
@@ -188,8 +195,11 @@ impl<'a> Choice<'a> {
             .unwrap_or(0)
     }
 
-    /// Returns the rack rules that choosing the node would violate, as bits. Higher bits are more
-    /// important.
+    /// Returns the rack rules that choosing the node would violate, as bits, so that a lower result
+    /// is better.
+    ///
+    /// Bit 1: the node has reached the limit of `max_skew_percent`. Bit 0: its rack holds more than
+    /// `least_used` of the partition's replicas.
     #[inline]
     pub(crate) fn rack_breaches(&self, node: usize, least_used: usize) -> u8 {
         if self.rules.rack_mode == RackMode::Off {
@@ -217,15 +227,16 @@ impl<'a> Choice<'a> {
         self.load(node).replicas >= bound
     }
 
-    /// Returns the load limit of a node of `weight`: its share of `total` times the fraction
-    /// `slack`, rounded up.
+    /// Returns the load limit of a node of `weight`: its weighted share of `total`, times `slack`,
+    /// rounded up. `slack` is a fraction, as (numerator, denominator).
     #[inline]
     pub(crate) fn bound(&self, weight: u32, total: u64, slack: (u64, u64)) -> u64 {
         bound(total, (weight, self.topology.total_weight), slack)
     }
 
-    /// Moves the chosen node with the fewest leaderships per weight to the front. A hash breaks
-    /// ties. Does nothing if a surviving replica already leads.
+    /// Chooses the preferred leader: moves the chosen node that leads the fewest partitions per
+    /// weight to the front. A hash breaks ties. Does nothing if the partition kept replicas,
+    /// because the first of those leads.
     pub(crate) fn elect(&mut self, request: &Request<'_>) {
         if !request.survivors.is_empty() {
             return;
@@ -250,16 +261,16 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// Returns the node's load per weight with `held + 1` replicas. One replica on the heaviest
-    /// node counts 65,536.
+    /// Returns the node's load per weight with `held + 1` replicas. One replica on the node with
+    /// the greatest weight counts 65,536.
     pub(crate) fn scaled(&self, node: usize, held: u64) -> u64 {
         let count = held.saturating_add(1);
         scale(count, self.weight(node), self.topology.max_weight)
     }
 }
 
-/// Scales `count` by `weight`, so that loads of nodes with different weights are comparable.
-/// Saturates.
+/// Returns `count * max_weight / weight` in units of 2^-16, so that loads of nodes with different
+/// weights are comparable. Saturates.
 #[inline]
 pub(crate) fn scale(count: u64, weight: u32, max_weight: u32) -> u64 {
     if weight == max_weight {

@@ -5,9 +5,10 @@
 //! use `e` = 0, so that they spread as evenly as possible. Replicas use `e` = 1/10.
 //!
 //! Both bounds apply within the topic first, so that a topic does not concentrate on the emptiest
-//! node, and across all topics second. The walk takes the first node that violates no bound. If
-//! every node violates one, it takes the node with the least important violation, and then the
-//! lowest load per weight. All arithmetic uses integers.
+//! node, and across all topics second. A replica goes to the first node on the ring, starting at
+//! the partition's hash, that violates no bound. If every node violates one, it goes to the node
+//! with the least important violation, and then the lowest load per weight. All arithmetic uses
+//! integers.
 
 use std::cmp::Ordering;
 
@@ -16,12 +17,12 @@ use crate::error::PlacementError;
 use crate::ledger::Loads;
 use crate::ledger::ring::{Ring, Walk, WalkScratch};
 
-/// `1 + e` for replicas, as a fraction.
+/// The factor by which a node may exceed its share of replicas (`1 + e`), as a fraction.
 const REPLICA_SLACK: (u64, u64) = (11, 10);
-/// `1 + e` for leaders, as a fraction.
+/// The factor by which a node may exceed its share of leaders (`1 + e`), as a fraction.
 const LEADER_SLACK: (u64, u64) = (1, 1);
 
-/// Chooses the replicas as member positions, preferred leader first.
+/// Chooses a partition's nodes, preferred leader first, as indices into `Topology::seats`.
 pub(crate) fn select(
     request: &Request<'_>,
     ring: &Ring,
@@ -30,8 +31,9 @@ pub(crate) fn select(
     let mut choice = Choice::new(request)?;
     let mut walk = ring.walk(request.hash, scratch);
     let mut bounds = Bounds::new(&choice, u32::MAX);
-    // The step at which the last follower was found, and `least_used` at that time. The nodes
-    // skipped before that step stay ineligible until `least_used` changes.
+    // Where to resume the walk around the ring: the step at which the last follower was found, and
+    // `least_used` at that time. The nodes skipped before that step stay ineligible until
+    // `least_used` changes.
     let mut passed = (0, usize::MAX);
     while !choice.is_complete() {
         let leads = choice.chosen.is_empty();
@@ -48,8 +50,8 @@ pub(crate) fn select(
             None => least_bad(&choice, &mut walk, (&mut bounds, leads), least_used),
         };
         let Some(node) = node else {
-            // Unreachable: `Choice::new` counted enough open nodes, and each has a point on the
-            // ring.
+            // Unreachable: `Choice::new` checked that enough nodes can take a replica, and each has
+            // a point on the ring.
             return Err(PlacementError::NotEnoughNodes {
                 needed: request.replication_factor,
                 available: choice.chosen.len(),
@@ -60,7 +62,8 @@ pub(crate) fn select(
     Ok(choice.chosen)
 }
 
-/// The bounds for nodes of one weight. Most clusters have only one weight.
+/// The load bounds for nodes of one weight. They are reused from node to node, because most
+/// clusters have only one weight.
 struct Bounds {
     weight: u32,
     leaders: NodeBounds,
@@ -87,7 +90,8 @@ impl Bounds {
     }
 }
 
-/// Returns the step and the first node, from step `from` on, that violates no rule.
+/// Walks the ring from its `from`th distinct node. Returns the first node that violates no rack
+/// rule or load bound, as (steps from the start of the walk, node).
 fn first_free(
     choice: &Choice<'_>,
     walk: &mut Walk<'_>,
@@ -112,7 +116,8 @@ fn first_free(
     None
 }
 
-/// Returns the node with the least important violation. Ties go to the least loaded node.
+/// The fallback if every node violates a rack rule or load bound. Returns the node with the least
+/// important violation. Ties go to the least loaded node.
 fn least_bad(
     choice: &Choice<'_>,
     walk: &mut Walk<'_>,

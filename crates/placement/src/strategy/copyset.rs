@@ -19,12 +19,13 @@ use crate::ledger::topology::Topology;
 #[derive(Debug, Clone)]
 pub(crate) struct Copysets {
     replication_factor: usize,
-    /// Each set is a sorted list of member positions.
+    /// Each set is a sorted list of indices into `Topology::seats`.
     sets: Vec<Vec<usize>>,
 }
 
 impl Copysets {
-    /// Collects the sets in the table, and adds sets until every node has its scatter width.
+    /// Collects the replica sets of the existing partitions, and adds sets until every node is in
+    /// enough of them for `scatter_width`.
     pub(crate) fn new(
         ledger: &Ledger,
         topology: &Topology,
@@ -85,8 +86,9 @@ impl Copysets {
         self.replication_factor == replication_factor
     }
 
-    /// Chooses the least loaded set that contains all surviving replicas. Falls back to the least
-    /// loaded nodes if no set is usable. The member with the fewest leaderships leads.
+    /// Chooses the least loaded set that contains all replicas that the partition keeps. Falls back
+    /// to the least loaded nodes if no set is usable. The node that leads the fewest partitions
+    /// becomes the preferred leader of a new partition.
     pub(crate) fn select(&self, request: &Request<'_>) -> Result<Few, PlacementError> {
         let mut choice = Choice::new(request)?;
         let free = |node: &usize| request.survivors.contains(node) || choice.is_open(*node);
@@ -116,8 +118,8 @@ impl Copysets {
     }
 }
 
-/// Builds a set that contains `first`. Each step adds a node from the least used rack, preferring
-/// the node that is in the fewest sets.
+/// Builds a replica set that contains node `first`. Each step adds a node from the rack with the
+/// fewest nodes in the set, preferring the node that is in the fewest sets.
 fn open_set(
     topology: &Topology,
     first: usize,

@@ -1,12 +1,17 @@
-//! Finds the least loaded items without scanning all of them.
+//! Finds the least loaded items without scanning all of them. An item is a node or a rack,
+//! addressed by index.
 
-/// An item's load per weight with one more replica. The upper half is the topic load and the lower
-/// half the total load. The smallest fill is chosen first.
+/// The load per weight that a node or rack would have with one more replica. The smallest is chosen
+/// first.
+///
+/// The upper 64 bits count the topic being placed. The lower 64 bits count all topics, and so break
+/// ties.
 pub(crate) type Fill = u128;
-/// The fill of an item that cannot take a replica.
+/// The `Fill` of a node or rack that cannot take a replica. It sorts last.
 pub(crate) const CLOSED: Fill = u128::MAX;
 
-/// Combines a topic load and a total load into a fill.
+/// Packs the load from the topic being placed and the load from all topics into one comparable
+/// value.
 #[inline]
 pub(crate) const fn fill(topic: u64, in_all: u64) -> Fill {
     (topic as Fill) << 64 | in_all as Fill
@@ -48,7 +53,7 @@ impl Bits {
         self.count = self.count + usize::from(after > before) - usize::from(after < before);
     }
 
-    /// Overwrites each 64-bit word with the result of `word`.
+    /// Overwrites each 64-bit word of the set with the result of calling `word` with its index.
     fn fill(&mut self, word: impl Fn(usize) -> u64) {
         self.count = 0;
         for (at, bits) in self.words.iter_mut().enumerate() {
@@ -91,14 +96,16 @@ impl Bits {
     }
 }
 
-/// Items with fills, indexed for fast access to those with the minimum fill.
+/// The loads of a list of items (nodes or racks), with a bit set of the least loaded ones for fast
+/// lookup.
 #[derive(Debug, Clone)]
 pub(crate) struct Least {
     fills: Vec<Fill>,
     least: Fill,
-    /// The items with the minimum fill. Empty if all are closed.
+    /// The items whose load equals `least`. Empty if no item can take a replica.
     bits: Bits,
-    /// Whether a fill below `least` may have been set since the last rebuild.
+    /// Whether `least` and `bits` must be recomputed, because a load may have dropped below
+    /// `least`.
     outdated: bool,
 }
 
@@ -125,7 +132,7 @@ impl Least {
         self.fills[at]
     }
 
-    /// Returns the minimum fill.
+    /// Returns the lowest load of any item.
     #[inline]
     pub(crate) const fn least(&self) -> Fill {
         self.least
@@ -136,7 +143,8 @@ impl Least {
         self.bits.contains(at)
     }
 
-    /// Recomputes the minimum in one pass. Each new minimum clears the bits set so far.
+    /// Recomputes the lowest load and the set of least loaded items in one pass. Each new minimum
+    /// clears the bits set so far.
     fn rebuild(&mut self) {
         self.least = CLOSED;
         self.outdated = false;
@@ -159,14 +167,16 @@ impl Least {
         self.bits.count = words.iter().map(|word| word.count_ones() as usize).sum();
     }
 
-    /// Sets one fill. Returns whether other items may have entered or left the minimum set.
+    /// Sets the load of item `at`. Returns whether other items may have entered or left the set of
+    /// least loaded items.
     #[inline]
     pub(crate) fn set(&mut self, at: usize, fill: Fill) -> bool {
         self.put(at, fill);
         self.settle()
     }
 
-    /// Sets one fill of a batch. Call [`Self::settle`] after the batch.
+    /// Sets the load of item `at` without recomputing the minimum, so that several updates share
+    /// one recomputation. Call [`Self::settle`] before the next lookup.
     #[inline]
     pub(crate) fn put(&mut self, at: usize, fill: Fill) {
         self.fills[at] = fill;
@@ -174,16 +184,17 @@ impl Least {
         self.bits.set(at, fill == self.least && fill != CLOSED);
     }
 
-    /// Sets one fill without updating the bit set. Only [`Self::find_outside`] may be called before
-    /// the next [`Self::settle`], which rescans all items.
+    /// Sets the load of item `at` without even updating its bit in the set of least loaded items.
+    /// Until the next [`Self::settle`], which rescans all items, the only valid lookup is
+    /// [`Self::find_outside`] on a list that `is_small`.
     #[inline]
     pub(crate) fn put_unsettled(&mut self, at: usize, fill: Fill) {
         self.fills[at] = fill;
         self.outdated = true;
     }
 
-    /// Like [`Self::put`], but replaces only the topic half of the fill. A closed item stays
-    /// closed.
+    /// Like [`Self::put`], but replaces only the load from the topic being placed, and keeps the
+    /// load from all topics. An item that cannot take a replica is left unchanged.
     #[inline]
     pub(crate) fn restart(&mut self, at: usize, topic: u64) {
         let before = self.fills[at];
@@ -193,7 +204,8 @@ impl Least {
         }
     }
 
-    /// Recomputes the minimum if necessary. The result is as for [`Self::set`].
+    /// Recomputes the set of least loaded items if updates have invalidated or emptied it. Returns
+    /// whether it did.
     #[inline]
     pub(crate) fn settle(&mut self) -> bool {
         let outdated = self.outdated || self.bits.count == 0;
@@ -203,8 +215,8 @@ impl Least {
         outdated
     }
 
-    /// Returns the first minimum item that is not `excluded`, starting from a position given by
-    /// `hash`. If all are excluded, returns the least filled of the remaining items.
+    /// Returns the first least loaded item that is not `excluded`, starting from an index given by
+    /// `hash`. If all of those are excluded, returns the least loaded of the remaining items.
     #[inline]
     pub(crate) fn find(&self, hash: u64, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         let length = self.fills.len();
@@ -214,8 +226,8 @@ impl Least {
         found.or_else(|| self.first_of_the_least(from, excluded))
     }
 
-    /// Returns the least filled item that is neither `excluded` nor closed. Ties go to the first
-    /// one at or after `from`.
+    /// Scans for the least loaded item that is not `excluded` and can take a replica. Ties go to
+    /// the first one at or after `from`.
     #[inline]
     fn first_of_the_least(&self, from: usize, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         let (mut least, mut found) = (CLOSED, usize::MAX);
@@ -238,8 +250,8 @@ impl Least {
         self.fills.len() <= 8
     }
 
-    /// Like [`Self::find`] for at most 64 items, with the exclusions as a bit mask. A small set
-    /// does not need [`Self::settle`] first.
+    /// Like [`Self::find`] for at most 64 items, with the exclusions as a bit mask. A list that
+    /// `is_small` is scanned, so it does not need [`Self::settle`] first.
     #[inline]
     pub(crate) fn find_outside(&self, hash: u64, excluded: u64) -> Option<usize> {
         let from = start(self.fills.len(), hash);
@@ -263,7 +275,8 @@ fn start(length: usize, hash: u64) -> usize {
     usize::try_from(from).unwrap_or(0)
 }
 
-/// The intersection and the difference of two minimum sets.
+/// Splits the least loaded items of one `Least` by whether they are also least loaded in a second.
+/// The balanced strategy ranks nodes by replicas in the first and by leaders in the second.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Overlap {
     length: usize,
@@ -283,14 +296,14 @@ impl Overlap {
         this
     }
 
-    /// Recomputes all items.
+    /// Recomputes both bit sets from `first` and `second`.
     pub(crate) fn rebuild(&mut self, first: &Least, second: &Least) {
         let (first, second) = (&first.bits.words, &second.bits.words);
         self.both.fill(|word| first[word] & second[word]);
         self.first_alone.fill(|word| first[word] & !second[word]);
     }
 
-    /// Recomputes the item `at`.
+    /// Recomputes only the bits of item `at`.
     #[inline]
     pub(crate) fn renew(&mut self, at: usize, first: &Least, second: &Least) {
         let (first, second) = (first.is_least(at), second.is_least(at));
@@ -298,14 +311,15 @@ impl Overlap {
         self.first_alone.set(at, first && !second);
     }
 
-    /// Returns the next item in both sets, starting from a position given by `hash`.
+    /// Returns the next item that is least loaded in both rankings, starting from an index given by
+    /// `hash`.
     #[inline]
     pub(crate) fn find_both(&self, hash: u64, excluded: impl Fn(usize) -> bool) -> Option<usize> {
         self.both.next(start(self.length, hash), excluded)
     }
 
-    /// Returns the next item that is only in the first set, starting from a position given by
-    /// `hash`.
+    /// Returns the next item that is least loaded in the first ranking but not in the second,
+    /// starting from an index given by `hash`.
     #[inline]
     pub(crate) fn find_first_alone(
         &self,

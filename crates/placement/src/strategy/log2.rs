@@ -19,7 +19,8 @@ const fn table() -> [u64; (1 << INDEX_BITS) + 1] {
     table
 }
 
-/// Computes one bit of the logarithm per squaring of the mantissa.
+/// Returns the table entry for `index`. Each squaring of the mantissa yields one bit of the
+/// logarithm.
 const fn log2_of(index: u128) -> u64 {
     const ONE: u128 = 1 << 63;
     let mut mantissa = ONE + (index << (63 - INDEX_BITS));

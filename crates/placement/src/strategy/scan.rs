@@ -5,17 +5,18 @@ use super::log2::negative_log2;
 use crate::error::PlacementError;
 use crate::hash::pair_hash;
 
-/// A partition's coordinates for the striping strategies.
+/// The inputs from which the round-robin and rack-aware strategies derive a partition's first node
+/// or rack.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stripe {
-    /// The topic's hash, which determines the start of its first partition.
+    /// The topic's hash, which determines the node or rack of partition 0.
     pub(crate) topic: u64,
     /// The partition's index.
     pub(crate) partition: u32,
 }
 
-/// Chooses each replica as the open node with the smallest `(rack breaches, key)`. Ties go to the
-/// first name.
+/// Chooses each replica among the nodes that can take it: the node that violates the rack rules
+/// least, and then has the smallest `key`. Ties go to the name that sorts first.
 fn select_by<K: Ord>(
     request: &Request<'_>,
     key: impl Fn(&Choice<'_>, usize) -> K,
@@ -35,7 +36,7 @@ fn select_in<'a, K: Ord>(
             .filter(|node| choice.is_open(*node))
             .min_by_key(|node| (choice.rack_breaches(*node, least_used), key(&choice, *node)));
         let Some(node) = best else {
-            // Unreachable, because `Choice::new` counted enough open nodes.
+            // Unreachable, because `Choice::new` checked that enough nodes can take a replica.
             return Err(PlacementError::NotEnoughNodes {
                 needed: request.replication_factor,
                 available: choice.chosen.len(),
@@ -80,8 +81,9 @@ pub(crate) fn rack_aware(request: &Request<'_>, stripe: Stripe) -> Result<Few, P
     })
 }
 
-/// Stripes over a node order that alternates racks. The offset from the leader to the followers
-/// grows by one with each cycle, which varies the replica sets.
+/// Assigns partitions round-robin over a node order that alternates racks. The offset from the
+/// leader to the followers grows by one with each cycle through the nodes, which varies the replica
+/// sets.
 pub(crate) fn round_robin(request: &Request<'_>, stripe: Stripe) -> Result<Few, PlacementError> {
     let topology = request.topology;
     let nodes: usize = topology.eligible.iter().sum();
@@ -97,8 +99,8 @@ pub(crate) fn round_robin(request: &Request<'_>, stripe: Stripe) -> Result<Few, 
         if choice.chosen.is_empty() {
             distance
         } else {
-            // The leader's own position ranks last. It is already taken unless a surviving replica
-            // leads.
+            // The node whose turn it is to lead ranks last as a follower. It is already chosen,
+            // unless the partition kept an existing replica as its leader.
             distance
                 .checked_sub(1)
                 .map_or(count, |behind| (behind + others - shift) % others)

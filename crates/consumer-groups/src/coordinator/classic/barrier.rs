@@ -1,5 +1,5 @@
-//! The join barrier of a classic group: the members that have joined, those still expected, and the
-//! deadline.
+//! The join barrier, which holds the JoinGroup requests of a classic rebalance until all members
+//! have rejoined or the deadline passes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ pub(in crate::coordinator) struct Barrier {
     /// Members of the last generation that have not joined yet.
     expected: BTreeMap<MemberId, Share>,
     pub(in crate::coordinator) protocol_type: String,
-    /// The barrier stays open until this time, so that a group's first members start together.
+    /// The barrier stays open at least until this time, so that a group's first members start
+    /// together.
     pub(in crate::coordinator) earliest: MonoTime,
     /// The limit to which further joins can extend `earliest`.
     pub(in crate::coordinator) latest: MonoTime,
@@ -34,16 +35,16 @@ pub(in crate::coordinator) struct Barrier {
     pub(in crate::coordinator) deadline: MonoTime,
     /// When the last expected member joined.
     pub(in crate::coordinator) complete_since: Option<MonoTime>,
-    /// The round's number, while the completed barrier is being committed.
+    /// The number of the proposal that commits the new generation, once the barrier has completed.
     pub(in crate::coordinator) proposing: Option<u64>,
-    /// The totals over joined and expected members.
+    /// The supported assignors and encoded size, summed over joined and expected members.
     totals: Totals,
     order: usize,
-    /// Counts the members against the state limit until the round is applied.
+    /// Counts the members against the state size limit until the new generation is applied.
     pub(in crate::coordinator) reservation: Reservation,
 }
 
-/// A member's contribution to a round.
+/// What the barrier tracks per member: its supported assignors and its encoded size.
 #[derive(Debug, Clone)]
 struct Share {
     /// The member's assignors, without any duplicates that the client sent.
@@ -61,7 +62,7 @@ impl Share {
     }
 }
 
-/// The sum of several [`Share`]s.
+/// The supported assignors and encoded size of a set of members.
 #[derive(Debug, Default)]
 struct Totals {
     /// The number of members that support each assignor.
@@ -164,8 +165,9 @@ impl Barrier {
         gone.iter().for_each(|id| self.forget(id));
     }
 
-    /// Returns whether the joining member shares an assignor with all joined and expected members.
-    /// A member that does not must not break a working group. `member` is its previous id, if any.
+    /// Returns whether the joining member supports an assignor that all other joined and expected
+    /// members support. Admitting it otherwise would break a working group. `member` is its
+    /// previous id, if any.
     pub(in crate::coordinator) fn accepts(
         &self,
         member: Option<&MemberId>,
@@ -181,7 +183,7 @@ impl Barrier {
             })
     }
 
-    /// Returns the size of the round without `member`, in bytes.
+    /// Returns the encoded size of all joined and expected members except `member`, in bytes.
     pub(in crate::coordinator) fn bytes_without(&self, member: Option<&MemberId>) -> usize {
         self.totals.bytes - self.share_of(member).map_or(0, |share| share.bytes)
     }
@@ -192,7 +194,8 @@ impl Barrier {
         joined.or_else(|| self.expected.get(member?).cloned())
     }
 
-    /// Adds a member. Returns the ticket of its earlier join, if it had one.
+    /// Adds a member. Returns the ticket of its earlier JoinGroup request, if one was still
+    /// waiting.
     pub(in crate::coordinator) fn add(
         &mut self,
         id: MemberId,

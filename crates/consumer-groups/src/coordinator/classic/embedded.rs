@@ -26,7 +26,7 @@ type Partitions = BTreeMap<String, BTreeSet<i32>>;
 fn owned(mut subscription: Bytes) -> Option<Partitions> {
     let _version = subscription.try_get_i16().ok().filter(|v| *v >= 1)?;
     let _topics: Vec<_> = array(&mut subscription, string)?;
-    // Null has a negative length.
+    // Null user data has a negative length.
     let user_data = usize::try_from(subscription.try_get_i32().ok()?).unwrap_or(0);
     take(&mut subscription, user_data)?;
     partitions(&mut subscription)

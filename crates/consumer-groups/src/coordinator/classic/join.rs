@@ -1,5 +1,7 @@
-//! The classic protocol's JoinGroup. A round is one rebalance; its join barrier collects the
-//! members of the next generation.
+//! The classic protocol's JoinGroup.
+//!
+//! A *round* is one rebalance. Its *join barrier* holds the JoinGroup requests until all members
+//! have rejoined or the deadline passes. The members are then committed as the next generation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,14 +23,14 @@ use crate::state::{ClassicGroup, Group, MAX_GROUPS};
 const PENDING_ID_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of issued but unused member ids per group.
 const MAX_PENDING_IDS: usize = 20_000;
-/// How long an otherwise complete round waits for clients that were issued an id. Clients rejoin
-/// with that id immediately.
+/// How long a rebalance that has all its known members waits for clients that were just issued a
+/// member id (KIP-394). Clients rejoin with that id immediately.
 const PENDING_ID_WAIT: Duration = Duration::from_secs(1);
 /// Maximum total size of one member's subscriptions, in bytes. A client sends one subscription per
 /// assignor.
 const MAX_PROTOCOL_BYTES: usize = 1024 * 1024;
-/// Maximum total size of a round's members, in bytes. A round is one Raft command; the rest of the
-/// command is reserved for the round's own fields.
+/// Maximum total encoded size of a generation's members, in bytes. They are committed as one Raft
+/// command, which also needs space for the generation's own fields.
 const MAX_ROUND_BYTES: usize = MAX_COMMAND_BYTES - 128 * 1024;
 
 pub(in crate::coordinator) fn millis(ms: u32) -> Duration {
@@ -299,8 +301,8 @@ impl GroupCoordinator {
         self.start_barrier_of(view, group, fresh, &protocol_type, 0);
     }
 
-    /// Opens a join barrier. Its deadline is the longest rebalance timeout of the current members
-    /// and the joining client.
+    /// Starts collecting JoinGroup requests for a rebalance. The deadline is the longest rebalance
+    /// timeout of the current members and the joining client.
     ///
     /// Further joins do not extend the deadline. Otherwise clients that keep joining could make the
     /// group wait indefinitely for a member that never rejoins.
@@ -345,7 +347,8 @@ impl GroupCoordinator {
         self.timers.at(wake, Timer::Group(group.clone()));
     }
 
-    /// Completes the barrier if all members have joined or its deadline has passed.
+    /// Proposes the next generation if all members have rejoined or the rebalance deadline has
+    /// passed.
     pub(in crate::coordinator) fn barrier_due(&mut self, view: View<'_>, group: &GroupId) {
         let Some(local) = self.groups.get_mut(group) else {
             return;
@@ -361,7 +364,8 @@ impl GroupCoordinator {
             if barrier.expected().next().is_some() {
                 return;
             }
-            // Wait for clients that are about to join. Otherwise each would cause another round.
+            // Wait for clients that were issued a member id and are about to join with it.
+            // Otherwise each would cause another rebalance.
             let until = *barrier.complete_since.get_or_insert(now) + PENDING_ID_WAIT;
             if now < until && !local.pending_ids.is_empty() {
                 self.timers.at(until, Timer::Group(group.clone()));
@@ -389,8 +393,8 @@ impl GroupCoordinator {
                 protocol_type: barrier.protocol_type.clone(),
                 protocol,
                 leader,
-                // A static member that is carried over loses its old assignment, and gets only what
-                // the leader assigns now.
+                // A static member that did not rejoin stays in the group but loses its old
+                // assignment. It gets only what the group leader assigns now.
                 members: all
                     .into_iter()
                     .map(|member| ClassicMember {
@@ -429,7 +433,8 @@ impl GroupCoordinator {
         };
         let its = local.barrier.as_ref().and_then(|b| b.proposing);
         if its != Some(round) {
-            // An earlier proposal failed, and this round's joins have already been refused.
+            // An earlier proposal failed, and this rebalance's JoinGroup requests were refused at
+            // that time.
             return;
         }
         if result == Err(GroupError::Superseded) {
@@ -474,7 +479,7 @@ impl GroupCoordinator {
         self.replay(view, group);
     }
 
-    /// Processes the joins that arrived while the round was being committed.
+    /// Processes the joins that arrived while the new generation was being committed.
     fn replay(&mut self, view: View<'_>, group: &GroupId) {
         let waiting = std::mem::take(&mut self.local(group).waiting);
         for (ticket, request) in waiting {
@@ -502,13 +507,13 @@ impl GroupCoordinator {
                 self.arm_session(view, group, id);
                 let barrier = &mut self.local(&request.group).barrier;
                 if let (Some(barrier), Some(member)) = (barrier, classic.member(id)) {
-                    // The barrier opened while the replacement was being committed.
+                    // A rebalance started while the member's new id was being committed.
                     barrier.rename(old, member);
                 }
                 let mut joined = joined(group, classic, id, request.knows_skip_assignment);
                 if !request.knows_skip_assignment && joined.leader == id.as_str() {
-                    // If this client learned that it leads, it would compute a new assignment that
-                    // no other member fetches.
+                    // Name the old id as group leader. If this client learned that it leads, it
+                    // would compute a new assignment that no other member fetches.
                     joined.leader = old.to_string();
                     joined.members.clear();
                 }
@@ -526,8 +531,8 @@ impl GroupCoordinator {
     }
 }
 
-/// Rejects a join that would make the round too large for the log, which would fail it for all
-/// members. `before` is the member's previous id, if any.
+/// Rejects a join that would make the next generation too large for one Raft command, which would
+/// fail the rebalance for all members. `before` is the member's previous id, if any.
 fn check_capacity(
     barrier: Option<&Barrier>,
     classic: Option<&ClassicGroup>,
@@ -570,8 +575,8 @@ fn assignment_still_valid(
     };
     let is_consumer = classic.protocol_type == CONSUMERS;
     if is_consumer && has_to_revoke(before.clone(), old.assignment.clone()) {
-        // The previous process had to rejoin after a revocation. The new process does not know
-        // that, and would never start that round.
+        // The member's previous process had to release partitions and then rejoin (KIP-429). The
+        // new process does not know that, and would never start that second rebalance.
         return false;
     }
     let topics = |metadata: &bytes::Bytes| {

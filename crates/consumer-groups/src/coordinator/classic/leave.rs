@@ -9,8 +9,8 @@ use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::state::Group;
 
-/// A removal of more members than this does not count as flapping, since their clients are unlikely
-/// to be the cause.
+/// If more members than this are removed at once, their clients are unlikely to be the cause. The
+/// removal then does not count towards delaying clients that repeatedly join and leave.
 const MAX_FLAPPING: usize = 16;
 
 impl GroupCoordinator {
@@ -78,7 +78,8 @@ impl GroupCoordinator {
             .extend(joined.map(|ticket| (ticket, unknown())));
         let persisted = classic.is_some_and(|c| c.member(&id).is_some())
             || consumer.is_some_and(|c| c.member(&id).is_some());
-        // The round that is being committed will make it a member.
+        // If `is_committing`, the generation being committed will add the member to the replicated
+        // state.
         if persisted || is_committing {
             (Ok(()), Some(id))
         } else if pending || had_joined {
@@ -123,7 +124,7 @@ impl GroupCoordinator {
         let classic = view.state.group(group).and_then(Group::classic);
         let must_rejoin = classic.is_some_and(|c| c.rejoin);
         match &mut self.local(group).barrier {
-            // The barrier may have opened while the removal was being committed.
+            // A rebalance may have started while the removal was being committed.
             Some(barrier) => {
                 barrier.retain(|id| classic.is_some_and(|c| c.member(id).is_some()));
             }

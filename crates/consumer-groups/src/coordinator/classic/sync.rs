@@ -1,4 +1,4 @@
-//! The classic protocol between two rounds: SyncGroup and Heartbeat.
+//! The classic protocol's SyncGroup and Heartbeat.
 
 use super::join::millis;
 use crate::command::{Op, OpResult};
@@ -44,7 +44,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Validates a sync. Returns the assignment, or `None` if the leader has not sent it yet.
+    /// Validates a SyncGroup request. Returns the member's assignment, or `None` if the group
+    /// leader's assignment is not committed yet.
     fn check_sync(
         &self,
         view: View<'_>,

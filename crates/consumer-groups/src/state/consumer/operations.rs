@@ -189,7 +189,8 @@ impl Group {
         };
         let mut next = fresh_member(heartbeat, slot);
         let is_new = before.is_none();
-        // A plan in flight refers to the old member id, so its partitions would go to no member.
+        // A static member that returns with a new id needs a new target assignment if one is
+        // pending. The pending one may name the old id, so its partitions would go to no member.
         let is_unplanned = before
             .as_ref()
             .is_some_and(|old| old.id != heartbeat.member)
@@ -241,8 +242,8 @@ impl Group {
 
     pub(crate) fn set_target(&mut self, target: SetTarget) -> Result<(), GroupError> {
         let mut parts = self.consumer_mut()?;
-        // The group epoch may have advanced since. This target then applies until the next one
-        // arrives.
+        // The group epoch may have advanced since this target was computed. The target then applies
+        // until the next one arrives.
         let epoch = target.epoch;
         if epoch > *parts.epoch || epoch <= parts.consumer.target_epoch {
             return Err(GroupError::Superseded);
