@@ -25,8 +25,7 @@ use crate::messages::{self, GroupLeaderReply};
 use crate::raft::state_watch::StateWatch;
 use catalog::Catalog;
 
-/// Timeout of one attempt to have a quorum confirm this node's leadership or that its state is
-/// current.
+/// Timeout of one check with a quorum: that this node still leads, or that its state is current.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 /// How often the coordinator confirms its leadership with a quorum.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);

@@ -73,8 +73,8 @@ fn plausible(bytes: &[u8], expected: Offset) -> bool {
     let Ok(header) = batch_reader::parse(bytes) else {
         return false;
     };
-    // A real successor has an offset at or above `expected`. Limiting the gap rejects more of the
-    // bytes that merely look like a batch, such as a record whose value is a batch.
+    // A real batch after the corrupt one starts at or above `expected`, but not far above. The upper
+    // bound rejects more bytes that merely look like a batch, such as a record whose value is one.
     let gap = header.base().map_or(0, |base| base.since(expected));
     let max = MAX_RECORDS_PER_BATCH as u64 * SCAN_CHUNK_BYTES as u64;
     header.base().is_some_and(|base| base >= expected) && gap <= max

@@ -57,7 +57,8 @@ impl Introductions {
         self.send(cx, incoming, about, Message::Gossip { digest })
     }
 
-    /// Like [`Self::introduce`], with the lower limit for datagrams that have a stale boot id.
+    /// Like [`Self::introduce`], for a datagram with a stale boot id. These replies have their own,
+    /// smaller rate limit.
     pub(crate) fn correct_stale(
         &mut self,
         cx: &mut Context<'_>,
