@@ -558,4 +558,39 @@ mod tests {
         let found = groups.find_coordinator(&metadata(), &rpc).await;
         assert_eq!(found, Some(name(3)));
     }
+
+    /// Whether the Raft leader of the groups becomes the coordinator while it has this view of the
+    /// metadata.
+    async fn coordinates_with(metadata: &LoneNode) -> bool {
+        let state = GroupsWatch::default();
+        let machine = rivven_consumer_groups::GroupsStateMachine::new(state.publisher());
+        let (raft, _scope) = LoneNode::raft(RaftGroupId::GROUPS, true, Box::new(machine)).await;
+        let groups = GroupService::new(
+            name(1),
+            raft.handle(),
+            state,
+            metadata.state.clone(),
+            Arc::new(ManualClock::default()),
+            Arc::new(SeededEntropy::new(1)),
+            GroupConfig::default(),
+        );
+        let running = groups.clone().run(metadata.raft.handle());
+        let ended = tokio::time::timeout(CONFIRM_DEADLINE * 5, running).await;
+        assert!(ended.is_err(), "it runs until it is aborted");
+        groups.is_coordinator()
+    }
+
+    /// Topics that the node has not applied yet would appear deleted.
+    #[tokio::test(start_paused = true)]
+    async fn a_node_coordinates_only_with_current_metadata() {
+        assert!(coordinates_with(&LoneNode::controller().await).await);
+        assert!(!coordinates_with(&LoneNode::outsider().await).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "runs in cargo xtask soak planted"]
+    async fn the_planted_coordination_with_old_topics_is_found() {
+        let _planted = rivven_core_types::plant("coordinator.lead-groups-with-old-topics").unwrap();
+        assert!(coordinates_with(&LoneNode::outsider().await).await);
+    }
 }

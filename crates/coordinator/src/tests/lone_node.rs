@@ -8,7 +8,7 @@ use std::time::Duration;
 use rivven_core_types::test_util::{MemVfs, SeededEntropy};
 use rivven_core_types::{
     BoxFuture, ClusterId, NodeName, PeerRpc, Proposer, RaftGroupId, RpcError, RpcRequest,
-    RpcResponse, Vfs,
+    RpcResponse, StateMachine, Vfs,
 };
 use rivven_metadata::{Command, CommandResult, MetadataStateMachine};
 use rivven_raft_store::{
@@ -44,6 +44,19 @@ impl LoneNode {
     }
 
     async fn start(standalone: bool) -> Self {
+        let state = StateWatch::default();
+        let published = state.clone();
+        let machine = MetadataStateMachine::new(Arc::new(move |state| published.publish(state)));
+        let (raft, scope) = Self::raft(RaftGroupId::METADATA, standalone, Box::new(machine)).await;
+        Self { raft, state, scope }
+    }
+
+    /// A node of any Raft group. Unless it is standalone, it waits for members for ever.
+    pub(crate) async fn raft(
+        group: RaftGroupId,
+        standalone: bool,
+        machine: Box<dyn StateMachine>,
+    ) -> (RaftNode, NodeScope) {
         let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new());
         let entropy = Arc::new(SeededEntropy::new(1));
         let config = RaftNodeConfig {
@@ -60,23 +73,20 @@ impl LoneNode {
             vfs,
             entropy,
             io: Arc::new(InlineExecutor),
-            group: RaftGroupId::METADATA,
+            group,
             limits: RaftLimits::default(),
             lease_reads: false,
         };
-        let state = StateWatch::default();
-        let published = state.clone();
-        let machine = MetadataStateMachine::new(Arc::new(move |state| published.publish(state)));
         let raft = RaftNode::open(
             config,
             identity.unwrap(),
             options,
-            Box::new(machine),
+            machine,
             peers(|_, _| Box::pin(pending())),
         );
         let mut raft = raft.await.unwrap();
         raft.start().await.unwrap();
-        Self { raft, state, scope }
+        (raft, scope)
     }
 
     pub(crate) async fn apply(&self, command: &Command) {
