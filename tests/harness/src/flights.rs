@@ -23,7 +23,7 @@ pub struct InputRecord {
 
 /// The flights of January 2013, one record per line, keyed by carrier.
 pub fn flights() -> Result<Vec<InputRecord>, Failure> {
-    let compressed = include_bytes!("../../data/flights-2013-01.csv.zst");
+    let compressed = include_bytes!("../flights-2013-01.csv.zst");
     let what = || "the flights".to_owned();
     let decoder = StreamingDecoder::new(compressed.as_slice()).doing(what)?;
     let text = std::io::read_to_string(decoder).doing(what)?;
