@@ -555,7 +555,7 @@ pub(super) fn snapshot_files() -> Samples {
 
 /// The golden bytes of the consumer groups whose names `chooses` accepts.
 fn golden_of_groups(chooses: fn(&str) -> bool) -> Samples {
-    let golden = include_str!("../../../crates/consumer-groups/src/tests/golden.txt");
+    let golden = include_str!("../../data/groups-golden.txt");
     let chosen = golden.lines().filter_map(|line| {
         let mut words = line.split(' ');
         let (name, hex) = (words.next()?, words.next()?);
