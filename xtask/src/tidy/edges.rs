@@ -76,8 +76,8 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
             if other == "xtask" || (!other.starts_with("rivven-")) {
                 continue;
             }
-            // The facade declares the test of three node processes, which the harness carries out.
-            let harnessed = name == "rivven-cluster" && other == HARNESS;
+            // The facade and the node have tests that run real processes.
+            let harnessed = matches!(name, "rivven-cluster" | "rivven-node") && other == HARNESS;
             // A sibling's examples need a real network and a real log.
             let for_examples = SIBLINGS.contains(&name) && EXAMPLE_PARTS.contains(&other);
             let tests_only = dependency.kind == Kind::Dev
@@ -168,9 +168,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tests_of_the_facade_see_the_harness() {
+    fn only_the_tests_of_the_facade_and_the_node_see_the_harness() {
         let found = |name, kind| check_one(name, HARNESS, kind, &[]);
         assert_eq!(found("rivven-cluster", Kind::Dev), 0);
+        assert_eq!(found("rivven-node", Kind::Dev), 0);
         assert_eq!(found("rivven-cluster", Kind::Normal), 1);
         assert_eq!(found("rivven-coordinator", Kind::Dev), 1);
     }
