@@ -1,11 +1,18 @@
 //! The command line of `rivven-node`.
 
-mod admin_client;
+pub(crate) mod admin_client;
+mod backup;
 pub mod cluster;
+mod config;
+pub(crate) mod console;
+mod dev;
+pub(crate) mod failure;
 pub mod group;
 pub mod placement;
 pub mod raft;
 pub mod recover;
+mod status;
+mod topic;
 
 use std::path::PathBuf;
 

@@ -7,6 +7,7 @@ pub mod cli;
 pub mod config;
 mod descriptors;
 mod error;
+mod health;
 pub mod logs;
 mod node;
 mod telemetry;

@@ -1,0 +1,30 @@
+//! Runs the real binary as an operator would.
+#![allow(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "helpers of tests"
+)]
+
+#[path = "operator/admin_http.rs"]
+mod admin_http;
+#[path = "operator/alerts.rs"]
+mod alerts;
+#[path = "operator/backup.rs"]
+mod backup;
+#[path = "operator/commands.rs"]
+mod commands;
+#[path = "operator/configuration.rs"]
+mod configuration;
+#[path = "operator/deployment.rs"]
+mod deployment;
+#[path = "operator/dev.rs"]
+mod dev;
+#[path = "operator/faults.rs"]
+mod faults;
+#[path = "operator/page.rs"]
+mod page;
+#[path = "operator/telemetry.rs"]
+mod telemetry;
+#[path = "operator/topics.rs"]
+mod topics;

@@ -1,0 +1,1 @@
+//! HTTP behaviour of the admin port.

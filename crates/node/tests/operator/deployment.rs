@@ -1,0 +1,1 @@
+//! The systemd unit, the container file and the Kubernetes manifests.

@@ -1,0 +1,1 @@
+//! `rivven-node dev`.

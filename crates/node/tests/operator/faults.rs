@@ -1,0 +1,1 @@
+//! Staged faults, as `status`, the page and the alerts report them.
