@@ -9,12 +9,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::cluster::epochs::{LeaderEpoch, Offset};
 use crate::cluster::ids::{ProducerEpoch, ProducerId};
-use crate::limits::{MAX_RECORD_BATCH_BYTES, MAX_RECORDS_PER_BATCH};
+use crate::limits::{MAX_LARGE_BATCH_BYTES, MAX_RECORD_BATCH_BYTES, MAX_RECORDS_PER_BATCH};
 
 mod builder;
+mod compacted;
 mod records;
 
 pub use builder::BatchBuilder;
+pub use compacted::split_stored_batches;
 pub use records::{Record, RecordIter};
 
 /// Length of the fixed header, in bytes.
@@ -42,7 +44,8 @@ pub enum BatchError {
         /// The number of bytes available.
         available: usize,
     },
-    /// The batch is longer than [`MAX_RECORD_BATCH_BYTES`], or shorter than a header.
+    /// The batch is longer than the limit, by default [`MAX_RECORD_BATCH_BYTES`], or
+    /// shorter than a header.
     #[error("batch length {length} is outside {min}..={max}")]
     BadLength {
         /// The batch's length, in bytes.
@@ -116,8 +119,12 @@ pub struct BatchHeader {
 
 impl BatchHeader {
     /// Parses the header at the start of `bytes`. Checks the length and the magic byte, but not the
-    /// CRC.
+    /// CRC. The batch may have up to [`MAX_LARGE_BATCH_BYTES`].
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
+        Self::parse_within(bytes, MAX_LARGE_BATCH_BYTES)
+    }
+
+    fn parse_within(bytes: &[u8], max: usize) -> Result<Self, BatchError> {
         let header: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(BatchError::Truncated {
             needed: HEADER_BYTES,
             available: bytes.len(),
@@ -126,11 +133,11 @@ impl BatchHeader {
         let total = i64::from(batch_length) + 12;
         let total_bytes = usize::try_from(total)
             .ok()
-            .filter(|t| (HEADER_BYTES..=MAX_RECORD_BATCH_BYTES).contains(t))
+            .filter(|t| (HEADER_BYTES..=max).contains(t))
             .ok_or(BatchError::BadLength {
                 length: total,
                 min: HEADER_BYTES,
-                max: MAX_RECORD_BATCH_BYTES,
+                max,
             })?;
         let magic = i8::from_be_bytes(field(header, 16));
         if magic != 2 {
@@ -218,8 +225,21 @@ impl RecordBatch {
     /// Removes the first batch from `bytes` and validates it. Checks the length, the magic byte and
     /// the CRC-32C, and that the record count matches the last offset delta and fits the length. It
     /// does not decode the records.
+    ///
+    /// These are the rules for a producer's batch of up to [`MAX_RECORD_BATCH_BYTES`]. For bytes
+    /// from a log, use [`RecordBatch::split_stored`].
     pub fn split_from(bytes: &mut Bytes) -> Result<Self, BatchError> {
-        let header = BatchHeader::parse(bytes)?;
+        Self::split(bytes, MAX_RECORD_BATCH_BYTES, false)
+    }
+
+    /// Like [`RecordBatch::split_from`], for a batch of up to `max_bytes` (a topic's
+    /// `max.message.bytes`), but never more than [`MAX_LARGE_BATCH_BYTES`].
+    pub fn split_within(bytes: &mut Bytes, max_bytes: usize) -> Result<Self, BatchError> {
+        Self::split(bytes, max_bytes.min(MAX_LARGE_BATCH_BYTES), false)
+    }
+
+    fn split(bytes: &mut Bytes, max_bytes: usize, is_stored: bool) -> Result<Self, BatchError> {
+        let header = BatchHeader::parse_within(bytes, max_bytes)?;
         if bytes.len() < header.total_bytes {
             return Err(BatchError::Truncated {
                 needed: header.total_bytes,
@@ -230,12 +250,12 @@ impl RecordBatch {
             header,
             bytes: bytes.slice(..header.total_bytes),
         };
-        batch.check()?;
+        batch.check(is_stored)?;
         *bytes = bytes.slice(header.total_bytes..);
         Ok(batch)
     }
 
-    fn check(&self) -> Result<(), BatchError> {
+    fn check(&self, is_stored: bool) -> Result<(), BatchError> {
         let covered = self.bytes.get(CRC_COVERS_FROM..).unwrap_or_default();
         let computed = crc32c::crc32c(covered);
         if computed != self.header.crc {
@@ -246,11 +266,12 @@ impl RecordBatch {
         }
         let count = usize::try_from(self.header.record_count)
             .ok()
-            .filter(|c| (1..=MAX_RECORDS_PER_BATCH).contains(c))
+            .filter(|c| (usize::from(!is_stored)..=MAX_RECORDS_PER_BATCH).contains(c))
             .ok_or(BatchError::Inconsistent(
                 "record count is not positive or beyond the limit",
             ))?;
-        if i64::from(self.header.last_offset_delta) + 1 != i64::from(self.header.record_count) {
+        let is_compacted = is_stored && self.header.record_count <= self.header.last_offset_delta;
+        if !self.header.is_dense() && !is_compacted {
             return Err(BatchError::Inconsistent(
                 "last offset delta is not record count - 1",
             ));
@@ -279,7 +300,7 @@ impl RecordBatch {
         self.bytes.get(HEADER_BYTES..).unwrap_or_default()
     }
 
-    /// Number of records, at least 1.
+    /// Number of records. Only in a compacted batch is it less than the number of offsets.
     pub fn record_count(&self) -> u64 {
         u64::try_from(self.header.record_count).unwrap_or(0)
     }

@@ -11,6 +11,7 @@ pub mod wire;
 
 mod batch;
 mod cluster;
+mod compaction;
 mod environment;
 mod network;
 mod planted;
@@ -21,7 +22,7 @@ pub mod test_util;
 
 pub use batch::{
     BatchBuilder, BatchError, BatchHeader, Compression, HEADER_BYTES, LENGTH_PREFIX_BYTES, Record,
-    RecordBatch, RecordIter, split_batches,
+    RecordBatch, RecordIter, split_batches, split_stored_batches,
 };
 pub use bytes::Bytes;
 pub use cluster::epochs::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionEpoch, Term};
@@ -36,6 +37,9 @@ pub use cluster::partition_state::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, Durability, FencedState,
     IsrMember, LogConfig, PartitionState, RecoveryState,
 };
+#[doc(hidden)]
+pub use compaction::{CleanableRange, Cleaning, CompactionState};
+pub use compaction::{CleaningJob, CleaningProgress, CleaningRequest, CleanupConfig, RecordCodecs};
 pub use environment::clock::{Clock, MonoTime, SystemClock, UnixMillis};
 pub use environment::entropy::{Entropy, OsEntropy, Rng};
 pub use environment::executor::{BoxFuture, IoExecutor, SharedIoExecutor};

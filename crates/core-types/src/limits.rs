@@ -10,8 +10,12 @@ pub const MAX_RACK_BYTES: usize = 128;
 /// Maximum length of an advertised `host:port`, in bytes. A DNS name has at most 253.
 pub const MAX_ADDRESS_BYTES: usize = 260;
 
-/// Maximum size of a record batch, in bytes: 1 MiB plus the header (Kafka's `message.max.bytes`).
+/// Default maximum size of a record batch, in bytes: 1 MiB plus the header (Kafka's
+/// `message.max.bytes`).
 pub const MAX_RECORD_BATCH_BYTES: usize = 1024 * 1024 + 61;
+/// Maximum size of a record batch in a topic that raises `max.message.bytes`, in bytes. Logs and
+/// replication accept any batch up to this size.
+pub const MAX_LARGE_BATCH_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of records in one batch.
 pub const MAX_RECORDS_PER_BATCH: usize = 1_000_000;
 

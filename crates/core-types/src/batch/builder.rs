@@ -64,6 +64,11 @@ impl BatchBuilder {
     /// Builds the batch with base offset 0 and leader epoch -1, as clients send it. Fails if the
     /// batch is empty or exceeds [`MAX_RECORD_BATCH_BYTES`](crate::limits::MAX_RECORD_BATCH_BYTES).
     pub fn build(&self) -> Result<RecordBatch, BatchError> {
+        self.build_within(crate::limits::MAX_RECORD_BATCH_BYTES)
+    }
+
+    /// Like [`BatchBuilder::build`], with the size limit of [`RecordBatch::split_within`].
+    pub fn build_within(&self, max_bytes: usize) -> Result<RecordBatch, BatchError> {
         let (id, epoch, sequence) = self.producer.map_or((-1, -1, -1), |(id, epoch, sequence)| {
             (id.get(), epoch.get(), sequence)
         });
@@ -87,7 +92,7 @@ impl BatchBuilder {
         if let Some(stored) = bytes.get_mut(17..CRC_COVERS_FROM) {
             stored.copy_from_slice(&crc.to_be_bytes());
         }
-        RecordBatch::split_from(&mut bytes.freeze())
+        RecordBatch::split_within(&mut bytes.freeze(), max_bytes)
     }
 }
 

@@ -24,6 +24,8 @@ pub struct RecordIter<'a> {
     rest: &'a [u8],
     is_plain: bool,
     next: i32,
+    /// The offset delta of the previous record.
+    previous: i32,
     failed: bool,
 }
 
@@ -41,6 +43,7 @@ impl<'a> RecordIter<'a> {
             rest: plain,
             is_plain: true,
             next: 0,
+            previous: -1,
             failed: false,
         }
     }
@@ -57,6 +60,13 @@ impl<'a> RecordIter<'a> {
         self.try_fold(i64::MIN, |max, record| Ok(max.max(record?.timestamp)))
     }
 
+    /// The next record, and the bytes that encode it.
+    pub(crate) fn next_encoded(&mut self) -> Option<(Result<Record<'a>, BatchError>, &'a [u8])> {
+        let before = self.rest;
+        let record = self.next()?;
+        Some((record, &before[..before.len() - self.rest.len()]))
+    }
+
     fn read(&mut self) -> Result<Record<'a>, BatchError> {
         if !self.is_plain {
             return Err(BatchError::Inconsistent("the records are compressed"));
@@ -66,16 +76,22 @@ impl<'a> RecordIter<'a> {
         let _attributes = take(&mut body, 1)?;
         let timestamp_delta = varlong(&mut body)?;
         let offset_delta = varint(&mut body)?;
-        if offset_delta != self.next {
+        let header = &self.batch.header;
+        if header.is_dense() && offset_delta != self.next {
             return Err(BatchError::Inconsistent(
                 "offset deltas are not 0, 1, 2, ...",
             ));
         }
+        if offset_delta <= self.previous || offset_delta > header.last_offset_delta {
+            return Err(BatchError::Inconsistent(
+                "offset deltas do not increase within the batch's offsets",
+            ));
+        }
+        self.previous = offset_delta;
         let key = nullable(&mut body)?;
         let value = nullable(&mut body)?;
         let encoded_headers = body;
         check_headers(body)?;
-        let header = &self.batch.header;
         Ok(Record {
             offset: header.base_offset.wrapping_add(i64::from(offset_delta)),
             timestamp: header.base_timestamp.wrapping_add(timestamp_delta),

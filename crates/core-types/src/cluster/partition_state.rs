@@ -42,7 +42,7 @@ impl LogConfig {
     pub const MIN_SEGMENT_BYTES: u64 = 1024 * 1024;
     /// The maximum `segment.bytes`. In Kafka the setting is a 32-bit integer.
     pub const MAX_SEGMENT_BYTES: u64 = 2_147_483_647;
-    /// The minimum `segment.ms`.
+    /// The minimum `segment.ms` that [`LogConfig::out_of_range`] accepts.
     pub const MIN_SEGMENT_MS: u64 = 1_000;
 
     /// Returns the Kafka name and the allowed range of the first setting that is out of range.
@@ -61,6 +61,20 @@ impl LogConfig {
         } else {
             None
         }
+    }
+
+    /// Like [`LogConfig::out_of_range`], with Kafka's ranges: `segment.ms` may be as low as 1. Logs
+    /// work with these values, but the metadata accepts them only from level 4 on.
+    pub fn out_of_kafka_range(&self) -> Option<(&'static str, &'static str)> {
+        if !(1..=i64::MAX.unsigned_abs()).contains(&self.segment_ms) {
+            return Some(("segment.ms", "1..=9223372036854775807"));
+        }
+        let segment_ms = Self::MIN_SEGMENT_MS;
+        Self {
+            segment_ms,
+            ..*self
+        }
+        .out_of_range()
     }
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::batch::{BatchHeader, RecordBatch};
 use crate::cluster::epochs::{LeaderEpoch, Offset};
 use crate::cluster::partition_state::{Durability, LogConfig};
+use crate::compaction::{CleaningJob, CleaningProgress, CleaningRequest};
 use crate::environment::clock::UnixMillis;
 
 /// Why a log operation failed.
@@ -198,6 +199,7 @@ pub type ReadAheadJob = Box<dyn FnOnce() + Send>;
 /// Every implementation must maintain these:
 /// - `log_start <= durable_end <= log_end`.
 /// - Offsets are contiguous: a batch's base offset is the log end at the time of its append.
+///   Compaction removes records, but leaves every offset in some batch.
 /// - The epochs of batches never decrease with the offset, and they agree with the epoch table.
 /// - `durable_end` decreases only through truncation or reopening.
 pub trait ReplicaLog: Debug + Send {
@@ -381,6 +383,49 @@ pub trait ReplicaLog: Debug + Send {
     /// Whether the next append has to open or sync files, and so may wait for the disk.
     fn is_resting(&self) -> bool {
         false
+    }
+
+    /// Returns the log's dirty ratio if it is due for a cleaning (log compaction). It first rolls
+    /// the active segment if that has become too old. A log that cannot compact is never due.
+    fn cleaning_due(&mut self, _request: &CleaningRequest) -> Option<f64> {
+        None
+    }
+
+    /// Starts a cleaning, if one is due. Drop the log's previous job first.
+    fn begin_cleaning(&mut self, _request: &CleaningRequest) -> Option<Box<dyn CleaningJob>> {
+        None
+    }
+
+    /// Atomically and durably replaces the batches that `job` has cleaned so far. Call it whenever
+    /// [`CleaningJob::step`] returns `None`.
+    ///
+    /// # Errors
+    /// The job has found corruption, or the log has failed.
+    fn install_cleaned(
+        &mut self,
+        _job: &mut dyn CleaningJob,
+        _now: UnixMillis,
+    ) -> Result<CleaningProgress, LogError> {
+        Ok(CleaningProgress::Outdated)
+    }
+
+    /// The offset below which records may have caused the removal of earlier ones from this log.
+    fn cleaned_to(&self) -> Offset {
+        Offset::ZERO
+    }
+
+    /// The offset below which tombstones may be missing, together with the values that they
+    /// deleted. It is durable, and above the log end while the log is being copied from a leader
+    /// with that horizon. It is queried for every fetch, so it must be cheap.
+    fn tombstone_horizon(&self) -> Offset {
+        Offset::ZERO
+    }
+
+    /// Like [`ReplicaLog::reset_to`], and then durably sets the tombstone horizon. A log that does
+    /// not store the horizon cannot copy a log that has dropped tombstones.
+    fn reset_for_copy(&mut self, _start: Offset, _horizon: Offset) -> Result<(), LogError> {
+        let text = "this log cannot be a replica of a compacted log";
+        Err(io::Error::new(io::ErrorKind::Unsupported, text).into())
     }
 
     /// Starts a flush. Returns `None` if everything is already durable.

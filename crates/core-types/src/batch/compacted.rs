@@ -1,0 +1,116 @@
+//! Batches as log compaction leaves them.
+//!
+//! A *sparse* batch has lost some of its records, and an *empty* batch all of them. Both keep their
+//! base offset and last offset delta, so the batches of a log stay contiguous. A *gap* is an empty
+//! batch without a producer, and stands for any number of removed batches of one leader epoch.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch};
+use crate::cluster::epochs::Offset;
+use crate::limits::MAX_LARGE_BATCH_BYTES;
+
+/// Attribute bit of a batch whose timestamp type is `LogAppendTime` (KIP-32).
+const LOG_APPEND_TIME: u16 = 0x08;
+
+impl BatchHeader {
+    /// Whether the batch has a record at each of its offsets, as a producer's batch must.
+    pub const fn is_dense(&self) -> bool {
+        self.record_count > 0 && self.record_count - 1 == self.last_offset_delta
+    }
+
+    /// Whether the batch only stands for offsets whose batches compaction has removed.
+    pub const fn is_gap(&self) -> bool {
+        self.record_count == 0 && self.producer_id < 0
+    }
+
+    /// The header of a gap with the offsets and the leader epoch of this batch.
+    pub(crate) const fn as_gap(&self) -> Self {
+        Self {
+            producer_id: -1,
+            producer_epoch: -1,
+            base_sequence: -1,
+            ..*self
+        }
+    }
+}
+
+impl RecordBatch {
+    /// Like [`RecordBatch::split_from`], for a batch that was read from a log. It may have up to
+    /// [`MAX_LARGE_BATCH_BYTES`], and compaction may have removed some or all of its records.
+    /// Continue reading at [`BatchHeader::end_offset`], not after the last record.
+    pub fn split_stored(bytes: &mut Bytes) -> Result<Self, BatchError> {
+        Self::split(bytes, MAX_LARGE_BATCH_BYTES, true)
+    }
+
+    /// If this is a gap that contains `offset`, returns its part from there on.
+    pub fn gap_from(&self, offset: Offset) -> Option<Self> {
+        let (base, end) = (self.header.base()?, self.header.end_offset()?);
+        if !self.header.is_gap() || !(base..end).contains(&offset) {
+            return None;
+        }
+        Some(Self::empty(&BatchHeader {
+            base_offset: offset.get(),
+            last_offset_delta: i32::try_from(end.since(offset) - 1).ok()?,
+            ..self.header
+        }))
+    }
+
+    /// A batch without records that has the offsets, the epoch and the producer of `header`.
+    pub(crate) fn empty(header: &BatchHeader) -> Self {
+        let header = BatchHeader {
+            attributes: 0,
+            base_timestamp: -1,
+            max_timestamp: -1,
+            record_count: 0,
+            ..*header
+        };
+        Self::assemble(header, &[])
+    }
+
+    /// This batch with only `count` of its records. `payload` holds them in the batch's codec, and
+    /// `max_timestamp` is their greatest timestamp. Returns `None` if the result is too large.
+    pub(crate) fn sparse(&self, payload: &[u8], count: i32, max_timestamp: i64) -> Option<Self> {
+        let mut header = self.header;
+        header.record_count = count;
+        if header.attributes & LOG_APPEND_TIME == 0 {
+            header.max_timestamp = max_timestamp;
+        }
+        let fits = HEADER_BYTES + payload.len() <= MAX_LARGE_BATCH_BYTES;
+        fits.then(|| Self::assemble(header, payload))
+    }
+
+    /// Encodes a batch, and computes its length and CRC.
+    fn assemble(mut header: BatchHeader, payload: &[u8]) -> Self {
+        header.total_bytes = HEADER_BYTES + payload.len();
+        let mut bytes = BytesMut::with_capacity(header.total_bytes);
+        bytes.put_i64(header.base_offset);
+        bytes.put_i32(i32::try_from(header.total_bytes - 12).unwrap_or(i32::MAX));
+        bytes.put_i32(header.leader_epoch);
+        bytes.put_i8(2);
+        bytes.put_u32(0);
+        bytes.put_u16(header.attributes);
+        bytes.put_i32(header.last_offset_delta);
+        bytes.put_i64(header.base_timestamp);
+        bytes.put_i64(header.max_timestamp);
+        bytes.put_i64(header.producer_id);
+        bytes.put_i16(header.producer_epoch);
+        bytes.put_i32(header.base_sequence);
+        bytes.put_i32(header.record_count);
+        bytes.put_slice(payload);
+        header.crc = crc32c::crc32c(&bytes[CRC_COVERS_FROM..]);
+        bytes[CRC_COVERS_FROM - 4..CRC_COVERS_FROM].copy_from_slice(&header.crc.to_be_bytes());
+        let bytes = bytes.freeze();
+        Self { header, bytes }
+    }
+}
+
+/// Splits bytes that were read from a log into validated batches. See
+/// [`RecordBatch::split_stored`].
+pub fn split_stored_batches(mut bytes: Bytes) -> Result<Vec<RecordBatch>, BatchError> {
+    let mut batches = Vec::new();
+    while !bytes.is_empty() {
+        batches.push(RecordBatch::split_stored(&mut bytes)?);
+    }
+    Ok(batches)
+}
