@@ -48,6 +48,10 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "KIP-98: the first id of a block is given to two producers",
     ),
     bug(
+        "isr.absent-replica-keeps-its-log",
+        "a follower that has missed a dropped tombstone continues its log, and keeps the deleted value",
+    ),
+    bug(
         "isr.acks-one-record-early",
         "a write is acknowledged when the high watermark reaches its last record, not its end",
     ),
@@ -212,12 +216,20 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "the group commit of many logs reports success without fsync",
     ),
     bug(
+        "segment-log.journal-outlives-a-cleaning",
+        "journal entries of a replaced segment are replayed into the cleaned one",
+    ),
+    bug(
         "segment-log.journal-outlives-a-cut",
         "journal entries from before a truncation are replayed into the log after a crash",
     ),
     bug(
         "segment-log.knows-replaced-records",
         "the index of truncated records is used for the records that replaced them",
+    ),
+    bug(
+        "segment-log.swap-is-not-completed",
+        "recovery ignores a cleaned segment whose predecessors are already deleted",
     ),
     bug(
         "segment-log.torn-batch-is-served",

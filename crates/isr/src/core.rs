@@ -1,5 +1,6 @@
 //! The sans-IO replication protocol: no clock, sockets or threads.
 
+pub(crate) mod compaction;
 mod consumer;
 mod deletion;
 mod follower;
@@ -19,6 +20,7 @@ pub use consumer::{ConsumerRead, ReadIn};
 pub use deletion::DeleteIn;
 pub use isr::AlterResult;
 pub use partition::PartitionReplica;
+pub use producers::ActiveProducer;
 pub use purgatory::AckId;
 pub use status::{CompactStatus, PartitionStatus, ReplicaRole, ReplicaStatus};
 pub use types::{

@@ -23,6 +23,7 @@ mod standalone;
 #[cfg(test)]
 mod tests;
 
+pub use api::cleaner::CleanerConfig;
 pub use api::defaults::TokioExecutor;
 pub use api::events::{ReplicaEvent, ReplicaEvents, TruncationReason};
 pub use api::setup_error::SetupError;

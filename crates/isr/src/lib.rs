@@ -19,17 +19,17 @@ pub use config::ReplicationConfig;
 #[doc(hidden)]
 pub use core::CompactStatus;
 pub use core::{
-    AckId, Acked, Acks, AlterResult, ClusterView, ConsumerRead, DeleteIn, FetchPosition,
-    FetchReply, Flushed, OffsetSpec, Output, PartitionReplica, PartitionStatus, ProduceIn, ReadIn,
-    ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus, Settings,
+    AckId, Acked, Acks, ActiveProducer, AlterResult, ClusterView, ConsumerRead, DeleteIn,
+    FetchPosition, FetchReply, Flushed, OffsetSpec, Output, PartitionReplica, PartitionStatus,
+    ProduceIn, ReadIn, ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus, Settings,
 };
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
-    CommittedRecord, ControllerError, Fetch, FetchPartition, Fetched, FetchedPartition,
-    FollowerFetcher, LocalBroker, LocalLog, MetadataUpdate, PartitionController,
+    CleanerConfig, CommittedRecord, ControllerError, Fetch, FetchPartition, Fetched,
+    FetchedPartition, FollowerFetcher, LocalBroker, LocalLog, MetadataUpdate, PartitionController,
     PartitionReplication, Produce, Produced, ReplicaEvent, ReplicaEvents, ReplicationManager,
     ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController, TokioExecutor,
     TruncationReason,
@@ -38,8 +38,9 @@ pub use error::ReplicationError;
 pub use mem_log::{MemLog, MemLogStore};
 pub use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BatchBuilder, BatchError,
-    BatchHeader, Bind, BoxFuture, BrokerId, Bytes, Durability, Endpoint, LeaderEpoch, LogConfig,
-    LogError, LogStore, MonoTime, NodeEpoch, NodeName, Offset, PartitionEpoch, PartitionId,
-    PartitionState, RecordBatch, RecoveryState, ReplicaLog, RpcHandler, TopicId, split_batches,
+    BatchHeader, Bind, BoxFuture, BrokerId, Bytes, CleanupConfig, Durability, Endpoint,
+    LeaderEpoch, LogConfig, LogError, LogStore, MonoTime, NodeEpoch, NodeName, Offset,
+    PartitionEpoch, PartitionId, PartitionState, RecordBatch, RecordCodecs, RecoveryState,
+    ReplicaLog, RpcHandler, TopicId, split_batches, split_stored_batches,
 };
 pub use simple_log::{SimpleLog, SimpleLogAdapter, SimpleLogStore, conformance};

@@ -1,15 +1,21 @@
 //! In-memory partition logs.
 
+mod compaction;
+mod store;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use rivven_core_types::{
-    Appended, BatchHeader, DiskRoom, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig,
-    LogError, LogSlice, LogStore, Offset, OpenedLog, PartitionId, ReadAheadJob, RecordBatch,
-    ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset, UnixMillis,
+    Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest, CompactionState,
+    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset,
+    ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset,
+    UnixMillis,
 };
+
+pub use store::MemLogStore;
 
 #[derive(Debug, Clone, Default)]
 struct Data {
@@ -25,6 +31,7 @@ struct Data {
     poisoned: Option<String>,
     corruption: Option<String>,
     keeping: LogConfig,
+    compaction: CompactionState,
     /// Whether a read simulates a page cache miss.
     cold: bool,
     /// How many reads simulated a page cache miss.
@@ -300,6 +307,7 @@ impl ReplicaLog for MemLog {
             });
         }
         let new_end = data.truncate_batches(end);
+        data.compaction.truncate(new_end);
         data.epochs.retain(|(_, start)| *start < end);
         data.durable = data.durable.min(new_end);
         data.generation += 1;
@@ -311,6 +319,7 @@ impl ReplicaLog for MemLog {
         data.check()?;
         data.batches.clear();
         data.epochs.clear();
+        data.compaction = CompactionState::default();
         (data.start, data.end, data.durable) = (start, start, start);
         data.generation += 1;
         data.after_reset = true;
@@ -418,7 +427,9 @@ impl ReplicaLog for MemLog {
             let Some(epoch) = header.epoch() else {
                 continue;
             };
-            if header.end_offset().is_none_or(|end| end > limit) || header.max_timestamp < timestamp
+            if header.end_offset().is_none_or(|end| end > limit)
+                || header.max_timestamp < timestamp
+                || header.record_count == 0
             {
                 continue;
             }
@@ -483,6 +494,38 @@ impl ReplicaLog for MemLog {
         data.producers().map(|(end, table)| (end, table.to_vec()))
     }
 
+    fn cleaning_due(&mut self, request: &CleaningRequest) -> Option<f64> {
+        Some(self.lock().cleaning_due(request)?.0)
+    }
+
+    fn begin_cleaning(&mut self, request: &CleaningRequest) -> Option<Box<dyn CleaningJob>> {
+        self.lock().begin_cleaning(request)
+    }
+
+    fn install_cleaned(
+        &mut self,
+        job: &mut dyn CleaningJob,
+        now: UnixMillis,
+    ) -> Result<CleaningProgress, LogError> {
+        let mut data = self.lock();
+        data.check()?;
+        Ok(data.install(job, now))
+    }
+
+    fn cleaned_to(&self) -> Offset {
+        self.lock().compaction.cleaned_to()
+    }
+
+    fn tombstone_horizon(&self) -> Offset {
+        self.lock().compaction.horizon()
+    }
+
+    fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
+        self.reset_to(start)?;
+        self.lock().compaction.raise_horizon(horizon);
+        Ok(())
+    }
+
     fn begin_flush(&mut self) -> Option<FlushTicket> {
         let data = self.lock();
         (data.durable < data.end).then(|| FlushTicket {
@@ -508,93 +551,6 @@ impl ReplicaLog for MemLog {
         }
         data.check()?;
         data.durable = data.durable.max(end).min(data.end);
-        Ok(())
-    }
-}
-
-#[derive(Debug, Default)]
-struct StoreData {
-    logs: BTreeMap<PartitionId, MemLog>,
-    checkpoint: Vec<(PartitionId, Offset)>,
-    refuses_checkpoints: bool,
-    room: Option<DiskRoom>,
-}
-
-/// A [`LogStore`] of [`MemLog`]s. A reopened log keeps its content, so tests can simulate a
-/// restart. Clones share the data.
-#[derive(Debug, Clone, Default)]
-pub struct MemLogStore {
-    data: Arc<Mutex<StoreData>>,
-}
-
-impl MemLogStore {
-    fn lock(&self) -> MutexGuard<'_, StoreData> {
-        self.data.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The log of `partition`, if there is one.
-    pub fn log(&self, partition: PartitionId) -> Option<MemLog> {
-        self.lock().logs.get(&partition).cloned()
-    }
-
-    /// Sets whether saving the high-watermark checkpoint fails.
-    #[doc(hidden)]
-    pub fn refuse_checkpoints(&self, refuses: bool) {
-        self.lock().refuses_checkpoints = refuses;
-    }
-
-    /// Sets the disk space that the store reports. The store itself enforces no limit.
-    #[doc(hidden)]
-    pub fn set_room(&self, room: DiskRoom) {
-        self.lock().room = Some(room);
-    }
-}
-
-impl LogStore for MemLogStore {
-    fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError> {
-        let log = self.lock().logs.entry(partition).or_default().clone();
-        log.lock().check()?;
-        Ok(OpenedLog {
-            log: Box::new(log),
-            cut_bytes: 0,
-        })
-    }
-
-    fn acknowledge_cut(&self, _partition: PartitionId) -> Result<(), LogError> {
-        Ok(())
-    }
-
-    fn mark_running(&self) -> Result<(), LogError> {
-        Ok(())
-    }
-
-    fn mark_stopped(&self) -> Result<(), LogError> {
-        Ok(())
-    }
-
-    fn room(&self) -> Result<Option<DiskRoom>, LogError> {
-        Ok(self.lock().room)
-    }
-
-    fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
-        let _log = self.lock().logs.remove(&partition);
-        Ok(())
-    }
-
-    fn list(&self) -> Result<Vec<PartitionId>, LogError> {
-        Ok(self.lock().logs.keys().copied().collect())
-    }
-
-    fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-        Ok(self.lock().checkpoint.clone())
-    }
-
-    fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
-        let mut data = self.lock();
-        if data.refuses_checkpoints {
-            return Err(LogError::Io(std::io::ErrorKind::StorageFull.into()));
-        }
-        data.checkpoint = high_watermarks.to_vec();
         Ok(())
     }
 }

@@ -20,8 +20,9 @@ pub use log::records::{RecordError, Records, StoredRecord};
 pub use offline::dump::{dump_bytes, dump_bytes_from};
 pub use offline::inspect::{PartitionReport, SegmentReport, inspect};
 pub use rivven_core_types::{
-    Appended, BatchBuilder, BatchError, Bytes, Clock, Compression, Durability, LeaderEpoch,
-    LogConfig, LogError, LogSlice, LogStore, Offset, OsVfs, PartitionId, RecordBatch, ReplicaLog,
-    SystemClock, TopicId, UnixMillis, Vfs, split_batches,
+    Appended, BatchBuilder, BatchError, Bytes, CleaningProgress, CleaningRequest, CleanupConfig,
+    Clock, Compression, Durability, LeaderEpoch, LogConfig, LogError, LogSlice, LogStore, Offset,
+    OsVfs, PartitionId, RecordBatch, RecordCodecs, ReplicaLog, SystemClock, TopicId, UnixMillis,
+    Vfs, split_batches, split_stored_batches,
 };
 pub use store::SegmentLogStore;

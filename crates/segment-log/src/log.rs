@@ -2,6 +2,7 @@
 //! sequences the calls between them.
 
 mod checkpoint;
+mod compaction;
 pub(crate) mod directory;
 mod epochs;
 mod health;
@@ -18,8 +19,8 @@ mod write;
 use std::io;
 
 use rivven_core_types::{
-    Appended, BatchBuilder, Clock, LeaderEpoch, LogError, Offset, PartitionId, RecordBatch,
-    ReplicaLog, SystemClock, VfsFile,
+    Appended, BatchBuilder, Clock, CompactionState, LeaderEpoch, LogError, Offset, PartitionId,
+    RecordBatch, ReplicaLog, SystemClock, VfsFile,
 };
 
 use self::checkpoint::Checkpoint;
@@ -63,6 +64,8 @@ pub struct SegmentLog {
     retention: Retention,
     scrubber: Scrubber,
     checkpoint: Checkpoint,
+    /// `None` in a log that has never been compacted.
+    compaction: Option<Box<CompactionState>>,
     /// Declared last, so that the store stays locked until the log's files are closed.
     dir: LogDir,
 }
@@ -155,7 +158,8 @@ impl SegmentLog {
             }
             checkpoint::offload_indexes(&dir, closed, &found.epochs);
         }
-        let log = Self {
+        let mut log = Self {
+            compaction: crate::state_files::compaction::load(vfs, dir.path())?.map(Box::new),
             checkpoint: Checkpoint::recover(&dir, &segments, &found.epochs),
             epochs: LeaderEpochs::new(found.epochs, false),
             health: Health::default(),
@@ -169,6 +173,9 @@ impl SegmentLog {
             segments,
             dir,
         };
+        // Recovery may have truncated the log.
+        let end = log.log_end();
+        log.update_compaction(|state| state.make_dirty(end))?;
         Ok((log, found.cut_bytes))
     }
 
@@ -414,6 +421,7 @@ impl SegmentLog {
         self.segments = SegmentList::new(vec![segment]);
         self.epochs = LeaderEpochs::new(EpochTable::default(), false);
         self.checkpoint = Checkpoint::default();
+        self.compaction = None;
         self.flusher.finish_reset(start);
         self.evictor.keep_cached(&self.segments);
         Ok(())

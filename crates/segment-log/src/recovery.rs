@@ -30,13 +30,13 @@ use rivven_core_types::{BatchHeader, LogError, Offset, OpenMode, Vfs, VfsFile};
 use crate::config::SegmentLogConfig;
 use crate::disk::errors::corrupt;
 use crate::disk::open_files::OpenFiles;
-use crate::segment::Segment;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::index::{self, SegmentIndex};
+use crate::segment::{Segment, swap};
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
-use crate::state_files::loss_record;
 use crate::state_files::meta::{Meta, Pending};
+use crate::state_files::{compaction, loss_record};
 
 /// Maximum number of bytes at the log end that `rewrite_end` writes again when the log has no
 /// durable mark (no record of what was synced). It exceeds the amount that can be durable in the
@@ -85,6 +85,7 @@ pub(crate) fn recover(
     config: &SegmentLogConfig,
 ) -> Result<Recovered, LogError> {
     remove_leftovers(vfs, dir)?;
+    swap::recover(vfs, dir)?;
     let mut mark = DurableMark::open(vfs, open_files, dir)?;
     if meta.pending == Pending::Reset {
         complete_reset(vfs, open_files, dir, &mut meta, &mut mark)?;
@@ -160,6 +161,7 @@ pub(crate) fn complete_reset(
     for (_, path) in Segment::list(vfs, dir)?.iter().rev() {
         index::remove_segment(vfs, path)?;
     }
+    compaction::remove(vfs, dir)?;
     vfs.sync_dir(dir)?;
     EpochTable::default().save(vfs, dir)?;
     mark.set_durably(meta.log_start)?;

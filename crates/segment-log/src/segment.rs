@@ -10,6 +10,7 @@ pub(crate) mod batch_reader;
 pub(crate) mod index;
 pub(crate) mod list;
 pub(crate) mod missing_files;
+pub(crate) mod swap;
 pub(crate) mod trash;
 
 use std::borrow::Cow;
@@ -50,7 +51,7 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     /// The offset after its last batch.
     pub(crate) end: Offset,
     pub(crate) max_timestamp: i64,
-    /// The greatest timestamp of its first batch; `i64::MIN` while it is empty.
+    /// The greatest timestamp of its first batch with records; `i64::MIN` while it has none.
     pub(crate) first_timestamp: i64,
     pub(crate) age: SegmentAge,
     index: Vec<IndexEntry>,
@@ -236,7 +237,8 @@ impl Segment {
                 max_before: self.max_timestamp,
             });
         }
-        if self.length == 0 {
+        // A batch that compaction has emptied has no timestamp.
+        if header.record_count > 0 && self.first_timestamp == i64::MIN {
             self.first_timestamp = header.max_timestamp;
         }
         if is_undated(header) {

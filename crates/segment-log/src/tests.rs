@@ -10,6 +10,7 @@ pub(crate) use rivven_core_types::{
 
 pub(crate) use crate::{SegmentLog, SegmentLogConfig, SegmentLogStore};
 
+pub(crate) mod compaction;
 mod journal;
 mod model;
 mod planted;

@@ -241,7 +241,7 @@ impl Cleaning {
         if let Some(at) = earlier.filter(|at| self.undecodable.is_none_or(|first| first > *at)) {
             // That batch is readable now, or deleted. Earlier cleanings have neither mapped nor
             // filtered it, and perhaps others after it.
-            state.truncate(at);
+            state.make_dirty(at);
             state.is_unfinished = true;
         }
         state.undecodable = self.undecodable;

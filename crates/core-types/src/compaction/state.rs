@@ -64,8 +64,14 @@ impl CompactionState {
         self.cleaned_to >= end && self.marks.is_empty()
     }
 
-    /// Makes the records from `end` on dirty again.
+    /// Records that the log is truncated at `end`. Other records may take the later offsets.
     pub fn truncate(&mut self, end: Offset) {
+        self.horizon = self.horizon.min(end);
+        self.make_dirty(end);
+    }
+
+    /// Makes the records from `end` on dirty again.
+    pub fn make_dirty(&mut self, end: Offset) {
         self.cleaned_to = self.cleaned_to.min(end);
         self.expired_to = self.expired_to.min(end);
         self.undecodable = self.undecodable.filter(|at| *at < end);

@@ -2,6 +2,7 @@
 
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, ReplicaLog};
 
+use super::compaction::read_records;
 use super::partition::{PartitionReplica, Role};
 use super::types::{ClusterView, Output};
 use crate::error::ReplicationError;
@@ -81,8 +82,7 @@ impl PartitionReplica {
             has_more: false,
         };
         if response.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
-            let slice = log
-                .read(read.offset, limit, read.max_bytes)
+            let slice = read_records(log, read.offset, limit, read.max_bytes)
                 .map_err(|error| self.on_log_error(&error, out))?;
             response.has_more = slice.next < limit;
             response.bytes = slice.bytes;

@@ -109,9 +109,21 @@ impl PartitionReplica {
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> bool {
+        self.apply_retention_if(true, now, wall, log, out)
+    }
+
+    /// Like [`PartitionReplica::apply_retention`], but deletes nothing unless `may_delete`.
+    pub(crate) fn apply_retention_if(
+        &mut self,
+        may_delete: bool,
+        now: MonoTime,
+        wall: UnixMillis,
+        log: &mut dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> bool {
         let limit = match self.role {
-            Role::Leader(_) => self.high_watermark,
-            Role::Follower(_) => log.log_start(),
+            Role::Leader(_) if may_delete => self.high_watermark,
+            Role::Leader(_) | Role::Follower(_) => log.log_start(),
             Role::Idle | Role::Offline(_) => return false,
         };
         self.producers.forget_silent(now, log.log_end());

@@ -2,9 +2,10 @@
 
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog,
-    split_batches,
+    split_stored_batches,
 };
 
+use super::compaction::COPY_AGAIN;
 use super::partition::{PartitionReplica, Role};
 use super::producers::ProducerTable;
 use super::types::{FetchPosition, FetchReply, Output, ReplicaFetched};
@@ -118,10 +119,16 @@ impl PartitionReplica {
             follower.leader_high_watermark = Some(leader_high_watermark);
         }
         // The response was corrupted in transit. Discard all of it and fetch again.
-        let Ok(batches) = split_batches(bytes) else {
+        let Ok(mut batches) = split_stored_batches(bytes) else {
             self.back_off(now);
             return Ok(());
         };
+        // The leader may have merged the batches on both sides of this log's end into one gap.
+        if let Some(first) = batches.first_mut()
+            && let Some(rest) = first.gap_from(log.log_end())
+        {
+            *first = rest;
+        }
         // Reject a batch from a future leader epoch. The batches before it are valid.
         let is_known = |batch: &&RecordBatch| {
             let epoch = batch.header().epoch();
@@ -172,6 +179,10 @@ impl PartitionReplica {
         leader_end: Offset,
         log: &mut dyn ReplicaLog,
     ) -> Result<(), LogError> {
+        if leader_epoch == COPY_AGAIN {
+            log.reset_for_copy(log.log_start(), leader_end)?;
+            return self.after_truncation(log);
+        }
         let log_end = log.log_end();
         let target = match log.epoch_end(leader_epoch) {
             Some(EpochEnd { epoch, end }) if epoch == leader_epoch => {
@@ -190,6 +201,13 @@ impl PartitionReplica {
                 return self.after_truncation(log);
             }
         };
+        // After an unclean election, the truncated records may be those for which compaction has
+        // removed earlier ones. Only the leader still has these.
+        let loses_committed = self.is_compacted && target < self.high_watermark;
+        if target < log.cleaned_to() || loses_committed {
+            log.reset_to(target.min(log.log_start()))?;
+            return self.after_truncation(log);
+        }
         if target <= log.log_start() {
             // No record remains. After an unclean election the leader may never have had the
             // records deleted here, and its batch boundaries may differ.

@@ -4,6 +4,7 @@ use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, ReplicaLog, TimestampedOffset,
 };
 
+use super::compaction::misses_tombstones;
 use super::partition::{Leader, PartitionReplica, Role};
 use super::purgatory::{AckId, Waiting};
 use super::remote::Progress;
@@ -83,6 +84,18 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> Result<ReplicaFetched, ReplicationError> {
+        self.serve_follower(now, (fetch, Offset::ZERO), view, log, out)
+    }
+
+    /// [`PartitionReplica::replica_fetch`] for a follower that sent this tombstone horizon.
+    pub(crate) fn serve_follower(
+        &mut self,
+        now: MonoTime,
+        (fetch, horizon): (&ReplicaFetch, Offset),
+        view: &ClusterView,
+        log: &dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> Result<ReplicaFetched, ReplicationError> {
         let position = &fetch.position;
         let _leads = self.check_leader(Some(position.leader_epoch))?;
         self.check_replica(fetch, view)?;
@@ -108,6 +121,11 @@ impl PartitionReplica {
         // A follower epoch above this log's last epoch is not part of this log's history.
         if position.fetch_offset > leader_end || position.last_fetched_epoch > log.last_epoch() {
             return Err(out_of_range);
+        }
+        if let Some(EpochEnd { epoch, end }) =
+            misses_tombstones(position.fetch_offset, horizon, log)
+        {
+            return Ok(ReplicaFetched::Diverging { epoch, end });
         }
         let bytes = if fetch.max_bytes == 0 {
             bytes::Bytes::new()

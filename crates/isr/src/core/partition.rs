@@ -144,6 +144,8 @@ pub struct PartitionReplica {
     /// Whether this node created the partition state itself
     /// ([`crate::ReplicationManager::get_or_create`]), without a controller.
     pub(crate) standalone: bool,
+    /// Whether the topic is compacted, so that the log may have gaps that another replica made.
+    pub(crate) is_compacted: bool,
 }
 
 impl PartitionReplica {
@@ -171,6 +173,7 @@ impl PartitionReplica {
             producers,
             corrupt: false,
             standalone: false,
+            is_compacted: false,
         })
     }
 
@@ -279,6 +282,16 @@ impl PartitionReplica {
             return;
         }
         let epoch_start = log.log_end();
+        // An unclean election has chosen an incomplete copy. Its tombstone horizon must not cover
+        // the offsets that are about to get other records.
+        if !again
+            && log.tombstone_horizon() > epoch_start
+            && let Err(error) = log.truncate_to(epoch_start)
+        {
+            let error = self.on_log_error(&error, out);
+            waiting.fail(&error, out);
+            return;
+        }
         // KAFKA-7415: assign the epoch even if no record follows.
         if !again && let Err(error) = log.assign_epoch_lazily(epoch, epoch_start) {
             let error = self.on_log_error(&error, out);

@@ -115,6 +115,11 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
     ) -> Result<Admitted<'a>, ReplicationError> {
         let leader = self.check_leader(None)?;
+        if !write.batch.header().is_dense() {
+            return Err(ReplicationError::InvalidRequest(
+                "a producer's batch needs a record at each of its offsets",
+            ));
+        }
         if write.acks != Acks::All && !write.contact {
             return Err(ReplicationError::ControllerContactLost);
         }

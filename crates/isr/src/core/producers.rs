@@ -7,6 +7,7 @@
 //! A producer expires after a day without writes, because each client start takes a new producer
 //! id.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use rivven_core_types::{
     BatchHeader, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, ReplicaLog,
 };
 
+use super::partition::PartitionReplica;
 use super::sorted_deque::SortedDeque;
 use crate::error::ReplicationError;
 
@@ -30,6 +32,49 @@ const SILENCE: Duration = Duration::from_secs(24 * 3_600);
 const EVICTED_NONE: u8 = 0;
 const EVICTED_UNKNOWN: u8 = 1;
 const EVICTED_UP_TO: u8 = 2;
+
+/// The number of producers for which [`PartitionReplica::active_producers`] reads a timestamp.
+const MAX_DATED_PRODUCERS: usize = 100;
+
+/// An idempotent producer of a partition, and its last batch (KIP-664).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ActiveProducer {
+    /// The producer id.
+    pub id: ProducerId,
+    /// The producer epoch.
+    pub epoch: ProducerEpoch,
+    /// The sequence number of its last record.
+    pub last_sequence: i32,
+    /// The greatest timestamp of its last batch, in Unix milliseconds. `None` if that batch has been
+    /// deleted, or the producer is not among the 100 most recent.
+    pub last_timestamp: Option<i64>,
+}
+
+impl PartitionReplica {
+    /// The idempotent producers that this replica knows, the most recently active first.
+    pub fn active_producers(&self, log: &dyn ReplicaLog) -> Vec<ActiveProducer> {
+        let producers = self.producers.known().producers.iter();
+        let mut newest: Vec<_> = producers
+            .filter_map(|(id, producer)| Some((*producer.newest()?, *id, producer.epoch)))
+            .collect();
+        newest.sort_unstable_by_key(|(batch, ..)| std::cmp::Reverse(batch.base));
+        let timestamp = |batch: &RecentBatch| {
+            let slice = log.read(batch.base, batch.end(), 1).ok()?;
+            let header = BatchHeader::parse(&slice.bytes).ok()?;
+            Some(header.max_timestamp).filter(|at| *at >= 0)
+        };
+        let describe = |(rank, (batch, id, epoch)): (usize, (RecentBatch, _, _))| ActiveProducer {
+            id,
+            epoch,
+            last_sequence: batch.last,
+            last_timestamp: (rank < MAX_DATED_PRODUCERS)
+                .then(|| timestamp(&batch))
+                .flatten(),
+        };
+        newest.into_iter().enumerate().map(describe).collect()
+    }
+}
 
 /// How a batch relates to its producer's earlier batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -307,6 +352,17 @@ impl ProducerTable {
         producer.batches.push(recent);
         known.by_age.insert(recent.end(), id);
         known.keep_within(self.max);
+    }
+
+    /// For each producer, the offset from which compaction must keep the headers of its batches.
+    /// It is `None` if all tracked batches may still be truncated, so that an earlier one matters.
+    pub(crate) fn needed_headers(&self, committed: Offset) -> BTreeMap<ProducerId, Option<Offset>> {
+        let oldest = |producer: &Producer| {
+            let batch = producer.batches.first()?;
+            (batch.end() <= committed).then_some(batch.base)
+        };
+        let producers = self.known().producers.iter();
+        producers.map(|(id, p)| (*id, oldest(p))).collect()
     }
 
     /// Evicts expired producers. Called periodically.

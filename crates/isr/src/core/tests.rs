@@ -1,5 +1,6 @@
 //! The replication rules, each tested by the scenario that fails without it.
 
+mod compaction;
 mod controller;
 mod deletion;
 mod epochs;

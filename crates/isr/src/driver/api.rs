@@ -15,6 +15,7 @@ use rivven_core_types::{
 use crate::core::Acks;
 use crate::error::ReplicationError;
 
+pub(super) mod cleaner;
 pub(super) mod defaults;
 pub(super) mod events;
 pub(super) mod setup_error;
@@ -180,7 +181,8 @@ pub struct Fetched {
     pub log_start: Offset,
     /// The follower from which the consumer should read instead. If set, there are no records.
     pub preferred_read_replica: Option<BrokerId>,
-    /// Whole record batches. The first may start before the requested offset.
+    /// Whole record batches. The first may start before the requested offset. In a compacted topic,
+    /// offsets may be missing within and between them ([`crate::split_stored_batches`]).
     pub bytes: Bytes,
     /// Whether more readable batches follow.
     pub has_more: bool,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    AlterPartitionProposal, BrokerId, EpochEnd, LeaderEpoch, LogConfig, MonoTime, NodeEpoch,
-    Offset, PartitionId, PartitionState, RecordBatch, ScrubOutcome, ScrubTicket, TimestampedOffset,
-    TopicId,
+    AlterPartitionProposal, BrokerId, CleaningJob, CleaningProgress, EpochEnd, LeaderEpoch,
+    LogConfig, MonoTime, NodeEpoch, Offset, PartitionId, PartitionState, RecordBatch, ScrubOutcome,
+    ScrubTicket, TimestampedOffset, TopicId,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -15,7 +15,8 @@ use super::api::{FetchPartition, Fetched, FetchedPartition, LocalLog, Produced};
 use super::fetch::protocol::FetchEntry;
 use super::fetch::session::{ReportedPosition, Session};
 use crate::core::{
-    Acks, AlterResult, ClusterView, FetchPosition, FetchReply, OffsetSpec, ReplicaFetched,
+    Acks, ActiveProducer, AlterResult, ClusterView, FetchPosition, FetchReply, OffsetSpec,
+    ReplicaFetched,
 };
 use crate::error::ReplicationError;
 
@@ -65,6 +66,40 @@ pub(super) struct ScrubDone {
     pub(super) instance: u64,
     pub(super) generation: u64,
     pub(super) outcome: ScrubOutcome,
+}
+
+/// A cleaning in progress.
+#[derive(Debug)]
+pub(super) struct CleaningWork {
+    pub(super) partition: PartitionId,
+    pub(super) instance: u64,
+    pub(super) job: Box<dyn CleaningJob>,
+}
+
+/// Some of a shard's logs that are due for a cleaning.
+#[derive(Debug)]
+pub(super) struct DirtyLogs {
+    /// The logs, each with its dirty ratio.
+    pub(super) due: Vec<(f64, PartitionId)>,
+    /// The last partition examined, if there may be more.
+    pub(super) resume_after: Option<PartitionId>,
+}
+
+/// A request of the log cleaner.
+#[derive(Debug)]
+pub(super) enum CleaningCommand {
+    FindDirty {
+        after: Option<PartitionId>,
+        reply: oneshot::Sender<DirtyLogs>,
+    },
+    Begin {
+        partition: PartitionId,
+        reply: oneshot::Sender<Option<CleaningWork>>,
+    },
+    Install {
+        work: CleaningWork,
+        reply: oneshot::Sender<(CleaningWork, CleaningProgress)>,
+    },
 }
 
 /// One shard's part of a follower's fetch.
@@ -197,6 +232,11 @@ pub(super) enum Command {
         reply: oneshot::Sender<Option<ScrubJob>>,
     },
     Scrubbed(ScrubDone),
+    Cleaning(CleaningCommand),
+    Producers {
+        partition: PartitionId,
+        reply: Responder<Vec<ActiveProducer>>,
+    },
     ReplicaRead(ReplicaRead),
     /// A follower's fetch as a direct call instead of an RPC.
     LocalFetch {

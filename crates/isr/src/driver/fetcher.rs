@@ -24,6 +24,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::command::{Command, Positions, Wanted, earlier, shard_of};
 use super::disk::free_space::FreeSpace;
+use super::fetch::pieces;
 use super::fetch::protocol::{self, FetchEntry, FetchHeader, NO_SESSION, Outcome};
 use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
@@ -212,7 +213,7 @@ impl FetchLoop {
             tokio::select! {
                 biased;
                 response = &mut poll.call => {
-                    let end = self.handle_response(None, response).await;
+                    let end = self.handle_response(None, self.complete(response).await).await;
                     session.last_received = sequence;
                     return end;
                 }
@@ -247,6 +248,18 @@ impl FetchLoop {
         // The poll was abandoned, and the leader may or may not have received it.
         session.again = poll.entries.iter().map(|e| e.partition).collect();
         RoundEnd::Again
+    }
+
+    /// Fetches the pieces of a response that exceeds a frame.
+    async fn complete(
+        &self,
+        response: Result<RpcResponse, RpcError>,
+    ) -> Result<RpcResponse, RpcError> {
+        let table = self.table();
+        let Some((name, _)) = table.brokers.get(&self.leader) else {
+            return response;
+        };
+        pieces::complete(response?, |request| self.rpc.call(name, request)).await
     }
 
     fn until(&self, at: MonoTime) -> Duration {

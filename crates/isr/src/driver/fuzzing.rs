@@ -7,6 +7,7 @@ use rivven_core_types::{
     PartitionState, RecoveryState, RpcResponse, TopicId,
 };
 
+use super::fetch::pieces::Piece;
 use super::fetch::protocol::{
     FetchEntry, FetchHeader, Outcome, ResponseEntry, decode_fetch, decode_response, encode_fetch,
     encode_response,
@@ -36,6 +37,7 @@ fn run_decoders(meta: &[u8], body: &[u8]) -> Vec<bool> {
     let mut accepted = vec![
         decode_fetch(meta, body).is_ok(),
         decode_response(&response).is_ok(),
+        Piece::decode(meta).is_some(),
         network::decode::<StateReport>(body).is_ok(),
         network::decode::<StateResponse>(body).is_ok(),
         checksummed::fuzzing::decodes::<adapter::State>(body),
@@ -96,7 +98,7 @@ fn standalone_samples() -> Option<Vec<Vec<u8>>> {
     Some(samples)
 }
 
-/// A `REPLICA_FETCH` request and a response.
+/// The `REPLICA_FETCH` requests and a response.
 fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
     let partition = PARTITION;
     let (epoch, log_start) = (LeaderEpoch::new(2), Offset::ZERO);
@@ -121,6 +123,7 @@ fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
             log_start,
         },
         high_watermark: end,
+        horizon: Offset::ZERO,
     };
     let outcomes = [
         Outcome::Data {
@@ -138,11 +141,24 @@ fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
     let entries = outcomes.map(|outcome| ResponseEntry { partition, outcome });
     let response = encode_response(&entries, &[Bytes::from_static(b"records")]);
     let fetch = encode_fetch(&header, &[entry, entry]);
-    let both = [fetch.ok(), response.ok().map(|r| (r.meta, r.body))];
+    let copying = encode_fetch(
+        &header,
+        &[FetchEntry {
+            horizon: end,
+            ..entry
+        }],
+    );
+    let piece = Piece::encode(40, 1 << 21).map(|meta| (meta, Bytes::new()));
+    let all = [
+        fetch.ok(),
+        copying.ok(),
+        piece.ok(),
+        response.ok().map(|r| (r.meta, r.body)),
+    ];
     let join = |(meta, body): (Bytes, Bytes)| {
         (u8::try_from(meta.len()).unwrap_or(0), [meta, body].concat())
     };
-    both.map(Option::unwrap_or_default).map(join).to_vec()
+    all.map(Option::unwrap_or_default).map(join).to_vec()
 }
 
 #[cfg(test)]
@@ -160,6 +176,6 @@ mod tests {
                 *has_sample |= accepts;
             }
         }
-        assert_eq!(has_sample, [true; 8]);
+        assert_eq!(has_sample, [true; 9]);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId, PeerIdentity, Reply,
     RpcKind, RpcRequest, SystemClock, TimestampedOffset,
@@ -21,18 +22,20 @@ use super::command::{Command, ShardUpdate, shard_of};
 use super::disk::flusher::FlushWork;
 use super::fetcher::{BrokerTable, signal};
 use crate::config::ReplicationConfig;
-use crate::core::{ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
+use crate::core::{ActiveProducer, ClusterView, CompactStatus, OffsetSpec, PartitionStatus};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
 use inner::Inner;
 use network::Network;
 
 mod alter_partition;
+mod cleaner;
 pub(super) mod inner;
 mod long_poll;
 pub(super) mod network;
 pub(super) mod records;
 mod scrubber;
+mod settings;
 pub(super) mod state_report;
 
 /// How long a call waits beyond its own timeout for an unresponsive shard.
@@ -295,7 +298,8 @@ impl ReplicationManager {
             .ok_or(ReplicationError::Shutdown)?;
         let bytes = batch.bytes().len();
         let queued = mailbox.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if queued + bytes > self.inner.config.shard_queue_bytes {
+        // One large batch may exceed the limit, so that a stream of small ones cannot starve it.
+        if queued + bytes.min(MAX_RECORD_BATCH_BYTES) > self.inner.config.shard_queue_bytes {
             let _before = mailbox.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(ReplicationError::Overloaded {
                 queue: "shard bytes",
@@ -363,6 +367,19 @@ impl ReplicationManager {
             reply,
         })
         .await
+    }
+
+    /// The idempotent producers of a partition that this node leads or follows (KIP-664), the most
+    /// recently active first.
+    ///
+    /// # Errors
+    /// This node has no replica of the partition, or one without a role.
+    pub async fn active_producers(
+        &self,
+        partition: PartitionId,
+    ) -> Result<Vec<ActiveProducer>, ReplicationError> {
+        self.ask(partition, |reply| Command::Producers { partition, reply })
+            .await
     }
 
     /// Deletes the records below `before` on the leader and all in-sync replicas (KIP-107), and

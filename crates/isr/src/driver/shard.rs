@@ -2,8 +2,8 @@
 //!
 //! A *round* is the batch of commands that the shard takes from its queue at once. This file
 //! dispatches them. `replicas` holds the partitions and runs their state machines. `produce`,
-//! `read`, `fetch_response`, `metadata` and `maintenance` each handle one kind of work on them, and
-//! `rounds` decides on which thread a round runs.
+//! `read`, `fetch_response`, `metadata`, `maintenance` and `cleaning` each handle one kind of work
+//! on them, and `rounds` decides on which thread a round runs.
 
 use rivven_core_types::MonoTime;
 
@@ -15,6 +15,7 @@ use read::deferred::DeferredReads;
 use read::read_ahead::ReadAhead;
 use replicas::Replicas;
 
+mod cleaning;
 pub(super) mod context;
 mod fetch_response;
 mod maintenance;
@@ -125,6 +126,10 @@ impl Shard {
                 let _gone = reply.send(self.scrub.next_job(replicas));
             }
             Command::Scrubbed(done) => self.scrub.finish(replicas, done),
+            Command::Cleaning(command) => cleaning::handle(replicas, command),
+            Command::Producers { partition, reply } => {
+                let _gone = reply.send(read::consumer::producers(replicas, partition));
+            }
             Command::ReplicaRead(fetch) => {
                 read::follower::fetch(
                     replicas,
@@ -219,6 +224,8 @@ impl Shard {
             | Command::OpenLogs { .. }
             | Command::DeleteRecords { .. }
             | Command::NextScrub { .. }
+            | Command::Cleaning(_)
+            | Command::Producers { .. }
             | Command::Shutdown { .. } => true,
             Command::Tick => {
                 self.retention.is_due(self.now()) || self.writes.held_may_block(replicas)

@@ -1,11 +1,13 @@
 //! The driver, three managers in one process on paused time.
 
 mod cluster;
+mod compaction;
 mod corruption;
 mod disk_full;
 mod events;
 mod failures;
 mod follower_reads;
+mod large_batches;
 mod over_tcp;
 mod pacing;
 mod read_ahead;

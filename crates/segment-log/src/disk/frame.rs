@@ -33,6 +33,7 @@ pub(crate) enum FileKind {
     SegmentIndex = 8,
     Producers = 9,
     JournalSettled = 10,
+    Compaction = 11,
 }
 
 /// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.

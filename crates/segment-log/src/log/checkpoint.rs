@@ -69,6 +69,11 @@ impl Checkpoint {
         segments.last().is_some_and(|active| active.before > self.0)
     }
 
+    /// Converts the byte position after a cleaning has replaced segments.
+    pub(super) fn relocate(&mut self, moved: impl Fn(u64) -> u64) {
+        self.0 = moved(self.0);
+    }
+
     /// Records that the log was truncated to `segments`.
     pub(super) fn truncate(&mut self, segments: &SegmentList) {
         self.0 = self.0.min(segments.end_position());

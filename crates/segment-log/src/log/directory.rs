@@ -13,6 +13,7 @@ use crate::journal::Journal;
 use crate::recovery;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
+use crate::segment::swap::Swap;
 use crate::segment::trash::Trash;
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
@@ -112,6 +113,13 @@ impl LogDir {
         let count = below.len();
         below.try_for_each(|segment| self.discard(&segment))?;
         self.sync_if(count > 0)
+    }
+
+    /// Completes a committed swap: durably puts its file in the place of the segments `old`.
+    pub(super) fn complete_swap(&self, swap: &Swap, old: &[Segment]) -> io::Result<()> {
+        let sync = || self.files.with_descriptors(|vfs| vfs.sync_dir(&self.path));
+        let delete = || old.iter().try_for_each(|segment| self.discard(segment));
+        swap.complete(self.files.vfs(), sync, delete)
     }
 
     /// Durably deletes all `segments`, and returns an empty one that begins at `start`.

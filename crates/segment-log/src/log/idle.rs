@@ -12,7 +12,9 @@
 
 use std::io;
 
-use rivven_core_types::{LogError, Offset, PartitionId, ReplicaLog, UnixMillis, wire};
+use rivven_core_types::{
+    CompactionState, LogError, Offset, PartitionId, ReplicaLog, UnixMillis, wire,
+};
 use serde::{Deserialize, Serialize};
 
 use super::SegmentLog;
@@ -45,6 +47,7 @@ pub(crate) struct IdleLog {
     pub(crate) size_bytes: u64,
     /// Retention has nothing to do until this time.
     pub(crate) retention_deadline: UnixMillis,
+    pub(crate) compaction: Option<Box<CompactionState>>,
     packed: Box<[u8]>,
 }
 
@@ -90,6 +93,7 @@ impl IdleLog {
             retention_deadline: log
                 .retention
                 .retention_deadline(&log.segments, log.log_start()),
+            compaction: log.compaction.clone(),
             packed: wire::encode(VERSION, &packed, usize::MAX).ok()?[..].into(),
         })
     }
@@ -128,6 +132,7 @@ impl IdleLog {
             retention: packed.retention,
             scrubber: packed.scrubber,
             checkpoint: packed.checkpoint,
+            compaction: self.compaction.clone(),
             dir: LogDir::new(context, dir, meta),
         })
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BatchError, Compression, LogError, Offset, RecordBatch, ReplicaLog, split_batches,
+    BatchError, Compression, LogError, Offset, RecordBatch, ReplicaLog, split_stored_batches,
 };
 
 use crate::disk::errors::corrupt;
@@ -73,7 +73,7 @@ impl<'a> Records<'a> {
     fn decode_batch(&mut self, from: Offset) -> Result<Option<Offset>, RecordError> {
         if self.batches.is_empty() {
             let slice = self.log.read(from, self.log.log_end(), READ_BYTES)?;
-            self.batches = split_batches(slice.bytes)?.into();
+            self.batches = split_stored_batches(slice.bytes)?.into();
         }
         let Some(batch) = self.batches.pop_front() else {
             return Ok(None);

@@ -1,12 +1,13 @@
 //! The [`ReplicaLog`] implementation of [`SegmentLog`].
 
+use std::any::Any;
 use std::io;
 use std::ops::ControlFlow;
 
 use rivven_core_types::{
-    Appended, BatchHeader, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
-    LogSlice, Offset, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket,
-    TimestampedOffset, UnixMillis,
+    Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest, Durability, EpochEnd,
+    FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset, ReadAheadJob, RecordBatch,
+    ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset, UnixMillis,
 };
 
 use super::SegmentLog;
@@ -155,11 +156,14 @@ impl ReplicaLog for SegmentLog {
                 self.reset(self.log_start())?;
                 return Ok(self.log_end());
             }
+            self.require_compaction(|state| state.make_dirty(boundary.offset))?;
             // Truncate the segments before the epoch table. Recovery can drop surplus epoch
             // entries, but it treats batches without an entry as corruption.
             self.truncate_segments(i, boundary)?;
             truncated_at = boundary.offset;
         }
+        let log_end = self.log_end();
+        self.require_compaction(|state| state.truncate(log_end))?;
         let mut epochs = self.epochs().clone();
         if epochs.truncate(truncated_at) {
             self.replace_epochs(epochs)?;
@@ -311,6 +315,39 @@ impl ReplicaLog for SegmentLog {
 
     fn producers(&self) -> Option<(Offset, Vec<u8>)> {
         checkpoint::load_producers(&self.dir, &self.segments, self.epochs())
+    }
+
+    fn cleaning_due(&mut self, request: &CleaningRequest) -> Option<f64> {
+        Some(self.plan_cleaning(request)?.dirty_ratio)
+    }
+
+    fn begin_cleaning(&mut self, request: &CleaningRequest) -> Option<Box<dyn CleaningJob>> {
+        Some(Box::new(self.cleaning_job(request)?))
+    }
+
+    fn install_cleaned(
+        &mut self,
+        job: &mut dyn CleaningJob,
+        now: UnixMillis,
+    ) -> Result<CleaningProgress, LogError> {
+        self.check_writable()?;
+        match (job as &mut dyn Any).downcast_mut() {
+            Some(job) => self.install(job, now),
+            None => Ok(CleaningProgress::Outdated),
+        }
+    }
+
+    fn cleaned_to(&self) -> Offset {
+        self.compaction().map_or(Offset::ZERO, |s| s.cleaned_to())
+    }
+
+    fn tombstone_horizon(&self) -> Offset {
+        self.compaction().map_or(Offset::ZERO, |s| s.horizon())
+    }
+
+    fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
+        self.reset_to(start)?;
+        self.require_compaction(|state| state.raise_horizon(horizon))
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {

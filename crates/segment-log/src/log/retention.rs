@@ -20,6 +20,10 @@ impl Retention {
         Self { config }
     }
 
+    pub(super) const fn segment_ms(&self) -> u64 {
+        self.config.segment_ms
+    }
+
     /// The time until which retention has nothing to do, provided that the log does not change.
     pub(super) fn retention_deadline(
         &self,

@@ -3,9 +3,11 @@
 mod basic_operations;
 mod batch_runs;
 mod checkpoint;
+mod compaction;
 mod epochs;
 mod eviction;
 mod faults;
+mod large_batches;
 mod missing_files;
 mod preallocation;
 mod read_ahead;

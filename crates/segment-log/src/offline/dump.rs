@@ -7,15 +7,16 @@ use rivven_core_types::{LogError, Offset, OpenMode, OsVfs, PartitionId, Vfs};
 
 use crate::disk::errors::corrupt;
 use crate::disk::layout::partition_dir;
-use crate::segment::Segment;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader};
+use crate::segment::swap;
 use crate::state_files::meta::{Meta, Pending};
 
 /// Maximum size of a dump, in bytes.
 const MAX_DUMP_BYTES: usize = 1 << 30;
 
 /// Returns the concatenated batches of a partition from the log start up to `up_to`, read directly
-/// from the files in the store directory `dir`. Replicas must agree on these bytes exactly.
+/// from the files in the store directory `dir`. Replicas must agree on these bytes exactly,
+/// unless the topic is compacted.
 ///
 /// Nothing is changed, not even a torn tail beyond `up_to`. If the log ends before `up_to`, all of
 /// it is returned.
@@ -43,7 +44,7 @@ pub fn dump_bytes_from(
     if meta.pending != Pending::Nothing {
         return Ok(out);
     }
-    let mut files = Segment::list(vfs, &dir)?;
+    let mut files = swap::list_segments(vfs, &dir)?;
     let below = files.partition_point(|(base, _)| *base <= meta.log_start);
     files.drain(..below.saturating_sub(1));
     let mut expected = files.first().map_or(meta.log_start, |(base, _)| *base);

@@ -7,12 +7,12 @@ use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vf
 
 use crate::disk::layout::{partition_dir, partitions};
 use crate::journal;
-use crate::segment::Segment;
 use crate::segment::batch_reader::{BatchReader, window_bytes};
+use crate::segment::swap;
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
-use crate::state_files::loss_record;
 use crate::state_files::meta::{Meta, Pending};
+use crate::state_files::{compaction, loss_record};
 
 /// The contents of one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,12 +136,13 @@ fn scan(
         ));
         return Ok(());
     }
+    let _valid = compaction::load(vfs, dir)?;
     let table = EpochTable::load(vfs, dir)?;
     report.epochs = table
         .as_ref()
         .map(|t| t.entries().to_vec())
         .unwrap_or_default();
-    let mut files = Segment::list(vfs, dir)?;
+    let mut files = swap::list_segments(vfs, dir)?;
     let below = files.partition_point(|(base, _)| *base <= meta.log_start);
     files.drain(..below.saturating_sub(1));
     let mut expected = files.first().map_or(meta.log_start, |(base, _)| *base);

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rivven_core_types::limits::{MAX_RECORD_BATCH_BYTES, MAX_RECORDS_PER_BATCH};
+use rivven_core_types::limits::{MAX_LARGE_BATCH_BYTES, MAX_RECORDS_PER_BATCH};
 use rivven_core_types::{BatchHeader, HEADER_BYTES, Offset};
 
 use crate::segment::batch_reader::{self, BatchReader, CRC_COVERS_FROM};
@@ -21,7 +21,7 @@ pub(crate) fn is_followed(
     position: u64,
     expected: Offset,
 ) -> io::Result<bool> {
-    let rest = reader.bytes(position, MAX_RECORD_BATCH_BYTES)?;
+    let rest = reader.bytes(position, MAX_LARGE_BATCH_BYTES)?;
     let torn = batch_reader::parse(rest)
         .ok()
         .filter(|header| header.base() == Some(expected) && header.total_bytes > rest.len());
@@ -93,7 +93,7 @@ pub(crate) fn looks_unwritten(
     followed: bool,
 ) -> io::Result<bool> {
     let rest = reader.length() - position;
-    let bytes = reader.bytes(position, MAX_RECORD_BATCH_BYTES)?;
+    let bytes = reader.bytes(position, MAX_LARGE_BATCH_BYTES)?;
     let Some(head) = bytes.get(..CRC_COVERS_FROM) else {
         return Ok(true);
     };

@@ -27,9 +27,11 @@ struct Arrival {
 }
 
 /// Whether the header's maximum timestamp is missing or below its base timestamp. Sarama up to 1.45
-/// writes -1 there, and logs written by earlier releases store such headers unchanged.
+/// writes -1 there, and logs written by earlier releases store such headers unchanged. Compaction
+/// computes the maximum of the records that it keeps, which may well be below the base timestamp.
 pub(crate) const fn is_undated(header: &BatchHeader) -> bool {
-    header.max_timestamp < 0 || header.max_timestamp < header.base_timestamp
+    let is_below_base = header.is_dense() && header.max_timestamp < header.base_timestamp;
+    header.record_count > 0 && (header.max_timestamp < 0 || is_below_base)
 }
 
 /// Whether `timestamp` is missing or lies in the future.
@@ -54,6 +56,11 @@ impl SegmentAge {
     pub(crate) fn arrival(&self, length: u64) -> Option<i64> {
         let current = self.arrival.filter(|arrival| arrival.length == length);
         current.map(|arrival| arrival.last)
+    }
+
+    /// The first write time that was recorded for the segment.
+    pub(crate) fn first_arrival(&self) -> Option<i64> {
+        self.arrival.map(|arrival| arrival.first)
     }
 
     /// Records that the segment reached `length` at `time`.

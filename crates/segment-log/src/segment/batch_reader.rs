@@ -83,6 +83,8 @@ impl<'a> BatchReader<'a> {
                 "the batch needs {needed} bytes, the file has {available}"
             )));
         }
+        // Only the CRC tells a compacted batch from one with a corrupt record count.
+        let crc = crc || !header.is_dense();
         if crc && !crc_matches(self.bytes(position, header.total_bytes)?, &header) {
             return Ok(Err("CRC-32C mismatch".to_owned()));
         }
@@ -91,14 +93,14 @@ impl<'a> BatchReader<'a> {
 }
 
 /// Parses a stored header. In addition to the format's rules, it checks that the base offset and
-/// epoch have been assigned, and that the record count matches the last offset delta.
+/// epoch have been assigned, and that the record count fits the last offset delta.
 pub(crate) fn parse(bytes: &[u8]) -> Result<BatchHeader, String> {
     let header = BatchHeader::parse(bytes).map_err(|e| e.to_string())?;
-    let counted = i64::from(header.last_offset_delta) + 1 == i64::from(header.record_count);
+    let offsets = i64::from(header.last_offset_delta) + 1;
     if header.end_offset().is_none() || header.epoch().is_none() {
         return Err("the offset or the epoch is negative".to_owned());
     }
-    if !counted || header.record_count < 1 {
+    if !(0..=offsets).contains(&i64::from(header.record_count)) {
         return Err("record count and last offset delta disagree".to_owned());
     }
     Ok(header)

@@ -1,6 +1,6 @@
 //! The segments of one log.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 
 use rivven_core_types::Offset;
 
@@ -52,6 +52,28 @@ impl SegmentList {
         if let Some(segment) = self.last_mut() {
             segment.truncate(boundary.position, boundary.offset, boundary.max_before);
         }
+    }
+
+    /// Puts `cleaned` in the place of the closed segments `range`, and moves the byte positions of
+    /// the later ones. Returns the function that converts an earlier byte position in the log. One
+    /// inside the replaced segments moves to their start.
+    pub(crate) fn replace(
+        &mut self,
+        range: Range<usize>,
+        mut cleaned: Segment,
+    ) -> impl Fn(u64) -> u64 + use<> {
+        let (start, old_end) = (self[range.start].before, self[range.end].before);
+        let new_end = start + cleaned.length;
+        let moved = move |at: u64| {
+            at.checked_sub(old_end)
+                .map_or_else(|| at.min(start), |n| new_end + n)
+        };
+        for later in &mut self.0[range.end..] {
+            later.before = moved(later.before);
+        }
+        cleaned.before = start;
+        drop(self.0.splice(range, [cleaned]));
+        moved
     }
 
     /// Takes out the closed segments that are entirely below `start`.

@@ -15,9 +15,10 @@ use std::io;
 use std::ops::ControlFlow;
 
 use rivven_core_types::{
-    Appended, BatchHeader, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
-    LogSlice, Offset, PartitionId, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome,
-    ScrubTicket, TimestampedOffset, UnixMillis,
+    Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest, CompactionState,
+    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset,
+    PartitionId, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket,
+    TimestampedOffset, UnixMillis,
 };
 
 use crate::disk::errors::classify_retryable;
@@ -103,6 +104,20 @@ impl LogOnDemand {
 
     fn epochs(&self) -> &EpochTable {
         self.loaded.get().map_or(&self.epochs, |log| log.epochs())
+    }
+
+    fn compaction(&self) -> Option<&CompactionState> {
+        match (self.loaded.get(), &self.unloaded) {
+            (Some(log), _) => log.compaction(),
+            (None, Unloaded::Idle(log)) => log.compaction.as_deref(),
+            (None, Unloaded::Unwritten(_)) => None,
+        }
+    }
+
+    /// Whether a cleaning has nothing to do. This does not load the log.
+    fn is_clean(&self) -> bool {
+        let end = self.log_end();
+        self.size_bytes() == 0 || self.compaction().is_some_and(|s| s.is_settled(end))
     }
 
     /// Loads a log that is not loaded. An unwritten log is created on disk.
@@ -422,6 +437,43 @@ impl ReplicaLog for LogOnDemand {
         // `true` means that the next append may wait for the disk. That also holds for a log that a
         // read has loaded, if its epoch table still has to be synced.
         self.loaded.get().is_none_or(|log| log.has_unsaved_epoch())
+    }
+
+    fn cleaning_due(&mut self, request: &CleaningRequest) -> Option<f64> {
+        if self.is_clean() {
+            return None;
+        }
+        self.change(|log| Ok(log.cleaning_due(request))).ok()?
+    }
+
+    fn begin_cleaning(&mut self, request: &CleaningRequest) -> Option<Box<dyn CleaningJob>> {
+        if self.is_clean() {
+            return None;
+        }
+        self.change(|log| Ok(log.begin_cleaning(request))).ok()?
+    }
+
+    fn install_cleaned(
+        &mut self,
+        job: &mut dyn CleaningJob,
+        now: UnixMillis,
+    ) -> Result<CleaningProgress, LogError> {
+        if self.is_unwritten() {
+            return Ok(CleaningProgress::Outdated);
+        }
+        self.change(|log| log.install_cleaned(job, now))
+    }
+
+    fn cleaned_to(&self) -> Offset {
+        self.compaction().map_or(Offset::ZERO, |s| s.cleaned_to())
+    }
+
+    fn tombstone_horizon(&self) -> Offset {
+        self.compaction().map_or(Offset::ZERO, |s| s.horizon())
+    }
+
+    fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
+        self.change(|log| log.reset_for_copy(start, horizon))
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {

@@ -25,3 +25,13 @@ fn losses_of_power_find_what_is_wrong_with_the_journal() {
     ];
     assert_found(&FINDS, 0..1_500, super::journal::run);
 }
+
+#[test]
+#[ignore = "runs in cargo xtask soak planted"]
+fn crashes_during_cleanings_find_what_is_planted_in_the_swap() {
+    const FINDS: [&str; 2] = [
+        "segment-log.journal-outlives-a-cleaning",
+        "segment-log.swap-is-not-completed",
+    ];
+    assert_found(&FINDS, 0..300, super::compaction::run);
+}

@@ -3,11 +3,12 @@
 //! loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 22] = [
+pub(crate) const SUITES: [(&str, &str); 25] = [
     (
         "coordinator.lead-groups-with-old-topics",
         "rivven-coordinator",
     ),
+    ("isr.absent-replica-keeps-its-log", "rivven-isr"),
     ("isr.equal-epoch-settles-a-proposal", "rivven-isr"),
     ("isr.joins-without-the-epochs-records", "rivven-isr"),
     ("isr.leads-an-epoch-twice", "rivven-isr"),
@@ -26,8 +27,13 @@ pub(crate) const SUITES: [(&str, &str); 22] = [
     ("raft-store.truncation-not-stored", "rivven-raft-store"),
     ("segment-log.flush-outlives-a-cut", "rivven-segment-log"),
     ("segment-log.journal-does-not-sync", "rivven-segment-log"),
+    (
+        "segment-log.journal-outlives-a-cleaning",
+        "rivven-segment-log",
+    ),
     ("segment-log.journal-outlives-a-cut", "rivven-segment-log"),
     ("segment-log.knows-replaced-records", "rivven-segment-log"),
+    ("segment-log.swap-is-not-completed", "rivven-segment-log"),
     ("segment-log.torn-batch-is-served", "rivven-segment-log"),
 ];
 

@@ -3,8 +3,8 @@
 use rivven_core_types::plant;
 use rivven_core_types::test_util::hunt::assert_found;
 
-use super::rules;
 use super::sim::{SEEDS, run};
+use super::{compaction, rules};
 
 /// The bugs that this simulation finds. The whole-node simulation finds two more.
 const FINDS: [&str; 14] = [
@@ -32,6 +32,7 @@ fn the_same_faults_find_every_planted_bug() {
 
 /// Bugs that another rule masks in the simulations, each with a scenario that exposes it.
 ///
+/// - An absent replica: this simulation compacts no log.
 /// - A restarted leader: a node receives its partitions only after it has registered again, and a
 ///   registration ends every leadership of the broker's earlier node epoch.
 /// - Superseded progress: the controller admits no replica to the ISR under an earlier node epoch.
@@ -40,7 +41,11 @@ fn the_same_faults_find_every_planted_bug() {
 #[test]
 #[ignore = "runs in cargo xtask soak planted"]
 fn scenarios_find_the_planted_bugs_that_another_rule_covers() {
-    let scenarios: [(&str, fn()); 2] = [
+    let scenarios: [(&str, fn()); 3] = [
+        (
+            "isr.absent-replica-keeps-its-log",
+            compaction::a_replica_that_missed_a_dropped_tombstone_copies_the_log_again,
+        ),
         (
             "isr.leads-an-epoch-twice",
             rules::a_log_never_leads_an_epoch_that_it_already_holds,

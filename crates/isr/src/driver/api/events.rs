@@ -20,16 +20,19 @@ pub enum TruncationReason {
     Diverged,
     /// The leader has deleted the records that follow this log's end.
     BehindLogStart,
+    /// The leader has dropped tombstones that this log lacks, so it is copied again.
+    MissedTombstones,
 }
 
 impl TruncationReason {
-    const ALL: [Self; 2] = [Self::Diverged, Self::BehindLogStart];
+    const ALL: [Self; 3] = [Self::Diverged, Self::BehindLogStart, Self::MissedTombstones];
 
     /// The reason as a metric label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Diverged => "diverged",
             Self::BehindLogStart => "behind_log_start",
+            Self::MissedTombstones => "missed_tombstones",
         }
     }
 }

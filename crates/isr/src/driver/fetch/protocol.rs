@@ -13,6 +13,9 @@ use crate::core::FetchPosition;
 
 /// The version of all messages in this module.
 const VERSION: u8 = 2;
+/// The version of a fetch's body that has a tombstone horizon after each entry. It is sent only
+/// while a compacted log is being copied, so a node without compaction never receives it.
+const WITH_HORIZONS: u8 = 3;
 /// The session id of a fetch without a session, which only reports progress.
 pub(crate) const NO_SESSION: u64 = 0;
 
@@ -46,6 +49,9 @@ pub(crate) struct FetchEntry {
     pub(crate) position: FetchPosition,
     /// The follower's high watermark. The response omits the partition if nothing has changed.
     pub(crate) high_watermark: Offset,
+    /// The follower's tombstone horizon while its log ends below it, and otherwise 0.
+    #[serde(skip)]
+    pub(crate) horizon: Offset,
 }
 
 /// One partition of a response.
@@ -83,10 +89,13 @@ pub(crate) fn encode_fetch(
     header: &FetchHeader,
     entries: &[FetchEntry],
 ) -> Result<(Bytes, Bytes), WireError> {
-    Ok((
-        wire::encode(VERSION, header, MAX_RPC_META_BYTES)?,
-        wire::encode(VERSION, &entries, MAX_BULK_FRAME_BYTES)?,
-    ))
+    let body = if entries.iter().all(|entry| entry.horizon == Offset::ZERO) {
+        wire::encode(VERSION, &entries, MAX_BULK_FRAME_BYTES)?
+    } else {
+        let entries: Vec<_> = entries.iter().map(|entry| (entry, entry.horizon)).collect();
+        wire::encode(WITH_HORIZONS, &entries, MAX_BULK_FRAME_BYTES)?
+    };
+    Ok((wire::encode(VERSION, header, MAX_RPC_META_BYTES)?, body))
 }
 
 /// Decodes a request.
@@ -96,8 +105,14 @@ pub(crate) fn decode_fetch(
 ) -> Result<(FetchHeader, Vec<FetchEntry>), RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
     let header: FetchHeader = wire::decode(VERSION, meta, MAX_RPC_META_BYTES).map_err(malformed)?;
-    let entries: Vec<FetchEntry> =
-        wire::decode(VERSION, body, MAX_BULK_FRAME_BYTES).map_err(malformed)?;
+    let entries: Vec<FetchEntry> = if body.first() == Some(&WITH_HORIZONS) {
+        let pairs: Vec<(FetchEntry, Offset)> =
+            wire::decode(WITH_HORIZONS, body, MAX_BULK_FRAME_BYTES).map_err(malformed)?;
+        let join = |(entry, horizon)| FetchEntry { horizon, ..entry };
+        pairs.into_iter().map(join).collect()
+    } else {
+        wire::decode(VERSION, body, MAX_BULK_FRAME_BYTES).map_err(malformed)?
+    };
     if entries.len() > MAX_PARTITIONS_PER_REQUEST {
         return Err(RpcError::Malformed(format!(
             "{} partitions in one fetch; at most {MAX_PARTITIONS_PER_REQUEST}",

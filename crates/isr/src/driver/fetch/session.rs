@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap};
 use tokio::sync::Notify;
 
+use super::pieces::Oversized;
 use super::protocol::{FetchEntry, FetchHeader};
 
 /// Maximum partitions in one session.
@@ -47,6 +48,7 @@ pub(crate) struct Session {
     pub(crate) wake: Notify,
     /// Locked by the fetch that is being served.
     pub(crate) table: tokio::sync::Mutex<Table>,
+    pub(crate) oversized: Oversized,
 }
 
 /// The partitions that have something to send.
@@ -121,6 +123,12 @@ pub(crate) enum SessionError {
 pub(crate) struct Sessions(Mutex<BTreeMap<BrokerId, Arc<Session>>>);
 
 impl Sessions {
+    /// The broker's current session.
+    pub(crate) fn current(&self, broker: BrokerId) -> Option<Arc<Session>> {
+        let sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sessions.get(&broker).cloned()
+    }
+
     /// Returns the fetch's session, and opens it if the sequence number is 0. Fails for a session
     /// that is unknown or older than the current one; the follower must then start a new session.
     pub(crate) fn of(
@@ -151,6 +159,7 @@ impl Sessions {
             ready: Mutex::default(),
             wake: Notify::new(),
             table: tokio::sync::Mutex::default(),
+            oversized: Oversized::default(),
         });
         if let Some(before) = sessions.insert(broker, Arc::clone(&session)) {
             // Supersede any fetch that is still waiting in the old session.

@@ -1,6 +1,7 @@
 //! The node's quotas for replicas that are catching up (KIP-73): one for what it sends as a leader,
 //! and one for what it fetches as a follower. All shards share them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::MonoTime;
@@ -12,7 +13,9 @@ use crate::config::ReplicationConfig;
 #[derive(Debug)]
 pub(crate) struct Throttle {
     side: &'static str,
-    bucket: Option<Mutex<TokenBucket>>,
+    /// The rate, or 0 without one. It lets an unthrottled fetch skip the lock.
+    rate: AtomicU64,
+    bucket: Mutex<TokenBucket>,
 }
 
 /// A node's replication quotas as a leader and as a follower.
@@ -26,7 +29,8 @@ impl Throttles {
     pub(crate) fn new(config: &ReplicationConfig) -> Self {
         let of = |side, rate: Option<u64>| Throttle {
             side,
-            bucket: rate.map(|rate| Mutex::new(TokenBucket::new(rate))),
+            rate: AtomicU64::new(rate.unwrap_or(0)),
+            bucket: Mutex::new(TokenBucket::new(rate.unwrap_or(1))),
         };
         Self {
             leader: of("leader", config.leader_throttled_bytes_per_second),
@@ -37,13 +41,24 @@ impl Throttles {
 
 impl Throttle {
     fn bucket(&self) -> Option<MutexGuard<'_, TokenBucket>> {
-        let bucket = self.bucket.as_ref()?;
-        Some(bucket.lock().unwrap_or_else(PoisonError::into_inner))
+        self.is_set()
+            .then(|| self.bucket.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Sets or removes the rate, and returns whether it has changed. A change cancels any deficit.
+    pub(crate) fn set_rate(&self, rate: Option<u64>) -> bool {
+        let rate = rate.map_or(0, |rate| rate.max(1));
+        let mut bucket = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = self.rate.swap(rate, Ordering::Relaxed) != rate;
+        if has_changed {
+            *bucket = TokenBucket::new(rate);
+        }
+        has_changed
     }
 
     /// Whether a rate is configured.
-    pub(crate) const fn is_set(&self) -> bool {
-        self.bucket.is_some()
+    pub(crate) fn is_set(&self) -> bool {
+        self.rate.load(Ordering::Relaxed) > 0
     }
 
     /// How many bytes may be requested now.

@@ -11,8 +11,9 @@ use tokio::task::JoinHandle;
 
 use super::network::Network;
 use super::state_report::Peers;
-use super::{alter_partition, scrubber};
+use super::{alter_partition, cleaner, scrubber};
 use crate::config::ReplicationConfig;
+use crate::driver::api::cleaner::Cleanup;
 use crate::driver::api::{ReplicationPorts, events};
 use crate::driver::command::Command;
 use crate::driver::disk::flusher::{self, FlushWork, Flusher};
@@ -57,6 +58,8 @@ pub(crate) struct Inner {
     pub(crate) sessions: Sessions,
     pub(crate) contact_until: Arc<AtomicU64>,
     pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) throttles: Arc<Throttles>,
+    pub(crate) cleanup: Arc<Cleanup>,
     pub(crate) watchdog: Watchdog,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) fetchers: Mutex<BTreeMap<BrokerId, JoinHandle<()>>>,
@@ -105,6 +108,7 @@ impl Inner {
         let signals = SignalTable::default();
         let contact_until = Arc::new(AtomicU64::new(0));
         let throttles = Arc::new(Throttles::new(&config));
+        let cleanup = Arc::new(Cleanup::default());
         let flushes = Arc::new(Flushes::default());
         let mut shards = Vec::new();
         let mut mailboxes = Vec::new();
@@ -126,6 +130,7 @@ impl Inner {
                 signals: Arc::clone(&signals),
                 contact_until: Arc::clone(&contact_until),
                 throttles: Arc::clone(&throttles),
+                cleanup: Arc::clone(&cleanup),
                 disk: Arc::clone(&ports.disk),
                 queue: tx.downgrade(),
             });
@@ -171,6 +176,8 @@ impl Inner {
             sessions: Sessions::default(),
             contact_until,
             free_space,
+            throttles,
+            cleanup: Arc::clone(&cleanup),
             runtime,
             fetchers: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
@@ -179,6 +186,11 @@ impl Inner {
         });
         drop(inner.runtime.spawn(tick(Arc::downgrade(&inner))));
         drop(inner.runtime.spawn(scrubber::run(Arc::downgrade(&inner))));
+        drop(
+            inner
+                .runtime
+                .spawn(cleaner::run(Arc::downgrade(&inner), cleanup)),
+        );
         inner
     }
 

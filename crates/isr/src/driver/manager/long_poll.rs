@@ -16,6 +16,7 @@ use super::inner::Inner;
 use crate::core::ReplicaFetched;
 use crate::driver::api::{Fetch, FetchPartition, Fetched, FetchedPartition};
 use crate::driver::command::{Command, ConsumerFetch, ReplicaRead, ReplicaResponse, shard_of};
+use crate::driver::fetch::pieces::Piece;
 use crate::driver::fetch::protocol::{
     self, FetchEntry, FetchHeader, NO_SESSION, Outcome, ResponseEntry,
 };
@@ -45,6 +46,12 @@ pub(super) fn handle_rpc(inner: &Arc<Inner>, peer: &PeerIdentity, request: RpcRe
         let text = format!("{} is not a registered broker", peer.name);
         return Reply::Now(Err(RpcError::Refused(text)));
     };
+    if let Some(wanted) = Piece::decode(&request.meta) {
+        let session = inner.sessions.current(broker);
+        let piece = session.and_then(|session| session.oversized.piece(wanted));
+        let unknown = || RpcError::Refused("the response is no longer held".to_owned());
+        return Reply::Now(piece.ok_or_else(unknown));
+    }
     match protocol::decode_fetch(&request.meta, &request.body) {
         Ok((header, entries)) => {
             let inner = Arc::clone(inner);
@@ -116,7 +123,8 @@ async fn replica_fetch(
                 table.mark_sent(entry.partition, refused);
             }
             table.finish(sequence);
-            return protocol::encode_response(&response.table, &response.records);
+            let response = protocol::encode_response(&response.table, &response.records)?;
+            return session.oversized.offer(header.session_epoch, response);
         }
         drop(table);
         if unread > 0 {

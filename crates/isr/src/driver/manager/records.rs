@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{BatchBuilder, LeaderEpoch, Offset, PartitionId, split_batches};
+use rivven_core_types::{BatchBuilder, LeaderEpoch, Offset, PartitionId, split_stored_batches};
 use tokio::time::Instant;
 
 use super::ReplicationManager;
@@ -176,7 +176,7 @@ fn decode(bytes: Bytes, from: Offset) -> Result<Vec<CommittedRecord>, Replicatio
     const UNREADABLE: ReplicationError =
         ReplicationError::InvalidRequest("a batch is compressed or malformed; use `fetch`");
     let mut records = Vec::new();
-    for batch in split_batches(bytes).map_err(|_| UNREADABLE)? {
+    for batch in split_stored_batches(bytes).map_err(|_| UNREADABLE)? {
         let share = |part: &[u8]| batch.bytes().slice_ref(part);
         for record in batch.records() {
             let record = record.map_err(|_| UNREADABLE)?;

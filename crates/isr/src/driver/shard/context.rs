@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::published::StatusTable;
 use crate::config::ReplicationConfig;
+use crate::driver::api::cleaner::Cleanup;
 use crate::driver::api::events::EventQueue;
 use crate::driver::command::{Command, shard_of};
 use crate::driver::disk::flusher::FlushWork;
@@ -52,6 +53,7 @@ pub(crate) struct ShardContext {
     /// When the controller session expires, in nanoseconds since the clock's origin.
     pub(crate) contact_until: Arc<AtomicU64>,
     pub(crate) throttles: Arc<Throttles>,
+    pub(crate) cleanup: Arc<Cleanup>,
     /// Runs work that blocks on the disk.
     pub(crate) disk: SharedIoExecutor,
     /// The shard's own command queue.

@@ -4,6 +4,7 @@
 use rivven_core_types::{BrokerId, Offset, PartitionId};
 
 use super::replicas::Replicas;
+use crate::core::compaction::COPY_AGAIN;
 use crate::core::{FetchPosition, FetchReply, ReplicaFetched};
 use crate::driver::api::events::{ReplicaEvent, TruncationReason};
 use crate::driver::fetcher::signal;
@@ -24,12 +25,20 @@ pub(super) fn apply(
         let Some(sent) = sent else {
             continue;
         };
+        // A response that is still in transit in the session has the leader's earlier tombstone
+        // horizon, and must not be appended under the new one. The session repeats this request.
+        if reported.is_some() && asks_to_copy_again(&reply) {
+            continue;
+        }
         charge_quota(replicas, partition, &reply);
         // An empty response in a session may be a request for the follower's position.
         let may_request_position = reported.is_none()
             && matches!(&reply, FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty());
         let before = BeforeTruncation::capture(replicas, partition, &reply);
+        let is_compacted =
+            before.is_some() && replicas.context().cleanup.of(partition.topic).compact;
         let _open = replicas.drive(partition, |core, log, _view, now, out| {
+            core.is_compacted = is_compacted;
             core.fetched(now, &sent, reply, log, out);
         });
         if let Some(before) = before {
@@ -39,6 +48,10 @@ pub(super) fn apply(
             report_if_throttled(replicas, leader, partition);
         }
     }
+}
+
+fn asks_to_copy_again(reply: &FetchReply) -> bool {
+    matches!(reply, FetchReply::Fetched(ReplicaFetched::Diverging { epoch, .. }) if *epoch == COPY_AGAIN)
 }
 
 /// Whether handling a response may block on the disk, because it needs more than an append to open
@@ -104,6 +117,7 @@ impl BeforeTruncation {
     /// Returns `None` if the response cannot remove a record.
     fn capture(replicas: &Replicas, partition: PartitionId, reply: &FetchReply) -> Option<Self> {
         let reason = match reply {
+            _ if asks_to_copy_again(reply) => TruncationReason::MissedTombstones,
             FetchReply::Fetched(ReplicaFetched::Diverging { .. }) => TruncationReason::Diverged,
             FetchReply::OutOfRange { .. } => TruncationReason::BehindLogStart,
             FetchReply::Fetched(ReplicaFetched::Data { .. }) | FetchReply::Refused => return None,
@@ -133,7 +147,11 @@ impl BeforeTruncation {
             reason: self.reason,
             old_end: self.end,
             new_end,
-            committed_records: self.high_watermark.since(new_end.max(self.start)),
+            committed_records: match self.reason {
+                // The leader has these records, or the later ones that replace them.
+                TruncationReason::MissedTombstones => 0,
+                _ => self.high_watermark.since(new_end.max(self.start)),
+            },
         });
     }
 }

@@ -63,8 +63,9 @@ impl Retention {
         let wall = replicas.context().clock.wall();
         let mut trimmed = 0;
         for (index, partition) in partitions.iter().copied().enumerate() {
+            let may_delete = replicas.context().cleanup.of(partition.topic).delete;
             let has_deleted = replicas.drive(partition, |core, log, _view, now, out| {
-                let has_deleted = core.apply_retention(now, wall, log, out);
+                let has_deleted = core.apply_retention_if(may_delete, now, wall, log, out);
                 log.rest();
                 has_deleted
             });

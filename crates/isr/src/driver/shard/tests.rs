@@ -72,6 +72,7 @@ fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
         signals: Arc::default(),
         contact_until: Arc::new(AtomicU64::new(u64::MAX)),
         throttles: Arc::new(Throttles::new(config)),
+        cleanup: Arc::default(),
         disk: Arc::new(NoDisk),
         queue: mpsc::channel(1).0.downgrade(),
     })

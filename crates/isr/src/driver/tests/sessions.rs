@@ -207,6 +207,7 @@ async fn poll(
         partition: *partition,
         position,
         high_watermark: Offset::ZERO,
+        horizon: Offset::ZERO,
     };
     let entries: Vec<_> = names.iter().map(entry).collect();
     let (meta, body) = protocol::encode_fetch(&header, &entries).unwrap();

@@ -117,6 +117,8 @@ impl PeerRpc for Side {
                         .unwrap_or(Err(RpcError::Timeout { peer, waited }))
                 }
             };
+            let length = response.as_ref().map_or(0, |r| r.meta.len() + r.body.len());
+            assert!(length < rivven_core_types::limits::MAX_BULK_FRAME_BYTES);
             let link = side.net.0.lock().unwrap().links.get(&side.me).copied();
             if let (Some((rate, latency)), Ok(response)) = (link, &response) {
                 let bytes = u32::try_from(response.body.len()).unwrap();

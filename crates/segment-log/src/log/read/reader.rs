@@ -291,7 +291,8 @@ impl<'a> LogReader<'a> {
                 if header.base().is_none_or(|base| base >= limit) {
                     return Ok(None);
                 }
-                if header.max_timestamp < timestamp || batches.end() <= self.log_start {
+                let is_deleted = header.record_count == 0 || batches.end() <= self.log_start;
+                if header.max_timestamp < timestamp || is_deleted {
                     continue;
                 }
                 let found = self.find_in_batch(segment, position, &header, timestamp)?;
@@ -372,7 +373,7 @@ impl<'a> LogReader<'a> {
         }
         let mut bytes = vec![0; header.total_bytes];
         segment.file.read_exact_at(&mut bytes, position)?;
-        let batch = RecordBatch::split_from(&mut Bytes::from(bytes))
+        let batch = RecordBatch::split_stored(&mut Bytes::from(bytes))
             .map_err(|e| corrupt(base, &e.to_string()))?;
         for record in batch.records() {
             let record = record.map_err(|e| corrupt(base, &e.to_string()))?;

@@ -99,6 +99,10 @@ impl Appender {
         self.segment_bytes
     }
 
+    pub(crate) const fn index_interval_bytes(&self) -> u64 {
+        self.index_interval_bytes
+    }
+
     pub(crate) const fn set_segment_bytes(&mut self, bytes: u64) {
         self.segment_bytes = bytes;
     }

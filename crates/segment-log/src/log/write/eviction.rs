@@ -54,6 +54,11 @@ impl Evictor {
         self.unread_from.set(segments.end_position());
     }
 
+    /// Converts the byte position after a cleaning has replaced segments.
+    pub(crate) fn relocate(&self, moved: impl Fn(u64) -> u64) {
+        self.unread_from.set(moved(self.unread_from.get()));
+    }
+
     /// Returns the ranges that can be evicted once all stored data is durable.
     pub(crate) fn begin_eviction(&self, segments: &SegmentList) -> Eviction {
         let from = self.unread_from.get();

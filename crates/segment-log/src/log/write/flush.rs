@@ -75,8 +75,8 @@ pub(crate) struct Flusher {
     durable_position: u64,
     /// The log end when the last flush started, as an offset and as a byte position.
     flushing: (Offset, u64),
-    /// Changes with every truncation or reset, so that the result of a flush or scrub that started
-    /// earlier is ignored.
+    /// Changes with every truncation, reset or replacement of segments, so that the result of a
+    /// flush, scrub or cleaning that started earlier is ignored.
     generation: u64,
     gate: SyncGate,
     /// The journal shared by all logs of the store.
@@ -179,6 +179,14 @@ impl Flusher {
 
     /// Invalidates the flush and scrub jobs in flight, before the log is reset.
     pub(crate) const fn begin_reset(&mut self) {
+        self.generation += 1;
+    }
+
+    /// Converts the byte positions after a cleaning has replaced segments, and invalidates the flush
+    /// and scrub jobs in flight.
+    pub(crate) fn relocate(&mut self, moved: impl Fn(u64) -> u64) {
+        self.durable_position = moved(self.durable_position);
+        self.flushing.1 = moved(self.flushing.1);
         self.generation += 1;
     }
 

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 
+use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{MonoTime, PartitionId};
 use tokio::sync::oneshot;
 
@@ -97,7 +98,9 @@ impl HeldWrites {
         };
         let held_bytes = &replicas.context().mailbox.held_bytes;
         let limit = MEMORY_FACTOR.saturating_mul(replicas.context().config.shard_queue_bytes);
-        if held_bytes.load(Ordering::Relaxed) + held.memory() > limit {
+        // One large batch may exceed the limit, so that it fits whatever the limit is.
+        let counted = held.memory().min(MAX_RECORD_BATCH_BYTES + OVERHEAD_BYTES);
+        if held_bytes.load(Ordering::Relaxed) + counted > limit {
             let queue = "paced writes";
             let error = ReplicationError::Overloaded { queue };
             replicas.acks().complete(held.write.id, Err(error));

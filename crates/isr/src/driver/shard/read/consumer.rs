@@ -2,7 +2,7 @@
 
 use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, TimestampedOffset};
 
-use crate::core::{OffsetSpec, ReadIn};
+use crate::core::{ActiveProducer, OffsetSpec, ReadIn};
 use crate::driver::api::{Fetched, FetchedPartition};
 use crate::driver::command::ConsumerFetch;
 use crate::driver::shard::replicas::Replicas;
@@ -77,5 +77,17 @@ pub(crate) fn epoch_end(
 ) -> Result<Option<EpochEnd>, ReplicationError> {
     replicas.drive(partition, |core, log, _view, _now, _out| {
         core.epoch_end(requested, epoch, log)
+    })?
+}
+
+pub(crate) fn producers(
+    replicas: &mut Replicas,
+    partition: PartitionId,
+) -> Result<Vec<ActiveProducer>, ReplicationError> {
+    replicas.drive(partition, |core, log, _view, _now, _out| {
+        if core.follows().is_none() {
+            let _leads = core.check_leader(None)?;
+        }
+        Ok(core.active_producers(log))
     })?
 }

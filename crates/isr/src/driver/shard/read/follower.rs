@@ -99,7 +99,7 @@ fn respond(
     cached: Vec<Bytes>,
 ) -> ReplicaResponse {
     let result = replicas.drive(entry.partition, |core, log, view, now, out| {
-        core.replica_fetch(now, fetch, view, log, out)
+        core.serve_follower(now, (fetch, entry.horizon), view, log, out)
     });
     let mut result = result.flatten();
     let records = match &mut result {
@@ -133,7 +133,8 @@ pub(crate) fn local_fetch(
         replicas.add_local_follower(broker);
     }
     let response = replicas.drive(partition, |core, log, view, now, out| {
-        // The caller guarantees that the replica's log matches, so use the leader's own epochs.
+        // The caller guarantees that the replica's log matches, so use the leader's own epochs and
+        // tombstone horizon.
         let position = FetchPosition {
             fetch_offset: offset,
             durable_end: offset,
@@ -147,7 +148,7 @@ pub(crate) fn local_fetch(
             position,
             max_bytes,
         };
-        match core.replica_fetch(now, &fetch, view, log, out)? {
+        match core.serve_follower(now, (&fetch, log.tombstone_horizon()), view, log, out)? {
             ReplicaFetched::Data {
                 high_watermark,
                 log_start,

@@ -8,6 +8,7 @@ use rivven_core_types::{BrokerId, PartitionId, PartitionMap};
 use super::logs::Logs;
 use super::replica::Replica;
 use crate::core::FetchPosition;
+use crate::core::compaction::copy_horizon;
 use crate::driver::command::{Positions, Wanted, earlier};
 use crate::driver::fetch::protocol::FetchEntry;
 use crate::driver::shard::context::ShardContext;
@@ -170,6 +171,7 @@ impl FetchPositions {
                 partition,
                 position,
                 high_watermark: core.high_watermark(),
+                horizon: copy_horizon(&**log),
             });
         }
         positions.throttled_until = throttled_until.filter(|_| !changed.throttled.is_empty());

@@ -71,6 +71,7 @@ pub(super) fn reported(
                 log_start: Offset::ZERO,
             },
             high_watermark: Offset::ZERO,
+            horizon: Offset::ZERO,
         },
         session_epoch,
     }

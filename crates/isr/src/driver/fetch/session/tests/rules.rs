@@ -41,6 +41,7 @@ fn entry(index: u32, offset: i64) -> FetchEntry {
             log_start: Offset::ZERO,
         },
         high_watermark: Offset::ZERO,
+        horizon: Offset::ZERO,
     }
 }
 

@@ -1,0 +1,118 @@
+//! What replication adds to log compaction (`docs/decisions/0020-log-compaction.md`).
+//!
+//! Each replica cleans its own log. A follower must not continue its log across a tombstone that
+//! the leader has dropped, because it would keep the deleted value. Below a tombstone horizon, a
+//! follower therefore copies only from a leader with the same horizon as its own. Otherwise it
+//! empties its log, adopts the leader's horizon and starts again.
+//!
+//! A horizon never exceeds the high watermark. Such a follower thus lacks committed records, so it
+//! is in neither the ISR nor the ELR, and the leader does not count its fetch as progress.
+
+use std::ops::ControlFlow;
+
+use rivven_core_types::{
+    BatchHeader, CleaningRequest, CleanupConfig, EpochEnd, LeaderEpoch, LogError, LogSlice, Offset,
+    ReplicaLog, UnixMillis,
+};
+
+use super::partition::{PartitionReplica, Role};
+use super::types::ClusterView;
+
+/// In a `Diverging` response, this epoch tells the follower to copy the log again. The response's
+/// offset is then the leader's tombstone horizon.
+pub(crate) const COPY_AGAIN: LeaderEpoch = LeaderEpoch::new(-2);
+
+/// The horizon that a follower sends with its fetch position: its own while its log ends below it,
+/// and otherwise 0.
+#[cfg(any(test, feature = "tokio"))]
+pub(crate) fn copy_horizon(log: &dyn ReplicaLog) -> Offset {
+    Some(log.tombstone_horizon())
+        .filter(|horizon| *horizon > log.log_end())
+        .unwrap_or_default()
+}
+
+/// Returns the response for a follower at `offset` that may not continue its log.
+pub(super) fn misses_tombstones(
+    offset: Offset,
+    theirs: Offset,
+    log: &dyn ReplicaLog,
+) -> Option<EpochEnd> {
+    let ours = log.tombstone_horizon();
+    (ours != theirs && offset < ours.max(theirs)).then_some(EpochEnd {
+        epoch: COPY_AGAIN,
+        end: ours,
+    })
+}
+
+/// Reads for a consumer, so that the result has a record at or after `from` if there is one below
+/// `limit`. Some clients advance only by records, and would repeat a fetch without one for ever.
+pub(super) fn read_records(
+    log: &dyn ReplicaLog,
+    from: Offset,
+    limit: Offset,
+    max_bytes: usize,
+) -> Result<LogSlice, LogError> {
+    let slice = log.read(from, limit, max_bytes)?;
+    let has_record = |header: &BatchHeader| {
+        header.is_dense() || header.record_count > 0 && header.base() >= Some(from)
+    };
+    let parse = |at: usize| BatchHeader::parse(slice.bytes.get(at..)?).ok();
+    let first = parse(0);
+    let mut at = 0;
+    let mut headers = std::iter::successors(first, |header| {
+        at += header.total_bytes;
+        parse(at)
+    });
+    let Some(first) = first.filter(|_| !headers.any(|header| has_record(&header))) else {
+        return Ok(slice);
+    };
+    let mut next = None;
+    log.scan(slice.next, &mut |header| {
+        next = header.base().filter(|_| has_record(header));
+        if next.is_some() || header.end_offset() >= Some(limit) {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    })?;
+    let Some(next) = next.filter(|next| *next < limit) else {
+        return Ok(slice);
+    };
+    let mut rest = log.read(next, limit, max_bytes.saturating_sub(slice.bytes.len()))?;
+    if first.record_count > 0 {
+        // Only decompression could tell whether one of its records is at or after `from`.
+        rest.bytes = [slice.bytes, rest.bytes].concat().into();
+    }
+    Ok(rest)
+}
+
+impl PartitionReplica {
+    /// The limits within which this replica may clean its log, or `None` if it has no role.
+    #[cfg_attr(
+        not(any(test, feature = "tokio")),
+        expect(dead_code, reason = "only the driver cleans")
+    )]
+    pub(crate) fn cleaning_request(
+        &self,
+        config: CleanupConfig,
+        now: UnixMillis,
+        view: &ClusterView,
+    ) -> Option<CleaningRequest> {
+        let mut request = CleaningRequest::new(config, now, self.high_watermark);
+        match &self.role {
+            Role::Idle | Role::Offline(_) => return None,
+            Role::Follower(_) => {}
+            // Tombstones wait for the followers that are alive, so that a copy is not restarted
+            // again and again.
+            Role::Leader(leader) => {
+                for (broker, remote) in leader.remotes.iter() {
+                    if !view.ineligible.contains(&broker) {
+                        let end = remote.progress.map_or(Offset::ZERO, |p| p.log_end);
+                        request.tombstone_limit = request.tombstone_limit.min(end);
+                    }
+                }
+            }
+        }
+        request.producers = self.producers.needed_headers(self.high_watermark);
+        Some(request)
+    }
+}

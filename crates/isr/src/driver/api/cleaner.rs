@@ -1,0 +1,97 @@
+//! A node's settings for log compaction.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use rivven_core_types::{CleaningRequest, CleanupConfig, RecordCodecs, TopicId};
+use tokio::sync::Notify;
+
+use crate::error::ReplicationError;
+
+/// The settings of a node's log cleaner. See [`crate::ReplicationManager::set_cleaner`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct CleanerConfig {
+    /// Maximum size of the key map, in bytes. A key takes about 22, and a log with more dirty keys
+    /// takes several cleanings. Default 128 MiB.
+    pub key_map_bytes: usize,
+    /// Maximum bytes that the cleaner reads and writes per second. Default 64 MiB.
+    pub bytes_per_second: u64,
+    /// The pause between two searches for logs to clean. Default 15 s.
+    pub backoff: Duration,
+    /// The codecs for compressed batches. Without them, the default, such a batch stays whole, and
+    /// so do all later tombstones.
+    pub codecs: Option<Arc<dyn RecordCodecs>>,
+}
+
+impl Default for CleanerConfig {
+    fn default() -> Self {
+        Self {
+            key_map_bytes: CleaningRequest::DEFAULT_KEY_MAP_BYTES,
+            bytes_per_second: 64 << 20,
+            backoff: Duration::from_secs(15),
+            codecs: None,
+        }
+    }
+}
+
+impl CleanerConfig {
+    /// Checks that every field is in range.
+    ///
+    /// # Errors
+    /// [`ReplicationError::InvalidConfig`] names the first field that is out of range.
+    pub fn validate(&self) -> Result<(), ReplicationError> {
+        let (field, problem) = if self.key_map_bytes < 1024 {
+            ("key_map_bytes", "must be at least 1024")
+        } else if self.bytes_per_second < 1024 {
+            ("bytes_per_second", "must be at least 1024")
+        } else if self.backoff.is_zero() {
+            ("backoff", "must not be zero")
+        } else {
+            return Ok(());
+        };
+        Err(ReplicationError::InvalidConfig { field, problem })
+    }
+}
+
+/// The settings that the manager shares with its cleaner and its shards.
+#[derive(Debug, Default)]
+pub(crate) struct Cleanup {
+    /// The topics whose settings are not the defaults.
+    topics: RwLock<BTreeMap<TopicId, CleanupConfig>>,
+    cleaner: RwLock<CleanerConfig>,
+    /// Ends the cleaner's backoff, whose length has changed.
+    pub(crate) changed: Notify,
+}
+
+impl Cleanup {
+    pub(crate) fn of(&self, topic: TopicId) -> CleanupConfig {
+        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        topics.get(&topic).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn has_compacted_topic(&self) -> bool {
+        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        topics.values().any(|config| config.compact)
+    }
+
+    pub(crate) fn set(&self, topic: TopicId, config: CleanupConfig) {
+        let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+        let _before = if config == CleanupConfig::default() {
+            topics.remove(&topic)
+        } else {
+            topics.insert(topic, config)
+        };
+    }
+
+    pub(crate) fn cleaner(&self) -> CleanerConfig {
+        let cleaner = self.cleaner.read();
+        cleaner.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_cleaner(&self, config: CleanerConfig) {
+        *self.cleaner.write().unwrap_or_else(PoisonError::into_inner) = config;
+        self.changed.notify_one();
+    }
+}

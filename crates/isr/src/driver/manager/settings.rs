@@ -1,0 +1,48 @@
+//! The settings that can change while a manager runs.
+
+use std::sync::PoisonError;
+
+use rivven_core_types::{CleanupConfig, TopicId};
+
+use super::ReplicationManager;
+use crate::driver::api::cleaner::CleanerConfig;
+use crate::error::ReplicationError;
+
+impl ReplicationManager {
+    /// Sets a topic's `cleanup.policy` and compaction settings on this node.
+    ///
+    /// The manager does not store them. Call this before the [`apply`](Self::apply) that first
+    /// names the topic, because retention applies until then. Call it with the default settings
+    /// when the topic is deleted, which frees its entry.
+    pub fn set_cleanup(&self, topic: TopicId, config: CleanupConfig) {
+        self.inner.cleanup.set(topic, config);
+    }
+
+    /// Replaces the settings of this node's log cleaner.
+    ///
+    /// # Errors
+    /// [`CleanerConfig::validate`] rejects `config`. Nothing changed.
+    pub fn set_cleaner(&self, config: CleanerConfig) -> Result<(), ReplicationError> {
+        config.validate()?;
+        self.inner.cleanup.set_cleaner(config);
+        Ok(())
+    }
+
+    /// Overrides the rates, in bytes per second, at which this node sends and fetches records for
+    /// replicas that are catching up (KIP-73). `None` restores the rate in
+    /// [`ReplicationManager::config`].
+    pub fn set_throttles(&self, leader: Option<u64>, follower: Option<u64>) {
+        let (config, throttles) = (&self.inner.config, &self.inner.throttles);
+        let _changed = throttles
+            .leader
+            .set_rate(leader.or(config.leader_throttled_bytes_per_second));
+        let follower = follower.or(config.follower_throttled_bytes_per_second);
+        if throttles.follower.set_rate(follower) {
+            // A fetch loop may be waiting for the old quota.
+            let signals = self.inner.signals.read();
+            for signals in signals.unwrap_or_else(PoisonError::into_inner).values() {
+                signals.changed.notify_one();
+            }
+        }
+    }
+}
