@@ -1,6 +1,7 @@
 //! Applies one command. Each command is fully validated before it changes the state.
 
 mod brokers;
+mod configs;
 mod levels;
 mod partitions;
 mod placement;
@@ -80,6 +81,14 @@ pub(crate) fn apply(
         Command::CreateTopicWithOptions(topic, options) => {
             topics::create(state, index, topic, &options)
         }
+        Command::CreateTopicWithConfigs(topic, set) => {
+            configs::create_topic(state, index, topic, &set)
+        }
+        Command::AlterConfigs {
+            resource,
+            change,
+            default_min_isr,
+        } => configs::alter(state, index, &resource, &change, default_min_isr),
         Command::DeleteTopic { name } => topics::delete(state, index, &name),
         Command::AlterPartitions {
             broker,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::configs::{ConfigChange, ConfigResource, Configs};
 use crate::levels::{LevelCommand, MetadataLevel};
 use crate::placement::{PlacementCommand, TopicPlacement};
 use crate::topic_options::TopicOption;
@@ -292,6 +293,22 @@ pub enum Command {
     /// Like [`Command::CreateTopic`], for a topic that sets `TopicOptions`, the configs of metadata
     /// level 3 and later.
     CreateTopicWithOptions(TopicSpec, Vec<TopicOption>),
+    /// Creates a topic with config overrides, and refuses a name that collides with another.
+    ///
+    /// The spec's `min_isr` applies if neither an override nor a cluster default does. Its other
+    /// settings become overrides where they differ from the built-in defaults.
+    CreateTopicWithConfigs(TopicSpec, Configs),
+    /// Changes the config overrides of one resource. A change of the cluster defaults also changes
+    /// every topic that inherits them.
+    AlterConfigs {
+        /// The resource.
+        resource: ConfigResource,
+        /// The change.
+        change: ConfigChange,
+        /// The proposer's default of `min.insync.replicas`, for topics that have neither an
+        /// override nor a cluster default. It is capped at each topic's replication factor.
+        default_min_isr: u32,
+    },
 }
 
 impl Command {
@@ -344,6 +361,10 @@ impl Command {
                 .iter()
                 .map(|proposal| level_of_recovery(proposal.recovery))
                 .fold(MetadataLevel::FIRST, MetadataLevel::max),
+            Self::CreateTopicWithConfigs(topic, _) => {
+                level_of_durability(topic.durability).max(MetadataLevel::FOURTH)
+            }
+            Self::AlterConfigs { .. } => MetadataLevel::FOURTH,
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }

@@ -32,6 +32,9 @@ impl MetadataLevel {
     pub const SECOND: Self = Self(2);
     /// The third level, which adds [`crate::TopicOptions`].
     pub const THIRD: Self = Self(3);
+    /// The fourth level, which adds config overrides ([`crate::ConfigStore`]) and with them
+    /// compacted topics.
+    pub const FOURTH: Self = Self(4);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -70,7 +73,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::THIRD,
+        max: MetadataLevel::FOURTH,
     };
 
     /// Returns whether the level is in the range.

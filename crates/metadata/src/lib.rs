@@ -3,6 +3,7 @@
 
 mod apply;
 mod command;
+mod configs;
 mod election;
 mod levels;
 mod machine;
@@ -17,6 +18,10 @@ mod tests;
 mod topic_options;
 
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
+pub use configs::{
+    ConfigChange, ConfigKey, ConfigOperation, ConfigResource, ConfigStore, ConfigType, Configs,
+    GroupOptions, TopicConfig,
+};
 pub use levels::{LevelCommand, LevelRange, MetadataLevel, Registration};
 pub use machine::{MetadataStateMachine, Publisher};
 pub use placement::{
@@ -28,13 +33,13 @@ pub use result::{CommandResult, PRODUCER_ID_BLOCK};
 pub use rivven_core_types::wire::WireError;
 pub use rivven_core_types::{
     Address, AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BrokerId, Bytes,
-    ClusterId, CommittedEntry, Durability, FencedState, Incarnation, IsrMember, LeaderEpoch,
-    LogConfig, LogDirId, LogIndex, NodeEpoch, NodeInfo, NodeName, Offset, OsEntropy,
+    CleanupConfig, ClusterId, CommittedEntry, Durability, FencedState, Incarnation, IsrMember,
+    LeaderEpoch, LogConfig, LogDirId, LogIndex, NodeEpoch, NodeInfo, NodeName, Offset, OsEntropy,
     PartitionEpoch, PartitionId, PartitionState, ProducerId, RackId, RaftNodeId, RecoveryState,
     StateMachine, Term, TopicId, TopicName,
 };
 pub use state::{ClusterState, MAX_PARTITIONS};
-pub use topic_options::{TopicOption, TopicOptions};
+pub use topic_options::{TopicCompression, TopicOption, TopicOptions};
 
 // Lets the coordinator and the Kafka server check a new topic before its brokers are chosen.
 #[doc(hidden)]

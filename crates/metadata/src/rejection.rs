@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::levels::{LevelRange, MetadataLevel};
 
 use rivven_core_types::{
-    BrokerId, ClusterId, NodeEpoch, PartitionEpoch, PartitionId, RaftNodeId, TopicName,
+    BrokerId, ClusterId, NodeEpoch, PartitionEpoch, PartitionId, RaftNodeId, TopicId, TopicName,
 };
 
 /// The reason that a command was rejected. The state is unchanged.
@@ -270,6 +270,28 @@ pub enum Rejection {
         found: MetadataLevel,
         /// The active level.
         active: MetadataLevel,
+    },
+    /// A config is unknown, or its value is invalid or not supported. (INVALID_CONFIG)
+    #[error("{reason}")]
+    InvalidConfig {
+        /// The problem, with the config's name.
+        reason: String,
+    },
+    /// No topic has this id. (UNKNOWN_TOPIC_OR_PARTITION)
+    #[error("unknown topic id {id}")]
+    UnknownTopicId {
+        /// The id in the command.
+        id: TopicId,
+    },
+    /// Another topic's name differs only in `.` and `_`. (INVALID_TOPIC_EXCEPTION)
+    #[error(
+        "topic {name} collides with the existing topic {existing}: names must differ in more than '.' and '_'"
+    )]
+    TopicNameCollides {
+        /// The new name.
+        name: TopicName,
+        /// The other topic.
+        existing: TopicName,
     },
 }
 

@@ -93,6 +93,8 @@ pub enum CommandResult {
         /// The level.
         level: MetadataLevel,
     },
+    /// The resource now has the requested config overrides, or already had them.
+    ConfigsAltered,
 }
 
 impl CommandResult {

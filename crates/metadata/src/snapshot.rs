@@ -12,6 +12,7 @@ use rivven_core_types::{
     BrokerId, ClusterId, FrozenState, LogIndex, PartitionId, ProducerId, RestoreError, TopicId,
 };
 
+use crate::configs::ConfigResource;
 use crate::levels::{LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
@@ -47,6 +48,8 @@ enum SnapshotRecord {
     Level(MetadataLevel),
     Levels(BrokerId, LevelRange),
     TopicOptions(TopicId, Vec<TopicOption>),
+    /// One override: its resource, key and value.
+    Config(ConfigResource, String, String),
 }
 
 /// An immutable snapshot of the metadata.
@@ -104,6 +107,12 @@ impl FrozenState for FrozenMetadata {
         }
         for (broker, levels) in state.levels() {
             write_record(sink, &SnapshotRecord::Levels(*broker, *levels))?;
+        }
+        for (resource, overrides) in state.configs().iter() {
+            for (key, value) in overrides {
+                let record = SnapshotRecord::Config(resource.clone(), key.clone(), value.clone());
+                write_record(sink, &record)?;
+            }
         }
         let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
@@ -175,6 +184,7 @@ pub(crate) fn read(
             SnapshotRecord::Broker(record) => add_broker(&mut state, record)?,
             SnapshotRecord::Topic(record) => add_topic(&mut state, record)?,
             SnapshotRecord::TopicOptions(id, options) => add_options(&mut state, id, &options)?,
+            SnapshotRecord::Config(of, key, value) => add_config(&mut state, of, key, value)?,
             SnapshotRecord::Partition(entry) => add_partition(&mut state, entry)?,
             SnapshotRecord::Reassignment(id, reassignment) => {
                 if state.partition(&id).is_none() || state.reassignment(&id).is_some() {
@@ -269,6 +279,27 @@ fn add_options(
         return Err(malformed(format!("options of the unknown topic {id}")));
     }
     state.set_topic_options(id, TopicOptions::default().with(options));
+    Ok(())
+}
+
+fn add_config(
+    state: &mut ClusterState,
+    resource: ConfigResource,
+    key: String,
+    value: String,
+) -> Result<(), RestoreError> {
+    let exists = match &resource {
+        ConfigResource::Topic(id) => state.topic_by_id(id).is_some(),
+        ConfigResource::Broker(id) => state.broker(*id).is_some(),
+        ConfigResource::Cluster | ConfigResource::Group(_) => true,
+    };
+    let mut overrides = state.configs().get(&resource).clone();
+    if !exists || !resource.has_key(&key) || overrides.insert(key, value).is_some() {
+        return Err(malformed(format!(
+            "a config of {resource} is unknown or a duplicate, or the resource is unknown"
+        )));
+    }
+    state.set_configs(resource, overrides);
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! The cluster's metadata at one log index: an immutable value that is cheap to clone.
 
 mod assignments;
+mod configs;
 mod digest;
 mod feed;
 mod partition_table;
@@ -20,6 +21,7 @@ use self::digest::{Kind, record_hash};
 use self::feed::ChangeFeed;
 use self::partition_table::PartitionTable;
 use crate::command::Command;
+use crate::configs::{ConfigResource, ConfigStore, Configs};
 use crate::levels::{self, LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
@@ -51,8 +53,12 @@ pub struct ClusterState {
     raft_ids: RedBlackTreeMapSync<RaftNodeId, BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, TopicRecord>,
     topic_names: RedBlackTreeMapSync<TopicName, TopicId>,
-    /// The options of the topics that override a default.
+    /// The names that contain a dot, each after its form with `_` for `.`. The name is always
+    /// `Some`; `None` is the lower bound of a search.
+    dotted_names: RedBlackTreeSetSync<(String, Option<TopicName>)>,
+    /// The timestamp limits of the topics that have one.
     topic_options: RedBlackTreeMapSync<TopicId, TopicOptions>,
+    configs: ConfigStore,
     partitions: PartitionTable<PartitionEntry>,
     /// The partitions of which each broker holds a replica.
     assignments: Assignments,
@@ -85,6 +91,8 @@ impl Default for ClusterState {
             topics: RedBlackTreeMapSync::new_sync(),
             topic_names: RedBlackTreeMapSync::new_sync(),
             topic_options: RedBlackTreeMapSync::new_sync(),
+            dotted_names: RedBlackTreeSetSync::new_sync(),
+            configs: ConfigStore::default(),
             partitions: PartitionTable::new(),
             assignments: Assignments::new(),
             changes: ChangeFeed::default(),
@@ -157,11 +165,6 @@ impl ClusterState {
     /// Looks up a topic by id.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<&TopicRecord> {
         self.topics.get(id)
-    }
-
-    /// Returns a topic's options, or the defaults if the topic does not exist.
-    pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
-        self.topic_options.get(id).copied().unwrap_or_default()
     }
 
     /// Returns the number of topics.
@@ -472,6 +475,7 @@ impl ClusterState {
 
     pub(crate) fn put_topic(&mut self, record: TopicRecord) {
         self.rehash(Kind::Topic, None, Some(&record));
+        self.index_name(&record.name, true);
         self.topic_names.insert_mut(record.name.clone(), record.id);
         self.topics.insert_mut(record.id, record);
     }
@@ -480,17 +484,6 @@ impl ClusterState {
     pub(crate) fn replace_topic(&mut self, old: &TopicRecord, new: TopicRecord) {
         self.rehash(Kind::Topic, Some(old), Some(&new));
         self.topics.insert_mut(new.id, new);
-    }
-
-    pub(crate) fn set_topic_options(&mut self, id: TopicId, options: TopicOptions) {
-        let old = self.topic_options.get(&id).map(|old| (id, old.overrides()));
-        let new = (options != TopicOptions::default()).then(|| (id, options.overrides()));
-        self.rehash(Kind::TopicOptions, old.as_ref(), new.as_ref());
-        if new.is_some() {
-            self.topic_options.insert_mut(id, options);
-        } else {
-            self.topic_options.remove_mut(&id);
-        }
     }
 
     /// Inserts or replaces a partition's record.
@@ -568,6 +561,8 @@ impl ClusterState {
         }
         self.set_topic_options(topic.id, TopicOptions::default());
         self.rehash(Kind::Topic, Some(topic), None);
+        self.set_configs(ConfigResource::Topic(topic.id), Configs::new());
+        self.index_name(&topic.name, false);
         self.topic_names.remove_mut(&topic.name);
         self.topics.remove_mut(&topic.id);
     }

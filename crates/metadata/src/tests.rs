@@ -2,6 +2,7 @@
 
 mod brokers;
 mod bytes;
+mod configs;
 mod elr;
 mod execute;
 mod golden;

@@ -1,14 +1,15 @@
 //! Creates, alters and deletes topics.
 
 use rivven_core_types::{
-    BrokerId, LeaderEpoch, LogIndex, PartitionEpoch, PartitionId, PartitionState, RecoveryState,
-    TopicId, TopicName,
+    BrokerId, LeaderEpoch, LogConfig, LogIndex, PartitionEpoch, PartitionId, PartitionState,
+    RecoveryState, TopicId, TopicName,
 };
 
 use super::clamp;
 use super::placement::min_isr_during;
 use super::topic_validation::{replication_factor, validate_log, validate_min_isr};
 use crate::command::{TopicAction, TopicChange, TopicSpec};
+use crate::configs::{ConfigResource, TopicConfig};
 use crate::election::{bump_epoch_if_durability_relaxed, change_settings};
 use crate::levels::MetadataLevel;
 use crate::records::TopicRecord;
@@ -24,6 +25,21 @@ pub(super) fn create(
     options: &[TopicOption],
 ) -> Result<CommandResult, Rejection> {
     topic.validate(state)?;
+    Ok(insert(
+        state,
+        index,
+        topic,
+        TopicOptions::default().with(options),
+    ))
+}
+
+/// Adds a validated topic.
+pub(super) fn insert(
+    state: &mut ClusterState,
+    index: LogIndex,
+    topic: TopicSpec,
+    options: TopicOptions,
+) -> CommandResult {
     let id = topic.id;
     let record = TopicRecord {
         id,
@@ -40,8 +56,8 @@ pub(super) fn create(
         state.put_partition(new, index);
     }
     state.put_topic(record);
-    state.set_topic_options(id, TopicOptions::default().with(options));
-    Ok(CommandResult::TopicCreated { id })
+    state.set_topic_options(id, options);
+    CommandResult::TopicCreated { id }
 }
 
 /// Applies `action` to the topic with this name and id.
@@ -86,25 +102,43 @@ pub(super) fn alter(
     if let Some(min_isr) = change.min_isr.filter(|min_isr| *min_isr != old.min_isr) {
         validate_min_isr(min_isr, state.replication_factor(&old))?;
     }
-    validate_log(&new.log)?;
+    // An override can set `segment.ms` below the minimum of this command.
+    let segment_ms = change.segment_ms.unwrap_or(LogConfig::MIN_SEGMENT_MS);
+    validate_log(&LogConfig {
+        segment_ms,
+        ..new.log
+    })?;
     let id = new.id;
     let options = state.topic_options(&id).with(options);
+    let overrides = state.configs().get(&ConfigResource::Topic(id));
+    TopicConfig::new(new.min_isr, new.durability, new.log, options).check(overrides)?;
     if new != old || options != state.topic_options(&id) {
-        for partition in new.partition_ids() {
-            let Some(before) = state.partition(&partition) else {
-                continue;
-            };
-            let min_isr = min_isr_during(new.min_isr, state.reassignment(&partition));
-            let mut after = change_settings(before, min_isr, new.durability);
-            if state.level() >= MetadataLevel::SECOND {
-                bump_epoch_if_durability_relaxed(before, &mut after);
-            }
-            state.put_partition(after, index);
-        }
-        state.replace_topic(&old, new);
-        state.set_topic_options(id, options);
+        update(state, index, &old, new, options);
     }
     Ok(CommandResult::TopicAltered { id })
+}
+
+/// Stores a topic's validated settings. All its partitions change, so that their replicas notice.
+pub(super) fn update(
+    state: &mut ClusterState,
+    index: LogIndex,
+    old: &TopicRecord,
+    new: TopicRecord,
+    options: TopicOptions,
+) {
+    for partition in new.partition_ids() {
+        let Some(before) = state.partition(&partition) else {
+            continue;
+        };
+        let min_isr = min_isr_during(new.min_isr, state.reassignment(&partition));
+        let mut after = change_settings(before, min_isr, new.durability);
+        if state.level() >= MetadataLevel::SECOND {
+            bump_epoch_if_durability_relaxed(before, &mut after);
+        }
+        state.put_partition(after, index);
+    }
+    state.set_topic_options(new.id, options);
+    state.replace_topic(old, new);
 }
 
 /// Builds a new partition's record. Its log is empty, so all active replicas are in sync.

@@ -19,6 +19,7 @@ pub(crate) enum Kind {
     Level = 9,
     Levels = 10,
     TopicOptions = 11,
+    Configs = 12,
 }
 
 /// FNV-1a (64 bit) over the bytes that are written to it.

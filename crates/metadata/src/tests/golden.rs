@@ -7,12 +7,14 @@
 use rivven_core_types::StateMachine;
 use rivven_core_types::test_util::golden::{self, hex, unhex};
 
+use super::configs::{alter, create, set};
 use super::levels::{later_command, raise, unformed, upgrade};
 use super::support::{Cluster, b, ids, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
 use crate::{
-    Command, CommandResult, LevelCommand, ReplicaClaim, TopicAction, TopicChange, TopicOption,
+    Command, CommandResult, ConfigChange, ConfigOperation, ConfigResource, LevelCommand,
+    ReplicaClaim, TopicAction, TopicChange, TopicOption,
 };
 use rivven_core_types::{ClusterId, Durability, LeaderEpoch, Offset};
 
@@ -56,14 +58,16 @@ pub(super) const fn name(command: &Command) -> &'static str {
             ..
         } => "Topic.Configure",
         Command::CreateTopicWithOptions(..) => "CreateTopicWithOptions",
+        Command::CreateTopicWithConfigs(..) => "CreateTopicWithConfigs",
+        Command::AlterConfigs { .. } => "AlterConfigs",
     }
 }
 
-pub(super) const COMMANDS: usize = 25;
+pub(super) const COMMANDS: usize = 27;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 3);
+    let mut c = unformed(1, 4);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -200,6 +204,33 @@ fn third(c: &mut Cluster) {
     c.ok(&configure(1, TopicOption::TimestampAfterMaxMs(Some(2_000))));
 }
 
+/// Config overrides.
+fn fourth(c: &mut Cluster) {
+    for broker in 2..=5 {
+        c.ok(&upgrade(broker, 1, 1, 4));
+    }
+    c.ok(&raise(3, 4));
+    c.unfence(4);
+    c.ok(&create(spec(8, 4), &[("cleanup.policy", "compact")]));
+    let change = ConfigChange::default()
+        .with("cleanup.policy", ConfigOperation::Append("delete".into()))
+        .with(
+            "cleanup.policy",
+            ConfigOperation::Subtract("compact".into()),
+        )
+        .with("retention.ms", ConfigOperation::Delete);
+    c.ok(&alter(ConfigResource::Topic(topic_id(8)), change));
+    c.ok(&set(ConfigResource::Cluster, "log.retention.ms", "5000"));
+    c.ok(&set(
+        ConfigResource::Broker(b(4)),
+        "leader.replication.throttled.rate",
+        "9",
+    ));
+    let group = || ConfigResource::Group("g".into());
+    c.ok(&set(group(), "consumer.session.timeout.ms", "50000"));
+    c.run(&set(group(), "consumer.session.timeout.ms", "5"));
+}
+
 fn image(c: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     c.machine.freeze().write_to(&mut bytes).unwrap();
@@ -211,7 +242,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 6] = [|_| (), later, raised, second, longest, third];
+    let more: [fn(&mut Cluster); 7] = [|_| (), later, raised, second, longest, third, fourth];
     for more in more {
         more(&mut c);
         for (entry, result) in c.history.iter().zip(&c.results).skip(told) {
@@ -231,7 +262,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 3);
+    let mut c = unformed(1, 4);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -8,13 +8,15 @@ use rivven_core_types::{
     TopicName,
 };
 
+use super::configs::{create, set};
 use super::golden::{COMMANDS, name};
 use super::levels::{raise, upgrade};
 use super::support::{Cluster, b, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
 use crate::{
-    Command, CommandResult, ReplicaClaim, TopicAction, TopicChange, TopicOption, TopicSpec,
+    Command, CommandResult, ConfigResource, ReplicaClaim, TopicAction, TopicChange, TopicOption,
+    TopicSpec,
 };
 
 const BROKERS: u64 = 5;
@@ -90,7 +92,7 @@ impl Draw<'_> {
         let number = broker.get();
         match self.rng.below(12) {
             0 | 1 if self.chance(50) => registration(number, incarnation_no, &[self.partition()]),
-            0 | 1 => upgrade(number, incarnation_no, 1, 3),
+            0 | 1 => upgrade(number, incarnation_no, 1, 4),
             2..=6 => Command::UnfenceBroker { broker, node_epoch },
             7 => Command::FenceBroker { broker, node_epoch },
             8 => Command::BeginControlledShutdown { broker, node_epoch },
@@ -107,7 +109,25 @@ impl Draw<'_> {
     fn of_a_topic(&mut self) -> Command {
         let (name, min_isr) = (self.topic(), 1 + u32::from(self.small(3)));
         let option = TopicOption::TimestampAfterMaxMs(self.chance(70).then_some(min_isr.into()));
-        match self.rng.below(10) {
+        let count = min_isr.to_string();
+        match self.rng.below(13) {
+            10 => {
+                let (replicas, topic) = (vec![self.brokers()], spec(self.small(200), 1));
+                create(
+                    TopicSpec {
+                        name,
+                        replicas,
+                        ..topic
+                    },
+                    &[("min.insync.replicas", &count)],
+                )
+            }
+            11 => set(
+                ConfigResource::Topic(self.id_of(&name)),
+                "min.insync.replicas",
+                &count,
+            ),
+            12 => set(ConfigResource::Cluster, "min.insync.replicas", &count),
             8 => {
                 let replicas = vec![self.brokers()];
                 let topic = spec(self.small(200), 1);
@@ -258,7 +278,7 @@ impl Draw<'_> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::unformed(1, 3);
+    let mut cluster = super::levels::unformed(1, 4);
     cluster.ok(&Command::FormCluster {
         cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
     });
@@ -269,10 +289,10 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
     // Few histories upgrade every broker by chance, so half of them start at the newest level.
     if draws[0].is_multiple_of(2) {
         for broker in 1..=4 {
-            cluster.ok(&upgrade(broker, 1, 1, 3));
+            cluster.ok(&upgrade(broker, 1, 1, 4));
             cluster.unfence(broker);
         }
-        cluster.ok(&raise(1, 3));
+        cluster.ok(&raise(1, 4));
     }
     cluster.topic(1, &[1, 2, 3], 2);
     cluster.topic(2, &[2, 1], 1);

@@ -1,0 +1,251 @@
+//! The definition of a config, and the parsing of its values.
+
+use std::collections::BTreeSet;
+
+use super::ConfigResource;
+use super::keys::{BROKER, GROUP, TOPIC};
+
+/// Maximum length of a list of replicas, in bytes: the longest string in Kafka's protocol.
+const MAX_REPLICA_LIST_BYTES: usize = 32_767;
+/// Maximum length of any other value, in bytes.
+const MAX_VALUE_BYTES: usize = 256;
+/// Maximum number of characters of an input that an error quotes.
+const MAX_QUOTED_CHARS: usize = 100;
+
+/// The type of a config, with the numbering of DescribeConfigs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConfigType {
+    /// `true` or `false`.
+    Boolean = 1,
+    /// Text.
+    String = 2,
+    /// A 32-bit integer.
+    Int = 3,
+    /// A 64-bit integer.
+    Long = 5,
+    /// A floating-point number.
+    Double = 6,
+    /// Comma-separated items.
+    List = 7,
+}
+
+/// The values that a config accepts.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Values {
+    Boolean,
+    Text,
+    OneOf(&'static [&'static str]),
+    /// An inclusive range.
+    Int(i32, i32),
+    /// -1, or 1 to 9.
+    GzipLevel,
+    /// Any value from this one on.
+    Long(i64),
+    Ratio,
+    ListOf(&'static [&'static str]),
+    /// `*`, or a list of `partition:broker`.
+    Replicas,
+}
+
+/// The definition of a config.
+#[derive(Debug, Clone, Copy)]
+pub struct ConfigKey {
+    pub(super) name: &'static str,
+    pub(super) cluster_name: Option<&'static str>,
+    pub(super) values: Values,
+    pub(super) default: Option<&'static str>,
+    /// Why any value but the default is refused.
+    pub(super) refusal: Option<&'static str>,
+    pub(super) documentation: &'static str,
+}
+
+impl ConfigKey {
+    /// The configs of a topic.
+    pub const TOPIC: &'static [Self] = TOPIC;
+    /// The configs that can be set for one broker or for all.
+    pub const BROKER: &'static [Self] = BROKER;
+    /// The configs of a group.
+    pub const GROUP: &'static [Self] = GROUP;
+
+    /// Returns the config's name.
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// For a topic config, returns the name of its default in [`ConfigResource::Cluster`].
+    pub const fn cluster_name(&self) -> Option<&'static str> {
+        self.cluster_name
+    }
+
+    /// Returns the built-in default. `None` if the config has none, or if the node's own settings
+    /// supply it.
+    pub const fn default_value(&self) -> Option<&'static str> {
+        self.default
+    }
+
+    /// Returns the type of the config's values.
+    pub const fn value_type(&self) -> ConfigType {
+        match self.values {
+            Values::Boolean => ConfigType::Boolean,
+            Values::Text | Values::OneOf(_) => ConfigType::String,
+            Values::Int(..) | Values::GzipLevel => ConfigType::Int,
+            Values::Long(_) => ConfigType::Long,
+            Values::Ratio => ConfigType::Double,
+            Values::ListOf(_) | Values::Replicas => ConfigType::List,
+        }
+    }
+
+    /// Returns what the config does, in a sentence or two.
+    pub const fn documentation(&self) -> &'static str {
+        self.documentation
+    }
+
+    /// Looks up a key that can be set for `resource`.
+    pub(super) fn find(resource: &ConfigResource, name: &str) -> Result<&'static Self, String> {
+        let named = |keys: &'static [Self]| keys.iter().find(|key| key.name == name);
+        let topic_default = || TOPIC.iter().find(|key| key.cluster_name == Some(name));
+        let (found, kind) = match resource {
+            ConfigResource::Topic(_) => (named(TOPIC), "topic"),
+            ConfigResource::Group(_) => (named(GROUP), "group"),
+            ConfigResource::Broker(_) if topic_default().is_some() => {
+                return Err(format!(
+                    "{name} cannot be set for one broker, because all replicas of a partition must \
+                     agree on it; set it as the cluster default"
+                ));
+            }
+            ConfigResource::Broker(_) | ConfigResource::Cluster => {
+                return named(BROKER).or_else(topic_default).ok_or_else(|| {
+                    format!(
+                        "{} cannot be changed at run time; only the replication throttles and \
+                         the defaults of topic configs can",
+                        quoted(name)
+                    )
+                });
+            }
+        };
+        found.ok_or_else(|| format!("unknown {kind} config {}", quoted(name)))
+    }
+
+    /// Validates a value and returns its canonical form. The error calls the config `name`.
+    pub(super) fn parse(&self, name: &str, text: &str) -> Result<String, String> {
+        let max = match self.values {
+            Values::Replicas => MAX_REPLICA_LIST_BYTES,
+            _ => MAX_VALUE_BYTES,
+        };
+        if text.len() > max {
+            let found = text.len();
+            return Err(format!(
+                "the value of {name} has {found} bytes; at most {max} are allowed"
+            ));
+        }
+        let value = self.values.canonical(text.trim()).ok_or_else(|| {
+            let (text, expected) = (quoted(text), self.values.expected());
+            format!("invalid value {text} for {name}: expected {expected}")
+        })?;
+        match self.refusal {
+            Some(reason) if self.default != Some(value.as_str()) => {
+                Err(format!("{name}={value} is not supported: {reason}"))
+            }
+            Some(_) | None => Ok(value),
+        }
+    }
+
+    pub(super) fn append(&self, name: &str, list: &str, more: &str) -> Result<String, String> {
+        self.check_list(name)?;
+        self.parse(name, &distinct(items(list).chain(items(more))))
+    }
+
+    pub(super) fn subtract(&self, name: &str, list: &str, less: &str) -> Result<String, String> {
+        self.check_list(name)?;
+        let less: BTreeSet<&str> = items(less).collect();
+        let rest = items(list).filter(|item| !less.contains(item));
+        self.parse(name, &distinct(rest))
+    }
+
+    fn check_list(&self, name: &str) -> Result<(), String> {
+        if self.value_type() == ConfigType::List {
+            return Ok(());
+        }
+        Err(format!(
+            "APPEND and SUBTRACT apply only to lists, and {name} is not a list"
+        ))
+    }
+}
+
+impl Values {
+    fn canonical(self, text: &str) -> Option<String> {
+        let integer = |is_valid: &dyn Fn(i64) -> bool| {
+            let number = text.parse().ok().filter(|number| is_valid(*number));
+            number.map(|number: i64| number.to_string())
+        };
+        match self {
+            Self::Boolean => {
+                let lower = text.to_ascii_lowercase();
+                matches!(lower.as_str(), "true" | "false").then_some(lower)
+            }
+            Self::Text => Some(text.to_owned()),
+            Self::OneOf(choices) => choices.contains(&text).then(|| text.to_owned()),
+            Self::Int(min, max) => integer(&|n| (min.into()..=max.into()).contains(&n)),
+            Self::GzipLevel => integer(&|n| matches!(n, -1 | 1..=9)),
+            Self::Long(min) => integer(&|n| n >= min),
+            Self::Ratio => {
+                let ratio = text.parse::<f64>().ok();
+                let ratio = ratio.filter(|ratio| (0.0..=1.0).contains(ratio))?.abs();
+                // Java's form: always with a fraction.
+                let whole = if ratio.fract() == 0.0 { ".0" } else { "" };
+                Some(format!("{ratio}{whole}")).filter(|text| text.len() <= MAX_VALUE_BYTES)
+            }
+            Self::ListOf(choices) => {
+                let is_valid = items(text).all(|item| choices.contains(&item));
+                is_valid.then(|| distinct(items(text)))
+            }
+            Self::Replicas => {
+                let is_valid = text == "*" || items(text).all(|item| replica(item).is_some());
+                is_valid.then(|| distinct(items(text)))
+            }
+        }
+    }
+
+    fn expected(self) -> String {
+        match self {
+            Self::Boolean => "true or false".to_owned(),
+            Self::Text => "text".to_owned(),
+            Self::OneOf(choices) => format!("one of {}", choices.join(", ")),
+            Self::Int(min, max) => format!("an integer from {min} to {max}"),
+            Self::GzipLevel => "-1 or an integer from 1 to 9".to_owned(),
+            Self::Long(i64::MIN) => "a 64-bit integer".to_owned(),
+            Self::Long(min) => format!("an integer from {min} to {}", i64::MAX),
+            Self::Ratio => "a number from 0 to 1".to_owned(),
+            Self::ListOf(choices) => format!("a list of {}", choices.join(" and ")),
+            Self::Replicas => "* or a list of partition:broker".to_owned(),
+        }
+    }
+}
+
+/// The items of a comma-separated list.
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    let trimmed = list.split(',').map(str::trim);
+    trimmed.filter(|item| !item.is_empty())
+}
+
+/// Parses `partition:broker`.
+pub(super) fn replica(item: &str) -> Option<(u32, u32)> {
+    let (partition, broker) = item.split_once(':')?;
+    Some((partition.parse().ok()?, broker.parse().ok()?))
+}
+
+/// Joins the items in order, without repeats.
+fn distinct<'a>(items: impl Iterator<Item = &'a str>) -> String {
+    let mut seen = BTreeSet::new();
+    let kept: Vec<&str> = items.filter(|item| seen.insert(*item)).collect();
+    kept.join(",")
+}
+
+/// Quotes the start of an input. The escapes do not depend on the Unicode version, because a
+/// rejection must be the same on every node.
+pub(super) fn quoted(text: &str) -> String {
+    let shown: String = text.chars().take(MAX_QUOTED_CHARS).collect();
+    let rest = if shown.len() < text.len() { "..." } else { "" };
+    format!("\"{}\"{rest}", shown.escape_default())
+}

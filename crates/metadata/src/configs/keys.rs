@@ -1,0 +1,335 @@
+//! All configs: those of Apache Kafka 4.3.2, and `durability`.
+
+use super::key::Values::{Boolean, GzipLevel, Int, ListOf, Long, OneOf, Ratio, Replicas, Text};
+use super::key::{ConfigKey, Values};
+
+/// Kafka's value for "no limit": the greatest 64-bit integer.
+pub(super) const NO_LIMIT: &str = "9223372036854775807";
+
+type Str = &'static str;
+
+/// A config that has an effect.
+const fn effective(
+    name: Str,
+    values: Values,
+    default: Option<Str>,
+    documentation: Str,
+) -> ConfigKey {
+    ConfigKey {
+        name,
+        cluster_name: None,
+        values,
+        default,
+        refusal: None,
+        documentation,
+    }
+}
+
+/// A config that is stored and described, and changes nothing.
+const fn stored(name: Str, values: Values, default: Option<Str>) -> ConfigKey {
+    effective(
+        name,
+        values,
+        default,
+        "Stored for compatibility. It has no effect.",
+    )
+}
+
+/// A config whose promise would not be kept, so that any value but the default is refused.
+const fn default_only(name: Str, values: Values, default: Option<Str>, reason: Str) -> ConfigKey {
+    ConfigKey {
+        refusal: Some(reason),
+        ..effective(name, values, default, "Only the default is supported.")
+    }
+}
+
+impl ConfigKey {
+    /// Names the cluster default that applies to topics without an override.
+    const fn or_cluster(mut self, name: Str) -> Self {
+        self.cluster_name = Some(name);
+        self
+    }
+}
+
+pub(super) const TOPIC: &[ConfigKey] = &[
+    effective(
+        "cleanup.policy",
+        ListOf(&["compact", "delete"]),
+        Some("delete"),
+        "Whether old records are compacted, deleted by retention, both or neither.",
+    )
+    .or_cluster("log.cleanup.policy"),
+    effective(
+        "compression.gzip.level",
+        GzipLevel,
+        Some("-1"),
+        "The level for compression.type=gzip.",
+    )
+    .or_cluster("compression.gzip.level"),
+    effective(
+        "compression.lz4.level",
+        Int(1, 17),
+        Some("9"),
+        "The level for compression.type=lz4.",
+    )
+    .or_cluster("compression.lz4.level"),
+    effective(
+        "compression.type",
+        OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
+        Some("producer"),
+        "The codec of stored batches; producer keeps each batch as it was sent.",
+    )
+    .or_cluster("compression.type"),
+    effective(
+        "compression.zstd.level",
+        Int(-131_072, 22),
+        Some("3"),
+        "The level for compression.type=zstd.",
+    )
+    .or_cluster("compression.zstd.level"),
+    effective(
+        "delete.retention.ms",
+        Long(0),
+        Some("86400000"),
+        "How long compaction keeps a tombstone, in milliseconds.",
+    )
+    .or_cluster("log.cleaner.delete.retention.ms"),
+    effective(
+        "durability",
+        OneOf(&["fsync", "replicated"]),
+        Some("fsync"),
+        "Whether a record counts as stored on disk (fsync) or in the page cache (replicated).",
+    ),
+    stored("file.delete.delay.ms", Long(0), Some("60000"))
+        .or_cluster("log.segment.delete.delay.ms"),
+    effective(
+        "flush.messages",
+        Long(1),
+        Some(NO_LIMIT),
+        "Met by durability=fsync, which flushes every record. Refused with replicated.",
+    ),
+    effective(
+        "flush.ms",
+        Long(0),
+        Some(NO_LIMIT),
+        "Met by durability=fsync, which flushes every record. Refused with replicated.",
+    ),
+    effective(
+        "follower.replication.throttled.replicas",
+        Replicas,
+        Some(""),
+        "Turns on follower.replication.throttled.rate at the brokers that it names.",
+    ),
+    stored("index.interval.bytes", Int(0, i32::MAX), Some("4096"))
+        .or_cluster("log.index.interval.bytes"),
+    stored("internal.segment.bytes", Int(i32::MIN, i32::MAX), None),
+    effective(
+        "leader.replication.throttled.replicas",
+        Replicas,
+        Some(""),
+        "Turns on leader.replication.throttled.rate at the brokers that it names.",
+    ),
+    stored("local.retention.bytes", Long(-2), Some("-2")).or_cluster("log.local.retention.bytes"),
+    stored("local.retention.ms", Long(-2), Some("-2")).or_cluster("log.local.retention.ms"),
+    effective(
+        "max.compaction.lag.ms",
+        Long(1),
+        Some(NO_LIMIT),
+        "The age at which a record makes its log due for compaction, in milliseconds.",
+    )
+    .or_cluster("log.cleaner.max.compaction.lag.ms"),
+    default_only(
+        "max.decompressed.message.bytes",
+        Int(1, 2_147_483_639),
+        Some("2147483639"),
+        "the limit on decompressed records is the same for all topics",
+    )
+    .or_cluster("max.decompressed.message.bytes"),
+    effective(
+        "max.message.bytes",
+        Int(0, 64 << 20),
+        Some("1048637"),
+        "The size of the largest batch that a producer may write, in bytes.",
+    )
+    .or_cluster("message.max.bytes"),
+    effective(
+        "message.timestamp.after.max.ms",
+        Long(0),
+        Some(NO_LIMIT),
+        "How far a record's timestamp may lie after the broker's time, in milliseconds.",
+    )
+    .or_cluster("log.message.timestamp.after.max.ms"),
+    effective(
+        "message.timestamp.before.max.ms",
+        Long(0),
+        Some(NO_LIMIT),
+        "How far a record's timestamp may lie before the broker's time, in milliseconds.",
+    )
+    .or_cluster("log.message.timestamp.before.max.ms"),
+    effective(
+        "message.timestamp.type",
+        OneOf(&["CreateTime", "LogAppendTime"]),
+        Some("CreateTime"),
+        "Whether the producer or the leader sets the timestamps.",
+    )
+    .or_cluster("log.message.timestamp.type"),
+    effective(
+        "min.cleanable.dirty.ratio",
+        Ratio,
+        Some("0.5"),
+        "The uncompacted share of a log at which it is due for compaction.",
+    )
+    .or_cluster("log.cleaner.min.cleanable.ratio"),
+    effective(
+        "min.compaction.lag.ms",
+        Long(0),
+        Some("0"),
+        "How long a record is safe from compaction, in milliseconds.",
+    )
+    .or_cluster("log.cleaner.min.compaction.lag.ms"),
+    effective(
+        "min.insync.replicas",
+        Int(1, i32::MAX),
+        None,
+        "How many in-sync replicas acks=all needs. A partition with fewer replicas needs all.",
+    )
+    .or_cluster("min.insync.replicas"),
+    stored("preallocate", Boolean, Some("false")).or_cluster("log.preallocate"),
+    stored("remote.log.copy.disable", Boolean, Some("false")),
+    stored("remote.log.delete.on.disable", Boolean, Some("false")),
+    default_only(
+        "remote.storage.enable",
+        Boolean,
+        Some("false"),
+        "there is no tiered storage",
+    ),
+    effective(
+        "retention.bytes",
+        Long(i64::MIN),
+        Some("-1"),
+        "The size to keep of each partition, in bytes; -1 keeps everything.",
+    )
+    .or_cluster("log.retention.bytes"),
+    effective(
+        "retention.ms",
+        Long(-1),
+        Some("-1"),
+        "A segment is deleted once its newest record is older, in milliseconds; -1 keeps it.",
+    )
+    .or_cluster("log.retention.ms"),
+    effective(
+        "segment.bytes",
+        Int(1 << 20, i32::MAX),
+        Some("268435456"),
+        "A segment is closed before it would grow beyond this, in bytes.",
+    )
+    .or_cluster("log.segment.bytes"),
+    stored("segment.index.bytes", Int(4, i32::MAX), Some("10485760"))
+        .or_cluster("log.index.size.max.bytes"),
+    stored("segment.jitter.ms", Long(0), Some("0")).or_cluster("log.roll.jitter.ms"),
+    effective(
+        "segment.ms",
+        Long(1),
+        Some("604800000"),
+        "A segment is closed once its first record is older, in milliseconds.",
+    )
+    .or_cluster("log.roll.ms"),
+    effective(
+        "unclean.leader.election.enable",
+        Boolean,
+        Some("false"),
+        "Whether a replica that lacks committed records is elected if no other can lead.",
+    )
+    .or_cluster("unclean.leader.election.enable"),
+];
+
+pub(super) const BROKER: &[ConfigKey] = &[
+    effective(
+        "follower.replication.throttled.rate",
+        Long(0),
+        None,
+        "Bytes per second that the broker fetches for replicas outside the ISR.",
+    ),
+    effective(
+        "leader.replication.throttled.rate",
+        Long(0),
+        None,
+        "Bytes per second that the broker sends to replicas outside the ISR.",
+    ),
+    stored(
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+        Long(0),
+        None,
+    ),
+];
+
+pub(super) const GROUP: &[ConfigKey] = &[
+    effective(
+        "consumer.assignment.interval.ms",
+        Int(0, 15_000),
+        None,
+        "The minimum time between two target assignments, in milliseconds.",
+    ),
+    effective(
+        "consumer.heartbeat.interval.ms",
+        Int(100, 15_000),
+        None,
+        "The heartbeat interval in the consumer protocol, in milliseconds.",
+    ),
+    effective(
+        "consumer.session.timeout.ms",
+        Int(6_000, 1_800_000),
+        None,
+        "The session timeout in the consumer protocol, in milliseconds.",
+    ),
+    stored(
+        "share.assignment.interval.ms",
+        Int(0, i32::MAX),
+        Some("1000"),
+    ),
+    stored("share.auto.offset.reset", Text, Some("latest")),
+    stored("share.delivery.count.limit", Int(2, i32::MAX), Some("5")),
+    stored(
+        "share.heartbeat.interval.ms",
+        Int(1, i32::MAX),
+        Some("5000"),
+    ),
+    stored(
+        "share.isolation.level",
+        OneOf(&["read_committed", "read_uncommitted"]),
+        Some("read_uncommitted"),
+    ),
+    stored(
+        "share.partition.max.record.locks",
+        Int(100, i32::MAX),
+        Some("2000"),
+    ),
+    stored(
+        "share.record.lock.duration.ms",
+        Int(1000, i32::MAX),
+        Some("30000"),
+    ),
+    stored("share.renew.acknowledge.enable", Boolean, Some("true")),
+    stored("share.session.timeout.ms", Int(1, i32::MAX), Some("45000")),
+    stored(
+        "streams.assignment.interval.ms",
+        Int(0, i32::MAX),
+        Some("1000"),
+    ),
+    stored(
+        "streams.heartbeat.interval.ms",
+        Int(1, i32::MAX),
+        Some("5000"),
+    ),
+    stored(
+        "streams.initial.rebalance.delay.ms",
+        Int(0, i32::MAX),
+        Some("3000"),
+    ),
+    stored("streams.num.standby.replicas", Int(0, i32::MAX), Some("0")),
+    stored(
+        "streams.session.timeout.ms",
+        Int(1, i32::MAX),
+        Some("45000"),
+    ),
+];
